@@ -29,6 +29,8 @@ use std::time::Duration;
 
 /// etcdutl's exit code for flags that don't go together, and for too few files or too many.
 const BAD_FLAGS: u8 = 128;
+/// And for a form of output that there is not.
+const BAD_FORM: u8 = 4;
 
 /// Works on files and directories of ringd, and on backups of ringd and etcd.
 #[derive(Parser)]
@@ -102,11 +104,15 @@ pub fn main() -> ExitCode {
 
 /// etcdutl's exit code for a command line that can't be read.
 fn code_of(error: &clap::Error) -> u8 {
-    let is_file = |name: &ContextValue| matches!(name, ContextValue::String(name) if !name.starts_with('-'));
+    let names = |is_it: fn(&str) -> bool| {
+        let name = error.get(ContextKind::InvalidArg);
+        matches!(name, Some(ContextValue::String(name)) if is_it(name))
+    };
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => 0,
         ErrorKind::MissingRequiredArgument => BAD_FLAGS,
-        ErrorKind::UnknownArgument if error.get(ContextKind::InvalidArg).is_some_and(is_file) => BAD_FLAGS,
+        ErrorKind::InvalidValue if names(|name| name.starts_with("--write-out")) => BAD_FORM,
+        ErrorKind::UnknownArgument if names(|name| !name.starts_with('-')) => BAD_FLAGS,
         _ => 1,
     }
 }
