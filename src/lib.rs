@@ -5,9 +5,14 @@
 //! order and the exact edges. `ARCHITECTURE.md` describes them, and a comment that cites "rule 5" means row 5 of
 //! `docs/safety.md`.
 
+// Fuzzers are built without the modules that none of them reaches, in half the time.
+#![cfg_attr(fuzzing, allow(unused))]
+
 pub mod access;
+#[cfg(not(fuzzing))]
 pub mod api;
 pub mod bbolt;
+#[cfg(not(fuzzing))]
 mod client;
 pub mod config;
 mod consensus;
@@ -15,15 +20,19 @@ pub mod grpc;
 pub mod http;
 pub mod io;
 pub mod limits;
+#[cfg(not(fuzzing))]
 pub mod log_core;
 mod metrics;
 pub mod mvcc;
+#[cfg(not(fuzzing))]
 pub mod net;
 pub mod pages;
 pub mod peers;
 pub mod proto;
 pub mod reactor;
+#[cfg(not(fuzzing))]
 pub mod server;
+#[cfg(not(fuzzing))]
 pub mod sim;
 pub mod state;
 pub mod tls;
