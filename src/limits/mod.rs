@@ -12,6 +12,9 @@ pub mod pages;
 pub mod spans;
 pub mod tls;
 pub mod transport;
+mod wal;
+
+pub use wal::*;
 
 // reactor
 
@@ -31,6 +34,7 @@ pub const DISK_CONTINUATIONS: u32 = 64;
 
 /// Bytes of entries in one append message.
 pub const RAFT_MESSAGE_BYTES_MAX: u64 = 1 << 20;
+const _: () = assert!(WAL_READ_BACK_BYTES == RAFT_MESSAGE_BYTES_MAX);
 /// Append messages on their way to one follower.
 pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 512;
 /// Bytes of entries on their way to one follower: what a leader hands out at once, beside its clients' work, to who
@@ -274,41 +278,6 @@ pub const WATCH_READ_RETRY: std::time::Duration = std::time::Duration::from_secs
 
 const _: () = assert!(WATCH_BATCH_RECORDS <= WATCH_ADVANCE_WORK);
 
-// wal
-
-/// Bytes of a segment, etcd's number: the log goes on in the next one when a batch would not fit.
-pub const WAL_SEGMENT_BYTES: u64 = 64_000_000;
-/// A batch takes what has gathered until it is this long; a larger entry is a batch of its own.
-pub const WAL_BATCH_BYTES_MAX: usize = 1 << 20;
-/// A batch whose tail was cut reaches at most so far behind the cut, by all that etcd's default for the size of a
-/// request allows; a start writes so many zeros behind the log's end, or more where requests may be larger.
-pub const WAL_CUT_BYTES_MAX: usize = 4 << 20;
-/// Buffers of written batches are kept for reuse up to this size.
-pub const WAL_SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
-/// A segment is zeroed and repaired in pieces of this size.
-pub const WAL_PIECE_BYTES: usize = 256 << 10;
-/// A segment is read in pieces of this size, which the disk serves side by side.
-pub const WAL_READ_BYTES: usize = 2 << 20;
-/// The next segment is zeroed at this rate when nothing is waiting for it.
-pub const WAL_ZERO_BYTES_PER_SECOND: u64 = 16 << 20;
-/// The next segment is zeroed at least this many times as fast as the current one fills.
-pub const WAL_ZERO_BYTES_PER_BYTE: u64 = 4;
-/// How long after a lack of space preparing the next segment is tried again.
-pub const WAL_SPACE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
-/// From the beginning of one segment's removal to the next one's: faster than a disk is written, and no burst.
-pub const WAL_REMOVE_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
-/// Where entries lie is remembered about once in so many bytes of the log: what reading one back reads at least.
-pub const WAL_POSITION_BYTES: u64 = 64 << 10;
-/// What reading entries back reads at once, about: as much as goes into one message to a follower.
-pub const WAL_READ_BACK_BYTES: u64 = RAFT_MESSAGE_BYTES_MAX;
-/// A segment longer than this is not read: it can't be one of ours or etcd's.
-pub const WAL_SEGMENT_READ_BYTES_MAX: u64 = 1 << 30;
-
-const _: () = assert!(WAL_SEGMENT_BYTES.is_multiple_of(4096));
-const _: () = assert!(WAL_PIECE_BYTES.is_multiple_of(4096) && WAL_READ_BYTES.is_multiple_of(4096));
-const _: () = assert!(WAL_BATCH_BYTES_MAX as u64 * 4 < WAL_SEGMENT_BYTES);
-const _: () = assert!(WAL_BATCH_BYTES_MAX <= WAL_SPARE_BUFFER_BYTES_MAX);
-const _: () = assert!(WAL_BATCH_BYTES_MAX < WAL_CUT_BYTES_MAX);
 // proto::json
 
 /// Levels of arrays and objects in each other, three of which are a nested transaction. Go takes 10 000.
@@ -547,7 +516,7 @@ pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
 /// Most memory of the event window, whatever the budget allows: what is older is cached when somebody reads it.
 /// With four times as much, gets after many writes take a fifth less CPU, and a million small keys twice the memory.
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
-/// Most memory of all page caches of serve cores together.
+/// Most memory of all page caches of serve cores together, unless the quota is more.
 pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;
 /// What a gRPC message may be longer than `--max-request-bytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;

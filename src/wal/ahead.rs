@@ -5,11 +5,16 @@
 //! the device half of what writes into reserved ones do. The pieces share the device with the log: they are spread
 //! over time and over the log's own progress, and go at full speed only when the log waits for the segment or space had
 //! run out. Without space the file is given up, the lack is reported and everything tried again a little later.
+//!
+//! Large batches wait for the device's bandwidth, of which zeros would take as much as they do. While they fill the
+//! log, the rest of a segment stays reserved only, which reads as zeros, too.
 
 use super::{Error, Options};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
-use crate::limits::{WAL_PIECE_BYTES, WAL_SPACE_RETRY, WAL_ZERO_BYTES_PER_BYTE, WAL_ZERO_BYTES_PER_SECOND};
+use crate::limits::{
+    WAL_LARGE_BATCH_BYTES, WAL_PIECE_BYTES, WAL_SPACE_RETRY, WAL_ZERO_BYTES_PER_BYTE, WAL_ZERO_BYTES_PER_SECOND,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -43,10 +48,13 @@ pub struct Ahead {
     in_flight: bool,
     now: Duration,
     zeroed: u64,
-    /// When zeroing began, and how much the log had written then.
-    began: (Duration, u64),
-    /// How much the log has written.
-    written: u64,
+    /// Whether the file has its length and its space without being zeroed.
+    is_reserved: bool,
+    /// When zeroing began.
+    began: Duration,
+    /// What the log has written since in small batches, and in large ones.
+    small_bytes: u64,
+    large_bytes: u64,
     no_space: bool,
     urgent: bool,
     piece: Option<AlignedBuffer>,
@@ -73,8 +81,10 @@ impl Ahead {
             in_flight: false,
             now: Duration::ZERO,
             zeroed: 0,
-            began: (Duration::ZERO, 0),
-            written: 0,
+            is_reserved: false,
+            began: Duration::ZERO,
+            small_bytes: 0,
+            large_bytes: 0,
             no_space: false,
             urgent: false,
             piece: None,
@@ -132,21 +142,25 @@ impl Ahead {
 
     /// How many bytes may have been zeroed by now, less the one piece that is always allowed.
     fn allowance(&self) -> u64 {
-        if self.urgent || self.no_space {
+        if self.urgent || self.no_space || self.ends_early() {
             return u64::MAX;
         }
-        let elapsed = self.now.saturating_sub(self.began.0).as_micros().min(1 << 40) as u64;
-        let by_progress = self
-            .written
-            .saturating_sub(self.began.1)
-            .saturating_mul(WAL_ZERO_BYTES_PER_BYTE);
+        let elapsed = self.now.saturating_sub(self.began).as_micros().min(1 << 40) as u64;
+        let by_progress = self.small_bytes.saturating_mul(WAL_ZERO_BYTES_PER_BYTE);
         by_progress.saturating_add(elapsed * (WAL_ZERO_BYTES_PER_SECOND >> 10) / (1_000_000 >> 10))
     }
 
-    /// Submits what is due. `written` is how many bytes the log has written in its life, `now` the caller's clock,
-    /// which never goes back.
-    pub fn pump<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration, written: u64) {
-        (self.now, self.written) = (now, written);
+    /// The log writes a batch of so many bytes.
+    pub fn count_batch(&mut self, bytes: u64) {
+        match self.is_reserved && bytes >= WAL_LARGE_BATCH_BYTES {
+            true => self.large_bytes += bytes,
+            false => self.small_bytes += bytes,
+        }
+    }
+
+    /// Submits what is due. `now` is the caller's clock, which never goes back.
+    pub fn pump<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
+        self.now = now;
         if self.in_flight {
             return;
         }
@@ -175,6 +189,11 @@ impl Ahead {
         disk.submit(self.token, operation);
     }
 
+    /// Whether the next piece is the last. After a lack of space only writes show that it is over.
+    fn ends_early(&self) -> bool {
+        self.large_bytes >= self.segment_bytes / 4 && !self.no_space
+    }
+
     fn next_piece(&mut self, file: FileId) -> Operation {
         let length = (self.segment_bytes - self.zeroed).min(WAL_PIECE_BYTES as u64) as usize;
         assert!(length > 0);
@@ -195,7 +214,10 @@ impl Ahead {
         assert!(self.in_flight, "a completion although nothing was in flight");
         self.in_flight = false;
         let result = match self.step {
-            Step::Allocate(_) if result.is_err() => tolerate_unsupported(result.map(|_| ())).map(|()| Outcome::Done),
+            Step::Allocate(_) => {
+                self.is_reserved = result.is_ok();
+                tolerate_unsupported(result.map(|_| ())).map(|()| Outcome::Done)
+            }
             _ => result,
         };
         match result {
@@ -210,14 +232,14 @@ impl Ahead {
         self.step = match (self.step, outcome) {
             (Step::Open, Outcome::Opened { file, .. }) => Step::Allocate(file),
             (Step::Allocate(file), _) => {
-                self.zeroed = 0;
-                self.began = (self.now, self.written);
+                (self.zeroed, self.small_bytes, self.large_bytes) = (0, 0, 0);
+                self.began = self.now;
                 Step::Zero(file)
             }
             (Step::Zero(file), Outcome::Written { buffer }) => {
                 self.zeroed += buffer.len() as u64;
                 self.piece = Some(buffer);
-                match self.zeroed >= self.segment_bytes {
+                match self.zeroed >= self.segment_bytes || self.ends_early() {
                     true if self.sync => Step::Sync(file),
                     true => Step::Ready(file),
                     false => Step::Zero(file),
@@ -229,7 +251,7 @@ impl Ahead {
             (step, outcome) => unreachable!("preparing a segment: {step:?} was answered with {outcome:?}"),
         };
         if matches!(self.step, Step::Ready(_)) {
-            assert_eq!(self.zeroed, self.segment_bytes);
+            assert!(self.is_reserved || self.zeroed == self.segment_bytes);
             self.no_space = false;
             self.piece = None;
         }

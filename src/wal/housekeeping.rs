@@ -46,8 +46,9 @@ impl Housekeeping {
         self.in_flight
     }
 
-    /// Has a file closed.
+    /// Has a segment closed that is full. That ends a pause: else a fast log would grow faster than it is trimmed.
     pub fn close(&mut self, file: FileId) {
+        self.remove_at = Duration::ZERO;
         self.tasks.push_back(Task::Close(file));
     }
 

@@ -199,7 +199,7 @@ impl Writer {
             return;
         }
         self.pump_log(disk);
-        self.ahead.pump(disk, now, self.written_bytes);
+        self.ahead.pump(disk, now);
         self.housekeeping.pump(disk, now);
     }
 
@@ -430,6 +430,7 @@ impl Writer {
         tail.extend_from_slice(&buffer[position / ALIGNMENT * ALIGNMENT..position]);
         let written = position - start;
         self.written_bytes += written as u64;
+        self.ahead.count_batch(written as u64);
         self.flight = Flight::Batch {
             end: (live.offset + written as u64, tail, crc),
             persisted: Persisted {

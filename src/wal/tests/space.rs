@@ -187,3 +187,55 @@ fn what_is_only_wanted_stays_until_space_runs_out() {
     });
     assert!(bench.writer.segments().next().unwrap().first_index > wanted);
 }
+
+#[test]
+fn a_fast_log_is_trimmed_as_fast_as_it_grows() {
+    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    for index in 1..=400 {
+        bench.put(1, index, 3000);
+        bench.flush();
+        bench.writer.release_to(index, u64::MAX);
+    }
+    assert!(bench.writer.segments().next().unwrap().sequence > 30);
+    let taken = bench.disk.volume().allocated() / SEGMENT;
+    assert!(taken <= 8, "{taken} segments");
+}
+
+/// Fills three segments with batches of one length, and cuts the power after some of them. Returns how many bytes were
+/// zeroed ahead for each one of the log.
+fn zeros_ahead_of(length: usize, fault: Option<Fault>) -> f64 {
+    let options = Options {
+        segment_bytes: 4 << 20,
+        ..options()
+    };
+    let mut bench = Bench::new(FaultyDisk::new(1), options.clone());
+    fault.into_iter().for_each(|fault| bench.disk.add_fault(fault));
+    bench.disk.clear_events();
+    let count = 3 * options.segment_bytes / length as u64;
+    for index in 1..=count {
+        bench.put(1, index, length);
+        bench.flush();
+        if index % (count / 5) == 0 {
+            let mut disk = bench.disk.after_power_cut(index);
+            let recovered = recover(&mut disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
+            assert_eq!(recovered.entries.last(), Some(&entry(1, index, length)));
+        }
+    }
+    let events = bench.disk.events().iter();
+    let zeros = events.filter(|event| event.operation == "write" && !event.durable);
+    zeros.map(|event| event.length).sum::<u64>() as f64 / bench.writer.written_bytes() as f64
+}
+
+#[test]
+fn rule_4_large_batches_go_to_space_that_is_only_reserved_where_there_is_such() {
+    let unsupported = Fault {
+        operation: "allocate",
+        path: ".tmp".into(),
+        skip: 0,
+        times: 100,
+        errno: libc::EOPNOTSUPP,
+    };
+    assert!(zeros_ahead_of(300_000, None) < 0.3);
+    assert!(zeros_ahead_of(300_000, Some(unsupported)) > 0.9);
+    assert!(zeros_ahead_of(100_000, None) > 0.9);
+}
