@@ -95,14 +95,14 @@ impl PageReads {
             .map_err(|corrupt| self.corrupt(&corrupt))
     }
 
-    /// Loads a page that a read of the record `id` missed. While the cache has room the leaves that lie behind it come
+    /// Loads a page that a read of the record `id` missed. While the cache has room the leaves that lie around it come
     /// with it: a longer read costs hardly more than a short one, and who reads here and there comes to those too.
     pub async fn load_ahead(&self, view: &View, address: &PageAddress, id: RecordId) -> Result<(), Unreadable> {
-        let run = self.run_from(view, address, id);
+        let run = self.run_with(view, address, id);
         let length = run.iter().map(PageAddress::length).sum();
         let (buffer, filled) = self
             .file
-            .read(address.offset(), length)
+            .read(run[0].offset(), length)
             .await
             .map_err(|error| failed(&error, address))?;
         let mut rest = &buffer[..filled];
@@ -119,21 +119,13 @@ impl PageReads {
     }
 
     /// The page and the leaves to load with it, each right behind the other in the file.
-    fn run_from(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
-        let mut cache = self.cache.borrow_mut();
-        let mut run = vec![*address];
-        if cache.has_room(API_READ_AHEAD_PAGES * PAGE_BYTES) {
-            let ahead = RecordScan::new(id).ahead(&view.pages, &mut cache, API_READ_AHEAD_PAGES, false);
-            let mut end = address.offset() + address.length() as u64;
-            for next in ahead.iter().skip_while(|page| *page != address).skip(1) {
-                if next.offset() != end {
-                    break;
-                }
-                end += next.length() as u64;
-                run.push(*next);
-            }
-        }
-        run
+    fn run_with(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
+        let cache = self.cache.borrow();
+        let has_room = cache.has_room(API_READ_AHEAD_PAGES * PAGE_BYTES);
+        let around = has_room.then(|| view.pages.leaves_around(&cache, id, API_READ_AHEAD_PAGES));
+        around
+            .filter(|run| run.contains(address))
+            .unwrap_or_else(|| vec![*address])
     }
 
     /// Loads pages at the same time. They come into the cache in their order, so that a small one has the last ones.

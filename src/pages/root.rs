@@ -169,6 +169,34 @@ impl Root {
         Ok(found.map(|(leaf, index, extent)| Record { leaf, index, extent }))
     }
 
+    /// The leaf of a record, and neighbours that the cache lacks and one read of `count` pages brings, in the order of
+    /// the file. Neighbours are fixed groups, so that random reads leave no short runs. None if the way is not cached.
+    pub fn leaves_around(&self, cache: &PageCache, id: RecordId, count: usize) -> Vec<PageAddress> {
+        let Some((parent, index)) = self.parent_of(cache, &id.encode()) else {
+            return Vec::new();
+        };
+        let leaf = |index| parent.child(index).1.address(TreeId::Records as u8, 0);
+        let comes_along = |other: &usize| {
+            let is_in_line = leaf(*other).number as usize + index == leaf(index).number as usize + other;
+            other / count == index / count && is_in_line && !cache.contains(&leaf(*other))
+        };
+        let first = (0..index).rev().take_while(comes_along).last();
+        let last = (index + 1..parent.count()).take_while(comes_along).last();
+        (first.unwrap_or(index)..=last.unwrap_or(index)).map(leaf).collect()
+    }
+
+    /// The node above the leaf of a record's key, and the leaf's place in it.
+    fn parent_of<'c>(&self, cache: &'c PageCache, key: &[u8]) -> Option<(Node<'c>, usize)> {
+        let start = self.inner.trees[TreeId::Records as usize];
+        let (mut child, mut found) = (start.root?, None);
+        for level in (1..start.height).rev() {
+            let node = Node::new(cache.peek(&child.address(TreeId::Records as u8, level))?.bytes());
+            let index = node.child_index(key);
+            (child, found) = (node.child(index).1, Some((node, index)));
+        }
+        found
+    }
+
     /// The value of a key of a small tree.
     pub fn get(&self, cache: &mut PageCache, tree: TreeId, key: &[u8]) -> Result<Option<TreeValue>, ReadFailure> {
         assert_ne!(tree, TreeId::Records, "records are read by `record`");

@@ -33,7 +33,7 @@ impl Budget {
             0 => (memory_of_this_machine() / 2).max(MEMORY_BUDGET_MIN),
             bytes => bytes,
         };
-        Budget::shares(total, config.max_request_bytes)
+        Budget::shares(total, config.max_request_bytes, config.quota_bytes)
     }
 
     /// What there is to be said of the budget that was asked for, if the machine has less.
@@ -41,7 +41,7 @@ impl Budget {
         beyond(config.memory_budget, memory_of_this_machine())
     }
 
-    fn shares(total: u64, max_request_bytes: usize) -> Budget {
+    fn shares(total: u64, max_request_bytes: usize, quota: Option<u64>) -> Budget {
         let share = |parts: u64| usize::try_from(total / 32 * parts).unwrap_or(usize::MAX);
         let message = max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let unstored = (share(3) as u64).min(UNSTORED_BYTES_MAX);
@@ -55,10 +55,14 @@ impl Budget {
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
             index_max: share(7),
         };
+        // Three parts, and what the window and the changes can't use of their thirteen. Each core has a cache of its
+        // own, so without the quota many cores would hold the store many times.
+        let for_pages = share(16) - log_core.window - 2 * unstored as usize;
+        let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
         Budget {
             total,
             log_core,
-            page_caches: share(3).min(PAGE_CACHE_BYTES_MAX),
+            page_caches: for_pages.min(store.max(PAGE_CACHE_BYTES_MAX)),
             answers: share(2).max(message),
             requests: share(1).max(message),
             reads: share(4).max(message.saturating_mul(2)),
@@ -110,10 +114,19 @@ mod tests {
     #[test]
     fn the_shares_are_the_budget() {
         for total in [MEMORY_BUDGET_MIN, 256 << 20, 512 << 20, 8 << 30, 1 << 40] {
-            let budget = Budget::shares(total, REQUEST);
+            let budget = Budget::shares(total, REQUEST, Some(u64::MAX));
             assert!(sum(&budget) <= total, "{total}: {budget:?}");
             assert!(budget.log_core.checkpoint_at < budget.log_core.unstored_max);
         }
+    }
+
+    #[test]
+    fn page_caches_take_what_is_left_up_to_the_quota() {
+        let mebibytes = |total, quota| Budget::shares(total, REQUEST, quota).page_caches >> 20;
+        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), 24);
+        assert_eq!(mebibytes(12 << 30, Some(2 << 30)), 2048);
+        assert_eq!(mebibytes(12 << 30, Some(8 << 30)), 6144 - 96 - 512);
+        assert_eq!(mebibytes(12 << 30, None), 1024);
     }
 
     #[test]
@@ -129,7 +142,7 @@ mod tests {
 
     #[test]
     fn large_messages_find_room_in_any_budget() {
-        let budget = Budget::shares(MEMORY_BUDGET_MIN, 100 << 20);
+        let budget = Budget::shares(MEMORY_BUDGET_MIN, 100 << 20, None);
         for share in [
             budget.requests,
             budget.answers,

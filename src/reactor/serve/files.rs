@@ -1,5 +1,6 @@
 //! Positional reads of a file from a serve core, without a copy and without blocking it.
 
+use super::notify::Notify;
 use super::waits;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{DiskError, OpenMode};
@@ -7,12 +8,11 @@ use crate::limits::{DISK_CONTINUATIONS, PAGE_READS_IN_FLIGHT};
 use crate::reactor::disk::{OpenFile, Progress, after_read, open};
 use crate::reactor::stall;
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 use std::time::Instant;
 
 /// An open file for readers on any serve core. It stays what it is when another takes its name.
@@ -41,8 +41,15 @@ pub struct PageFileReader {
 #[derive(Default)]
 struct Places {
     taken: Cell<usize>,
-    /// Tasks that wait for one.
-    queue: RefCell<Vec<Waker>>,
+    /// Reads that wait for one, the oldest first.
+    queue: RefCell<VecDeque<Weak<Waiter>>>,
+}
+
+/// A read that waits. It is handed a place, which goes on to the next if the read is given up.
+#[derive(Default)]
+struct Waiter {
+    place: Cell<Option<Place>>,
+    handed: Notify,
 }
 
 thread_local! {
@@ -109,23 +116,52 @@ struct Place(Rc<Places>);
 impl Place {
     async fn take() -> Place {
         let places = PLACES.with(Rc::clone);
-        poll_fn(|context| {
-            if places.taken.get() < PAGE_READS_IN_FLIGHT {
-                return Poll::Ready(());
-            }
-            places.queue.borrow_mut().push(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
-        places.taken.set(places.taken.get() + 1);
-        Place(places)
+        if places.taken.get() < PAGE_READS_IN_FLIGHT {
+            places.taken.set(places.taken.get() + 1);
+            return Place(places);
+        }
+        let waiter = Rc::<Waiter>::default();
+        places.queue.borrow_mut().push_back(Rc::downgrade(&waiter));
+        waiter.handed.notified().await;
+        waiter.place.take().expect("a waiter is woken with its place")
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.0.taken.set(self.0.taken.get() - 1);
-        // All of them: one that was woken and then dropped would keep the others waiting.
-        self.0.queue.take().into_iter().for_each(Waker::wake);
+        let places = &self.0;
+        let mut queue = std::iter::from_fn(|| places.queue.borrow_mut().pop_front());
+        match queue.find_map(|waiter| waiter.upgrade()) {
+            Some(next) => {
+                next.place.set(Some(Place(places.clone())));
+                next.handed.notify();
+            }
+            None => places.taken.set(places.taken.get() - 1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[test]
+    fn places_go_to_the_oldest_that_still_waits_and_none_is_lost() {
+        let all_free = || std::iter::from_fn(|| Place::take().now_or_never()).collect::<Vec<_>>();
+        let mut taken = all_free();
+        let [gone, woken, mut older, mut newer] = [(); 4].map(|()| {
+            let mut waiting = Box::pin(Place::take());
+            assert!(waiting.as_mut().now_or_never().is_none());
+            waiting
+        });
+        drop(gone);
+        taken.pop();
+        assert!(older.as_mut().now_or_never().is_none());
+        drop(woken);
+        assert!(newer.as_mut().now_or_never().is_none());
+        assert!(older.now_or_never().is_some());
+        drop((taken, newer));
+        assert_eq!(all_free().len(), PAGE_READS_IN_FLIGHT);
     }
 }
