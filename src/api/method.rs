@@ -1,6 +1,6 @@
 //! The table of methods: which call a path names, and what answers it.
 
-use crate::grpc::Status;
+use crate::grpc::{Request, Status};
 
 /// Hands the table of methods to a macro. One line a call: its name here, service and name in its path, who may call it
 /// while authentication is on ([`Permission`]), and what answers it, which is a function of a
@@ -124,8 +124,16 @@ macro_rules! define {
                 }
             }
 
-            /// The method of a path.
-            pub fn find(service: &str, name: &str) -> Result<Method, Status> {
+            /// The method of a call. Its path is taken apart only to say what is wrong with it.
+            pub fn of(request: &Request<'_>) -> Result<Method, Status> {
+                let path = request.path();
+                $(if path == concat!("/", $service, "/", $name).as_bytes() {
+                    return Ok(Method::$variant);
+                })*
+                request.method().and_then(|(service, name)| Method::find(service, name))
+            }
+
+            fn find(service: &str, name: &str) -> Result<Method, Status> {
                 match (service, name) {
                     $(($service, $name) => Ok(Method::$variant),)*
                     _ if Method::ALL.iter().any(|method| method.path().0 == service) => {

@@ -76,6 +76,11 @@ impl<'a> Metadata<'a> {
             .map(|(_, value)| value)
     }
 
+    /// All fields as they came, gRPC's own among them and nothing decoded: for who picks a few by name.
+    pub fn as_sent(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.headers.iter()
+    }
+
     /// All pairs in the order of arrival, a key as often as it was sent.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Cow<'a, [u8]>)> + use<'a> {
         let fields = self.headers.iter().filter(|(name, _)| !is_reserved(name));

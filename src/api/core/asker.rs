@@ -6,7 +6,7 @@ use crate::access::{AccessError, Asker, Permissions, User};
 use crate::api::error;
 use crate::api::method::Permission;
 use crate::api::signed_tokens::SignedTokens;
-use crate::grpc::{Metadata, Status};
+use crate::grpc::Status;
 use crate::limits::access::CREDENTIALS_KEPT;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
@@ -59,22 +59,9 @@ impl Default for Shown {
 }
 
 impl Shown {
-    /// What a call shows by its metadata, and its connection by a certificate.
-    pub fn credentials(
-        &mut self,
-        metadata: &Metadata<'_>,
-        common_name: Option<&Rc<str>>,
-        now_s: u64,
-    ) -> Rc<Credentials> {
-        let (mut token, mut authorization) = (None, None);
-        for (name, value) in metadata.iter() {
-            match name {
-                b"token" => _ = token.get_or_insert(value),
-                b"authorization" => _ = authorization.get_or_insert(value),
-                _ => {}
-            }
-        }
-        let Some(text) = token.or(authorization) else {
+    /// What a call shows by a token, and its connection by a certificate.
+    pub fn credentials(&mut self, token: Option<&[u8]>, common_name: Option<&Rc<str>>, now_s: u64) -> Rc<Credentials> {
+        let Some(text) = token else {
             return match common_name {
                 None => self.none.clone(),
                 name => Rc::new(Credentials {
@@ -83,7 +70,7 @@ impl Shown {
                 }),
             };
         };
-        let text = text.strip_prefix(b"Bearer ").unwrap_or(&text);
+        let text = text.strip_prefix(b"Bearer ").unwrap_or(text);
         let letters = text
             .iter()
             .take(4)

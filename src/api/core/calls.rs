@@ -60,7 +60,7 @@ pub struct CallState {
 
 impl CallState {
     /// That of a call that begins now.
-    pub(super) fn new(call: Call, method: Method, now: Duration) -> CallState {
+    pub(super) fn new(call: Call, method: Method, now: Duration, credentials: Rc<Credentials>) -> CallState {
         CallState {
             call,
             method,
@@ -77,7 +77,7 @@ impl CallState {
             has_version: true,
             wants_leader: false,
             traced: None,
-            credentials: Rc::default(),
+            credentials,
             watcher: None,
         }
     }

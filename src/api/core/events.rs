@@ -9,7 +9,7 @@ use super::spans::Traced;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::response::Offer;
-use crate::grpc::{Code, Request as GrpcRequest, Status};
+use crate::grpc::{Code, Metadata, Request as GrpcRequest, Status};
 use crate::http::http1;
 use crate::net::{Call, ClientInfo, Exchange, Handler, Net};
 use crate::peers::transport::Transport;
@@ -38,6 +38,32 @@ pub enum Head {
     Refused(Status),
 }
 
+/// The metadata that etcd looks at: of each key the first value.
+#[derive(Default)]
+struct Said<'a> {
+    version: Option<&'a [u8]>,
+    leader: Option<&'a [u8]>,
+    token: Option<&'a [u8]>,
+}
+
+impl<'a> Said<'a> {
+    fn by(metadata: &Metadata<'a>) -> Said<'a> {
+        let (mut said, mut authorization) = (Said::default(), None);
+        for (name, value) in metadata.as_sent() {
+            let first = match name {
+                b"client-api-version" => &mut said.version,
+                b"hasleader" => &mut said.leader,
+                b"token" => &mut said.token,
+                b"authorization" => &mut authorization,
+                _ => continue,
+            };
+            first.get_or_insert(value);
+        }
+        said.token = said.token.or(authorization);
+        said
+    }
+}
+
 /// Tag of a call that is refused at once.
 const REFUSED: u64 = u64::MAX;
 
@@ -45,18 +71,16 @@ impl Handler for ApiCore {
     type Head = Head;
 
     fn head(&mut self, request: &GrpcRequest<'_>, peer: &ClientInfo) -> Head {
-        let method = match request.method().and_then(|(service, name)| Method::find(service, name)) {
+        let method = match Method::of(request) {
             Ok(method) => method,
             Err(status) => return Head::Refused(status),
         };
         if let Some(status) = request.refused_encoding() {
             return Head::Refused(status);
         }
-        let version = request.metadata().get("client-api-version");
-        let has_version = version
-            .as_ref()
-            .is_none_or(|version| std::str::from_utf8(version).is_ok());
-        let wants_leader = request.metadata().get("hasleader").as_deref() == Some(b"true");
+        let Said { version, leader, token } = Said::by(&request.metadata());
+        let has_version = version.is_none_or(|version| std::str::from_utf8(version).is_ok());
+        let wants_leader = leader == Some(b"true");
         if !method.is_unary() {
             if let Err(status) = self.admits_learner(method, None) {
                 return Head::Refused(status);
@@ -67,7 +91,7 @@ impl Handler for ApiCore {
         }
         if has_version {
             let clients = &self.metrics().clients;
-            clients.count(version.as_deref(), !method.is_unary());
+            clients.count(version, !method.is_unary());
         }
         if !method.is_unary()
             && let Err(status) = self.admits_leaderless(wants_leader)
@@ -76,7 +100,7 @@ impl Handler for ApiCore {
         }
         let by_certificate = self.settings.access.users_by_certificate;
         let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
-        let credentials = self.shown.credentials(&request.metadata(), common_name, self.now_s);
+        let credentials = self.shown.credentials(token, common_name, self.now_s);
         let tracer = self.tracer.as_ref();
         Head::Known {
             method,
@@ -105,8 +129,7 @@ impl Handler for ApiCore {
                     has_version,
                     wants_leader,
                     traced,
-                    credentials,
-                    ..CallState::new(call, method, now)
+                    ..CallState::new(call, method, now, credentials)
                 });
                 self.count_started(method);
                 if method == Method::Watch {
