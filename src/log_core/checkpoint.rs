@@ -534,25 +534,19 @@ fn record_id(revision: Revision) -> RecordId {
     }
 }
 
-/// The records that the store lacks. An iterator over an immutable view; the records' bytes are copied when it gets to
-/// them.
+/// The records that the store lacks, of an immutable view.
 fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> + use<> {
-    let mut next = Revision::new(stored_main + 1, 0);
-    std::iter::from_fn(move || {
-        let record = window
-            .scan(next)
-            .next()
-            .filter(|record| record.revision.main <= through_main)?;
-        next = Revision::new(record.revision.main, record.revision.sub + 1);
+    let records = window.map_from(Revision::new(stored_main + 1, 0), |record, block| {
         let fields = record.fields();
-        Some(NewRecord {
+        NewRecord {
             id: record_id(record.revision),
             tombstone: record.tombstone,
-            key: Bytes::copy_from_slice(fields.key),
+            key: block.slice_ref(fields.key),
             create_revision: fields.create_revision,
             version: fields.version,
             lease: fields.lease,
-            value: Bytes::copy_from_slice(fields.value),
-        })
-    })
+            value: block.slice_ref(fields.value),
+        }
+    });
+    records.take_while(move |record| record.id.main <= through_main)
 }

@@ -107,7 +107,8 @@ impl Builder {
         payload: Option<&[u8]>,
         out: &mut Output,
     ) -> Result<(), LimitReached> {
-        let mut bytes = Vec::with_capacity(4 + key.len() + head.len() + OUTSIDE_BYTES);
+        // Exactly, or each entry would be shrunk for its box and leave a crumb in the heap.
+        let mut bytes = Vec::with_capacity(4 + key.len() + head.len() + payload.map_or(0, |_| OUTSIDE_BYTES));
         let Some(payload) = payload else {
             node::encode_leaf_entry(&mut bytes, key, head, None);
             return self.push_leaf_item(

@@ -186,8 +186,9 @@ impl Output {
             return;
         }
         let bytes = used as usize * PAGE_BYTES;
-        let buffer = if used == length {
-            buffer
+        // What waits is counted by its length, so a buffer that is mostly empty does not wait.
+        let buffer = if 2 * used >= length {
+            buffer.with_length(bytes)
         } else {
             let mut shorter = AlignedBuffer::zeroed(bytes);
             shorter.copy_from_slice(&buffer[..bytes]);

@@ -8,6 +8,7 @@ use crate::mvcc::index::append::{AppendBlock, AppendWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::prefetch_bytes;
+use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -161,9 +162,22 @@ impl Block {
         }
     }
 
+    /// The bytes of all records that are readable now, without a copy.
+    pub fn shared(&self) -> Bytes {
+        Bytes::from_owner(Filled(self.bytes.clone()))
+    }
+
     /// Memory the block takes when full, in bytes.
     pub fn capacity(&self) -> usize {
         self.heads.capacity() + self.bytes.capacity()
+    }
+}
+
+struct Filled(Arc<AppendBlock>);
+
+impl AsRef<[u8]> for Filled {
+    fn as_ref(&self) -> &[u8] {
+        self.0.filled()
     }
 }
 

@@ -121,11 +121,42 @@ impl WindowView {
     }
 
     /// The record at exactly this revision as the `key` bucket stores it, to be kept without a copy. It keeps the
-    /// view's blocks alive.
+    /// record's block alive.
     pub fn kept(&self, revision: Revision) -> Option<Bytes> {
-        self.get(revision)?;
-        let view = self.clone();
-        Some(Bytes::from_owner(KeptRecord { view, revision }))
+        let record = self.get(revision)?;
+        Some(
+            self.blocks[self.block_of(revision)]
+                .1
+                .shared()
+                .slice_ref(record.stored()),
+        )
+    }
+
+    /// What `make` makes of each record from `from` on. It also gets the bytes that the record lies in, to keep parts
+    /// of it without a copy.
+    pub fn map_from<T>(self, from: Revision, make: impl Fn(RecordRef<'_>, &Bytes) -> T) -> impl Iterator<Item = T> {
+        let Scan {
+            mut block,
+            mut position,
+            ..
+        } = self.scan(from);
+        let mut shared = None;
+        std::iter::from_fn(move || {
+            let mut scan = Scan {
+                view: &self,
+                block,
+                position,
+            };
+            let record = scan.next()?;
+            if scan.block != block {
+                shared = None;
+            }
+            (block, position) = (scan.block, scan.position);
+            Some(make(
+                record,
+                shared.get_or_insert_with(|| self.blocks[block].1.shared()),
+            ))
+        })
     }
 
     /// Records from `from` on, in revision order.
@@ -161,19 +192,6 @@ impl WindowView {
         }
         let after = self.blocks.partition_point(|(first, _)| *first <= revision);
         after.saturating_sub(1)
-    }
-}
-
-/// A record and the view that it is in.
-struct KeptRecord {
-    view: WindowView,
-    revision: Revision,
-}
-
-impl AsRef<[u8]> for KeptRecord {
-    fn as_ref(&self) -> &[u8] {
-        let record = self.view.get(self.revision);
-        record.expect("a view goes on showing what it has shown").stored()
     }
 }
 
