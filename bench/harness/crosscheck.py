@@ -183,13 +183,16 @@ def measure(server, row, arguments, directory):
         if risen != expected and not (row.kind == "watches" and name == OURS):
             wrong.append(f"{row.name}, {server.name}: {name} was to make {expected} revisions and made {risen}")
     if row.h2load and shutil.which("h2load"):
-        began, used = time.monotonic(), own_cpu()
+        settle([server], 4)
+        began, used, server_used = time.monotonic(), own_cpu(), server.cpu_seconds()
         rate = others.h2load(server, *row.h2load, arguments.seconds, directory)
         busy = (own_cpu() - used) / (time.monotonic() - began)
         if rate is None:
             wrong.append(f"{row.name}, {server.name}: h2load saw a failure")
         else:
-            found["h2load"] = {"rate": rate, "busy": busy}
+            calls = rate * max(1, round(arguments.seconds))
+            server_cpu_us = 1e6 * (server.cpu_seconds() - server_used) / calls
+            found["h2load"] = {"rate": rate, "busy": busy, "server_cpu_us": server_cpu_us}
     return found, wrong
 
 

@@ -100,13 +100,13 @@ PUT = Scenario(
     "put",
     "Durable puts, 512 in flight",
     "put",
-    goals=(Goal("rate", at_least=12), Goal("server_cpu_us", at_most=1 / 15)),
+    goals=(Goal("rate", at_least=20), Goal("server_cpu_us", at_most=1 / 20)),
 )
 GET = Scenario(
     "get",
     "Linearizable gets, 512 in flight",
     "get",
-    goals=(Goal("rate", at_least=12), Goal("server_cpu_us", at_most=1 / 15)),
+    goals=(Goal("rate", at_least=20), Goal("server_cpu_us", at_most=1 / 40)),
 )
 # Of ringd without io_uring.
 EPOLL_GOALS = ((PUT, Goal("rate", at_least=6)), (GET, Goal("rate", at_least=6)))

@@ -23,8 +23,8 @@ STAGES = {
     "index": r"ringd::mvcc::index",
     "event window, watches": r"ringd::mvcc::",
     "HTTP/2, gRPC, connections, requests' decoding": r"ringd::(http|grpc|net|proto)|prost::",
-    "dispatch, state machine, leases": r"ringd::(api|state|limits)",
-    "raft": r"ringd::raft|\braft(_proto)?::",
+    "dispatch, state machine, leases": r"ringd::(api|state|limits|log_core|server|metrics|access)",
+    "raft": r"ringd::consensus|\braft(_proto)?::",
     "log and page store": r"ringd::(wal|pages|io)",
     "mailboxes and executor": r"ringd::reactor|io_uring::|core::task",
 }
@@ -36,7 +36,7 @@ KERNEL = {
     r"|clockevents|timer|schedul|update_load|io_(cqring|uring|submit|wq|poll|issue|req|run|async|task)",
     "kernel: interrupts, return to user mode": r"irq|apic|ipi|interrupt|sysvec|exit_to_user|entry_SYSCALL|syscall|swapgs",
 }
-REST = "kernel: the rest, and what is not named"
+REST = "the rest, of the program and the kernel"
 DEEP = ("--connections", 16, "--streams", 32)
 # Title: the load and its flags.
 WORK = {

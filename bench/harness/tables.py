@@ -10,6 +10,15 @@ from .summary import asked, reached
 
 PERF = ROOT / "PERF.md"
 # The scripts whose results it shows, by the folder in target/ that they are in.
+# The tables of PERF.md that have a command of their own, by what only that command has in it.
+OWN_TABLES = {
+    "--tls": "Calls with TLS",
+    "scripts/overload": "Overload",
+    "scripts/backup": "A backup beside puts",
+    "scripts/growth": "One, ten and thirty million keys",
+    "scripts/stages": "CPU by stage",
+    "scripts/executors": "One job on several runtimes",
+}
 MEASURED_BY = ("compare", "overload", "backup", "growth", "stages", "executors")
 
 
@@ -254,9 +263,22 @@ def markdown(results):
 def update_perf(perf=PERF, target=TARGET):
     """Writes the figures of the commit that was compared last into PERF.md; returns the commands they are from."""
     found = latest_results(target)
-    text = replaced(perf.read_text(), "machine", machine_part(found))
-    perf.write_text(replaced(text, "figures", figures_part(found)))
+    text, figures = perf.read_text(), figures_part(found)
+    commands, kept = not_measured_again(text, figures)
+    text = replaced(text, "machine", "\n".join([machine_part(found), *commands]))
+    perf.write_text(replaced(text, "figures", "\n\n".join([figures, *kept])))
     return [results["settings"]["command"] for every in found.values() for results in every]
+
+
+def not_measured_again(text, figures):
+    """The tables of a PERF.md that the new figures lack, and before them the rows of their commands."""
+    commands, kept = [], []
+    for mark, title in OWN_TABLES.items():
+        table = re.search(rf"^### {title}\n(\n\|.*)+", text, re.MULTILINE)
+        if table and f"### {title}\n" not in figures:
+            commands += re.findall(rf"^\| `[^`]*{mark}.*", text, re.MULTILINE)
+            kept.append(table[0])
+    return commands, kept
 
 
 def latest_results(target):
@@ -308,21 +330,21 @@ def run_row(results):
 
 def figures_part(found):
     tables = []
-    for title, with_tls in (("Calls", False), ("Calls with TLS", True)):
+    for title, with_tls in (("Calls", False), (OWN_TABLES["--tls"], True)):
         runs = [results for results in found["compare"] if results["settings"].get("tls", False) == with_tls]
         if runs:
             whole = summary.merged(runs)
             tables.append((title, work_headings(whole), work_rows(whole)))
             tables += [] if with_tls else beside_calls(whole)
     for results in found["overload"]:
-        tables.append(("Overload", ["", *summary.servers(results)], overload_rows(results)))
+        tables.append((OWN_TABLES["scripts/overload"], ["", *summary.servers(results)], overload_rows(results)))
     for results in found["backup"]:
-        tables.append(("A backup beside puts", ["", *results["found"]], backup_rows(results)))
+        tables.append((OWN_TABLES["scripts/backup"], ["", *results["found"]], backup_rows(results)))
     for results in found["growth"]:
-        tables.append(("One, ten and thirty million keys", GROWTH_HEADINGS, growth_rows(results)))
+        tables.append((OWN_TABLES["scripts/growth"], GROWTH_HEADINGS, growth_rows(results)))
     parts = [f"### {title}\n\n{markdown_table(headings, lines)}" for title, headings, lines in tables if lines]
-    parts += [f"### CPU by stage\n\n{stages.table(results['found'])}" for results in found["stages"]]
-    parts += [f"### One job on several runtimes\n\n{executors_table(results)}" for results in found["executors"]]
+    parts += [f"### {OWN_TABLES['scripts/stages']}\n\n{stages.table(results['found'])}" for results in found["stages"]]
+    parts += [f"### {OWN_TABLES['scripts/executors']}\n\n{executors_table(results)}" for results in found["executors"]]
     return "\n\n".join(parts)
 
 

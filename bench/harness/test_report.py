@@ -418,6 +418,16 @@ class PerfMd(unittest.TestCase):
         self.assertIn("| index | 1.00 |", text)
         self.assertIn("| Durable writes | ringd | 5 000/s |", text)
 
+    def test_a_table_that_was_not_measured_again_stays_with_its_command(self):
+        self.keep(stored())
+        found = {"put": [stages.shares("9% [.] ringd::mvcc::index::get"), 1.0]}
+        self.keep({**stored(), "found": found}, "stages", command="scripts/stages --keys 7")
+        self.written()
+        next(self.target.glob("stages/*/results.json")).unlink()
+        text = self.written()
+        self.assertIn("| index | 1.00 |", text)
+        self.assertEqual(re.findall(r"^\| `(scripts/stages.*)`", text, re.MULTILINE), ["scripts/stages --keys 7"])
+
     def test_nothing_measured_and_no_region_are_told(self):
         with self.assertRaisesRegex(Failure, "run scripts/compare.sh first"):
             self.written()
