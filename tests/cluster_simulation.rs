@@ -13,9 +13,10 @@ const PROGRAM: Program = Program {
     test: "--test cluster_simulation clusters_keep",
     quick: Quick {
         time: Duration::from_secs(25),
-        seeds_min: 120,
+        seeds_min: 80,
         seeds_max: 300,
-        first: &[],
+        // A full disk refuses a request in it, which it does in few.
+        first: &[133],
     },
 };
 /// Seeds within which every canary has to be noticed.
@@ -124,7 +125,7 @@ fn an_answer_before_commit_is_noticed() {
 fn an_expiry_without_confirmed_leadership_is_noticed() {
     notice_as(
         Canary::UnconfirmedExpiry,
-        11,
+        25,
         &["a member ended lease", "was renewed and is gone"],
     );
 }

@@ -5,6 +5,12 @@ use std::ops::{Deref, DerefMut};
 /// Alignment of address, offset and length that every device ringd supports accepts for O_DIRECT.
 pub const ALIGNMENT: usize = 4096;
 
+/// Whether all bytes are zero. As a comparison it is fast in builds for tests, too, which look at whole segments.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; ALIGNMENT] = [0; ALIGNMENT];
+    bytes.chunks(ALIGNMENT).all(|piece| *piece == ZEROS[..piece.len()])
+}
+
 /// A zeroed, owned, 4096-byte aligned buffer whose length is a multiple of 4096.
 pub struct AlignedBuffer {
     /// Over-allocated by one alignment and never grown, so that the aligned part stays where it is.

@@ -6,6 +6,7 @@
 //! unsynced writes are dropped, torn and reordered. A sector itself is never a mixture of old and new bytes. Names that
 //! were created, renamed or removed since their directory was synced are kept or lost likewise, a rename as a whole.
 
+use super::buffer::is_zero;
 use super::volume::{Contents, Inode, InodeId, ROOT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +63,7 @@ pub enum Change {
 impl Change {
     /// A write of `bytes`.
     pub fn write(offset: u64, bytes: &[u8]) -> Change {
-        if bytes.iter().all(|&byte| byte == 0) {
+        if is_zero(bytes) {
             let length = bytes.len() as u64;
             Change::Zeros { offset, length }
         } else {

@@ -4,7 +4,7 @@
 //! are `faulty`'s. Contents are kept in blocks of 4096 bytes that are shared between clones, and blocks of zeros cost
 //! no memory, so that a clone of a whole volume per crash point is cheap.
 
-use super::buffer::{ALIGNMENT, AlignedBuffer};
+use super::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use super::disk::{DiskError, FileId, OpenMode, Operation, Outcome};
 use std::collections::BTreeMap;
 use std::io;
@@ -135,11 +135,6 @@ impl Contents {
         self.read(0, &mut bytes);
         bytes
     }
-}
-
-/// Whether all bytes are zero.
-fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|&byte| byte == 0)
 }
 
 /// Cuts `offset..offset + length` at block boundaries: calls with the block, the offset within it, and the piece's

@@ -12,6 +12,7 @@
 //! * `P` **padding** to the end of a block.
 
 use super::record::{RawRecord, RecordKind, number_length};
+use crate::io::buffer::is_zero;
 
 /// Bytes of the length field.
 pub const FRAME_HEADER: usize = 8;
@@ -24,8 +25,6 @@ const FORMAT_TAG: u8 = b'F';
 const FORMAT_VERSION: u8 = 1;
 const MARK_TAG: u8 = b'M';
 const PADDING_TAG: u8 = b'P';
-/// Bytes looked at together in a search for what is not zero.
-const ZERO_PIECE: usize = 4096;
 /// A mark's record is this long at most: kind, checksum of up to 5 bytes, 5 bytes of data.
 const MARK_RECORD_MAX: u64 = 2 + 6 + 2 + 5;
 
@@ -231,12 +230,6 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
             torn: is_torn(bytes, position),
         },
     }
-}
-
-/// Whether there are only zeros. Looks at many bytes at once: what a segment has made ahead is long.
-pub fn is_zero(bytes: &[u8]) -> bool {
-    let any = |piece: &[u8]| piece.iter().fold(0, |any, byte| any | byte);
-    bytes.chunks(ZERO_PIECE).all(|piece| any(piece) == 0)
 }
 
 /// Whether a part of the frame at `position` that lies in one sector is all zeros, as when its sector was never

@@ -7,13 +7,13 @@
 
 pub(super) mod repair;
 
-use super::frame::{MarkKey, is_zero};
+use super::frame::MarkKey;
 use super::readback::Positions;
 use super::record::{Entry, HardState, Malformed, Metadata, RecordKind, Snapshot};
 use super::segment::{Damage, Live, Place, Scanned, SegmentName, scan, write_head};
 use super::writer::Writer;
 use super::{Error, Options};
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
+use crate::io::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::{WAL_PIECE_BYTES, WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
 use repair::{Repair, cut, write_again};

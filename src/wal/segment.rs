@@ -1,8 +1,8 @@
 //! A segment: its name, its head, and reading one from its bytes.
 
-use super::frame::{ChecksumUse, Frame, FrameWriter, MarkKey, find_mark, is_mark, is_torn, is_zero, read_frame};
+use super::frame::{ChecksumUse, Frame, FrameWriter, MarkKey, find_mark, is_mark, is_torn, read_frame};
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
-use crate::io::buffer::ALIGNMENT;
+use crate::io::buffer::{ALIGNMENT, is_zero};
 use crate::io::disk::FileId;
 
 /// The extension of segments.

@@ -1,6 +1,7 @@
 //! The log core on a disk in memory: proposals, restarts, checkpoints, compactions, leases.
 
 mod cluster;
+mod leases;
 mod logged;
 mod memory;
 mod readers;
@@ -126,10 +127,16 @@ impl<D: Disk> Bench<D> {
 
     /// Turns until nothing more happens at this time; what was answered.
     fn settle(&mut self) -> Vec<Reply> {
+        let mut generation = self.core.pages().root().generation();
         let mut replies = Vec::new();
         let mut completions = Vec::new();
         loop {
             let busy = self.core.turn(&mut self.disk, self.now).unwrap();
+            // A guard of another test's thread would keep the old root's pages for any length of this test's time.
+            let newest = self.core.pages().root().generation();
+            if std::mem::replace(&mut generation, newest) != newest {
+                self.core.state().index().wait_for_guards();
+            }
             replies.extend(self.core.take_replies().map(|(_, reply)| reply));
             if !self.is_stalled {
                 self.disk.poll(&mut completions);
@@ -361,46 +368,6 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
 }
 
 #[test]
-fn leases_expire_through_the_log() {
-    let mut bench = Bench::new(boot());
-    let grant = LeaseGrantRequest { ttl: 5, id: 77 };
-    bench.apply(InternalRaftRequest {
-        lease_grant: Some(grant),
-        ..Default::default()
-    });
-    let put = PutRequest {
-        key: "leased".into(),
-        lease: 77,
-        ..Default::default()
-    };
-    bench.apply(InternalRaftRequest {
-        put: Some(put),
-        ..Default::default()
-    });
-    bench.now += Duration::from_secs(4);
-    bench.core.handle(0, Request::Renew { token: 900, id: 77 }, bench.now);
-    let replies = bench.settle();
-    assert!(
-        replies.iter().any(|reply| matches!(
-            reply,
-            Reply::Renewed {
-                token: 900,
-                ttl_s: Some(5),
-                ..
-            }
-        )),
-        "{replies:?}"
-    );
-    bench.now += Duration::from_secs(4);
-    bench.settle();
-    assert!(bench.revision_of("leased").is_some());
-    bench.now += Duration::from_secs(2);
-    bench.settle();
-    assert_eq!(bench.revision_of("leased"), None);
-    assert_eq!(bench.core.state().readable().revision, 3);
-}
-
-#[test]
 fn a_full_quota_raises_nospace_and_refuses_writes() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(1);
@@ -554,46 +521,4 @@ fn the_leader_compacts_by_itself() {
     bench.now = Duration::from_secs(903);
     bench.settle();
     assert_eq!(compacted(&bench), 10);
-}
-
-#[test]
-fn what_is_left_of_a_lease_outlives_a_restart_and_a_renewal_gives_all_of_it() {
-    let boot = || Boot {
-        lessor: LessorConfig {
-            checkpoint_interval: Some(Duration::from_secs(300)),
-            ..LessorConfig::default()
-        },
-        ..boot()
-    };
-    let mut bench = Bench::new(boot());
-    let grant = LeaseGrantRequest { id: 5, ttl: 1000 };
-    bench.apply(InternalRaftRequest {
-        lease_grant: Some(grant),
-        ..Default::default()
-    });
-    bench.now = Duration::from_secs(301);
-    bench.settle();
-    let left = |bench: &Bench| {
-        let lease = bench.core.state().lessor().time_to_live(5, false, bench.now);
-        lease.expect("the lease").remaining_s.expect("a leader knows")
-    };
-    assert_eq!(left(&bench), 699);
-    let mut bench = bench.restart(boot());
-    assert_eq!(left(&bench), 699);
-    bench.core.handle(0, Request::Renew { token: 9, id: 5 }, bench.now);
-    let replies = bench.settle();
-    let renewed = |reply: &Reply| {
-        matches!(
-            reply,
-            Reply::Renewed {
-                token: 9,
-                ttl_s: Some(1000),
-                ..
-            }
-        )
-    };
-    assert!(replies.iter().any(renewed), "{replies:?}");
-    assert_eq!(left(&bench), 1000);
-    let bench = bench.restart(boot());
-    assert_eq!(left(&bench), 1000);
 }
