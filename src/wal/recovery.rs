@@ -229,8 +229,8 @@ pub fn recover<D: Disk + ?Sized>(
         disk.call(Operation::Close { file: segment.file })?;
     }
     let scanned = read_segment(&last, previous, &mut log)?;
-    check_length(&last, &scanned, &options)?;
     let repair = cut(&mut last, &scanned, &options)?;
+    check_length(&last, &scanned, &options)?;
     let Some(metadata) = log.metadata else {
         return Err(Error::Corrupt {
             path: last.path,
@@ -403,11 +403,11 @@ fn read_segment(segment: &Segment, previous: Option<(SegmentName, u32)>, log: &m
     }
 }
 
-/// Refuses a last segment that was cut where a record ends: its records are sound, and what followed them is lost. One
+/// Refuses a last segment that lacks its end: what is left may look sound or torn, and what followed is lost. One
 /// of ours has its whole length before it gets its name; etcd cuts its own.
 fn check_length(segment: &Segment, scanned: &Scanned, options: &Options) -> Result<(), Error> {
     let length = segment.bytes.len() as u64;
-    if scanned.key.is_none() || scanned.damage.is_some() || length >= options.segment_bytes {
+    if scanned.key.is_none() || length >= options.segment_bytes {
         return Ok(());
     }
     Err(Error::Corrupt {

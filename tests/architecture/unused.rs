@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 /// What tests look at, or build with, and nothing else does. May only shrink.
 const FOR_TESTS: &[&str] = &[
     "grpc::request::encode_binary",
-    "grpc::request::is_reserved",
     "http::connection::send::has_output",
     "http::stream::from_u64",
     "io::faulty::after_power_cut",

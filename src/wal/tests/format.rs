@@ -408,3 +408,32 @@ fn entries_are_read_back_as_they_count_now() {
     assert!(reading.operation().is_none());
     assert!(error.contains(&path.display().to_string()), "{error}");
 }
+
+#[test]
+fn a_last_segment_that_lacks_its_end_is_refused_wherever_it_ends() {
+    for pad_batches in [false, true] {
+        let options = Options {
+            pad_batches,
+            ..options()
+        };
+        let mut bench = Bench::new(FaultyDisk::new(1), options.clone());
+        for index in 1..=3 {
+            bench.put(1, index, 3000);
+            bench.flush();
+        }
+        bench.settle();
+        for length in (512..SEGMENT).step_by(512) {
+            let mut disk = bench.disk.clone();
+            let (file, _) = disk
+                .open(&bench.segment_path(0), crate::io::disk::OpenMode::Existing)
+                .unwrap();
+            disk.call(crate::io::disk::Operation::Truncate { file, length })
+                .unwrap();
+            let recovered = recover(&mut disk, Path::new(DIRECTORY), options.clone(), 0, 0);
+            assert!(
+                matches!(recovered, Err(Error::Corrupt { .. })),
+                "{length} bytes, padded: {pad_batches}"
+            );
+        }
+    }
+}
