@@ -230,7 +230,9 @@ pub fn recover<D: Disk + ?Sized>(
     }
     let scanned = read_segment(&last, previous, &mut log)?;
     let repair = cut(&mut last, &scanned, &options)?;
-    check_length(&last, &scanned, &options)?;
+    if scanned.key.is_some() {
+        check_length(&last, &options)?;
+    }
     let Some(metadata) = log.metadata else {
         return Err(Error::Corrupt {
             path: last.path,
@@ -304,6 +306,10 @@ fn open_last<D: Disk + ?Sized>(
                 offset: 0,
                 reason: "the only segment is empty".to_string(),
             });
+        }
+        // Without syncs a power cut can leave a name without its file's length.
+        if !options.unsafe_no_fsync {
+            check_length(&segment, options)?;
         }
         disk.call(Operation::Close { file: segment.file })?;
         disk.call(Operation::Remove { path: segment.path })?;
@@ -405,9 +411,9 @@ fn read_segment(segment: &Segment, previous: Option<(SegmentName, u32)>, log: &m
 
 /// Refuses a last segment that lacks its end: what is left may look sound or torn, and what followed is lost. One
 /// of ours has its whole length before it gets its name; etcd cuts its own.
-fn check_length(segment: &Segment, scanned: &Scanned, options: &Options) -> Result<(), Error> {
+fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
     let length = segment.bytes.len() as u64;
-    if scanned.key.is_none() || length >= options.segment_bytes {
+    if length >= options.segment_bytes {
         return Ok(());
     }
     Err(Error::Corrupt {

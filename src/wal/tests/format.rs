@@ -427,8 +427,7 @@ fn a_last_segment_that_lacks_its_end_is_refused_wherever_it_ends() {
             let (file, _) = disk
                 .open(&bench.segment_path(0), crate::io::disk::OpenMode::Existing)
                 .unwrap();
-            disk.call(crate::io::disk::Operation::Truncate { file, length })
-                .unwrap();
+            disk.call(Operation::Truncate { file, length }).unwrap();
             let recovered = recover(&mut disk, Path::new(DIRECTORY), options.clone(), 0, 0);
             assert!(
                 matches!(recovered, Err(Error::Corrupt { .. })),

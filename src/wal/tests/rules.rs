@@ -328,6 +328,11 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
         let mode = crate::io::disk::OpenMode::CreateNew;
         let (file, _) = bench.disk.open(&path, mode).unwrap();
         bench.disk.call(Operation::Truncate { file, length }).unwrap();
+        if length == 0 {
+            // No crash leaves that, but a copy to a full disk does.
+            assert_eq!(refusal(&mut bench.disk).0, path);
+            continue;
+        }
         let recovered = reopen(&mut bench.disk, 0).unwrap();
         assert_eq!(recovered.entries.len(), 3);
         assert!(
