@@ -13,10 +13,10 @@ const PROGRAM: Program = Program {
     test: "--test cluster_simulation clusters_keep",
     quick: Quick {
         time: Duration::from_secs(25),
-        seeds_min: 80,
+        seeds_min: 81,
         seeds_max: 300,
-        // A full disk refuses a request in it, which it does in few.
-        first: &[133],
+        // What few have: a snapshot that breaks off, and a full disk that refuses a request.
+        first: &[91, 133],
     },
 };
 /// Seeds within which every canary has to be noticed.
