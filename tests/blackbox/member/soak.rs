@@ -33,6 +33,9 @@ const SAMPLES_PER_COMPACTION: u32 = 20;
 /// written, not with time. A machine that is too slow for that has so many times as long.
 const REVISIONS_PER_SECOND_MIN: i64 = 300;
 const STRETCH_MAX: u32 = 10;
+/// A line through six lows that scatter by 5 MB, as memory does on a busy machine, can rise by chance.
+/// So a run that seems to grow goes on, up to so many times its length: chance evens out, and a leak rises further.
+const LENGTHS_MAX: u32 = 3;
 const WRITERS: u64 = 16;
 const KEYS: u64 = 2000;
 const VALUE_BYTES_MAX: usize = 6000;
@@ -172,18 +175,18 @@ async fn come_and_go(address: String, run: Rc<Run>) {
     }
 }
 
-/// Samples until the run is over, which it says.
+/// Samples for a length of time, or longer until enough is written.
 async fn sample(server: &Server, length: Duration, interval: Duration, run: &Run) -> Vec<Usage> {
     let (began, mut samples) = (Instant::now(), Vec::new());
-    while !run.is_over.get() {
+    loop {
         sleep(interval / SAMPLES_PER_COMPACTION).await;
         samples.push(server.usage());
         let is_written = run.revision.get() >= length.as_secs() as i64 * REVISIONS_PER_SECOND_MIN;
         let elapsed = began.elapsed();
-        run.is_over
-            .set(elapsed >= length && (is_written || elapsed >= length * STRETCH_MAX));
+        if elapsed >= length && (is_written || elapsed >= length * STRETCH_MAX) {
+            return samples;
+        }
     }
-    samples
 }
 
 /// A figure's name, the figure, and its step.
@@ -220,6 +223,26 @@ fn lows(samples: &[Usage], figure: fn(&Usage) -> u64) -> Vec<u64> {
 fn grows(values: &[f64], step: f64) -> bool {
     let (rise, mean) = rise(values);
     rise > (mean * GROWTH_ALLOWED).max(step)
+}
+
+/// The names of the figures that have not leveled off.
+fn growing(samples: &[Usage]) -> Vec<&'static str> {
+    let mut grown = Vec::new();
+    for (name, figure, step) in FIGURES {
+        let lows = lows(samples, figure);
+        // The rest is long enough for a trend to be told from the ups and downs of the store.
+        let values: Vec<f64> = lows[lows.len() / WARM_UP_PART..]
+            .iter()
+            .map(|low| *low as f64)
+            .collect();
+        let (rise, mean) = rise(&values);
+        let most = samples.iter().map(figure).max();
+        println!("{name}: at most {most:?}, lows {lows:?}; after the start {mean:.0} and a rise of {rise:.0}");
+        if grows(&values, step) {
+            grown.push(name);
+        }
+    }
+    grown
 }
 
 #[test]
@@ -260,7 +283,14 @@ fn nothing_grows_without_end() {
         let visitors = tokio::task::spawn_local(come_and_go(address.clone(), run.clone()));
         let interval = (length / COMPACTIONS).min(Duration::from_secs(60));
         let compactor = tokio::task::spawn_local(compact(address.clone(), interval, run.clone()));
-        let samples = sample(&server, length, interval, &run).await;
+        let mut samples = sample(&server, length, interval, &run).await;
+        for _ in 1..LENGTHS_MAX {
+            if growing(&samples).is_empty() {
+                break;
+            }
+            samples.extend(sample(&server, length, interval, &run).await);
+        }
+        run.is_over.set(true);
         for writer in writers {
             writer.await.expect("a writer");
         }
@@ -274,20 +304,6 @@ fn nothing_grows_without_end() {
         assert!(compactions >= COMPACTIONS_MIN && revision > 100, "too little was done");
         samples
     }));
-    let mut grown = Vec::new();
-    for (name, figure, step) in FIGURES {
-        let lows = lows(&samples, figure);
-        // The rest is long enough for a trend to be told from the ups and downs of the store.
-        let values: Vec<f64> = lows[lows.len() / WARM_UP_PART..]
-            .iter()
-            .map(|low| *low as f64)
-            .collect();
-        let (rise, mean) = rise(&values);
-        let most = samples.iter().map(figure).max();
-        println!("{name}: at most {most:?}, lows {lows:?}; after the start {mean:.0} and a rise of {rise:.0}");
-        if grows(&values, step) {
-            grown.push(name);
-        }
-    }
+    let grown = growing(&samples);
     assert!(grown.is_empty(), "still growing: {grown:?}");
 }
