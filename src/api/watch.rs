@@ -91,7 +91,7 @@ fn come_back(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
                 Vec::new()
             }
         };
-        serve::next_turn().await;
+        serve::yield_now().await;
         connections.with(|core, _| {
             // Pages are known by their places, and there are others in the file of the next store.
             let is_same = Arc::ptr_eq(&store, &core.store);

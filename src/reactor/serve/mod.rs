@@ -36,7 +36,7 @@ use self::waits::Sleep;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Adds a task to the calling core. It is scheduled behind what is runnable, never run at once, and runs to its end
 /// whether or not anybody waits for it; it is dropped when the core ends.
@@ -64,21 +64,6 @@ pub async fn yield_now() {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-/// Waits until the core has looked at its sockets, which it does not between tasks that only yield.
-pub async fn next_turn() {
-    let turn = || executor::with(|core| core.activity.turns.get());
-    let began = turn();
-    poll_fn(|context| {
-        if turn() != began {
-            return Poll::Ready(());
-        }
-        // A timer that is due keeps the core awake, and fires behind that look.
-        executor::with(|core| core.timers.wait(Instant::now(), None, context.waker()));
         Poll::Pending
     })
     .await;
