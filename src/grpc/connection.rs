@@ -289,7 +289,8 @@ impl Connection {
         self.call(id)?;
         let call = self.calls.get_mut(id.slot())?.take()?;
         self.assembling -= call.reader.held();
-        if self.http.stream_count() == 0 && self.calls.len() > 64 {
+        // Streams that end together, as with their connection, are all closed before the first call hears of it.
+        if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > 64 {
             self.calls = Vec::new();
         }
         Some(call)

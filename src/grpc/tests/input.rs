@@ -135,3 +135,23 @@ fn a_compressed_message_is_bounded_by_what_it_becomes() {
         );
     }
 }
+
+#[test]
+fn every_call_hears_of_the_end_of_its_connection() {
+    for (count, by_fault) in [(64, false), (65, false), (1000, false), (1000, true)] {
+        let mut caller = caller();
+        for number in 0..count {
+            caller.start(2 * number + 1, &[], false);
+        }
+        match by_fault {
+            true => caller
+                .server
+                .http()
+                .close(crate::http::ErrorCode::PROTOCOL_ERROR, "test"),
+            false => caller.server.http().disconnect(),
+        }
+        let events = std::iter::from_fn(|| caller.server.next_event());
+        let cancelled = events.filter(|event| matches!(event, Event::Cancelled { .. }));
+        assert_eq!(cancelled.count(), count as usize);
+    }
+}

@@ -303,6 +303,11 @@ impl Connection {
         self.streams.len()
     }
 
+    /// Whether events wait to be handed out, as the ends of streams that are closed already.
+    pub fn has_events(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Whether `stream` is still open.
     pub fn is_open(&self, stream: StreamKey) -> bool {
         self.streams.get(stream).is_some()
