@@ -290,10 +290,18 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
         let Some(guess) = guess(low..high, wanted, &key_at) else {
             break;
         };
-        match key_at(guess).cmp(key) {
-            Ordering::Equal => return Ok(guess),
-            Ordering::Less => low = guess + 1,
-            Ordering::Greater => high = guess,
+        // Among separators a key is seldom met, but lies between the guess and its neighbour.
+        let mut at = guess;
+        for _ in 0..2 {
+            match key_at(at).cmp(key) {
+                Ordering::Equal => return Ok(at),
+                Ordering::Less => low = at + 1,
+                Ordering::Greater => high = at,
+            }
+            if low == high {
+                return Err(low..high);
+            }
+            at = at.clamp(low, high - 1);
         }
     }
     Err(low..high)
