@@ -23,6 +23,8 @@ OURS, THEIRS = "ringd", "etcd 3.7.4"
 TOOLS = TARGET / "reference"
 KEYS, QUICK_KEYS = (1_000_000, 10_000_000, 30_000_000), (1_000, 5_000)
 VALUE_BYTES = 256
+# For thirty million keys; the default is half of the machine.
+BUDGET = "--memory-budget=16GiB"
 GETS = ("--connections", 16, "--streams", 32)
 LISTS = ("--connections", 4, "--streams", 1, "--limit", 500)
 # For checkpoints after the fill, and for a server of thirty million keys to begin.
@@ -68,7 +70,7 @@ def measure(server, keys, seconds):
 
 def ours(program, keys, arguments, directory, backup):
     """ringd's figures. Leaves a backup where etcd is to have the same."""
-    server = Server(OURS, program, directory, arguments.loader)
+    server = Server(OURS, (program, BUDGET), directory, arguments.loader)
     try:
         server.await_ready()
         filled = server.load("fill", "--keys", keys, "--value-bytes", VALUE_BYTES)["rate"]
