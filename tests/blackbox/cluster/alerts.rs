@@ -21,8 +21,8 @@ use crate::support::{
     server::{Program, Server},
 };
 
-/// With a quota that no growth comes near.
-const FLAGS: [&str; 2] = ["--metrics=extensive", "--quota-backend-bytes=1099511627776"];
+/// With a quota that no growth comes near, not even a checkpoint's between two scrapes, drawn out to hours.
+const FLAGS: [&str; 2] = ["--metrics=extensive", "--quota-backend-bytes=9000000000000000"];
 /// Longer than the time between two measurements of how long a peer takes to answer.
 const PROBED: Duration = Duration::from_millis(4500);
 
