@@ -24,6 +24,10 @@ pub(super) fn begin<H: Handler>(
     let Some(peer) = net.peer(behalf.connection()) else {
         return Err(cancelled());
     };
+    // Not only at the next tick: who has given up waiting for a lock would get it meanwhile.
+    if matches!(behalf, Behalf::Call(call) if !net.is_open(call)) {
+        return Err(cancelled());
+    }
     if net.locals.len() >= NET_LOCAL_CALLS {
         return Err(Status::new(Code::ResourceExhausted, "too many calls are under way"));
     }

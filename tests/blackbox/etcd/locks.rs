@@ -142,6 +142,28 @@ fn who_has_gone_leaves_no_key() {
     });
 }
 
+#[test]
+fn who_has_just_gone_does_not_get_the_lock() {
+    let server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        for _ in 0..3 {
+            let LockResponse { key, .. } = channel.call(etcd::LOCK, &lock("job")).await.expect("the lock");
+            let mut waiting = channel.stream(etcd::LOCK, &[]).await.expect("a call");
+            waiting.send(&lock("job")).expect("it is sent");
+            wait_for_keys(&channel, "job", 2).await;
+            waiting.cancel();
+            // With this answer the server has heard of it.
+            wait_for_keys(&channel, "other", 0).await;
+            let _: UnlockResponse = channel
+                .call(etcd::UNLOCK, &UnlockRequest { key })
+                .await
+                .expect("its end");
+            wait_for_keys(&channel, "job", 0).await;
+        }
+    });
+}
+
 /// With users on, too, where etcd's key stays until its lease ends.
 #[test]
 fn a_user_who_has_gone_leaves_no_key() {
