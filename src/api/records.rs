@@ -5,8 +5,8 @@
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
-use crate::limits::API_READ_AHEAD_PAGES;
 use crate::limits::pages::PAGE_BYTES;
+use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -95,7 +95,7 @@ impl PageReads {
             .map_err(|corrupt| self.corrupt(&corrupt))
     }
 
-    /// Loads a page that a read of the record `id` missed. While the cache has room the leaves that lie around it come
+    /// Loads a page that a read of the record `id` missed. In a small store the leaves that lie around it come
     /// with it: a longer read costs hardly more than a short one, and who reads here and there comes to those too.
     pub async fn load_ahead(&self, view: &View, address: &PageAddress, id: RecordId) -> Result<(), Unreadable> {
         let run = self.run_with(view, address, id);
@@ -121,8 +121,9 @@ impl PageReads {
     /// The page and the leaves to load with it, each right behind the other in the file.
     fn run_with(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
         let cache = self.cache.borrow();
-        let has_room = cache.has_room(API_READ_AHEAD_PAGES * PAGE_BYTES);
-        let around = has_room.then(|| view.pages.leaves_around(&cache, id, API_READ_AHEAD_PAGES));
+        let is_small = view.pages.bytes_in_use() <= API_READ_AHEAD_STORE_BYTES;
+        let pays = is_small && cache.has_room(API_READ_AHEAD_PAGES * PAGE_BYTES);
+        let around = pays.then(|| view.pages.leaves_around(&cache, id, API_READ_AHEAD_PAGES));
         around
             .filter(|run| run.contains(address))
             .unwrap_or_else(|| vec![*address])

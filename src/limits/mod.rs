@@ -439,6 +439,8 @@ pub const API_DIRECT_ROWS: usize = 16;
 pub const API_WHOLE_ROWS: u64 = 256;
 /// Leaves that one read brings for a short range while the page cache has room.
 pub const API_READ_AHEAD_PAGES: usize = 8;
+/// The largest store in which it does. In a larger one random gets would wait many seconds for the disk's bandwidth.
+pub const API_READ_AHEAD_STORE_BYTES: u64 = 1 << 30;
 /// Pages loaded for a range of so few rows before it goes the way of long ones.
 pub const API_SHORT_LOADS: usize = 4 * API_DIRECT_ROWS;
 /// Rows a task looks at between two yields.
