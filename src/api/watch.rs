@@ -57,6 +57,7 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
     }
     let view = core.index.pin().view().clone();
     core.end_forbidden_watches(net, &view);
+    core.watches.count_others(core.calls_of_turn());
     let metrics = core.settings.metrics.core(core.number);
     let advance = core.watches.advance(net, &view, &core.index, &core.pages, metrics);
     for failure in &advance.failures {
@@ -91,7 +92,7 @@ fn come_back(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
                 Vec::new()
             }
         };
-        serve::yield_now().await;
+        serve::next_turn().await;
         connections.with(|core, _| {
             // Pages are known by their places, and there are others in the file of the next store.
             let is_same = Arc::ptr_eq(&store, &core.store);

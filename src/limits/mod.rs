@@ -260,6 +260,12 @@ pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// Records, events and messages that one call works on for the watches in step, and again for those that lag.
 pub const WATCH_ADVANCE_WORK: usize = 4096;
+/// Bytes of events in one slice for watches that lag: as long to send as a few calls. A message is never cut for it.
+pub const WATCH_SLICE_BYTES: usize = 32 << 10;
+/// They get a slice for each wait of this length, which is more than the sockets need to take one.
+pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
+/// After so many turns without other work they get one more slice in each.
+pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
 /// Watches that one call moves from one set to another.
 pub const WATCH_MOVES: usize = 1024;
 /// Pages of the page store that a batch asks for at once.

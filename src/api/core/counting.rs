@@ -87,6 +87,11 @@ impl ApiCore {
         metrics.page_misses.set(pages.misses);
     }
 
+    /// Calls that have ended in this turn so far.
+    pub(in crate::api) fn calls_of_turn(&self) -> usize {
+        self.calls.ended.len()
+    }
+
     /// The turn is over: what was answered in it goes out now.
     pub(super) fn count_ended(&mut self, now: Duration) {
         let core = self.settings.metrics.core(self.number);

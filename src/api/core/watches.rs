@@ -26,6 +26,8 @@ pub struct Watches {
     streams: usize,
     /// Whether the hub is to be advanced at the end of this turn.
     is_due: bool,
+    /// Since when the hub has more to do.
+    paused: Option<Instant>,
     /// Pages that could not be loaded, for the next turn of the hub.
     damaged: Vec<(PageAddress, Corrupt)>,
     /// Whether a task loads pages or has another turn come.
@@ -126,6 +128,7 @@ impl Watches {
             callers: Vec::new(),
             streams: 0,
             is_due: false,
+            paused: None,
             damaged: Vec::new(),
             has_task: false,
             permitted_at: None,
@@ -156,6 +159,12 @@ impl Watches {
     pub fn writable(&mut self, caller: Caller) {
         self.hub.writable(caller.tag);
         self.is_due = true;
+    }
+
+    /// Before the hub is advanced: the core has answered so many calls in this turn.
+    pub fn count_others(&mut self, calls: usize) {
+        let waited = self.paused.take().map_or(Duration::ZERO, |paused| paused.elapsed());
+        self.hub.count_others(calls, waited);
     }
 
     /// Something was published.
@@ -249,6 +258,7 @@ impl Watches {
         for caller in blocked {
             caller.await_room(net);
         }
+        self.paused = advance.more.then(Instant::now);
         advance
     }
 

@@ -32,6 +32,7 @@ pub(super) struct Bounds {
     pub revisions: usize,
     pub missing_pages: usize,
     pub work: usize,
+    pub slice_bytes: usize,
     pub moves: usize,
 }
 
@@ -43,6 +44,7 @@ impl Bounds {
         revisions: limits::WATCH_BATCH_REVISIONS,
         missing_pages: limits::WATCH_MISSING_PAGES,
         work: limits::WATCH_ADVANCE_WORK,
+        slice_bytes: limits::WATCH_SLICE_BYTES,
         moves: limits::WATCH_MOVES,
     };
 }

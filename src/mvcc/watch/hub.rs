@@ -6,8 +6,9 @@ use super::WatchSink;
 use super::batch::{Batch, Bounds};
 use super::message::{Head, Message};
 use super::set::{Span, WatchSet};
+use super::share::Share;
 use super::watch::{CreateRequest, IN_STEP, Place, Stream, StreamId, Watch, span};
-use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS};
+use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SLICE_WAIT};
 use crate::mvcc::view::View;
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -80,6 +81,7 @@ pub struct Hub {
     pub(super) spare: Option<Batch>,
     /// Cursor of the group last worked on: the next one is the one behind it, so that each has its turn.
     pub(super) last_caught: i64,
+    pub(super) share: Share,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) asking: BTreeSet<StreamId>,
     pub(super) counters: Counters,
@@ -119,12 +121,24 @@ impl Hub {
             catching: None,
             spare: None,
             last_caught: 0,
+            share: Share::default(),
             ticks: BTreeSet::new(),
             asking: BTreeSet::new(),
             counters: Counters::default(),
             active: 0,
             lagging: 0,
             head: Vec::new(),
+        }
+    }
+
+    /// The core has answered so many calls, and the hub has waited so long with work left: the busier the core is, the
+    /// more the watches that lag are sent in one go.
+    pub fn count_others(&mut self, calls: usize, waited: Duration) {
+        match self.lagging {
+            0 => self.share = Share::default(),
+            _ => self
+                .share
+                .count(calls.max(waited.div_duration_f32(WATCH_SLICE_WAIT) as usize)),
         }
     }
 

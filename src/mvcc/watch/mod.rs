@@ -23,6 +23,7 @@
 //! The hub does no I/O, has no clock and pins no view between calls. After requests, after each published view, when a
 //! stream takes messages again and when [`Hub::next_tick`] is due, the owner calls [`Hub::advance`] with the newest
 //! view; the answer says which pages to load first and whether to call again at once. A call does a bounded part.
+//! [`Hub::count_others`] before it makes that part larger on a busy core.
 
 mod batch;
 mod change;
@@ -30,6 +31,7 @@ mod hub;
 mod interval_tree;
 mod message;
 mod set;
+mod share;
 #[expect(clippy::module_inception, reason = "a watch is what the file is about")]
 mod watch;
 

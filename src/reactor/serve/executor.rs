@@ -31,6 +31,8 @@ pub(super) struct Executor {
     pub activity: Activity,
     /// Tasks that look into their mailbox again in each turn.
     looking: RefCell<Vec<Waker>>,
+    /// Tasks that go on in the next turn.
+    deferred: RefCell<Vec<Waker>>,
     /// Time that work aside may take although others wait.
     credit: Cell<Duration>,
 }
@@ -58,6 +60,7 @@ impl Executor {
             pool: Pool::new(name),
             activity: Activity::of_this_thread(),
             looking: RefCell::default(),
+            deferred: RefCell::default(),
             credit: Cell::default(),
         })
     }
@@ -86,9 +89,15 @@ impl Executor {
         self.looking.borrow_mut().push(task.clone());
     }
 
+    /// Has a task go on in the next turn, which comes without a sleep.
+    pub fn defer(&self, task: &Waker) {
+        self.deferred.borrow_mut().push(task.clone());
+    }
+
     fn turn(&self) {
         self.activity.turns.add(1);
         self.look();
+        self.deferred.borrow_mut().drain(..).for_each(Waker::wake);
         self.run_due();
         let arms = self.is_idle();
         let mut sleep = None;
@@ -107,12 +116,12 @@ impl Executor {
     }
 
     fn look(&self) {
-        self.looking.take().iter().for_each(Waker::wake_by_ref);
+        self.looking.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
     fn is_idle(&self) -> bool {
         self.tasks.collect();
-        self.tasks.due(Queue::Prompt) == 0 && self.tasks.due(Queue::Aside) == 0
+        self.tasks.due(Queue::Prompt) == 0 && self.tasks.due(Queue::Aside) == 0 && self.deferred.borrow().is_empty()
     }
 
     /// Runs the tasks that are due, those that they wake, and one slice of work aside if it is its turn.
@@ -137,7 +146,7 @@ impl Executor {
         let share = began.elapsed() * SERVE_ASIDE_SHARES / 1000;
         let credit = (self.credit.get() + share).min(CREDIT_MAX);
         self.credit.set(credit);
-        let others_wait = self.tasks.due(Queue::Prompt) > 0;
+        let others_wait = self.tasks.due(Queue::Prompt) > 0 || !self.deferred.borrow().is_empty();
         if others_wait && credit.is_zero() {
             return;
         }

@@ -69,6 +69,21 @@ pub async fn yield_now() {
     .await;
 }
 
+/// Goes on once the core has looked at its sockets and files, behind the tasks that these wake.
+pub async fn next_turn() {
+    let began = executor::with(|core| core.activity.turns.get());
+    poll_fn(|context| {
+        executor::with(|core| {
+            if core.activity.turns.get() != began {
+                return Poll::Ready(());
+            }
+            core.defer(context.waker());
+            Poll::Pending
+        })
+    })
+    .await;
+}
+
 /// `future`, or `None` if it took longer than `duration`. What it had begun is dropped.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let (mut future, mut end) = (pin!(future), pin!(Sleep::new(duration)));

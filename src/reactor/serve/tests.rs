@@ -49,6 +49,7 @@ with_each_driver!(
     what_is_secured_arrives_whole,
     what_comes_with_a_handshake_is_read,
     tasks_are_scheduled_not_run_at_once,
+    the_next_turn_comes_behind_sockets_and_without_a_sleep,
     what_waits_at_the_end_is_dropped,
     more_waits_than_the_ring_has_entries,
     blocking_calls_keep_their_order,
@@ -451,4 +452,22 @@ fn reads_without_pause_never_hold_the_core_up(driver: Driver) {
             done.notified().await;
         }
     });
+}
+
+fn the_next_turn_comes_behind_sockets_and_without_a_sleep(driver: Driver) {
+    let received = on_core(driver, || async {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        ours.set_nonblocking(true).unwrap();
+        let (stream, received) = (Stream::from_socket(ours.into()), Rc::new(RefCell::new(None)));
+        let kept = received.clone();
+        spawn(async move { drop(kept.replace(stream.receive().await.ok())) });
+        // With a sleep until the core's next timer in each, these would take minutes.
+        for _ in 0..1000 {
+            next_turn().await;
+        }
+        theirs.write_all(b"get").unwrap();
+        next_turn().await;
+        received.take()
+    });
+    assert_eq!(received.as_deref(), Some(&b"get"[..]));
 }

@@ -17,6 +17,8 @@ struct Context<'a, H, S> {
     history: &'a mut H,
     sink: &'a mut S,
     outcome: Advance,
+    /// Bytes of events that may still be sent.
+    bytes_left: usize,
 }
 
 impl<H: History, S> Context<'_, H, S> {
@@ -40,8 +42,13 @@ impl Hub {
             history,
             sink,
             outcome: Advance::default(),
+            bytes_left: usize::MAX,
         };
+        let (sent, messages) = (self.sent_in_step(), self.counters.messages);
         let is_idle = self.advance_in_step(&mut context);
+        let in_step = self.sent_in_step().abs_diff(sent) + (self.counters.messages - messages);
+        self.share.count(in_step as usize);
+        context.bytes_left = self.share.take().saturating_mul(self.bounds.slice_bytes);
         self.catch_up(is_idle, &mut context);
         self.tick(now, &mut context);
         self.answer_progress(&mut context);
@@ -374,7 +381,7 @@ impl Hub {
         work: &mut usize,
         context: &mut Context<'_, H, S>,
     ) -> Progress {
-        while *work > 0 {
+        while *work > 0 && (context.bytes_left > 0 || batch.unsent() == 0) {
             let Some(send) = batch.next_send() else {
                 return Progress::Done;
             };
@@ -398,7 +405,9 @@ impl Hub {
             if let Some(stream) = self.streams.get_mut(&stream) {
                 stream.told = stream.told.max(send.last);
             }
-            self.send_in_pieces(stream, head, fragment, batch, batch.parts(&send), context);
+            let events = batch.parts(&send);
+            context.bytes_left = context.bytes_left.saturating_sub(events.iter().map(Range::len).sum());
+            self.send_in_pieces(stream, head, fragment, batch, events, context);
         }
         Progress::Paused
     }

@@ -253,3 +253,45 @@ fn a_first_watch_does_not_look_back() {
         hub.cancel(1, if first_main == 2 { 0 } else { 1 }, &world.view(), &mut sink);
     }
 }
+
+/// A call waits for one slice of the watches that lag. They get more on a core that is busy, or has nothing else to do.
+#[test]
+fn laggards_are_sent_slices_that_grow_with_other_work() {
+    let mut world = World::new();
+    // Four of these fill a slice.
+    world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES / 4))]);
+    let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
+    hub.open(1, now());
+    for _ in 0..200 {
+        hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
+    }
+    let mut sent_beside = |(calls, writes)| {
+        for _ in 0..writes {
+            world.write(&[put("other", "x")]);
+        }
+        let before = hub.counters().events;
+        hub.count_others(calls, Duration::ZERO);
+        assert!(world.step(&mut hub, &mut sink, now()));
+        hub.counters().events - before
+    };
+    assert_eq!([(1, 0), (10, 0), (0, 5), (1, 0)].map(&mut sent_beside), [4, 40, 20, 4]);
+    assert_eq!([(0, 0); 8].map(&mut sent_beside), [4, 4, 4, 8, 8, 8, 8, 12]);
+    assert_eq!(sent_beside((1, 0)), 4);
+    let before = hub.counters().events;
+    hub.count_others(0, crate::limits::WATCH_SLICE_WAIT * 7 / 2);
+    world.step(&mut hub, &mut sink, now());
+    assert_eq!(hub.counters().events - before, 12);
+    world.settle(&mut hub, &mut sink, now());
+    assert_eq!((hub.counters().events, hub.sizes()), (200, (1, 200, 0)));
+}
+
+#[test]
+fn a_laggard_whose_last_message_fills_the_slice_is_in_step() {
+    let mut world = World::new();
+    world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES))]);
+    let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
+    hub.open(1, now());
+    hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
+    assert!(!world.step(&mut hub, &mut sink, now()));
+    assert_eq!((hub.counters().events, hub.sizes()), (1, (1, 1, 0)));
+}

@@ -298,6 +298,7 @@ fn small_hub(revision: i64) -> Hub {
         revisions: 5,
         missing_pages: 2,
         work: 11,
+        slice_bytes: 100,
         moves: 2,
     };
     Hub::with_bounds(CONFIG, revision, bounds)
