@@ -6,6 +6,7 @@
 
 use super::node::{Node, Outside};
 use super::page::{Corrupt, Kind, PageAddress, checksum};
+use super::prefetch::{TOGETHER, prefetch_all};
 use crate::limits::pages::{CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_SHED_ENTRIES};
 use rustc_hash::FxHashMap;
 use std::ops::Add;
@@ -162,6 +163,17 @@ impl PageCache {
     /// The page, without a mark.
     pub(super) fn peek(&self, address: &PageAddress) -> Option<&Block> {
         Some(&self.map.get(&Self::key(address))?.block)
+    }
+
+    /// Up to [`TOGETHER`] pages that will be used soon: the memory is asked for their marks.
+    pub(super) fn peek_all<'a>(&self, addresses: impl Iterator<Item = &'a PageAddress>) -> [Option<&Block>; TOGETHER] {
+        let mut found = [None; TOGETHER];
+        for (held, address) in found.iter_mut().zip(addresses) {
+            *held = self.map.get(&Self::key(address));
+        }
+        let marks = found.iter().flatten().map(|held| &raw const self.entries[held.index]);
+        prefetch_all(marks, 2);
+        found.map(|held| Some(&held?.block))
     }
 
     /// Whether the page is there.

@@ -177,14 +177,17 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Where in a leaf the search for a key looks first: its first and its last entry.
-    pub(super) fn ends(&self) -> [&'a [u8]; 2] {
-        [self.entry_bytes(0), self.entry_bytes(self.count() - 1)]
+    /// The last entry: with the first, it is where the search for a key begins.
+    pub(super) fn last(&self) -> &'a [u8] {
+        self.entry_bytes(self.count() - 1)
     }
 
-    /// The entry of a leaf that `key` probably has.
-    pub(super) fn probable(&self, key: &[u8]) -> Option<&'a [u8]> {
-        let index = guess(0..self.count(), leading_number(key)?, &|index| self.leaf_key(index))?;
+    /// The entry that the search for `key` probably ends at, in a node of this level.
+    pub(super) fn probable(&self, key: &[u8], level: u8) -> Option<&'a [u8]> {
+        let index = match level {
+            0 => guess(0..self.count(), leading_number(key)?, &|index| self.leaf_key(index))?,
+            _ => guess(1..self.count(), leading_number(key)?, &|index| self.inner_key(index))?,
+        };
         Some(self.entry_bytes(index))
     }
 
@@ -293,7 +296,9 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
         // Among separators a key is seldom met, but lies between the guess and its neighbour.
         let mut at = guess;
         for _ in 0..2 {
-            match key_at(at).cmp(key) {
+            let there = key_at(at);
+            let by_number = leading_number(there).map_or(Ordering::Equal, |number| number.cmp(&wanted));
+            match by_number.then_with(|| there.cmp(key)) {
                 Ordering::Equal => return Ok(at),
                 Ordering::Less => low = at + 1,
                 Ordering::Greater => high = at,
@@ -308,15 +313,15 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
 }
 
 /// Where among `indices` a key that begins with the number `wanted` would be if the keys lay evenly; `None` if it is
-/// not between them.
+/// not between them, or they lie too far apart to be revisions.
 fn guess<'k>(indices: Range<usize>, wanted: u64, key_at: &impl Fn(usize) -> &'k [u8]) -> Option<usize> {
     let last_index = indices.end.checked_sub(1).filter(|last| *last > indices.start)?;
     let first = leading_number(key_at(indices.start))?;
     let last = leading_number(key_at(last_index))?;
     let span = last.checked_sub(first).filter(|span| *span > 0)?;
     let into = wanted.checked_sub(first).filter(|into| *into <= span)?;
-    let places = (last_index - indices.start) as u128;
-    Some(indices.start + (u128::from(into) * places / u128::from(span)) as usize)
+    let places = (last_index - indices.start) as u64;
+    Some(indices.start + (into.checked_mul(places)? / span) as usize)
 }
 
 /// The first of `indices` for which `before` does not hold, given that it holds for those at their front.

@@ -8,7 +8,7 @@ use crate::api::core::{ApiCore, Caller, Read, Wanted};
 use crate::api::read::cached::answer_range;
 use crate::api::records;
 use crate::limits::{API_DIRECT_BYTES, API_HEADER_BYTES, API_PART_BYTES};
-use crate::mvcc::index::Pinned;
+use crate::mvcc::index::{KeyMeta, Pinned};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -17,6 +17,13 @@ use crate::pages::prefetch::TOGETHER;
 use crate::pages::{Leaves, RecordId};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::state::validate::has_revision_filter;
+
+/// What is known of a get before it is answered.
+struct Found<'a> {
+    /// Its key at the view's revision.
+    newest: Option<KeyMeta>,
+    leaves: &'a Leaves,
+}
 
 /// Answers a get at the end of the turn, or before when there are as many as can be answered together.
 pub(in crate::api) fn get(core: &mut ApiCore, net: &mut Net, caller: Caller, request: RangeRequest) {
@@ -52,12 +59,13 @@ pub(in crate::api) fn answer_ranges(core: &mut ApiCore, net: &mut Net, ranges: &
     let mut header = Vec::with_capacity(API_HEADER_BYTES);
     answer::put_header(&mut header, &core.settings.identity.header_of(pinned.view()));
     for together in ranges.chunks(TOGETHER) {
-        let leaves = match together.len() {
-            1 => Leaves::default(),
-            _ => warm(core, &pinned, together),
-        };
-        for (caller, request) in together {
-            if !answer_get(core, net, *caller, request, &pinned, &leaves, &header) {
+        let (newest, leaves) = look_up(core, &pinned, together);
+        for ((caller, request), newest) in together.iter().zip(newest) {
+            let found = Found {
+                newest,
+                leaves: &leaves,
+            };
+            if !answer_get(core, net, *caller, request, &pinned, found, &header) {
                 let result = answer_range(core, net, *caller, request, &pinned);
                 core.fail_if(net, *caller, result);
             }
@@ -73,7 +81,7 @@ fn answer_get(
     caller: Caller,
     request: &RangeRequest,
     pinned: &Pinned<'_, View>,
-    leaves: &Leaves,
+    Found { newest, leaves }: Found<'_>,
     header: &[u8],
 ) -> bool {
     if !shows_a_record(request) {
@@ -86,7 +94,11 @@ fn answer_get(
     let Ok(at_main) = readable.resolve(request.revision) else {
         return false;
     };
-    let Some(meta) = pinned.get(&request.key, at_main) else {
+    let meta = match at_main == view.revision {
+        true => newest,
+        false => pinned.get(&request.key, at_main),
+    };
+    let Some(meta) = meta else {
         reply_get(core, net, caller, header.len(), |out| out.extend_from_slice(header));
         return true;
     };
@@ -130,17 +142,25 @@ fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, w
     core.finished(net, caller, length);
 }
 
-/// Asks the memory for what the answers need: the way to each key, and its newest record, in the window or in the
-/// cached pages. Says in which pages.
-fn warm(core: &ApiCore, pinned: &Pinned<'_, View>, ranges: &[(Caller, RangeRequest)]) -> Leaves {
+/// Finds each key at the view's revision, and asks the memory for its record, in the window or in the cached pages.
+/// Says in which pages.
+fn look_up(
+    core: &ApiCore,
+    pinned: &Pinned<'_, View>,
+    ranges: &[(Caller, RangeRequest)],
+) -> ([Option<KeyMeta>; TOGETHER], Leaves) {
     let mut keys: [&[u8]; TOGETHER] = [&[]; TOGETHER];
     for (key, (_, request)) in keys.iter_mut().zip(ranges) {
         *key = &request.key;
     }
     let View { window, pages, .. } = pinned.view();
+    let newest = pinned.get_all(&keys[..ranges.len()], pinned.view().revision);
+    if ranges.len() == 1 {
+        return (newest, Leaves::default());
+    }
     let (mut recent, mut recent_count) = ([Revision::ZERO; TOGETHER], 0);
     let (mut stored, mut stored_count) = ([RecordId::ZERO; TOGETHER], 0);
-    pinned.warm(&keys[..ranges.len()], |revision| {
+    for KeyMeta { revision, .. } in newest.into_iter().flatten() {
         if revision.main < window.first_main() {
             stored[stored_count] = records::record_id(revision);
             stored_count += 1;
@@ -148,9 +168,9 @@ fn warm(core: &ApiCore, pinned: &Pinned<'_, View>, ranges: &[(Caller, RangeReque
             recent[recent_count] = revision;
             recent_count += 1;
         }
-    });
+    }
     window.warm(&recent[..recent_count]);
-    pages.warm(&mut core.pages.cache(), &stored[..stored_count])
+    (newest, pages.warm(&mut core.pages.cache(), &stored[..stored_count]))
 }
 
 /// Whether a get is answered with the record of its key, whole.

@@ -9,6 +9,7 @@ use super::tree::Tree;
 use super::{KeyMeta, KeyReader, Put, ResumeKey};
 use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::TOGETHER;
 use crate::proto::interval::RangeEnd;
 use std::marker::PhantomData;
 use std::ops::ControlFlow;
@@ -86,11 +87,9 @@ impl<V> Pinned<'_, V> {
         self.root().get_before(key, revision.min(newest))
     }
 
-    /// Asks the memory for what [`Pinned::get`] of each of `keys` goes through, all together; at most
-    /// [`prefetch::TOGETHER`](crate::pages::prefetch::TOGETHER). Says where their newest records are: a hint, in which
-    /// some may be missing and others too many.
-    pub fn warm(&self, keys: &[&[u8]], newest: impl FnMut(Revision)) {
-        self.root().warm(keys, newest);
+    /// [`Pinned::get`] of each of `keys`, at most [`TOGETHER`], in less time than one after the other.
+    pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; TOGETHER] {
+        self.root().get_all(keys, self.known(at_main))
     }
 
     /// Shows the keys from `start` to `end` that a read at `at_main` sees, in order, until `visit` breaks or the

@@ -14,6 +14,7 @@
 
 use super::entry::Entry;
 use std::cmp::Ordering;
+use std::mem::offset_of;
 
 /// Keys in a leaf: as many as a word has bits for live marks.
 pub const LEAF_KEYS: usize = 64;
@@ -23,21 +24,27 @@ pub const INNER_CHILDREN: usize = 26;
 const PREFIX_BYTES: usize = 56;
 /// Fragments in a cache line.
 const LINE: usize = 8;
+/// What a search looks into lies within so many bytes at a node's start: fields keep their order for that.
+pub const SEARCHED_BYTES: usize = 2 * size_of::<u64>() + offset_of!(Leaf, keys.entries);
+const _: () = assert!(offset_of!(Inner, separators.entries) <= offset_of!(Leaf, keys.entries));
 
 /// A node, and the number of the writer's batch that made it.
 #[derive(Clone)]
+#[repr(C)]
 pub struct Node {
     pub batch: u64,
     pub kind: Kind,
 }
 
 #[derive(Clone)]
+#[repr(u8)]
 pub enum Kind {
     Leaf(Leaf),
     Inner(Inner),
 }
 
 #[derive(Clone)]
+#[repr(C)]
 pub struct Leaf {
     pub keys: Keys<LEAF_KEYS>,
     /// Bit `i` is set when key `i` exists, at `changed` and ever since.
@@ -47,10 +54,11 @@ pub struct Leaf {
 }
 
 #[derive(Clone)]
+#[repr(C)]
 pub struct Inner {
+    pub children: [*mut Node; INNER_CHILDREN],
     /// Separator `i` is above every key of child `i` and not above any key of child `i + 1`.
     pub separators: Keys<{ INNER_CHILDREN - 1 }>,
-    pub children: [*mut Node; INNER_CHILDREN],
     /// Live keys below each child.
     pub counts: [u64; INNER_CHILDREN],
     /// The newest creation or deletion below each child.
@@ -59,6 +67,7 @@ pub struct Inner {
 
 /// Up to `N` sorted keys.
 #[derive(Clone)]
+#[repr(C)]
 pub struct Keys<const N: usize> {
     length: u32,
     /// Bytes that all keys have in common at their start.
@@ -397,9 +406,11 @@ impl<const N: usize> Keys<N> {
 /// The first eight bytes behind `prefix`, as a number that compares as they do; a shorter rest is filled with zeroes.
 fn fragment(key: &[u8], prefix: usize) -> u64 {
     let rest = key.get(prefix..).unwrap_or_default();
-    match rest.first_chunk::<8>() {
-        Some(bytes) => u64::from_be_bytes(*bytes),
-        None => {
+    match (rest.first_chunk(), key.last_chunk()) {
+        (Some(bytes), _) => u64::from_be_bytes(*bytes),
+        // One load, where a copy of a few bytes would be a call.
+        (None, Some(last)) => u64::from_be_bytes(*last).unbounded_shl(8 * (8 - rest.len() as u32)),
+        (None, None) => {
             let mut bytes = [0; 8];
             bytes[..rest.len()].copy_from_slice(rest);
             u64::from_be_bytes(bytes)

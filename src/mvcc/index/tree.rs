@@ -99,9 +99,9 @@ impl Tree {
         Root::new(unsafe { &*self.root })
     }
 
-    /// As [`super::Pinned::warm`], of the writer's own state.
+    /// Asks the memory for what changes of `keys` go through; as many as [`super::Pinned::get_all`] takes.
     pub fn warm(&self, keys: &[&[u8]]) {
-        self.root().warm(keys, |_| {});
+        self.root().entries(keys);
     }
 
     /// As [`super::Pinned::get`], of the writer's own state.

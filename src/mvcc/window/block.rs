@@ -7,7 +7,6 @@ use super::RecordRef;
 use crate::mvcc::index::append::{AppendBlock, AppendWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::prefetch_bytes;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -152,14 +151,12 @@ impl Block {
         Some(&self.bytes.filled()[start as usize..][..length as usize])
     }
 
-    /// Asks the memory for where [`Block::position`] looks first.
-    pub fn warm(&self, revision: Revision) {
+    /// Where [`Block::position`] looks first.
+    pub fn probable(&self, revision: Revision) -> Option<&[u8]> {
         let heads = self.heads.filled();
         let distance = revision.main.saturating_sub(self.first.main);
         let guess = usize::try_from(distance).unwrap_or(0).saturating_mul(HEAD_BYTES);
-        if let Some(head) = heads.get(guess..) {
-            prefetch_bytes(head, 2);
-        }
+        heads.get(guess..)
     }
 
     /// The bytes of all records that are readable now, without a copy.

@@ -14,7 +14,7 @@ mod block;
 use super::record::KeyValueView;
 use super::revision::Revision;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_RECORD_BYTES_MIN};
-use crate::pages::prefetch::prefetch_bytes;
+use crate::pages::prefetch::prefetch_all;
 use block::{Block, BlockWriter};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -111,13 +111,10 @@ impl WindowView {
     /// Asks the memory for the records at these revisions, all together.
     pub fn warm(&self, revisions: &[Revision]) {
         let here = || revisions.iter().filter(|revision| revision.main >= self.first_main);
-        for revision in here() {
-            if let Some((_, block)) = self.blocks.get(self.block_of(*revision)) {
-                block.warm(*revision);
-            }
-        }
+        let heads = here().filter_map(|revision| self.blocks.get(self.block_of(*revision))?.1.probable(*revision));
+        prefetch_all(heads.map(<[u8]>::as_ptr), 2);
         let events = here().filter_map(|revision| self.event(*revision));
-        events.for_each(|event| prefetch_bytes(event, WARM_LINES));
+        prefetch_all(events.map(<[u8]>::as_ptr), WARM_LINES);
     }
 
     /// The record at exactly this revision as the `key` bucket stores it, to be kept without a copy. It keeps the

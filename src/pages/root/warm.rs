@@ -7,16 +7,17 @@
 use crate::pages::cache::PageCache;
 use crate::pages::node::Node;
 use crate::pages::page::{PageAddress, TreeId};
-use crate::pages::prefetch::{TOGETHER, prefetch_bytes};
-use crate::pages::record::{ID_BYTES, RecordId};
+use crate::pages::prefetch::{TOGETHER, prefetch_all};
+use crate::pages::record::RecordId;
 use crate::pages::root::Root;
 
-/// Lines of a leaf with its header and slots.
-const HEAD_LINES: usize = 3;
-/// Lines of an entry at a leaf's end of which only the key is looked at.
-const KEY_LINES: usize = 1;
-/// Lines of a record; the processor goes on with those behind by itself.
-const RECORD_LINES: usize = 6;
+/// The count of a page's readers lies so far before it, and is written to.
+const COUNTS_BYTES: usize = 2 * size_of::<usize>();
+/// Lines of a leaf with its header, its slots and mostly its first key; and of a record, behind which the processor
+/// goes on by itself.
+const LEAF_LINES: (usize, usize) = (3, 6);
+/// The same of an inner node, and of two of its entries.
+const INNER_LINES: (usize, usize) = (10, 2);
 
 /// In which leaves of one root some records are or would be, so that the way there is gone once.
 #[derive(Default)]
@@ -35,47 +36,43 @@ impl Root {
     /// cache. What comes back is for [`Root::record_in`].
     pub fn warm(&self, cache: &mut PageCache, ids: &[RecordId]) -> Leaves {
         assert!(ids.len() <= TOGETHER, "{} records together", ids.len());
+        let tree = TreeId::Records as u8;
+        let start = self.inner.trees[usize::from(tree)];
         let mut found = Leaves::default();
-        for (place, id) in found.0.iter_mut().zip(ids) {
-            *place = self.leaf_of(cache, &id.encode()).map(|leaf| (*id, leaf));
+        let Some(root) = start.root else { return found };
+        let ways = &mut found.0[..ids.len()];
+        for (way, id) in ways.iter_mut().zip(ids) {
+            *way = Some((*id, root.address(tree, start.height - 1)));
         }
-        self.warm_leaves(cache, &found);
+        for level in (1..start.height).rev() {
+            // Nodes further up are few, and in the processor's cache.
+            if level == 1 {
+                warm_nodes(cache, ways, level);
+            }
+            for way in ways.iter_mut() {
+                *way = way.and_then(|(id, address)| {
+                    let node = Node::new(cache.get(&address)?.bytes());
+                    let (_, child) = node.child(node.child_index(&id.encode()));
+                    Some((id, child.address(tree, level - 1)))
+                });
+            }
+        }
+        warm_nodes(cache, ways, 0);
         found
     }
+}
 
-    fn warm_leaves(&self, cache: &PageCache, found: &Leaves) {
-        let mut leaves: [Option<(Node<'_>, [u8; ID_BYTES])>; TOGETHER] = [None; TOGETHER];
-        for (leaf, (id, address)) in leaves.iter_mut().zip(found.0.iter().flatten()) {
-            let key = id.encode();
-            let Some(block) = cache.peek(address) else {
-                continue;
-            };
-            // The count of its readers lies before the page, and is written to.
-            prefetch_bytes(block.bytes(), HEAD_LINES);
-            *leaf = Some((Node::new(block.bytes()), key));
-        }
-        let leaves = || leaves.iter().flatten();
-        for (leaf, _) in leaves() {
-            leaf.ends()
-                .into_iter()
-                .for_each(|entry| prefetch_bytes(entry, KEY_LINES));
-        }
-        for entry in leaves().filter_map(|(leaf, key)| leaf.probable(key)) {
-            prefetch_bytes(entry, RECORD_LINES);
-        }
-    }
-
-    /// The leaf of records where `key` is or would be, if the way there is in the cache.
-    fn leaf_of(&self, cache: &mut PageCache, key: &[u8]) -> Option<PageAddress> {
-        let tree = TreeId::Records as usize;
-        let start = self.inner.trees[tree];
-        let mut child = start.root?;
-        for level in (1..start.height).rev() {
-            let node = Node::new(cache.get(&child.address(tree as u8, level))?.bytes());
-            child = node.child(node.child_index(key)).1;
-        }
-        Some(child.address(tree as u8, 0))
-    }
+/// Asks for what searches in nodes of one level look at.
+fn warm_nodes(cache: &PageCache, ways: &[Option<(RecordId, PageAddress)>], level: u8) {
+    let (head_lines, entry_lines) = if level == 0 { LEAF_LINES } else { INNER_LINES };
+    let blocks = cache.peek_all(ways.iter().flatten().map(|(_, address)| address));
+    let pages = blocks.iter().zip(ways.iter().flatten());
+    let pages = pages.filter_map(|(block, (id, _))| Some(((*block)?.bytes(), id)));
+    let heads = pages.clone().map(|(page, _)| page.as_ptr().wrapping_sub(COUNTS_BYTES));
+    prefetch_all(heads, head_lines);
+    prefetch_all(pages.clone().map(|(page, _)| Node::new(page).last().as_ptr()), 1);
+    let entries = pages.filter_map(|(page, id)| Node::new(page).probable(&id.encode(), level));
+    prefetch_all(entries.map(<[u8]>::as_ptr), entry_lines);
 }
 
 #[cfg(test)]

@@ -1,54 +1,66 @@
-//! Asking the memory for keys and their revisions before they are looked up.
+//! Several keys looked up together.
 //!
 //! A lookup among a million keys waits for memory a dozen times, one after the other. Several lookups that go step by
 //! step together wait as often as one: each step asks for what the next one of all will look at.
 
-use crate::mvcc::index::node::{Kind, Node};
+use crate::mvcc::index::KeyMeta;
+use crate::mvcc::index::entry::Entry;
+use crate::mvcc::index::node::{Kind, Node, SEARCHED_BYTES};
 use crate::mvcc::index::read::Root;
-use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::{TOGETHER, prefetch};
+use crate::pages::prefetch::{LINE_BYTES, TOGETHER, prefetch_all};
+use std::ptr::from_ref;
 
-/// Lines of a node that a search looks into: its head and the fragments.
-const NODE_LINES: usize = 10;
+/// Lines of a node that a search looks into. The allocator lets a node begin up to 48 bytes into its first.
+const NODE_LINES: usize = (48 + SEARCHED_BYTES).div_ceil(LINE_BYTES);
 /// Lines of a key's entry, and of its list, that are asked for: more than most have.
 const PIECE_LINES: usize = 2;
 
-impl Root<'_> {
-    /// Asks for what looking up `keys`, at most [`TOGETHER`], goes through, and says where each one's newest record
-    /// probably is: the key found may be a neighbour, for keys are not compared to their end.
-    pub fn warm(self, keys: &[&[u8]], mut newest: impl FnMut(Revision)) {
+impl<'t> Root<'t> {
+    /// [`Root::get`] of each of `keys`, at most [`TOGETHER`].
+    pub fn get_all(self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; TOGETHER] {
+        // SAFETY: an entry of a pinned root is valid while the root is.
+        self.entries(keys)
+            .map(|entry| unsafe { entry?.revisions() }.meta_at(at_main))
+    }
+
+    /// [`Root::entry`] of each of `keys`, at most [`TOGETHER`]. Their lists are asked for.
+    pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; TOGETHER] {
+        let nodes = self.leaves(keys);
+        let leaves = nodes.iter().zip(keys).map(|(node, key)| match &node.kind {
+            Kind::Leaf(leaf) => (&leaf.keys, *key),
+            Kind::Inner(_) => unreachable!("all leaves are equally deep"),
+        });
+        let mut near = [None; TOGETHER];
+        for (near, (leaf, key)) in near.iter_mut().zip(leaves.clone()) {
+            *near = leaf.near(key);
+        }
+        prefetch_all(near.iter().flatten().map(|entry| entry.address()), PIECE_LINES);
+        let mut found = [None; TOGETHER];
+        for ((found, near), (leaf, key)) in found.iter_mut().zip(near).zip(leaves) {
+            // SAFETY: an entry of a pinned root is valid while the root is.
+            let met = near.copied().filter(|entry| unsafe { entry.key() } == key);
+            *found = met.or_else(|| leaf.search(key).ok().map(|at| leaf.entries()[at]));
+        }
+        // SAFETY: as above, and an entry of a leaf is no separator.
+        let lists = found.iter().flatten().map(|entry| unsafe { entry.list() });
+        prefetch_all(lists.map(|list| list.address().cast_const()), PIECE_LINES);
+        found
+    }
+
+    /// The leaf in which each key is or would be.
+    fn leaves(self, keys: &[&[u8]]) -> [&'t Node; TOGETHER] {
         assert!(keys.len() <= TOGETHER, "{} lookups together", keys.len());
-        let mut nodes: [&Node; TOGETHER] = [self.node(); TOGETHER];
-        let nodes = &mut nodes[..keys.len()];
-        // All leaves are equally deep.
+        let mut all = [self.node(); TOGETHER];
+        let nodes = &mut all[..keys.len()];
         while let Some(Kind::Inner(_)) = nodes.first().map(|node| &node.kind) {
             for (node, key) in nodes.iter_mut().zip(keys) {
                 if let Kind::Inner(inner) = &node.kind {
                     *node = inner.child(inner.child_for(key));
-                    prefetch(*node, NODE_LINES);
                 }
             }
+            prefetch_all(nodes.iter().map(|node| from_ref(*node)), NODE_LINES);
         }
-        let mut found = [None; TOGETHER];
-        let places = found.iter_mut().zip(nodes).zip(keys);
-        for ((found, node), key) in places {
-            if let Kind::Leaf(leaf) = &node.kind {
-                *found = leaf.keys.near(key);
-                prefetch(found.map_or(std::ptr::null(), std::ptr::from_ref), 1);
-            }
-        }
-        let entries = found.iter().flatten();
-        entries.clone().for_each(|entry| prefetch(entry.address(), PIECE_LINES));
-        // SAFETY: an entry of a leaf of a pinned root is no separator, and valid while the root is; so are the lists
-        // that are read from it.
-        let lists = entries.map(|entry| unsafe { entry.list() });
-        lists.clone().for_each(|list| prefetch(list.address(), PIECE_LINES));
-        for list in lists {
-            // SAFETY: as above.
-            if let Some(meta) = unsafe { list.revisions() }.newest() {
-                newest(meta.revision);
-            }
-        }
+        all
     }
 }
 
@@ -58,17 +70,22 @@ mod tests {
     use crate::mvcc::index::{IndexWriter, NEWEST, Tree};
     use crate::mvcc::revision::Revision;
 
-    /// Whatever keys are there: those that are get their newest revision, nothing is read that is not there.
+    /// Scattered, and three by three alike for longer than a fragment is.
+    fn name(key: usize) -> String {
+        format!("key/{:07}/much-the-same/{}", key / 3 * 7919 % 100_003, key % 3)
+    }
+
+    /// Keys that are there, were deleted, come later, or never were.
     #[test]
     fn stress_warming_finds_what_a_lookup_finds() {
         let mut writer = IndexWriter::new(Tree::new(), ());
         let index = writer.index().clone();
-        index.pin().warm(&[b"none"], |_| panic!("there are no keys"));
+        assert_eq!(index.pin().get_all(&[b"none"], NEWEST), [None; TOGETHER]);
         let mut main = 1;
         for keys in [1, 2, 63, 65, 2000, 40_000] {
             for key in 0..keys {
                 main += 1;
-                let key = format!("key/{:07}", key * 7919 % 100_003);
+                let key = name(key);
                 writer.put(key.as_bytes(), Revision::new(main, 0), 0);
                 if main % 11 == 0 {
                     main += 1;
@@ -78,18 +95,16 @@ mod tests {
             writer.publish(());
             let pinned = index.pin();
             for from in (0..keys).step_by(31).take(200) {
-                let keys: Vec<String> = (from..from + TOGETHER)
-                    .map(|key| format!("key/{:07}", key * 7919 % 100_003))
-                    .collect();
+                let keys: Vec<String> = (from..from + TOGETHER).map(name).collect();
                 let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
-                let mut found = Vec::new();
-                pinned.warm(&keys, |revision| found.push(revision));
-                let there = keys.iter().filter_map(|key| pinned.get(key, NEWEST));
-                assert!(there.into_iter().all(|meta| found.contains(&meta.revision)));
+                for at_main in [NEWEST, main / 2] {
+                    let each: Vec<_> = keys.iter().map(|key| pinned.get(key, at_main)).collect();
+                    assert_eq!(pinned.get_all(&keys, at_main)[..], each);
+                }
             }
             let odd: [&[u8]; 4] = [b"", b"k", b"\xff\xff", b"key/00000000000000000000"];
-            pinned.warm(&odd, |_| {});
-            pinned.warm(&[], |_| panic!("nothing was asked for"));
+            assert_eq!(pinned.get_all(&odd, NEWEST), [None; TOGETHER]);
+            assert_eq!(pinned.get_all(&[], NEWEST), [None; TOGETHER]);
         }
     }
 }
