@@ -125,8 +125,10 @@ fn requests(input: &[u8]) {
         4 => transaction(bytes),
         5 => again::<pb::WatchRequest>(bytes),
         6 => {
-            if let Ok(request) = depth::decode_entry(bytes) {
-                assert_eq!(depth::decode_entry(request.encode_to_vec().into()), Ok(request));
+            let (mut request, mut again) = Default::default();
+            if depth::decode_entry(&bytes, &mut request).is_ok() {
+                assert_eq!(depth::decode_entry(&request.encode_to_vec().into(), &mut again), Ok(()));
+                assert_eq!(again, request);
             }
         }
         _ => flat[usize::from(kind) % flat.len()](bytes),

@@ -17,6 +17,7 @@ use crate::state::ahead::likely_key;
 use crate::state::outcome::Outcome;
 use crate::state::{self, Progress, State};
 use crate::wal::Ticket;
+use prost::Message;
 use raft::eraftpb::EntryType;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub(super) struct Applier {
     current: Option<Current>,
     /// When the commit index is durable for which the next entry waits.
     commit_saved: Option<Ticket>,
+    /// An empty request. For each piece as long as this the allocator would tidy up all of its small ones.
+    spare: Option<Box<InternalRaftRequest>>,
 }
 
 /// A request of the log, decoded.
@@ -85,6 +88,17 @@ impl Applier {
     /// A change of the membership is applied: the next one has a commit index of its own.
     pub fn change_begins(&mut self) {
         self.commit_saved = None;
+    }
+
+    /// A request to decode into.
+    pub fn empty_request(&mut self) -> Box<InternalRaftRequest> {
+        self.spare.take().unwrap_or_default()
+    }
+
+    /// Takes back a request that was applied.
+    pub fn reuse(&mut self, mut request: Box<InternalRaftRequest>) {
+        request.clear();
+        self.spare = Some(request);
     }
 
     /// Begins with a request.

@@ -20,17 +20,26 @@ use std::ops::Range;
 
 /// Decodes a message; the bytes fields of the result share `bytes`, unless a field of a wrong type had to be renamed.
 pub fn decode<M: Message + Default + Described>(bytes: Bytes) -> Result<M, StateError> {
+    let mut message = M::default();
+    merge(bytes, &mut message)?;
+    Ok(message)
+}
+
+fn merge<M: Message + Described>(bytes: Bytes, message: &mut M) -> Result<(), StateError> {
     let found = scan(M::SCHEMA, &bytes, usize::MAX)?;
     if found.txns > MAX_TXN_LEVELS {
         return Err(StateError::NestedTooDeep { limit: MAX_TXN_LEVELS });
     }
-    decode_scanned(bytes, &found)
+    merge_scanned(bytes, &found, message)
 }
 
-/// Decodes a log entry's request. What members of 3.5 write by etcd's second API is no `InternalRaftRequest`.
-pub fn decode_entry(bytes: Bytes) -> Result<InternalRaftRequest, StateError> {
-    let entry = bytes.clone();
-    decode(bytes).or_else(|error| legacy::request(&entry).ok_or(error))
+/// Decodes a log entry's request into an empty one, since it is too long to be moved. What members of 3.5 write by
+/// etcd's second API is no `InternalRaftRequest`.
+pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), StateError> {
+    if let Err(error) = merge(bytes.clone(), empty) {
+        *empty = legacy::request(bytes).ok_or(error)?;
+    }
+    Ok(())
 }
 
 /// Decodes a `TxnRequest` from a client, for `validate::check_txn` with the same `max_txn_ops`.
@@ -42,10 +51,12 @@ pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, StateE
     if reached.min(found.txns) > MAX_TXN_LEVELS {
         return Err(StateError::TooManyOperations);
     }
-    decode_scanned(bytes, &found)
+    let mut request = TxnRequest::default();
+    merge_scanned(bytes, &found, &mut request)?;
+    Ok(request)
 }
 
-fn decode_scanned<M: Message + Default>(mut bytes: Bytes, found: &Found) -> Result<M, StateError> {
+fn merge_scanned(mut bytes: Bytes, found: &Found, message: &mut impl Message) -> Result<(), StateError> {
     if !found.misfits.is_empty() || !found.unreached.is_empty() {
         let mut copy = BytesMut::from(&bytes[..]);
         for key in &found.misfits {
@@ -57,7 +68,7 @@ fn decode_scanned<M: Message + Default>(mut bytes: Bytes, found: &Found) -> Resu
         bytes = copy.freeze();
     }
     let offset = bytes.len();
-    M::decode(bytes).map_err(|_| StateError::Malformed {
+    message.merge(bytes).map_err(|_| StateError::Malformed {
         offset,
         reason: "a field is not what it is declared as",
     })
@@ -298,6 +309,11 @@ mod tests {
     use crate::state::validate::check_txn;
     use proptest::prelude::*;
 
+    fn request_of(entry: Bytes) -> Result<InternalRaftRequest, StateError> {
+        let mut request = InternalRaftRequest::default();
+        decode_entry(&entry, &mut request).map(|()| request)
+    }
+
     const LARGEST: usize = MAX_TXN_LEVELS - 1;
 
     fn nested(levels: usize) -> Bytes {
@@ -401,7 +417,7 @@ mod tests {
             put: Some(put),
             ..Default::default()
         };
-        assert_eq!(decode_entry(entry.encode_to_vec().into()), Ok(entry));
+        assert_eq!(request_of(entry.encode_to_vec().into()), Ok(entry));
         let grant = pb::AuthRoleGrantPermissionRequest {
             name: "r".into(),
             perm: Some(Default::default()),
@@ -410,7 +426,7 @@ mod tests {
             auth_role_grant_permission: Some(grant.into()),
             ..Default::default()
         };
-        assert_eq!(decode_entry(entry.encode_to_vec().into()), Ok(entry));
+        assert_eq!(request_of(entry.encode_to_vec().into()), Ok(entry));
     }
 
     /// A known field of another wire type is an unknown field, on every level; numbers may be packed.
@@ -436,7 +452,7 @@ mod tests {
         let txn = decode_txn(Bytes::from_static(b"\x10\x05\x12\x06\x12\x04\x08\x07\x12\x00"), 128).unwrap();
         let empty_put = Some(Request::RequestPut(PutRequest::default()));
         assert_eq!(txn.success, [RequestOp { request: empty_put }]);
-        let entry = decode_entry(Bytes::from_static(b"\x22\x04\x08\x01\x12\x00\x28\x07")).unwrap();
+        let entry = request_of(Bytes::from_static(b"\x22\x04\x08\x01\x12\x00\x28\x07")).unwrap();
         assert_eq!((entry.put, entry.delete_range), (Some(PutRequest::default()), None));
         for filters in [&b"\x2a\x02\x00\x01"[..], b"\x28\x00\x28\x01"] {
             let watch: pb::WatchCreateRequest = decode(Bytes::copy_from_slice(filters)).unwrap();

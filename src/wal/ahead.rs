@@ -167,12 +167,11 @@ impl Ahead {
         if matches!(self.step, Step::Wait(until) if until <= now) {
             self.step = Step::Open;
         }
-        let path = self.path();
         let operation = match self.step {
             Step::Wait(_) | Step::Ready(_) => return,
             Step::Zero(_) if self.zeroed > self.allowance() => return,
             Step::Open => Operation::Open {
-                path,
+                path: self.path(),
                 mode: OpenMode::CreateNew,
             },
             Step::Allocate(file) => Operation::Allocate {
@@ -183,7 +182,7 @@ impl Ahead {
             Step::Zero(file) => self.next_piece(file),
             Step::Sync(file) => Operation::Sync { file },
             Step::Close(file) => Operation::Close { file },
-            Step::Remove => Operation::Remove { path },
+            Step::Remove => Operation::Remove { path: self.path() },
         };
         self.in_flight = true;
         disk.submit(self.token, operation);

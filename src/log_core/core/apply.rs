@@ -52,7 +52,8 @@ impl LogCore {
             let applied = self.applier.step(disk, state, checkpoints, &mut self.loader, now)?;
             let Some((entry, outcome)) = applied else { break };
             changed = true;
-            self.entry_applied(entry, outcome, now);
+            self.entry_applied(&entry, outcome, now);
+            self.applier.reuse(entry.request);
         }
         // A batch may end in the middle of an entry: then it is published, and answered, when that entry is done.
         if (changed || self.answers.has_outcomes()) && self.applier.is_idle() {
@@ -103,12 +104,11 @@ impl LogCore {
         now: Duration,
     ) -> Result<(), Fatal> {
         let length = entry.data.len();
-        let request = depth::decode_entry(entry.data)
-            .map(Box::new)
-            .map_err(|error| Fatal::Entry {
-                index: position.index,
-                reason: error.to_string(),
-            })?;
+        let mut request = self.applier.empty_request();
+        depth::decode_entry(&entry.data, &mut request).map_err(|error| Fatal::Entry {
+            index: position.index,
+            reason: error.to_string(),
+        })?;
         let id = request.header.as_ref().map_or(0, |header| header.id);
         let waiter = waiter.or_else(|| self.proposals.take_forwarded(id));
         if let Some(set) = &request.cluster_version_set
@@ -146,9 +146,9 @@ impl LogCore {
     }
 
     /// What follows an applied entry. A physical compaction is answered when it is done.
-    fn entry_applied(&mut self, entry: Decoded, outcome: Outcome, now: Duration) {
+    fn entry_applied(&mut self, entry: &Decoded, outcome: Outcome, now: Duration) {
         let Decoded { request, waiter, .. } = entry;
-        self.counters.applied(&request, &outcome);
+        self.counters.applied(request, &outcome);
         if let Some(written) = &request.lease_checkpoint {
             for (id, waiter) in self.leases.take_written(written) {
                 self.renew(waiter, id, now);
@@ -157,7 +157,7 @@ impl LogCore {
         if let Ok(Answer::LeaseRevoke { id, .. }) = outcome.answer {
             self.leases.revoked(id, &mut self.replies);
         }
-        let Some(waiter) = waiter else { return };
+        let Some(waiter) = *waiter else { return };
         match request.compaction {
             Some(compaction) if compaction.physical && outcome.answer.is_ok() => {
                 self.compaction.answer_when_done(compaction.revision, waiter, outcome);
