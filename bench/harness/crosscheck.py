@@ -14,10 +14,12 @@ busy all the time with fewer calls, the row says so and proves nothing. On a vir
 the other core is busy, whatever it does; so with many in flight ringd-bench runs a second time beside a program that
 keeps its core busy, and a tool that needs more CPU than ours has to come out between the two. There the best round of
 each counts: other machines' work only ever slows a round down. h2load makes one call over and over. Ends with 1 when a
-row differs, or when the store's revision did not rise by exactly the puts of either.
+row differs, or when the store's revision did not rise by exactly the puts of either. What h2load saw is kept for PERF.md
+in target/cross-check/<time>/results.json.
 """
 
 import argparse
+import json
 import pathlib
 import resource
 import shutil
@@ -29,7 +31,7 @@ from dataclasses import dataclass
 
 from . import grpc, others
 from .compare import build as build_ringd
-from .machine import TARGET, Failure, machine
+from .machine import TARGET, Failure, command_line, machine, results_folder
 from .runs import TemporaryDirectory
 from .server import NotAvailable, Server, settle
 
@@ -150,6 +152,22 @@ def by_ours(server, row, total, seconds):
     return {**seen, "cpu_us": seen["client_cpu_us"], "busy": seen["client_busy"]}
 
 
+def by_h2load(server, row, seconds, directory):
+    settle([server], 4)
+    before = grpc.revision(server.address)
+    began, used, server_used = time.monotonic(), own_cpu(), server.cpu_seconds()
+    rate = others.h2load(server, *row.h2load, seconds, directory)
+    busy = (own_cpu() - used) / (time.monotonic() - began)
+    if rate is None:
+        raise Failure(f"{row.name}, {server.name}: h2load saw a failure")
+    calls = rate * max(1, round(seconds))
+    server_cpu_us = 1e6 * (server.cpu_seconds() - server_used) / calls
+    # h2load does not look at gRPC's status.
+    if row.puts and grpc.revision(server.address) - before < int(calls):
+        raise Failure(f"{row.name}, {server.name}: some of h2load's puts were refused")
+    return {"rate": rate, "busy": busy, "server_cpu_us": server_cpu_us}
+
+
 def beside_work(server, run):
     """What `run` returns while the load's core is busy all the time; the load goes first there."""
     busy = ["taskset", "-c", server.load_core, "nice", "-n", "19", sys.executable, "-c", "while True: pass"]
@@ -183,16 +201,7 @@ def measure(server, row, arguments, directory):
         if risen != expected and not (row.kind == "watches" and name == OURS):
             wrong.append(f"{row.name}, {server.name}: {name} was to make {expected} revisions and made {risen}")
     if row.h2load and shutil.which("h2load"):
-        settle([server], 4)
-        began, used, server_used = time.monotonic(), own_cpu(), server.cpu_seconds()
-        rate = others.h2load(server, *row.h2load, arguments.seconds, directory)
-        busy = (own_cpu() - used) / (time.monotonic() - began)
-        if rate is None:
-            wrong.append(f"{row.name}, {server.name}: h2load saw a failure")
-        else:
-            calls = rate * max(1, round(arguments.seconds))
-            server_cpu_us = 1e6 * (server.cpu_seconds() - server_used) / calls
-            found["h2load"] = {"rate": rate, "busy": busy, "server_cpu_us": server_cpu_us}
+        found["h2load"] = by_h2load(server, row, arguments.seconds, directory)
     return found, wrong
 
 
@@ -272,6 +281,19 @@ def table(found, tolerance):
     return "\n".join(lines), differs
 
 
+def keep(found, about, arguments):
+    """Keeps h2load's figures, if there are any: {row: {server: figures}}."""
+    by_row = {}
+    for row, server, seen in found:
+        if "h2load" in seen:
+            by_row.setdefault(row.name, {})[server] = seen["h2load"]
+    settings = {key: getattr(arguments, key) for key in ("seconds", "rounds", "debug")}
+    settings |= {"form": "quick" if arguments.quick else "default", "command": command_line("scripts/cross-check")}
+    if by_row:
+        results = {"machine": about, "settings": settings, "found": by_row}
+        (results_folder("cross-check") / "results.json").write_text(json.dumps(results, indent=1))
+
+
 def check(arguments):
     work = TARGET / "tmp"
     work.mkdir(parents=True, exist_ok=True)
@@ -304,6 +326,7 @@ def check(arguments):
     print("{cpu}, {cores} cores, Linux {kernel}, commit {commit:.12}, {load_at_start:.1f} cores busy".format(**about))
     text, differs = table(found, arguments.tolerance)
     print(text)
+    keep(found, about, arguments)
     for each in wrong:
         say(each)
     return 1 if wrong or differs and not arguments.quick else 0

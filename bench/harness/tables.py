@@ -9,17 +9,18 @@ from .scenarios import METRICS, OF_SOME, POINTS
 from .summary import asked, reached
 
 PERF = ROOT / "PERF.md"
-# The scripts whose results it shows, by the folder in target/ that they are in.
 # The tables of PERF.md that have a command of their own, by what only that command has in it.
 OWN_TABLES = {
     "--tls": "Calls with TLS",
+    "scripts/cross-check": "Calls by h2load",
     "scripts/overload": "Overload",
     "scripts/backup": "A backup beside puts",
     "scripts/growth": "One, ten and thirty million keys",
     "scripts/stages": "CPU by stage",
     "scripts/executors": "One job on several runtimes",
 }
-MEASURED_BY = ("compare", "overload", "backup", "growth", "stages", "executors")
+# The scripts whose results it shows, by the folder in target/ that they are in.
+MEASURED_BY = ("compare", "cross-check", "overload", "backup", "growth", "stages", "executors")
 
 
 def number(value, digits=3):
@@ -336,6 +337,8 @@ def figures_part(found):
             whole = summary.merged(runs)
             tables.append((title, work_headings(whole), work_rows(whole)))
             tables += [] if with_tls else beside_calls(whole)
+    for results in found["cross-check"]:
+        tables.append((OWN_TABLES["scripts/cross-check"], H2LOAD_HEADINGS, h2load_rows(results)))
     for results in found["overload"]:
         tables.append((OWN_TABLES["scripts/overload"], ["", *summary.servers(results)], overload_rows(results)))
     for results in found["backup"]:
@@ -431,6 +434,20 @@ def turned(results, headings, lines):
         for at, heading in enumerate(headings)
         if by_server
     ]
+
+
+H2LOAD_HEADINGS = ["one key, best round", "ringd", "etcd", "ringd over etcd", "h2load busy with ringd"]
+
+
+def h2load_rows(results):
+    """A row to each call, with throughput and the server's CPU time in a cell."""
+    found, keys = [], ("rate", "server_cpu_us")
+    for name, seen in results["found"].items():
+        ours, theirs = seen["ringd"], seen["etcd"]
+        cells = [", ".join(show(run[key], key) for key in keys) for run in (ours, theirs)]
+        ratios = ", ".join(reached(summary.ratio(ours, theirs, key)) for key in keys)
+        found.append([name, *cells, ratios, f"{ours['busy']:.0%}"])
+    return found
 
 
 def overload_rows(results):
