@@ -382,7 +382,7 @@ fn runs(addresses: &[PageAddress]) -> (Vec<Run>, Vec<(u32, u32)>) {
         let page = addresses[index].number;
         match runs.last_mut() {
             Some(run)
-                if page <= run.first + run.pages + BOOT_GAP_PAGES
+                if page <= run.first.saturating_add(run.pages + BOOT_GAP_PAGES)
                     && ((page - run.first + 1) as usize) * PAGE_BYTES <= BOOT_READ_BYTES =>
             {
                 // A damaged parent may name a page twice.

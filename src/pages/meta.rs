@@ -17,6 +17,8 @@ const PAYLOAD: usize = SECTOR - SECTOR_HEADER;
 const MAGIC: &[u8; 8] = b"ringdpgs";
 /// The version of the file format.
 const FORMAT: u32 = 1;
+/// No store makes so many commits, and counting on from here never overflows.
+const GENERATION_MAX: u64 = u64::MAX / 2;
 
 const _: () =
     assert!(512 + EXTENT_BYTES + TREE_COUNT * (NODE_REF_BYTES + 1) + MEMBERSHIP_MAX_BYTES < SECTORS * PAYLOAD);
@@ -108,7 +110,7 @@ impl Meta {
         let revision = take_u64(bytes)? as i64;
         let compact_revision = take_u64(bytes)? as i64;
         let (applied_index, term) = (take_u64(bytes)?, take_u64(bytes)?);
-        let file_pages = take_u32(bytes)?;
+        let file_pages = take_u32(bytes).filter(|pages| *pages >= FIRST_DATA_PAGE)?;
         let list_length = take_u32(bytes)?;
         let extent = take(bytes, EXTENT_BYTES)?;
         let free_list = if list_length == 0 {
@@ -226,6 +228,7 @@ fn check_sector(index: usize, sector: &[u8]) -> Result<u64, String> {
     }
     let mut generation = &sector[8..SECTOR_HEADER];
     match take_u64(&mut generation) {
+        Some(generation) if generation > GENERATION_MAX => Err(format!("there can be no commit {generation}")),
         Some(generation) if generation > 0 => Ok(generation),
         _ => Err("the sector has no generation".into()),
     }
@@ -384,6 +387,24 @@ mod tests {
         assert_eq!((chosen.meta.generation, chosen.slot), (1, 0));
         assert!(choose([inspect(&page(2)), Slot::Empty]).is_err());
         assert!(choose([Slot::Empty, Slot::Empty]).is_err());
+    }
+
+    #[test]
+    fn numbers_that_no_store_has_are_damage() {
+        let refused = choose([inspect(&page(4)), inspect(&page(u64::MAX))]).unwrap_err();
+        assert_eq!(refused.reason, "there can be no commit 18446744073709551615");
+        let mut bytes = page(5);
+        for file_pages in 0..=FIRST_DATA_PAGE {
+            let empty = Meta {
+                trees: [TreeRef::default(); TREE_COUNT],
+                file_pages,
+                free_list: None,
+                ..meta(5)
+            };
+            bytes.fill(0);
+            empty.encode(&mut bytes);
+            assert_eq!(matches!(inspect(&bytes), Slot::Valid(_)), file_pages == FIRST_DATA_PAGE);
+        }
     }
 
     #[test]

@@ -85,7 +85,7 @@ impl Walk<'_> {
     }
 
     fn mark(&mut self, address: &PageAddress) -> Result<(), StoreFailure> {
-        if address.number + address.pages > self.store.space.file_pages {
+        if address.number.saturating_add(address.pages) > self.store.space.file_pages {
             return Err(self.failure(address.corrupt("behind the end of the file")));
         }
         if !self.seen.disjoint(address.number, address.pages) {
