@@ -371,8 +371,11 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whether so much was measured as is to be, by the same rule.
+    /// Whether so much was measured as is to be, by the same rule. A run that lies wholly within a stall of the server
+    /// goes on until a call has ended.
     fn is_measured(&self, from: &Mark, now: Instant, may_mark: bool) -> bool {
+        let ended = |counts: &Tally| counts.measured + counts.failed + counts.refused + counts.given_up;
+        let may_mark = may_mark && ended(&self.groups[0].ledger.counts) > ended(&from.counts[0]);
         match self.options.until {
             Until::Elapsed { measured, .. } => now - from.at >= measured + grace(may_mark),
             Until::Exhausted => self.groups[0].exhausted,

@@ -292,8 +292,10 @@ impl Load<'_> {
                 self.latency_ns.reset();
                 from = Some(self.mark(now)?);
             }
-            // From when it was begun: on a busy machine that may be late.
-            if to.is_none() && from.is_some_and(|from| now - from.at >= self.options.measured) {
+            // From when it was begun: on a busy machine that may be late. It outlasts a stall of the server.
+            let has_events = !self.latency_ns.is_empty();
+            let length = self.options.measured + if has_events { Duration::ZERO } else { SILENCE };
+            if to.is_none() && from.is_some_and(|from| now - from.at >= length) {
                 to = Some(self.mark(now)?);
             }
             let all_came = self.done == self.started && self.events == self.started * self.fan_out;
