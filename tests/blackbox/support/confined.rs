@@ -48,7 +48,7 @@ pub fn confine(io_uring: IoUring, test: impl FnOnce() + Send + 'static) {
 pub fn in_a_network_of_its_own(test: impl FnOnce() + Send + 'static) {
     let alone = thread::spawn(move || match make_network() {
         Ok(()) => test(),
-        Err(error) => eprintln!("SKIPPED, this test shows nothing here: a network of its own: {error}"),
+        Err(error) => super::skipped(&format!("a network of its own: {error}")),
     });
     if let Err(panic) = alone.join() {
         std::panic::resume_unwind(panic);

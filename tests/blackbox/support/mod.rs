@@ -22,6 +22,7 @@ pub mod server;
 pub mod users;
 
 use std::future::Future;
+use std::io::Write;
 
 /// Runs a test's future on a runtime of its own, on the calling thread.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -40,4 +41,10 @@ pub fn number_from_environment(name: &str, default: u64) -> u64 {
             .parse()
             .unwrap_or_else(|error| panic!("{name}={text} is not a number: {error}")),
     }
+}
+
+/// Tells what a test lacks on this machine. Not by `eprintln!`, whose output is hidden when a test passes.
+pub fn skipped(lack: &str) {
+    let line = format!("SKIPPED, this test shows nothing here: {lack}\n");
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error");
 }

@@ -57,7 +57,7 @@ impl PassThrough {
                 table,
             }),
             Err(error) => {
-                eprintln!("SKIPPED, this test shows nothing here: mounting a FUSE file system: {error}");
+                super::skipped(&format!("mounting a FUSE file system: {error}"));
                 None
             }
         }
