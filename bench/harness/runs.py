@@ -356,6 +356,8 @@ class Comparison:
         flags = (*scenario.flags, *(("--rate", rate) if rate else ()))
         if self.settings.form == "full":
             flags = (*flags, *scenario.full_flags)
+        elif self.settings.form == "quick":
+            flags = (*flags, *scenario.quick_flags)
         about.update(offered=rate, command=command_line(scenario, keys, stage.value_bytes, seconds, flags))
         try:
             for server in self.servers_of(scenario):

@@ -49,6 +49,8 @@ class Scenario:
     # In the full form: flags that come behind the others, and how long its one run takes.
     full_flags: tuple = ()
     full_seconds: float | None = None
+    # In a smoke run: flags that come behind the others.
+    quick_flags: tuple = ()
     # Of a cluster: whether a follower is asked instead of the leader.
     follower: bool = False
 
@@ -237,7 +239,14 @@ WATCHES = Stage(
             "watch", "One write to 1 000 watchers", "watch", watchers(1_000), goals=WATCH_GOALS, usual_flags=False
         ),
         Scenario(
-            "watch-10k", "One write to 10 000 watchers", "watch", watchers(10_000), goals=WATCH_GOALS, usual_flags=False
+            "watch-10k",
+            "One write to 10 000 watchers",
+            "watch",
+            watchers(10_000),
+            goals=WATCH_GOALS,
+            usual_flags=False,
+            # On a busy machine etcd's puts time out behind the events of those before them.
+            quick_flags=("--depth", 1),
         ),
         Scenario(
             "watch-latency",
