@@ -60,6 +60,19 @@ pub(super) struct Group {
     /// Main revisions below it were sent to all of them.
     pub next: i64,
     pub set: WatchSet,
+    /// The store's revision when it first had its turn to catch up. Only what it lacked then goes in slices: it would
+    /// never come into step if new writes were sent more slowly than they come.
+    pub backlog_until: Option<i64>,
+}
+
+impl Group {
+    fn new(next: i64, set: WatchSet) -> Group {
+        Group {
+            next,
+            set,
+            backlog_until: None,
+        }
+    }
 }
 
 /// The watches of one serve core.
@@ -100,10 +113,7 @@ impl Hub {
 
     pub(super) fn with_bounds(config: HubConfig, revision: i64, bounds: Bounds) -> Hub {
         let mut groups = Slab::new();
-        let in_step = groups.insert(Group {
-            next: revision + 1,
-            set: WatchSet::new(),
-        });
+        let in_step = groups.insert(Group::new(revision + 1, WatchSet::new()));
         assert_eq!(in_step, IN_STEP);
         Hub {
             config: HubConfig {
@@ -362,8 +372,7 @@ impl Hub {
         let group = match known {
             Some((_, group)) => *group,
             None => {
-                let set = WatchSet::new();
-                let group = self.groups.insert(Group { next, set });
+                let group = self.groups.insert(Group::new(next, WatchSet::new()));
                 self.waiting.insert((next, group));
                 group
             }

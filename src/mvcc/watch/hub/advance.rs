@@ -97,7 +97,7 @@ impl Hub {
     fn fall_out_of_step(&mut self) {
         let next = self.groups[IN_STEP].next;
         let set = std::mem::replace(&mut self.groups[IN_STEP].set, WatchSet::new());
-        let group = self.groups.insert(Group { next, set });
+        let group = self.groups.insert(Group::new(next, set));
         for number in self.groups[group].set.members() {
             let watch = &mut self.watches[*number as usize];
             watch.place = Place::Group(group);
@@ -172,6 +172,7 @@ impl Hub {
                 self.settle(group, next, work);
                 continue;
             }
+            self.groups[group].backlog_until.get_or_insert(context.view.revision);
             // It stops where another group waits, to go on with it.
             let until = match self.waiting.range((next + 1, 0)..).next() {
                 Some((other, _)) => context.view.revision.min(other - 1),
@@ -381,7 +382,10 @@ impl Hub {
         work: &mut usize,
         context: &mut Context<'_, H, S>,
     ) -> Progress {
-        while *work > 0 && (context.bytes_left > 0 || batch.unsent() == 0) {
+        let is_backlog = self.groups[group]
+            .backlog_until
+            .is_some_and(|last| batch.first() <= last);
+        while *work > 0 && (!is_backlog || context.bytes_left > 0 || batch.unsent() == 0) {
             let Some(send) = batch.next_send() else {
                 return Progress::Done;
             };

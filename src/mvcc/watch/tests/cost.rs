@@ -295,3 +295,22 @@ fn a_laggard_whose_last_message_fills_the_slice_is_in_step() {
     assert!(!world.step(&mut hub, &mut sink, now()));
     assert_eq!((hub.counters().events, hub.sizes()), (1, (1, 1, 0)));
 }
+
+#[test]
+fn laggards_come_into_step_while_their_key_is_written() {
+    let mut world = World::new();
+    let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
+    world.write(&[put("k", &value)]);
+    let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
+    hub.open(1, now());
+    for _ in 0..40 {
+        hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
+    }
+    // The backlog is two events for each, which makes twenty slices.
+    for _ in 0..20 {
+        assert_eq!(hub.sizes(), (1, 40, 40));
+        world.write(&[put("k", &value)]);
+        world.step(&mut hub, &mut sink, now());
+    }
+    assert_eq!((hub.counters().events, hub.sizes()), (21 * 40, (1, 40, 0)));
+}
