@@ -153,16 +153,14 @@ def by_ours(server, row, total, seconds):
 
 
 def by_h2load(server, row, seconds, directory):
-    settle([server], 4)
     before = grpc.revision(server.address)
     began, used, server_used = time.monotonic(), own_cpu(), server.cpu_seconds()
-    rate = others.h2load(server, *row.h2load, seconds, directory)
+    rate = others.h2load(server, *row.h2load, seconds, directory, 1 if row.puts else VALUE_BYTES)
     busy = (own_cpu() - used) / (time.monotonic() - began)
     if rate is None:
-        raise Failure(f"{row.name}, {server.name}: h2load saw a failure")
+        raise Failure(f"{row.name}, {server.name}: h2load's calls failed or were not answered")
     calls = rate * max(1, round(seconds))
     server_cpu_us = 1e6 * (server.cpu_seconds() - server_used) / calls
-    # h2load does not look at gRPC's status.
     if row.puts and grpc.revision(server.address) - before < int(calls):
         raise Failure(f"{row.name}, {server.name}: some of h2load's puts were refused")
     return {"rate": rate, "busy": busy, "server_cpu_us": server_cpu_us}
@@ -184,7 +182,7 @@ def own_cpu():
     return used.ru_utime + used.ru_stime
 
 
-def measure(server, row, arguments, directory):
+def measure(server, servers, row, arguments, directory):
     """One round of a row: {generator: what it saw}; what was wrong with the revisions."""
     total = max(1, round(row.per_second * arguments.seconds))
     wrong, found = [], {}
@@ -193,7 +191,7 @@ def measure(server, row, arguments, directory):
         runs[OURS_BESIDE_WORK] = lambda: beside_work(server, runs[OURS])
     runs["etcd's benchmark"] = lambda: by_theirs(server, row, total)
     for name, run in runs.items():
-        settle([server], 4)
+        settle(servers, 4)
         before = grpc.revision(server.address)
         found[name] = run()
         risen = grpc.revision(server.address) - before
@@ -201,6 +199,7 @@ def measure(server, row, arguments, directory):
         if risen != expected and not (row.kind == "watches" and name == OURS):
             wrong.append(f"{row.name}, {server.name}: {name} was to make {expected} revisions and made {risen}")
     if row.h2load and shutil.which("h2load"):
+        settle(servers, 4)
         found["h2load"] = by_h2load(server, row, arguments.seconds, directory)
     return found, wrong
 
@@ -281,7 +280,7 @@ def table(found, tolerance):
     return "\n".join(lines), differs
 
 
-def keep(found, about, arguments):
+def keep(found, about, arguments, version, checks):
     """Keeps h2load's figures, if there are any: {row: {server: figures}}."""
     by_row = {}
     for row, server, seen in found:
@@ -290,7 +289,8 @@ def keep(found, about, arguments):
     settings = {key: getattr(arguments, key) for key in ("seconds", "rounds", "debug")}
     settings |= {"form": "quick" if arguments.quick else "default", "command": command_line("scripts/cross-check")}
     if by_row:
-        results = {"machine": about, "settings": settings, "found": by_row}
+        results = {"machine": about, "settings": settings, "found": by_row, "etcd": version}
+        results["checks"] = [{"check": check, "holds": holds} for check, holds in checks.items()]
         (results_folder("cross-check") / "results.json").write_text(json.dumps(results, indent=1))
 
 
@@ -310,12 +310,12 @@ def check(arguments):
                 servers.append(Server(name, program, directory, loader))
                 servers[-1].await_ready()
                 servers[-1].load("fill", "--keys", KEYS, "--value-bytes", VALUE_BYTES)
-            found, wrong = [], []
+            found, wrong, version = [], [], grpc.status(servers[0].address)["version"]
             for row in ROWS:
                 rounds = {server.name: [] for server in servers}
                 for _ in range(arguments.rounds):
                     for server in servers:
-                        seen, said = measure(server, row, arguments, directory)
+                        seen, said = measure(server, servers, row, arguments, directory)
                         rounds[server.name].append(seen)
                         wrong += said
                 found += [(row, name, merge(row.kind, each)) for name, each in rounds.items()]
@@ -326,7 +326,7 @@ def check(arguments):
     print("{cpu}, {cores} cores, Linux {kernel}, commit {commit:.12}, {load_at_start:.1f} cores busy".format(**about))
     text, differs = table(found, arguments.tolerance)
     print(text)
-    keep(found, about, arguments)
+    keep(found, about, arguments, version, {"the revisions are right": not wrong, "the generators agree": not differs})
     for each in wrong:
         say(each)
     return 1 if wrong or differs and not arguments.quick else 0

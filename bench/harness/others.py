@@ -18,8 +18,9 @@ def build():
         raise Failure("etcd's benchmark could not be built; what was said is above")
 
 
-def h2load(server, method, message, seconds, directory):
-    """Calls a second of one method with one message, 16 connections with 32 in flight each; None when one failed."""
+def h2load(server, method, message, seconds, directory, answer_bytes=1):
+    """Calls a second of one method with one message, 16 connections with 32 in flight each. None when one failed, none was
+    answered, or the answers have less than `answer_bytes` on average."""
     body = directory / "h2load-body"
     body.write_bytes(b"\0" + len(message).to_bytes(4, "big") + message)
     command = ["taskset", "-c", server.load_core, "h2load", "-c16", "-m32", f"-D{max(1, round(seconds))}"]
@@ -29,7 +30,9 @@ def h2load(server, method, message, seconds, directory):
     if " 0 failed, 0 errored, 0 timeout" not in text:
         return None
     line = next(line for line in text.splitlines() if line.startswith("finished in"))
-    return float(line.split(",")[1].split()[0])
+    # h2load does not look at gRPC's status. A refusal has no message, so it lacks the bytes.
+    calls, received = (int(re.search(pattern, text)[1]) for pattern in (r"(\d+) succeeded", r"\((\d+)\) data"))
+    return float(line.split(",")[1].split()[0]) if calls and received >= calls * answer_bytes else None
 
 
 def get_message():

@@ -338,7 +338,7 @@ def figures_part(found):
             tables.append((title, work_headings(whole), work_rows(whole)))
             tables += [] if with_tls else beside_calls(whole)
     for results in found["cross-check"]:
-        tables.append((OWN_TABLES["scripts/cross-check"], H2LOAD_HEADINGS, h2load_rows(results)))
+        tables.append((OWN_TABLES["scripts/cross-check"], h2load_headings(results), h2load_rows(results)))
     for results in found["overload"]:
         tables.append((OWN_TABLES["scripts/overload"], ["", *summary.servers(results)], overload_rows(results)))
     for results in found["backup"]:
@@ -436,7 +436,9 @@ def turned(results, headings, lines):
     ]
 
 
-H2LOAD_HEADINGS = ["one key, best round", "ringd", "etcd", "ringd over etcd", "h2load busy with ringd"]
+def h2load_headings(results):
+    etcd = f"etcd {results.get('etcd', '')}".strip()
+    return ["one key, best round", "ringd", etcd, "ringd over etcd", "h2load busy with ringd"]
 
 
 def h2load_rows(results):
