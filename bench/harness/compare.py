@@ -23,6 +23,7 @@ import sys
 from . import grpc, report, scenarios, tables
 from .machine import ROOT, TARGET, Failure, command_line, disk, machine, memory_bytes, results_folder
 from .runs import Comparison, Settings, TemporaryDirectory, probe
+from .server import ONE_CORE
 
 FORMS = {
     # Seconds of a run, rounds, seconds to wait for quiet before a run, minutes for all of it, the builds included.
@@ -64,6 +65,7 @@ def parse():
     )
     parser.add_argument("--output", type=pathlib.Path, help="folder for the results instead of target/compare/<time>")
     parser.add_argument("--tls", action="store_true", help="clients and servers speak TLS")
+    parser.add_argument("--one-core", action="store_true", help="servers run on the load's core, and core 0 is idle")
     parser.add_argument("--debug", action="store_true", help="debug builds, for a smoke run without a release build")
     parser.add_argument("--ringd", type=pathlib.Path, metavar="PATH", help="instead of building it")
     parser.add_argument("--loader", type=pathlib.Path, metavar="PATH", help="a ringd-bench instead of building it")
@@ -74,6 +76,8 @@ def parse():
         "--update-perf", action="store_true", help="only write the results of the commit compared last into PERF.md"
     )
     arguments = parser.parse_args()
+    if arguments.tls and arguments.one_core:
+        parser.error("--tls and --one-core make a table each: run one after the other")
     for path in [*(arguments.etcd or []), arguments.ringd, arguments.loader]:
         if path is not None and not os.access(path, os.X_OK):
             parser.error(f"{path} is not a program that can be run")
@@ -151,11 +155,11 @@ def name_all(ringd, others, work, loader):
     return programs | ours, versions
 
 
-def write_alone(program, directory):
+def write_alone(program, directory, core):
     """µs of 4 KiB written durably, one at a time, by ringd's own method; None when that cannot be told."""
     if program is None or not program.exists():
         return None
-    command = ["taskset", "-c", "0", str(program), str(directory), "600", "4096"]
+    command = ["taskset", "-c", core, str(program), str(directory), "600", "4096"]
     run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     line = next((each for each in run.stdout.splitlines() if each.startswith("ring: write RWF_DSYNC")), None)
     return float(line.split()[-4]) if line else None
@@ -175,7 +179,7 @@ def prepare(work, form):
 def about(settings, arguments, directory, latency):
     facts = machine(directory)
     facts.update({"disk": disk(directory), "memory_bytes": memory_bytes()[0], "python": platform.python_version()})
-    facts["write_alone_us"] = write_alone(latency, directory)
+    facts["write_alone_us"] = write_alone(latency, directory, "1" if arguments.one_core else "0")
     if facts["load_at_start"] > 0.5:
         say(f"the machine is busy ({facts['load_at_start']:.1f} cores at work): the figures will be worth little")
     return {
@@ -185,6 +189,7 @@ def about(settings, arguments, directory, latency):
             **{key: value for key, value in vars(settings).items() if key != "began"},
             "debug": arguments.debug,
             "tls": arguments.tls,
+            "one_core": arguments.one_core,
             "command": command_line("scripts/compare.sh"),
         },
     }
@@ -242,6 +247,8 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     if arguments.tls:
         os.environ[grpc.TLS] = "1"
+    if arguments.one_core:
+        os.environ[ONE_CORE] = "1"
     try:
         if arguments.update_perf:
             print("PERF.md has the figures of:", *tables.update_perf(), sep="\n")

@@ -503,6 +503,6 @@ def checks(results):
         "acknowledged write is synced, on all servers.</p>\n"
         f"<p>{len(held)} of {len(results['checks'])} checks hold.</p><ul>{listed}</ul>"
         f"<details><summary>What was checked</summary><ul>{good}</ul></details>"
-        '<h2>Commands</h2>\n<p class="soft">Servers are pinned to core 0, the load to core 1.</p>'
+        '<h2>Commands</h2>\n<p class="soft">The load is pinned to core 1.</p>'
         f"<pre>{commands}</pre>"
     )

@@ -14,6 +14,8 @@ from . import grpc
 from .machine import TARGET, Failure
 
 SERVER_CORE = "0"
+# A variable of the environment: where it is set, a server of one core runs on that of its load.
+ONE_CORE = "RINGD_BENCH_ONE_CORE"
 # Loads that can use more than one thread; of no more than the connections that sweeps have.
 THREADED, THREADS_MAX = ("put", "get", "mixed"), 16
 # The keys, and room for the history that the puts leave.
@@ -54,8 +56,9 @@ class Server:
         self.peer = peer or f"http://127.0.0.1:{listen}"
         urls = {member: f"http://127.0.0.1:{port}" for member, port in place.peers.items()} | {place.member: self.peer}
         scheme = "https" if grpc.TLS in os.environ else "http"
+        core = self.load_core if ONE_CORE in os.environ else SERVER_CORE
         self.command = [
-            "taskset", "-c", SERVER_CORE if cores == 1 else f"0-{cores - 1}", *words(program),
+            "taskset", "-c", core if cores == 1 else f"0-{cores - 1}", *words(program),
             "--name", place.member, "--data-dir", str(self.data), "--log-level", "warn", f"--quota-backend-bytes={QUOTA_BYTES}",
             "--listen-client-urls", f"{scheme}://{self.address}", "--advertise-client-urls", f"{scheme}://{self.address}",
             "--listen-peer-urls", f"http://127.0.0.1:{listen}",

@@ -12,6 +12,7 @@ PERF = ROOT / "PERF.md"
 # The tables of PERF.md that have a command of their own, by what only that command has in it.
 OWN_TABLES = {
     "--tls": "Calls with TLS",
+    "--one-core": "Server and load on one core",
     "scripts/cross-check": "Calls by h2load",
     "scripts/overload": "Overload",
     "scripts/backup": "A backup beside puts",
@@ -313,7 +314,7 @@ def replaced(text, name, part):
 
 
 def machine_part(found):
-    whole = summary.merged(found["compare"])
+    whole = summary.merged(compared(found) or found["compare"])
     lines = [*hardware_lines(whole), f"{whole['machine']['time'][:10]}, {commit_of(whole)}", ", ".join(server_names(whole))]
     ran = [run_row(results) for every in found.values() for results in every]
     table = markdown_table(["command", "commit", "rounds", "cores busy before", "checks that hold"], ran)
@@ -329,14 +330,25 @@ def run_row(results):
     return [f"`{command}`", commit_of(results).removeprefix("commit "), rounds, busy, f"{held} of {len(checks)}" if checks else "–"]
 
 
+def compared(found, *options):
+    """The comparisons with just these of the options that have a table of their own."""
+    return [
+        results
+        for results in found["compare"]
+        if tuple(option for option in ("tls", "one_core") if results["settings"].get(option)) == options
+    ]
+
+
 def figures_part(found):
     tables = []
-    for title, with_tls in (("Calls", False), (OWN_TABLES["--tls"], True)):
-        runs = [results for results in found["compare"] if results["settings"].get("tls", False) == with_tls]
-        if runs:
-            whole = summary.merged(runs)
-            tables.append((title, work_headings(whole), work_rows(whole)))
-            tables += [] if with_tls else beside_calls(whole)
+    if runs := compared(found):
+        whole = summary.merged(runs)
+        tables += [("Calls", work_headings(whole), work_rows(whole)), *beside_calls(whole)]
+    if runs := compared(found, "tls"):
+        whole = summary.merged(runs)
+        tables.append((OWN_TABLES["--tls"], work_headings(whole), work_rows(whole)))
+    if runs := compared(found, "one_core"):
+        tables.append((OWN_TABLES["--one-core"], ["work", "server", *HEADINGS], rows(summary.merged(runs))))
     for results in found["cross-check"]:
         tables.append((OWN_TABLES["scripts/cross-check"], h2load_headings(results), h2load_rows(results)))
     for results in found["overload"]:

@@ -418,6 +418,15 @@ class PerfMd(unittest.TestCase):
         self.assertIn("| index | 1.00 |", text)
         self.assertIn("| Durable writes | ringd | 5 000/s |", text)
 
+    def test_a_run_on_one_core_changes_no_other_table(self):
+        self.keep(stored())
+        shared = stored()
+        shared["scenarios"][0]["title"] = "Only on one core"
+        self.keep(shared, one_core=True)
+        others, own = self.written().split("### Server and load on one core")
+        self.assertNotIn("Only on one core", others)
+        self.assertIn("| Only on one core | ringd |", own)
+
     def test_a_table_that_was_not_measured_again_stays_with_its_command(self):
         self.keep(stored())
         found = {"put": [stages.shares("9% [.] ringd::mvcc::index::get"), 1.0]}
