@@ -425,7 +425,7 @@ class PerfMd(unittest.TestCase):
         self.keep(shared, one_core=True)
         others, own = self.written().split("### Server and load on one core")
         self.assertNotIn("Only on one core", others)
-        self.assertIn("| Only on one core | ringd |", own)
+        self.assertIn("| Only on one core | etcd 3.5.1 |", own)
 
     def test_a_table_that_was_not_measured_again_stays_with_its_command(self):
         self.keep(stored())
