@@ -449,6 +449,8 @@ pub const API_READ_AHEAD_PAGES: usize = 8;
 pub const API_READ_AHEAD_STORE_BYTES: u64 = 1 << 30;
 /// Pages loaded for a range of so few rows before it goes the way of long ones.
 pub const API_SHORT_LOADS: usize = 4 * API_DIRECT_ROWS;
+/// The same for a transaction, or for what a write shows, of which each attempt costs more.
+pub const API_SMALL_LOADS: usize = 8;
 /// Rows a task looks at between two yields.
 pub const API_SLICE_ROWS: usize = 1000;
 /// Rows that a long range finds at a time.

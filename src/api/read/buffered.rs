@@ -1,22 +1,24 @@
 //! Answers that are made whole before they are sent: transactions, and writes that show what was there before.
 //!
-//! Small ones are made in the call's own turn. For larger ones a task takes hold of the memory first: of the records
-//! it fetches, and of twice the answer, which is a message and its bytes for a moment.
+//! Small ones are made in the call's own turn, or as soon as a few pages have come from the disk. For larger ones a
+//! task among the long reads takes hold of the memory first: of the records it fetches, and of twice the answer, which
+//! is a message and its bytes for a moment.
 
 use crate::api::answer::{self, Runs, encode};
 use crate::api::core::{ApiCore, Caller, Context, Decided, Ended, Pace, Wanted, WriteRequest};
 use crate::api::error;
 use crate::api::memory::Grant;
-use crate::api::read::cached::finish_cached;
+use crate::api::read::cached::{finish_cached, is_quick};
 use crate::api::read::sliced;
-use crate::api::records::{PageReads, Records};
+use crate::api::records::{Cached, PageReads, Records};
 use crate::grpc::Status;
-use crate::limits::{API_PART_BYTES, API_SLICE_ROWS};
+use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
 use crate::mvcc::index::{KeyReader, Pinned};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
+use crate::pages::{PageAddress, RecordId};
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use crate::reactor::serve;
 use crate::state::compare::Comparing;
@@ -44,13 +46,35 @@ pub(in crate::api) fn read_txn(
     let ranges = (request.compare.len() + request.success.len().max(request.failure.len())) as u64;
     core.metrics().ranges.add(ranges);
     core.metrics().read_txns.add(u64::from(ranges > 1));
+    answer_txn(core, net, caller, request, API_SMALL_LOADS)
+}
+
+/// Answers from the newest view, and tries again after each of up to `loads` pages that it lacks.
+fn answer_txn(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    request: TxnRequest,
+    loads: usize,
+) -> Result<(), Status> {
     let index = core.index.clone();
     let pinned = index.pin();
     let view = pinned.view();
     let readable = core.readable(caller, view, Wanted::Txn(&request))?;
-    if let Some(bytes) = read_small_txn(&request, readable, &pinned, &core.pages, core.settings.identity, net)? {
-        core.answer_bytes(net, caller, &bytes);
-        return Ok(());
+    match read_small_txn(&request, readable, &pinned, &core.pages, core.settings.identity, net)? {
+        Ok(bytes) => {
+            core.answer_bytes(net, caller, &bytes);
+            return Ok(());
+        }
+        Err(Cached::Lacks(address, id)) if loads > 0 && is_quick(&address) && core.store.has(view) => {
+            after_load(core, caller, view, (address, id), move |core, net, _| {
+                if let Err(status) = answer_txn(core, net, caller, request, loads - 1) {
+                    core.fail(net, caller, &status);
+                }
+            });
+            return Ok(());
+        }
+        Err(_) => {}
     }
     let view = view.clone();
     drop(pinned);
@@ -62,6 +86,23 @@ pub(in crate::api) fn read_txn(
         task.send_whole(bytes).await
     });
     Ok(())
+}
+
+/// Loads a page for a record and goes on, among the calls: behind long reads a small answer would wait for long.
+fn after_load(
+    core: &mut ApiCore,
+    caller: Caller,
+    view: &View,
+    (address, id): (PageAddress, RecordId),
+    go_on: impl FnOnce(&mut ApiCore, &mut Net, &View) + 'static,
+) {
+    let view = view.clone();
+    core.spawn_task(caller, Pace::Short, None, move |cx| async move {
+        cx.pages.load_ahead(&view, &address, id).await?;
+        cx.check_open()?;
+        cx.connections.with(|core, net| go_on(core, net, &view));
+        Err(Ended::HandedOver)
+    });
 }
 
 /// A write whose answer shows records.
@@ -79,6 +120,19 @@ pub(in crate::api) fn show(
     view: &View,
     hold: Option<Hold>,
 ) {
+    show_within(core, net, caller, shown, view, hold, API_SMALL_LOADS);
+}
+
+/// Tries again after each of up to `loads` pages that a few records lack.
+fn show_within(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    shown: Shown,
+    view: &View,
+    hold: Option<Hold>,
+    loads: usize,
+) {
     if !core.store.has(view) {
         // What it shows was in a store that was replaced since: the answer comes too late.
         return core.fail(net, caller, &error::timed_out());
@@ -91,9 +145,15 @@ pub(in crate::api) fn show(
         encode_write(&pinned, &shown, identity, view, records, API_PART_BYTES)
     };
     let encoded = match encode(&records) {
-        Err(Lacking::Records(missing)) if records.take_cached(&core.pages, &missing, API_PART_BYTES).is_all() => {
-            encode(&records)
-        }
+        Err(Lacking::Records(missing)) => match records.take_cached(&core.pages, &missing, API_PART_BYTES) {
+            Cached::All => encode(&records),
+            Cached::Lacks(address, id) if loads > 0 && is_quick(&address) && missing.len() <= API_DIRECT_ROWS => {
+                return after_load(core, caller, view, (address, id), move |core, net, view| {
+                    show_within(core, net, caller, shown, view, hold, loads - 1);
+                });
+            }
+            _ => Err(Lacking::Records(missing)),
+        },
         encoded => encoded,
     };
     if let Ok(bytes) = encoded {
@@ -174,7 +234,7 @@ async fn make_read(
     Ok(encode(&response.expect("nothing is missing")))
 }
 
-/// The answer to a small transaction; `None` when it is not in memory, or not so small.
+/// The answer to a small transaction, or the page that it lacks; [`Cached::No`] when it is not so small.
 fn read_small_txn(
     request: &TxnRequest,
     readable: Readable,
@@ -182,33 +242,37 @@ fn read_small_txn(
     pages: &PageReads,
     identity: answer::Identity,
     net: &mut Net,
-) -> Result<Option<Bytes>, Status> {
+) -> Result<Result<Bytes, Cached>, Status> {
     let view = keys.view();
     let mut records = Records::resident(view);
     let missing = records.missing(plan::needed_by_txn(request, keys, view.revision));
     let mut comparing = Comparing::new(request);
-    if !records.take_cached(pages, &missing, API_PART_BYTES).is_all() || !comparing.step(keys, view.revision, &records)
-    {
-        return Ok(None);
+    let compared = records.take_cached(pages, &missing, API_PART_BYTES);
+    if !compared.is_all() {
+        return Ok(Err(compared));
+    }
+    if !comparing.step(keys, view.revision, &records) {
+        return Ok(Err(Cached::No));
     }
     let mut decided =
         plan::decide_compared(request, &comparing, keys, readable, &records).map_err(|error| error::status(&error))?;
     if !run_short(&mut decided.ranges, keys, net) {
-        return Ok(None);
+        return Ok(Err(Cached::No));
     }
     let finished = finish_cached(keys, &mut records, pages, |runs| -> Vec<RangeRows> {
         decided.ranges.iter().map(|run| runs.finish(run.clone())).collect()
     });
-    let Ok(ranges) = finished else {
-        return Ok(None);
+    let ranges = match finished {
+        Ok(ranges) => ranges,
+        Err(lacking) => return Ok(Err(lacking)),
     };
     let bytes: usize = ranges.iter().map(|rows| answer::rows_length(rows, &records)).sum();
     if bytes > API_PART_BYTES {
-        return Ok(None);
+        return Ok(Err(Cached::No));
     }
     let header = identity.header(decided.revision, view.term);
     let response = answer::read_txn_response(header, decided.succeeded, &ranges, &records);
-    Ok(response.map(|response| encode(&response)))
+    Ok(response.map(|response| encode(&response)).ok_or(Cached::No))
 }
 
 /// Runs the ranges of a transaction if all of them together are short. Whether they were.
