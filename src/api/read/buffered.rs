@@ -12,7 +12,7 @@ use crate::api::read::cached::{finish_cached, is_quick};
 use crate::api::read::sliced;
 use crate::api::records::{Cached, PageReads, Records};
 use crate::grpc::Status;
-use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
+use crate::limits::{API_DIRECT_BYTES, API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
 use crate::mvcc::index::{KeyReader, Pinned};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::revision::Revision;
@@ -62,7 +62,7 @@ fn answer_txn(
     let view = pinned.view();
     let readable = core.readable(caller, view, Wanted::Txn(&request))?;
     match read_small_txn(&request, readable, &pinned, &core.pages, core.settings.identity, net)? {
-        Ok(bytes) => {
+        Ok(bytes) if !waits_for_memory(net, caller, &bytes, loads) => {
             core.answer_bytes(net, caller, &bytes);
             return Ok(());
         }
@@ -74,7 +74,7 @@ fn answer_txn(
             });
             return Ok(());
         }
-        Err(_) => {}
+        _ => {}
     }
     let view = view.clone();
     drop(pinned);
@@ -103,6 +103,11 @@ fn after_load(
         cx.connections.with(|core, net| go_on(core, net, &view));
         Err(Ended::HandedOver)
     });
+}
+
+/// Whether an answer that needed the disk goes to the long reads after all, which wait for memory and are not refused.
+fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> bool {
+    loads < API_SMALL_LOADS && answer.len() > API_DIRECT_BYTES && !caller.has_memory(net)
 }
 
 /// A write whose answer shows records.
@@ -156,7 +161,9 @@ fn show_within(
         },
         encoded => encoded,
     };
-    if let Ok(bytes) = encoded {
+    if let Ok(bytes) = encoded
+        && !waits_for_memory(net, caller, &bytes, loads)
+    {
         return core.answer_bytes(net, caller, &bytes);
     }
     // What its ranges read was kept by the answer's own hold (rule 13), and is from now on as that of other
@@ -245,11 +252,21 @@ fn read_small_txn(
 ) -> Result<Result<Bytes, Cached>, Status> {
     let view = keys.view();
     let mut records = Records::resident(view);
-    let missing = records.missing(plan::needed_by_txn(request, keys, view.revision));
+    let needed = plan::needed_by_txn(request, keys, view.revision);
+    let values = needed.len();
+    // Each page that comes has all rows found again, which is much for many of them.
+    let if_few = |lacking, rows: usize| {
+        if values + rows <= API_DIRECT_ROWS {
+            lacking
+        } else {
+            Cached::No
+        }
+    };
+    let missing = records.missing(needed);
     let mut comparing = Comparing::new(request);
     let compared = records.take_cached(pages, &missing, API_PART_BYTES);
     if !compared.is_all() {
-        return Ok(Err(compared));
+        return Ok(Err(if_few(compared, 0)));
     }
     if !comparing.step(keys, view.revision, &records) {
         return Ok(Err(Cached::No));
@@ -262,9 +279,10 @@ fn read_small_txn(
     let finished = finish_cached(keys, &mut records, pages, |runs| -> Vec<RangeRows> {
         decided.ranges.iter().map(|run| runs.finish(run.clone())).collect()
     });
+    let rows = decided.ranges.iter().map(|run| run.rows().len()).sum();
     let ranges = match finished {
         Ok(ranges) => ranges,
-        Err(lacking) => return Ok(Err(lacking)),
+        Err(lacking) => return Ok(Err(if_few(lacking, rows))),
     };
     let bytes: usize = ranges.iter().map(|rows| answer::rows_length(rows, &records)).sum();
     if bytes > API_PART_BYTES {
