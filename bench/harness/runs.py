@@ -356,8 +356,6 @@ class Comparison:
         flags = (*scenario.flags, *(("--rate", rate) if rate else ()))
         if self.settings.form == "full":
             flags = (*flags, *scenario.full_flags)
-        elif self.settings.form == "quick":
-            flags = (*flags, *scenario.quick_flags)
         about.update(offered=rate, command=command_line(scenario, keys, stage.value_bytes, seconds, flags))
         try:
             for server in self.servers_of(scenario):
@@ -400,6 +398,8 @@ class Comparison:
         """One run, with what it did to the server's memory; its work is checked."""
         settle(self.servers, self.settings.settle_seconds)
         name = f"{scenario.name}-{number + 1}"
+        if self.settings.form == "quick" and server.name in self.results["references"]:
+            flags = scenarios.lightened(scenario, flags)
         if scenario.usual_flags:
             flags = ("--keys", keys, "--seed", number + 1, *flags)
         flags = ("--value-bytes", value_bytes, "--seconds", seconds, *flags)

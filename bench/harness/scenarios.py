@@ -49,8 +49,8 @@ class Scenario:
     # In the full form: flags that come behind the others, and how long its one run takes.
     full_flags: tuple = ()
     full_seconds: float | None = None
-    # In a smoke run: flags that come behind the others.
-    quick_flags: tuple = ()
+    # For etcd in a smoke run: flags that come behind the others, see `lightened`.
+    light_flags: tuple = ()
     # Of a cluster: whether a follower is asked instead of the leader.
     follower: bool = False
 
@@ -122,6 +122,13 @@ def watchers(number):
     # Of so many events to a put, one put at a time is enough: more would wait until they time out.
     depth = ("--depth", 1) if number >= MANY_WATCHERS else ()
     return ("--connections", connections, "--streams", number // connections, *depth)
+
+
+def lightened(scenario, flags):
+    """The flags for etcd in a smoke run, with short queues. Such a run shares cores and disk with other tests, and etcd
+    gives a call up after seven seconds: 512 revocations, for each of which it syncs its database, can take longer."""
+    shallow = ("--streams", 1) if flags[: len(DEEP)] == DEEP else ()
+    return (*flags, *shallow, *scenario.light_flags)
 
 
 POINTS = Stage(
@@ -245,8 +252,7 @@ WATCHES = Stage(
             watchers(10_000),
             goals=WATCH_GOALS,
             usual_flags=False,
-            # On a busy machine etcd's puts time out behind the events of those before them.
-            quick_flags=("--depth", 1),
+            light_flags=("--depth", 1),
         ),
         Scenario(
             "watch-latency",
@@ -273,6 +279,7 @@ WATCHES = Stage(
             "2 000 leases with a key each, left to expire",
             "lease-flood",
             (*DEEP, "--leases", 2_000),
+            light_flags=("--leases", 200),
             rounds=1,
         ),
         # In the full form as many nodes as a test of a few seconds can make first.
