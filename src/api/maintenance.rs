@@ -104,8 +104,7 @@ pub(super) fn health_list(core: &mut ApiCore, net: &mut Net, caller: Caller, _: 
     SERVING.encode_raw(&mut entry);
     let mut response = vec![0x0a, entry.len() as u8];
     response.extend(entry);
-    core.answer_bytes(net, caller, &response);
-    Ok(())
+    core.answer_bytes(net, caller, &response)
 }
 
 /// Tells the status at once and then every change; the stream ends with the member.

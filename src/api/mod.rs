@@ -37,6 +37,7 @@ pub mod response;
 mod services;
 pub mod signed_tokens;
 mod slots;
+pub mod thinning;
 mod watch;
 
 pub use answer::Identity;

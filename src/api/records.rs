@@ -10,13 +10,12 @@ use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure, Record, RecordHead, RecordId, RecordScan};
+use crate::pages::{Corrupt, Near, PageAddress, PageCache, ReadFailure, Record, RecordHead, RecordId};
 use crate::reactor::allocator;
 use crate::reactor::serve::{self, PageFile, PageFileReader};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::cell::{RefCell, RefMut};
-use std::ops::ControlFlow;
 use std::rc::Rc;
 
 /// Why a record can't be had.
@@ -197,18 +196,9 @@ impl PageReads {
     /// The encoded length of a record of the page store, without reading its value.
     pub async fn record_length(&self, view: &View, revision: Revision, with_value: bool) -> Result<usize, Unreadable> {
         let id = record_id(revision);
+        let of = |head: RecordHead<'_>| encoded_length(&head, if with_value { head.value_length } else { 0 });
         let length = self
-            .retry(view, |cache| {
-                let mut length = None;
-                RecordScan::new(id).step_heads(&view.pages, cache, 1, |head| {
-                    if head.id == id {
-                        let value_length = if with_value { head.value_length } else { 0 };
-                        length = Some(encoded_length(&head, value_length));
-                    }
-                    ControlFlow::Break(())
-                })?;
-                Ok(length)
-            })
+            .retry(view, |cache| Near::default().head(&view.pages, cache, id, of))
             .await?;
         length.ok_or_else(|| Unreadable::Corrupt(missing(revision)))
     }

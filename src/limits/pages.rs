@@ -1,5 +1,7 @@
 //! Bounds of the page store.
 
+use std::time::Duration;
+
 /// Size of a page, the unit of allocation and of every tree node. Part of the file format.
 pub const PAGE_BYTES: usize = 8192;
 /// Longest key of a small tree; a record's user key up to this length lies in the leaf.
@@ -45,6 +47,29 @@ pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
 pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
 /// Pages that it drops at a time: under 1 ms of work.
 pub const CACHE_SHED_ENTRIES: usize = 2048;
+
+/// Records that one step of thinning a cache judges: about 200 µs of work.
+pub const THIN_STEP_RECORDS: usize = 384;
+/// The pause behind a step that drops at least one in [`THIN_STEP_PART`] of its records.
+pub const THIN_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Behind each other step it doubles, up to this.
+pub const THIN_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// So about this many records are judged at most for each that goes.
+pub const THIN_STEP_PART: usize = 4;
+/// A leaf is copied if at least one in so many of its records' bytes goes.
+pub const THIN_LEAF_PART: usize = 8;
+/// The unit of time for thinning. A version stays for at least so long after it was replaced.
+pub const THIN_PERIOD: Duration = Duration::from_secs(1);
+/// Periods that begin before a page is thinned that was loaded or scanned.
+pub const THIN_SPARED_PERIODS: u32 = 2;
+/// The same for a leaf that had to be loaded again because it was thin.
+pub const THIN_SPARED_AGAIN_PERIODS: u32 = 60;
+/// Periods for which the versions stay that a read in the past can show: a list's next page comes sooner.
+pub const THIN_OLD_READ_PERIODS: u32 = 10;
+/// What a thin leaf is counted for beside its bytes, which may be fewer than those of its place in the cache.
+pub const THIN_OVERHEAD_BYTES: usize = 160;
+/// Memory goes back to the system when thinning has come to rest, if the cache has shrunk by so much.
+pub const THIN_GIVE_BACK_BYTES: usize = 32 << 20;
 
 /// Pages that deletes may write in one checkpoint; what is left over is handed back to the caller.
 pub const DELETE_PAGES: u32 = 4096;

@@ -2,12 +2,16 @@
 //!
 //! Keyed by page number and generation, so that a page written anew is another entry. A clock hand looks for what was
 //! not used since it last came by; the last few used stay whatever their size, so that a reader that loads what it was
-//! told is missing always gets on.
+//! told is missing always gets on. A leaf may be thin (see `thin`), and is then missing for all but
+//! who asks for a part.
 
-use super::node::{Node, Outside};
-use super::page::{Corrupt, Kind, PageAddress, checksum};
+use super::node::{LeafEntry, Node, Outside, thin_leaf};
+use super::page::{Corrupt, Kind, PageAddress, TreeId, checksum};
 use super::prefetch::{TOGETHER, prefetch_all};
-use crate::limits::pages::{CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_SHED_ENTRIES};
+use crate::limits::pages::{
+    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_SHED_ENTRIES, PAGE_BYTES, THIN_OVERHEAD_BYTES,
+    THIN_SPARED_AGAIN_PERIODS, THIN_SPARED_PERIODS,
+};
 use rustc_hash::FxHashMap;
 use std::ops::Add;
 use std::sync::Arc;
@@ -43,6 +47,11 @@ impl Block {
         &self.0
     }
 
+    /// Whether it is all of its page, and no thin leaf.
+    fn is_whole(&self) -> bool {
+        self.0.len() >= PAGE_BYTES
+    }
+
     /// The bytes of a leaf entry that lie in this extent.
     pub fn outside(&self, outside: &Outside) -> &[u8] {
         &self.0[outside.offset as usize..(outside.offset + outside.length) as usize]
@@ -65,6 +74,21 @@ struct Entry {
     used_at: u64,
     /// Used since the hand came by.
     referenced: bool,
+    /// The first period in which it may be thinned.
+    spared_until: u32,
+}
+
+impl Entry {
+    fn note_use(&mut self, uses: &mut u64) {
+        *uses += 1;
+        self.used_at = *uses;
+        self.referenced = true;
+    }
+
+    /// Whether it is among the last few used.
+    fn is_recent(&self, uses: u64) -> bool {
+        uses - self.used_at < CACHE_MIN_ENTRIES as u64 - 1
+    }
 }
 
 /// What a cache holds, in bytes, and how often a page was looked for since it was made.
@@ -105,6 +129,7 @@ pub struct PageCache {
     map: FxHashMap<Key, Held>,
     entries: Vec<Entry>,
     is_shedding: bool,
+    period: u32,
 }
 
 impl PageCache {
@@ -120,6 +145,7 @@ impl PageCache {
             map: FxHashMap::default(),
             entries: Vec::new(),
             is_shedding: false,
+            period: 0,
         }
     }
 
@@ -149,23 +175,35 @@ impl PageCache {
 
     /// The page, marked as just used.
     pub(super) fn get(&mut self, address: &PageAddress) -> Option<&Block> {
-        let Some(held) = self.map.get(&Self::key(address)) else {
+        let Some(held) = self.map.get(&Self::key(address)).filter(|held| held.block.is_whole()) else {
             self.misses += 1;
             return None;
         };
-        self.uses += 1;
         let entry = &mut self.entries[held.index];
-        entry.used_at = self.uses;
-        entry.referenced = true;
+        entry.note_use(&mut self.uses);
+        entry.spared_until = entry.spared_until.max(self.period + THIN_SPARED_PERIODS);
         Some(&held.block)
+    }
+
+    /// A leaf, thin or whole, and the place of `key` in it, if that is there; marked as just used.
+    pub(super) fn get_part(&mut self, address: &PageAddress, key: &[u8]) -> Option<(Block, usize)> {
+        let held = self.map.get(&Self::key(address))?;
+        let index = Node::new(held.block.bytes()).position(key)?;
+        self.entries[held.index].note_use(&mut self.uses);
+        Some((held.block.clone(), index))
+    }
+
+    /// Whether the page is there, thin or whole.
+    pub(super) fn contains_part(&self, address: &PageAddress) -> bool {
+        self.map.contains_key(&Self::key(address))
     }
 
     /// The page, without a mark.
     pub(super) fn peek(&self, address: &PageAddress) -> Option<&Block> {
-        Some(&self.map.get(&Self::key(address))?.block)
+        Some(&self.map.get(&Self::key(address))?.block).filter(|block| block.is_whole())
     }
 
-    /// Up to [`TOGETHER`] pages that will be used soon: the memory is asked for their marks.
+    /// Up to [`TOGETHER`] pages, thin or whole, that will be used soon: the memory is asked for their marks.
     pub(super) fn peek_all<'a>(&self, addresses: impl Iterator<Item = &'a PageAddress>) -> [Option<&Block>; TOGETHER] {
         let mut found = [None; TOGETHER];
         for (held, address) in found.iter_mut().zip(addresses) {
@@ -185,9 +223,14 @@ impl PageCache {
     pub(super) fn insert(&mut self, address: &PageAddress, bytes: &[u8]) -> Result<(), Corrupt> {
         let block = Block::verified(address, bytes)?;
         let key = Self::key(address);
-        if self.map.contains_key(&key) {
-            return Ok(());
-        }
+        let spared = match self.map.get(&key) {
+            None => THIN_SPARED_PERIODS,
+            Some(held) if held.block.is_whole() => return Ok(()),
+            Some(thin) => {
+                self.remove(thin.index);
+                THIN_SPARED_AGAIN_PERIODS
+            }
+        };
         let length = block.0.len();
         self.bytes += length;
         let mut evicted = false;
@@ -205,6 +248,7 @@ impl PageCache {
             used_at: self.uses,
             // A page of a long scan is used once and goes first.
             referenced: false,
+            spared_until: self.period + spared,
         });
         if evicted {
             self.move_behind_hand();
@@ -228,21 +272,62 @@ impl PageCache {
             if self.hand >= self.entries.len() {
                 self.hand = 0;
             }
-            let uses = self.uses;
             let entry = &mut self.entries[self.hand];
-            let recent = uses - entry.used_at < CACHE_MIN_ENTRIES as u64 - 1;
-            if recent || entry.referenced {
+            if entry.is_recent(self.uses) || entry.referenced {
                 entry.referenced = false;
                 self.hand += 1;
                 continue;
             }
-            let removed = self.entries.swap_remove(self.hand);
-            self.bytes -= removed.length;
-            self.map.remove(&removed.key);
-            if self.hand < self.entries.len() {
-                self.note_place(self.hand);
-            }
-            return;
+            return self.remove(self.hand);
+        }
+    }
+
+    fn remove(&mut self, index: usize) {
+        let removed = self.entries.swap_remove(index);
+        self.bytes -= removed.length;
+        self.map.remove(&removed.key);
+        if index < self.entries.len() {
+            self.note_place(index);
+        }
+    }
+
+    /// Time has passed. Nothing is thinned in a cache that is never told so.
+    pub fn next_period(&mut self) {
+        self.period += 1;
+    }
+
+    /// How many pages it has.
+    pub(super) fn places(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The page at `place`, if it is a leaf of records that nobody has wanted whole of late.
+    pub(super) fn leaf_to_thin(&self, place: usize) -> Option<Block> {
+        let entry = &self.entries[place];
+        let is_spared = entry.spared_until > self.period || entry.is_recent(self.uses);
+        let is_leaf = matches!(entry.key.2, Kind::Node { tree, level: 0 } if tree == TreeId::Records as u8);
+        (is_leaf && !is_spared).then(|| self.map[&entry.key].block.clone())
+    }
+
+    /// Keeps only these entries of the leaf at `place`, which are fewer than it has.
+    pub(super) fn thin(&mut self, place: usize, kept: &[LeafEntry<'_>]) {
+        if kept.is_empty() {
+            return self.remove(place);
+        }
+        let block = Block(thin_leaf(&mut [0; PAGE_BYTES], kept).into());
+        let entry = &mut self.entries[place];
+        let length = entry.length.min(block.0.len() + THIN_OVERHEAD_BYTES);
+        self.bytes -= entry.length - length;
+        entry.length = length;
+        self.map.insert(entry.key, Held { block, index: place });
+    }
+
+    /// Drops a page, unless it is among the last few used.
+    pub(super) fn release(&mut self, address: &PageAddress) {
+        if let Some(held) = self.map.get(&Self::key(address))
+            && !self.entries[held.index].is_recent(self.uses)
+        {
+            self.remove(held.index);
         }
     }
 

@@ -27,6 +27,7 @@ mod scan;
 mod store;
 #[cfg(test)]
 pub(crate) mod tests;
+mod thin;
 
 pub use boot::{BootScan, Decoded, LeafBatch};
 pub use cache::{CacheUse, PageCache};
@@ -42,3 +43,4 @@ pub use scan::{RecordScan, Scanned, TreeScan};
 pub use store::check::Check;
 pub use store::checkpoint::{Commit, Cut, Progress};
 pub use store::{Options, PageStore, Pin};
+pub use thin::Thinner;

@@ -64,8 +64,13 @@ impl Near {
         if let Some(found) = self.in_leaf(&key)? {
             return Ok(Some(found));
         }
-        self.leaf = root.descend(cache, TreeId::Records, &key, |_, _| ())?;
-        self.next = 0;
+        let Some(address) = root.descend(cache, TreeId::Records, &key, |_, _| ())? else {
+            return Ok(None);
+        };
+        let Some((leaf, index)) = root.entry(cache, &address, &key)? else {
+            return Ok(None);
+        };
+        (self.leaf, self.next) = (Some((leaf, address)), index);
         self.in_leaf(&key)
     }
 

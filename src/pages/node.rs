@@ -111,9 +111,9 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// A node over bytes that `check` accepted.
+    /// A node over bytes that `check` accepted, or of a [`thin_leaf`].
     pub fn new(bytes: &'a [u8]) -> Node<'a> {
-        debug_assert_eq!(bytes.len(), PAGE_BYTES);
+        debug_assert!(bytes.len() <= PAGE_BYTES);
         Node { bytes }
     }
 
@@ -167,6 +167,11 @@ impl<'a> Node<'a> {
             Ok(index) => index,
             Err(indices) => partition(indices, |index| self.leaf_key(index) < key),
         }
+    }
+
+    /// Index of the entry of a leaf that has this key.
+    pub fn position(&self, key: &[u8]) -> Option<usize> {
+        Some(self.lower_bound(key)).filter(|index| *index < self.count() && self.leaf_key(*index) == key)
     }
 
     /// Index of the child whose range holds `key`.
@@ -346,11 +351,24 @@ pub(super) fn build<'a>(
     entries: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> u32 {
     assert_eq!(page.len(), PAGE_BYTES);
-    let count = entries.len();
-    assert!(count > 0, "a node has an entry");
     page[4..8].copy_from_slice(&[1, tree, level, 0]);
     page[8..16].copy_from_slice(&u64::from(number).to_le_bytes());
     page[16..24].copy_from_slice(&generation.to_le_bytes());
+    put_entries(page, entries);
+    let checksum = checksum(Kind::Node { tree, level }, page);
+    page[..4].copy_from_slice(&checksum.to_le_bytes());
+    checksum
+}
+
+/// Writes a leaf of some entries of another, for a cache alone: it ends with its last entry, and has no checksum.
+pub(super) fn thin_leaf<'p>(page: &'p mut [u8; PAGE_BYTES], entries: &[LeafEntry<'_>]) -> &'p [u8] {
+    put_entries(page, entries.iter().map(|entry| entry.bytes));
+    &page[..Node::new(page).used()]
+}
+
+fn put_entries<'a>(page: &mut [u8], entries: impl ExactSizeIterator<Item = &'a [u8]>) {
+    let count = entries.len();
+    assert!(count > 0, "a node has an entry");
     page[24..26].copy_from_slice(&(count as u16).to_le_bytes());
     let mut at = HEADER_BYTES + SLOT_BYTES * count;
     for (index, entry) in entries.enumerate() {
@@ -360,9 +378,6 @@ pub(super) fn build<'a>(
         at += entry.len();
     }
     page[26..28].copy_from_slice(&(at as u16).to_le_bytes());
-    let checksum = checksum(Kind::Node { tree, level }, page);
-    page[..4].copy_from_slice(&checksum.to_le_bytes());
-    checksum
 }
 
 #[cfg(test)]

@@ -164,8 +164,7 @@ impl Root {
         let Some(address) = leaves.of(id) else {
             return self.record(cache, id);
         };
-        let leaf = self.load(cache, address)?;
-        let found = self.search(cache, TreeId::Records, (leaf, *address), &id.encode())?;
+        let found = self.search(cache, TreeId::Records, address, &id.encode())?;
         Ok(found.map(|(leaf, index, extent)| Record { leaf, index, extent }))
     }
 
@@ -178,7 +177,7 @@ impl Root {
         let leaf = |index| parent.child(index).1.address(TreeId::Records as u8, 0);
         let comes_along = |other: &usize| {
             let is_in_line = leaf(*other).number as usize + index == leaf(index).number as usize + other;
-            other / count == index / count && is_in_line && !cache.contains(&leaf(*other))
+            other / count == index / count && is_in_line && !cache.contains_part(&leaf(*other))
         };
         let first = (0..index).rev().take_while(comes_along).last();
         let last = (index + 1..parent.count()).take_while(comes_along).last();
@@ -212,7 +211,7 @@ impl Root {
         key: &[u8],
     ) -> Result<Option<(Block, usize, Option<Block>)>, ReadFailure> {
         match self.descend(cache, tree, key, |_, _| ())? {
-            Some(leaf) => self.search(cache, tree, leaf, key),
+            Some(leaf) => self.search(cache, tree, &leaf, key),
             None => Ok(None),
         }
     }
@@ -223,23 +222,35 @@ impl Root {
         &self,
         cache: &mut PageCache,
         tree: TreeId,
-        (leaf, address): (Block, PageAddress),
+        address: &PageAddress,
         key: &[u8],
     ) -> Result<Option<(Block, usize, Option<Block>)>, ReadFailure> {
-        let node = Node::new(leaf.bytes());
-        let index = node.lower_bound(key);
-        if index == node.count() || node.leaf_entry(index).key != key {
+        let Some((leaf, index)) = self.entry(cache, address, key)? else {
             return Ok(None);
-        }
-        let entry = node.leaf_entry(index);
+        };
+        let entry = Node::new(leaf.bytes()).leaf_entry(index);
         if tree == TreeId::Records && parse(&entry).is_none() {
-            return Err(not_a_record(&address).into());
+            return Err(not_a_record(address).into());
         }
         let extent = match entry.outside {
             None => None,
             Some(outside) => Some(self.load(cache, &outside.extent.address())?),
         };
         Ok(Some((leaf, index, extent)))
+    }
+
+    /// The leaf at `address`, which may be thin, and the place of `key` in it.
+    pub(super) fn entry(
+        &self,
+        cache: &mut PageCache,
+        address: &PageAddress,
+        key: &[u8],
+    ) -> Result<Option<(Block, usize)>, ReadFailure> {
+        match cache.get_part(address, key) {
+            // Only a whole leaf can say that the key is not stored.
+            None => self.look(cache, address).map(|_| None),
+            found => Ok(found),
+        }
     }
 
     /// The page from the cache, to be kept.
@@ -264,7 +275,9 @@ impl Root {
                 upper = Some(node.child(index + 1).0.to_vec());
             }
         })?;
-        Ok(leaf.map(|(leaf, address)| Found {
+        let Some(address) = leaf else { return Ok(None) };
+        let leaf = self.load(cache, &address)?;
+        Ok(Some(Found {
             index: Node::new(leaf.bytes()).lower_bound(key),
             leaf,
             address,
@@ -272,14 +285,14 @@ impl Root {
         }))
     }
 
-    /// The leaf, and at each node on the way there which child was taken.
+    /// Where the leaf is, and at each node on the way there which child was taken.
     pub(super) fn descend(
         &self,
         cache: &mut PageCache,
         tree: TreeId,
         key: &[u8],
         mut taken: impl FnMut(Node<'_>, usize),
-    ) -> Result<Option<(Block, PageAddress)>, ReadFailure> {
+    ) -> Result<Option<PageAddress>, ReadFailure> {
         let start = self.inner.trees[tree as usize];
         let Some(mut child) = start.root else {
             return Ok(None);
@@ -290,8 +303,7 @@ impl Root {
             taken(node, index);
             child = node.child(index).1;
         }
-        let address = child.address(tree as u8, 0);
-        Ok(Some((self.load(cache, &address)?, address)))
+        Ok(Some(child.address(tree as u8, 0)))
     }
 }
 

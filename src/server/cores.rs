@@ -264,6 +264,7 @@ impl Seat {
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
         let done = Rc::new(Notify::new());
         serve::spawn(expire(connections.clone(), done.clone()));
+        serve::spawn(api::thinning::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, seat)| {
             let peers = Peers::start(local, counters, seat, &self.page_file);

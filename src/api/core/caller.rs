@@ -2,6 +2,7 @@
 
 use crate::grpc::Status;
 use crate::http::SendError;
+use crate::limits::API_DIRECT_BYTES;
 use crate::net::{Call, Net, Reserved};
 use bytes::Bytes;
 
@@ -55,9 +56,9 @@ impl Caller {
         net.notify_writable(self.call);
     }
 
-    /// Whether memory is left for an answer that is not small.
-    pub fn has_memory(self, net: &Net) -> bool {
-        net.has_memory(self.call)
+    /// Whether memory is left for an answer of `length` bytes that is made at once. For a small one there always is.
+    pub fn has_memory(self, net: &Net, length: usize) -> bool {
+        length <= API_DIRECT_BYTES || net.has_memory(self.call)
     }
 
     /// Takes hold of memory for a part, if that is left and the caller takes more.

@@ -18,9 +18,7 @@ use crate::api::memory::{Grant, Grown, ReadMemory};
 use crate::api::method::Method;
 use crate::api::records::{PageReads, Records, Unreadable};
 use crate::grpc::Status;
-use crate::limits::{
-    API_DIRECT_BYTES, API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
-};
+use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX};
 use crate::log_core::messages::{Dropped, Request};
 use crate::log_core::questions::{self, Applied, Question};
 use crate::mvcc::index::Index;
@@ -155,6 +153,9 @@ impl ApiCore {
             self.end_reading(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
+        if at_main < view.revision {
+            self.horizon.note_read(at_main);
+        }
         self.spawn_task(caller, pace, Some(at_main), |task| body(task, view));
     }
 
@@ -191,16 +192,16 @@ impl ApiCore {
         }
     }
 
-    /// Answers with a message that may be long: in parts, as the caller takes them.
-    pub(in crate::api) fn answer_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) {
-        let is_direct = bytes.len() <= API_DIRECT_BYTES || caller.has_memory(net);
-        if bytes.len() <= API_PART_BYTES && is_direct {
+    /// Answers with a message that may be long: in parts, as the caller takes them. An error if no memory is left.
+    pub(in crate::api) fn answer_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
+        if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) {
             let _ = caller.reply(net, bytes.len(), |out| out.extend_from_slice(bytes));
-            return self.finished(net, caller, bytes.len());
+            self.finished(net, caller, bytes.len());
+            return Ok(());
         }
         let mut grant = self.settings.read_memory.grant();
         if grant.grow(bytes.len()) != Grown::Yes {
-            return self.fail(net, caller, &error::dropped(Dropped::TooManyRequests));
+            return Err(error::dropped(Dropped::TooManyRequests));
         }
         let bytes = Bytes::copy_from_slice(bytes);
         self.spawn_task(caller, Pace::Long, None, |task| async move {
@@ -208,6 +209,7 @@ impl ApiCore {
             drop(grant);
             sent
         });
+        Ok(())
     }
 }
 

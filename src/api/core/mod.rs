@@ -14,6 +14,7 @@ mod confirm;
 mod context;
 mod counting;
 mod events;
+mod horizon;
 mod reading;
 mod requests;
 mod slow;
@@ -160,6 +161,7 @@ pub struct ApiCore {
     /// The store's.
     pub(super) index: Arc<Index<View>>,
     pub(super) pages: PageReads,
+    pub(super) horizon: horizon::Horizon,
     pub(super) readers: Readers,
     reading: reading::Reading,
     calls: calls::Calls,
@@ -215,6 +217,7 @@ impl ApiCore {
             store,
             index,
             pages,
+            horizon: horizon::Horizon::default(),
             readers,
             reading: Default::default(),
             calls: Default::default(),
@@ -291,7 +294,8 @@ impl ApiCore {
     pub(super) fn answer(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
         let length = message.encoded_len();
         if length > API_PART_BYTES {
-            return self.answer_bytes(net, caller, &message.encode_to_vec());
+            let sent = self.answer_bytes(net, caller, &message.encode_to_vec());
+            return self.fail_if(net, caller, sent);
         }
         // A call that is gone meanwhile needs no answer.
         let _ = caller.reply(net, length, |out| message.encode_raw(out));

@@ -12,7 +12,8 @@ use crate::api::read::cached::{finish_cached, is_quick};
 use crate::api::read::sliced;
 use crate::api::records::{Cached, PageReads, Records};
 use crate::grpc::Status;
-use crate::limits::{API_DIRECT_BYTES, API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
+use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
+use crate::log_core::messages::Dropped;
 use crate::mvcc::index::{KeyReader, Pinned};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::revision::Revision;
@@ -63,8 +64,7 @@ fn answer_txn(
     let readable = core.readable(caller, view, Wanted::Txn(&request))?;
     match read_small_txn(&request, readable, &pinned, &core.pages, core.settings.identity, net)? {
         Ok(bytes) if !waits_for_memory(net, caller, &bytes, loads) => {
-            core.answer_bytes(net, caller, &bytes);
-            return Ok(());
+            return core.answer_bytes(net, caller, &bytes);
         }
         Err(Cached::Lacks(address, id)) if loads > 0 && is_quick(&address) && core.store.has(view) => {
             after_load(core, caller, view, (address, id), move |core, net, _| {
@@ -107,7 +107,7 @@ fn after_load(
 
 /// Whether an answer that needed the disk goes to the long reads after all, which wait for memory and are not refused.
 fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> bool {
-    loads < API_SMALL_LOADS && answer.len() > API_DIRECT_BYTES && !caller.has_memory(net)
+    loads < API_SMALL_LOADS && !caller.has_memory(net, answer.len())
 }
 
 /// A write whose answer shows records.
@@ -164,7 +164,8 @@ fn show_within(
     if let Ok(bytes) = encoded
         && !waits_for_memory(net, caller, &bytes, loads)
     {
-        return core.answer_bytes(net, caller, &bytes);
+        let sent = core.answer_bytes(net, caller, &bytes);
+        return core.fail_if(net, caller, sent.map_err(of_applied_write));
     }
     // What its ranges read was kept by the answer's own hold (rule 13), and is from now on as that of other
     // reads. What else it names is in the view.
@@ -176,10 +177,21 @@ fn show_within(
     core.hurry_reads();
     core.spawn_task(caller, Pace::Long, reads_at, move |task| async move {
         let mut grant = task.grant();
-        let bytes = make_shown(&task, view, &shown, identity, &mut grant).await?;
+        let bytes = match make_shown(&task, view, &shown, identity, &mut grant).await {
+            Err(Ended::Failed(status)) => return Err(of_applied_write(status).into()),
+            made => made?,
+        };
         drop(shown);
         task.send_whole(bytes).await
     });
+}
+
+/// "Too many requests" tells a client that its write had no effect, so one that was applied times out instead.
+fn of_applied_write(status: Status) -> Status {
+    match status == error::dropped(Dropped::TooManyRequests) {
+        true => error::timed_out(),
+        false => status,
+    }
 }
 
 async fn make_shown(

@@ -7,7 +7,7 @@ use crate::api::error;
 use crate::api::read::sliced::spawn_range;
 use crate::api::records::{Cached, PageReads, Records};
 use crate::grpc::Status;
-use crate::limits::{API_DIRECT_BYTES, API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
+use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
 use crate::mvcc::index::Pinned;
 use crate::mvcc::view::View;
 use crate::net::Net;
@@ -91,10 +91,9 @@ pub(in crate::api) fn answer_range(
         false => Short::No,
     };
     if let Short::Answer(bytes) = &short
-        && (bytes.len() <= API_DIRECT_BYTES || caller.has_memory(net))
+        && caller.has_memory(net, bytes.len())
     {
-        core.answer_bytes(net, caller, bytes);
-        return Ok(());
+        return core.answer_bytes(net, caller, bytes);
     }
     // Only at the newest revision are keys counted without being looked at.
     let is_new = run.at_main() == view.revision;
@@ -159,7 +158,7 @@ async fn send_short_range(
 
 /// Whether there is memory for an answer that is made at once; else it is made as its client takes it.
 fn has_memory(cx: &Context, length: usize) -> bool {
-    length <= API_DIRECT_BYTES || cx.connections.with(|_, net| cx.caller.has_memory(net))
+    cx.connections.with(|_, net| cx.caller.has_memory(net, length))
 }
 
 /// Ends a unary call with a message that its turn takes at once.

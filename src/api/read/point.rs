@@ -7,7 +7,7 @@ use crate::api::answer;
 use crate::api::core::{ApiCore, Caller, Read, Wanted};
 use crate::api::read::cached::answer_range;
 use crate::api::records;
-use crate::limits::{API_DIRECT_BYTES, API_HEADER_BYTES, API_PART_BYTES};
+use crate::limits::{API_HEADER_BYTES, API_PART_BYTES};
 use crate::mvcc::index::{KeyMeta, Pinned};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -125,7 +125,7 @@ fn answer_row(
     write: impl FnOnce(&mut Vec<u8>),
 ) -> bool {
     let length = header.len() + answer::single_row_length(row_length);
-    if length > API_PART_BYTES || (length > API_DIRECT_BYTES && !caller.has_memory(net)) {
+    if length > API_PART_BYTES || !caller.has_memory(net, length) {
         return false;
     }
     net.spend(1);

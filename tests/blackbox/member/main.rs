@@ -19,6 +19,7 @@ mod io_drivers;
 mod kubeadm;
 mod lists;
 mod metrics;
+mod old_versions;
 mod overload;
 mod program;
 mod quota;

@@ -90,3 +90,33 @@ fn a_compaction_waits_for_no_client() {
         assert_eq!((status.code, status.message.as_str()), (CODE_OUT_OF_RANGE, compacted));
     });
 }
+
+/// "Too many requests" would tell the client that its write had no effect.
+#[test]
+fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
+    // Together more than the shares of answers and of long reads.
+    const PUTS: usize = 300;
+    block_on(async {
+        let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--cores=1"]);
+        let put = pb::PutRequest {
+            prev_kv: true,
+            ..etcd::put("key", vec![7; 60_000])
+        };
+        let mut unread = Vec::new();
+        for _ in 0..PUTS {
+            let channel = Channel::connect_with_windows(&server.address(), 1024, WINDOW).await;
+            let mut stream = channel
+                .expect("a connection")
+                .stream(etcd::PUT, &[])
+                .await
+                .expect("a call");
+            stream.send(&put).expect("a request");
+            stream.finish_sending().expect("a request");
+            if let Err(status) = stream.next_piece().await {
+                return assert_eq!(status.message, "etcdserver: request timed out");
+            }
+            unread.push(stream);
+        }
+        panic!("there was memory for {} answers", unread.len());
+    });
+}

@@ -1,0 +1,112 @@
+//! Old versions leave the page cache without a compaction, and are still read: by ranges, watches and hashes.
+
+use crate::support::grpc::Channel;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use std::time::{Duration, Instant};
+
+const KEYS: usize = 1000;
+/// Versions of other keys that are written between two keys, so that every leaf has a few live records.
+const BETWEEN: usize = 9;
+const USED: &str = "ringd_memory_used_bytes";
+const MISSES: &str = "ringd_page_cache_misses_total";
+
+fn value(number: usize) -> String {
+    format!("{number:04}").repeat(100)
+}
+
+/// Key `number` is written at the revision `number + 2`.
+async fn fill(channel: &Channel) {
+    for number in 0..KEYS {
+        let keys = (0..BETWEEN).map(|other| format!("often/{other}"));
+        let keys = keys.chain([format!("once/{number:04}")]);
+        let puts = keys.map(|key| etcd::operation(Request::RequestPut(etcd::put(key, value(number)))));
+        let txn = pb::TxnRequest {
+            success: puts.collect(),
+            ..Default::default()
+        };
+        let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a txn");
+    }
+}
+
+/// The sum of a family's series about page caches.
+fn metric(server: &Server, family: &str) -> f64 {
+    let text = server.http_body("/metrics").expect("metrics");
+    let lines = text
+        .lines()
+        .filter(|line| line.starts_with(family) && line.contains("cache"));
+    lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum()
+}
+
+async fn read_live(channel: &Channel) {
+    let all: pb::RangeResponse = channel
+        .call(etcd::RANGE, &etcd::get_prefix("once/"))
+        .await
+        .expect("a list");
+    assert!(all.kvs.iter().map(|kv| kv.value.clone()).eq((0..KEYS).map(value)));
+    for kv in all.kvs.into_iter().step_by(7) {
+        let one: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(&kv.key)).await.expect("a get");
+        assert_eq!(one.kvs, [kv]);
+    }
+    // A core tells of its cache four times a second.
+    tokio::time::sleep(Duration::from_millis(600)).await;
+}
+
+async fn read_old(channel: &Channel) {
+    for number in (0..KEYS).step_by(50) {
+        let get = pb::RangeRequest {
+            revision: number as i64 + 2,
+            ..etcd::get("often/3")
+        };
+        let old: pb::RangeResponse = channel.call(etcd::RANGE, &get).await.expect("a get");
+        assert_eq!(old.kvs[0].value, value(number));
+    }
+    let mut watch = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
+    let create = etcd::create_watch(pb::WatchCreateRequest {
+        key: "often/5".into(),
+        start_revision: KEYS as i64 / 2 + 2,
+        prev_kv: true,
+        ..Default::default()
+    });
+    watch.send(&create).expect("a request");
+    let mut number = KEYS / 2;
+    while number < KEYS {
+        let answer: pb::WatchResponse = watch.next().await.expect("an answer").expect("no end");
+        for event in answer.events {
+            assert_eq!(event.kv.expect("a version").value, value(number));
+            assert_eq!(event.prev_kv.expect("the one before").value, value(number - 1));
+            number += 1;
+        }
+    }
+}
+
+#[test]
+fn old_versions_leave_the_page_cache_and_are_still_read() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    let hash = block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        fill(&channel).await;
+        etcd::hash_at(&channel, 0).await.expect("a hash").hash
+    });
+    assert!(server.stop().success());
+    server.restart();
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        read_live(&channel).await;
+        let (live, began) = ((KEYS * value(0).len()) as f64, Instant::now());
+        while !(live..3.0 * live).contains(&metric(&server, USED)) {
+            let used = metric(&server, USED);
+            assert!(began.elapsed() < Duration::from_secs(60), "{used} bytes for {live}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        let misses = metric(&server, MISSES);
+        assert!(misses > 0.0);
+        read_live(&channel).await;
+        assert_eq!(metric(&server, MISSES), misses, "live records were read again");
+        read_old(&channel).await;
+        assert_eq!(etcd::hash_at(&channel, 0).await.expect("a hash").hash, hash);
+    });
+}
