@@ -4,7 +4,9 @@
 use crate::support::grpc::{Channel, Status, Stream};
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
+use futures::stream::{FuturesUnordered, StreamExt};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 const KEYS: usize = 200;
@@ -95,15 +97,16 @@ fn a_compaction_waits_for_no_client() {
 #[test]
 fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
     // Together more than the shares of answers and of long reads.
-    const PUTS: usize = 300;
+    const PUTS: i64 = 300;
     block_on(async {
         let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--cores=1"]);
         let put = pb::PutRequest {
             prev_kv: true,
             ..etcd::put("key", vec![7; 60_000])
         };
+        let other = Channel::connect(&server.address()).await.expect("a connection");
         let mut unread = Vec::new();
-        for _ in 0..PUTS {
+        for version in 1..=PUTS {
             let channel = Channel::connect_with_windows(&server.address(), 1024, WINDOW).await;
             let mut stream = channel
                 .expect("a connection")
@@ -112,11 +115,29 @@ fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
                 .expect("a call");
             stream.send(&put).expect("a request");
             stream.finish_sending().expect("a request");
-            if let Err(status) = stream.next_piece().await {
-                return assert_eq!(status.message, "etcdserver: request timed out");
-            }
+            // Not for its answer: one that waits for memory begins only when earlier ones were given up.
+            wait_for_version(&other, version).await;
             unread.push(stream);
         }
-        panic!("there was memory for {} answers", unread.len());
+        let begun = unread.iter_mut().map(Stream::next_piece);
+        let ended = FuturesUnordered::from_iter(begun).filter_map(async |piece| piece.err());
+        let status = pin!(ended).next().await.expect("memory for fewer than all answers");
+        assert_eq!(status.message, "etcdserver: request timed out");
     });
+}
+
+async fn wait_for_version(channel: &Channel, version: i64) {
+    let get = pb::RangeRequest {
+        keys_only: true,
+        ..etcd::get("key")
+    };
+    let began = Instant::now();
+    loop {
+        let got: pb::RangeResponse = channel.call(etcd::RANGE, &get).await.expect("a get");
+        if got.kvs.first().is_some_and(|kv| kv.version == version) {
+            return;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "put {version} had no effect");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
 }

@@ -230,7 +230,29 @@ impl Server {
 
     fn try_restart(&mut self) -> Result<(), String> {
         self.spawn()?;
-        self.wait_until_healthy()
+        self.wait_until_healthy()?;
+        self.wait_for_versions()
+    }
+
+    /// etcd is healthy before it has decided on the cluster's version and written that of its storage, and shows both
+    /// in `/version`, Status, metrics and backups. Alone it needs nobody for that.
+    fn wait_for_versions(&self) -> Result<(), String> {
+        if self.part.is_some() || !matches!(self.program, Program::Reference | Program::Etcd36) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            // Where clients use TLS the plain port has no such page, and so neither field.
+            let told = self.http_body("/version").map_err(|error| error.to_string())?;
+            let field = |name: &str| told.split_once(&format!("\"{name}\":\""))?.1.split('"').next();
+            if field("storage") == field("etcdcluster") {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                return Err(format!("{:?} still tells {told}", self.program));
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Starts the process, and does not wait for it.
