@@ -34,7 +34,7 @@ pub async fn run(connections: Connections<ApiCore>) {
             THIN_PAUSE_MAX.min(2 * pause)
         };
         most_bytes = most_bytes.max(bytes);
-        if pause == THIN_PAUSE_MAX && most_bytes >= bytes + THIN_GIVE_BACK_BYTES {
+        if most_bytes >= bytes + THIN_GIVE_BACK_BYTES {
             allocator::give_back();
             most_bytes = bytes;
         }

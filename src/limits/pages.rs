@@ -68,8 +68,9 @@ pub const THIN_SPARED_AGAIN_PERIODS: u32 = 60;
 pub const THIN_OLD_READ_PERIODS: u32 = 10;
 /// What a thin leaf is counted for beside its bytes, which may be fewer than those of its place in the cache.
 pub const THIN_OVERHEAD_BYTES: usize = 160;
-/// Memory goes back to the system when thinning has come to rest, if the cache has shrunk by so much.
-pub const THIN_GIVE_BACK_BYTES: usize = 32 << 20;
+/// Memory goes back to the system whenever a cache has shrunk by so much. The core stands still meanwhile: for 300 MiB
+/// at once it would be 50 ms.
+pub const THIN_GIVE_BACK_BYTES: usize = 16 << 20;
 
 /// Pages that deletes may write in one checkpoint; what is left over is handed back to the caller.
 pub const DELETE_PAGES: u32 = 4096;
