@@ -18,26 +18,31 @@ pub async fn run(connections: Connections<ApiCore>) {
     let (mut period_began, mut most_bytes) = (Instant::now(), 0);
     loop {
         serve::sleep(pause).await;
-        let (pays, bytes) = connections.with(|core, _| {
+        let pays = connections.with(|core, _| {
             let (keys, mut cache) = (core.index.pin(), core.pages.cache());
             if period_began.elapsed() >= THIN_PERIOD {
                 period_began = Instant::now();
                 core.horizon.next_period(keys.view().revision);
                 cache.next_period();
+                give_back_if_shrunk(cache.usage().bytes, &mut most_bytes);
             }
             let judge = |heads: &[RecordHead<'_>]| are_live(heads, &keys, core.horizon.revision());
-            (thinner.step(&mut cache, judge), cache.usage().bytes)
+            thinner.step(&mut cache, judge)
         });
         pause = if pays {
             THIN_PAUSE_MIN
         } else {
             THIN_PAUSE_MAX.min(2 * pause)
         };
-        most_bytes = most_bytes.max(bytes);
-        if most_bytes >= bytes + THIN_GIVE_BACK_BYTES {
-            allocator::give_back();
-            most_bytes = bytes;
-        }
+    }
+}
+
+/// `most_bytes` is the most that the cache has held since memory was last given back.
+fn give_back_if_shrunk(bytes: usize, most_bytes: &mut usize) {
+    *most_bytes = bytes.max(*most_bytes);
+    if *most_bytes >= bytes + THIN_GIVE_BACK_BYTES {
+        allocator::give_back();
+        *most_bytes = bytes;
     }
 }
 

@@ -62,14 +62,15 @@ pub const THIN_LEAF_PART: usize = 8;
 pub const THIN_PERIOD: Duration = Duration::from_secs(1);
 /// Periods that begin before a page is thinned that was loaded or scanned.
 pub const THIN_SPARED_PERIODS: u32 = 2;
-/// The same for a leaf that had to be loaded again because it was thin.
+/// The same for a leaf that had to be loaded again because it was thin. One that had no live record is forgotten, so a
+/// watch from far back reads the disk each time.
 pub const THIN_SPARED_AGAIN_PERIODS: u32 = 60;
-/// Periods for which the versions stay that a read in the past can show: a list's next page comes sooner.
+/// Periods for which, at least, the versions stay that a read in the past can show: a list's next page comes sooner.
 pub const THIN_OLD_READ_PERIODS: u32 = 10;
 /// What a thin leaf is counted for beside its bytes, which may be fewer than those of its place in the cache.
 pub const THIN_OVERHEAD_BYTES: usize = 160;
-/// Memory goes back to the system whenever a cache has shrunk by so much. The core stands still meanwhile: for 300 MiB
-/// at once it would be 50 ms.
+/// Memory goes back to the system, once a period at most, when a cache has shrunk by so much. The core stands still
+/// meanwhile: for 300 MiB at once it would be 50 ms.
 pub const THIN_GIVE_BACK_BYTES: usize = 16 << 20;
 
 /// Pages that deletes may write in one checkpoint; what is left over is handed back to the caller.

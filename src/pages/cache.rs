@@ -2,8 +2,8 @@
 //!
 //! Keyed by page number and generation, so that a page written anew is another entry. A clock hand looks for what was
 //! not used since it last came by; the last few used stay whatever their size, so that a reader that loads what it was
-//! told is missing always gets on. A leaf may be thin (see `thin`), and is then missing for all but
-//! who asks for a part.
+//! told is missing always gets on. A leaf may be thin (see `thin`): then it counts as missing, but for the records that
+//! it still has.
 
 use super::node::{LeafEntry, Node, Outside, thin_leaf};
 use super::page::{Corrupt, Kind, PageAddress, TreeId, checksum};
@@ -83,11 +83,6 @@ impl Entry {
         *uses += 1;
         self.used_at = *uses;
         self.referenced = true;
-    }
-
-    /// Whether it is among the last few used.
-    fn is_recent(&self, uses: u64) -> bool {
-        uses - self.used_at < CACHE_MIN_ENTRIES as u64 - 1
     }
 }
 
@@ -273,7 +268,8 @@ impl PageCache {
                 self.hand = 0;
             }
             let entry = &mut self.entries[self.hand];
-            if entry.is_recent(self.uses) || entry.referenced {
+            let recent = self.uses - entry.used_at < CACHE_MIN_ENTRIES as u64 - 1;
+            if recent || entry.referenced {
                 entry.referenced = false;
                 self.hand += 1;
                 continue;
@@ -304,9 +300,8 @@ impl PageCache {
     /// The page at `place`, if it is a leaf of records that nobody has wanted whole of late.
     pub(super) fn leaf_to_thin(&self, place: usize) -> Option<Block> {
         let entry = &self.entries[place];
-        let is_spared = entry.spared_until > self.period || entry.is_recent(self.uses);
         let is_leaf = matches!(entry.key.2, Kind::Node { tree, level: 0 } if tree == TreeId::Records as u8);
-        (is_leaf && !is_spared).then(|| self.map[&entry.key].block.clone())
+        (is_leaf && entry.spared_until <= self.period).then(|| self.map[&entry.key].block.clone())
     }
 
     /// Keeps only these entries of the leaf at `place`, which are fewer than it has.
@@ -322,11 +317,9 @@ impl PageCache {
         self.map.insert(entry.key, Held { block, index: place });
     }
 
-    /// Drops a page, unless it is among the last few used.
+    /// Drops a page.
     pub(super) fn release(&mut self, address: &PageAddress) {
-        if let Some(held) = self.map.get(&Self::key(address))
-            && !self.entries[held.index].is_recent(self.uses)
-        {
+        if let Some(held) = self.map.get(&Self::key(address)) {
             self.remove(held.index);
         }
     }

@@ -96,7 +96,7 @@ fn kept<'a>(entries: &[LeafEntry<'a>], judge: &mut impl Judge) -> Option<Vec<Lea
 mod tests {
     use super::*;
     use crate::io::memory::MemoryDisk;
-    use crate::limits::pages::{CACHE_MIN_ENTRIES, THIN_SPARED_AGAIN_PERIODS, THIN_SPARED_PERIODS};
+    use crate::limits::pages::{THIN_SPARED_AGAIN_PERIODS, THIN_SPARED_PERIODS};
     use crate::pages::tests::{Batch, Model, created, load, model::random_batch, record};
     use crate::pages::{Near, PageStore, Record, RecordId, RecordScan, Scanned};
     use rand::rngs::StdRng;
@@ -161,11 +161,19 @@ mod tests {
             let mut reader = Reader::filled(length);
             let whole = reader.cache.usage().bytes;
             let thin = reader.thin(THIN_SPARED_PERIODS, |main| main % every == 0);
-            let most = whole / 6 + CACHE_MIN_ENTRIES * PAGE_BYTES;
-            assert!(thin < most, "{thin} of {whole} bytes, with values of {length}");
+            assert!(thin < whole / 6, "{thin} of {whole} bytes, with values of {length}");
             assert!((1..=RECORDS / every).all(|number| reader.has(number * every)));
             assert!(!reader.has(1));
         }
+    }
+
+    #[test]
+    fn the_pages_used_last_are_thinned_like_others() {
+        let mut reader = Reader::filled(20_000);
+        assert!(reader.has(RECORDS));
+        let thin = reader.thin(THIN_SPARED_PERIODS, |main| main == RECORDS);
+        assert!(thin < 8 * PAGE_BYTES, "{thin} bytes for one record");
+        assert!(reader.has(RECORDS));
     }
 
     #[test]

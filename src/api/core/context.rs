@@ -153,7 +153,8 @@ impl ApiCore {
             self.end_reading(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
-        if at_main < view.revision {
+        // A hash reads from the compact revision on, once: that is no reason to keep the whole history in memory.
+        if view.compact_revision.max(0) < at_main && at_main < view.revision {
             self.horizon.note_read(at_main);
         }
         self.spawn_task(caller, pace, Some(at_main), |task| body(task, view));

@@ -8,30 +8,31 @@ use crate::limits::pages::THIN_OLD_READ_PERIODS;
 pub struct Horizon {
     /// The store's revision when the last period began, and when this one did.
     revisions: [i64; 2],
-    /// The oldest revision that was read of late, and the periods for which that still counts.
-    old_read: Option<(i64, u32)>,
+    /// The oldest revision that was read in the last span of periods, and in this one.
+    old_reads: [Option<i64>; 2],
+    /// Of this span.
+    periods: u32,
 }
 
 impl Horizon {
     /// Where it is.
     pub fn revision(&self) -> i64 {
-        let read = self.old_read.map_or(i64::MAX, |(at_main, _)| at_main);
-        read.min(self.revisions[0])
+        self.old_reads.into_iter().flatten().fold(self.revisions[0], i64::min)
     }
 
     /// A period begins with the store at `revision`.
     pub fn next_period(&mut self, revision: i64) {
         self.revisions = [self.revisions[1], revision];
-        self.old_read = self
-            .old_read
-            .and_then(|(at_main, left)| Some((at_main, left.checked_sub(1)?)));
+        self.periods = (self.periods + 1) % THIN_OLD_READ_PERIODS;
+        if self.periods == 0 {
+            self.old_reads = [self.old_reads[1], None];
+        }
     }
 
     /// Somebody reads at a revision that is not the newest.
     pub fn note_read(&mut self, at_main: i64) {
-        if self.old_read.is_none_or(|(oldest, _)| at_main <= oldest) {
-            self.old_read = Some((at_main, THIN_OLD_READ_PERIODS));
-        }
+        let oldest = self.old_reads[1].get_or_insert(at_main);
+        *oldest = at_main.min(*oldest);
     }
 }
 
@@ -51,7 +52,11 @@ mod tests {
             (0..THIN_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
             assert_eq!(horizon.revision(), 150);
         }
-        horizon.next_period(400);
-        assert_eq!(horizon.revision(), 300);
+        // A newer list counts on when the older one is forgotten.
+        horizon.note_read(190);
+        for expected in [190, 300] {
+            (0..THIN_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
+            assert_eq!(horizon.revision(), expected);
+        }
     }
 }
