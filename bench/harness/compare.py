@@ -156,13 +156,14 @@ def name_all(ringd, others, work, loader):
 
 
 def write_alone(program, directory, core):
-    """µs of 4 KiB written durably, one at a time, by ringd's own method; None when that cannot be told."""
+    """µs of 4 KiB written durably, one at a time: by ringd's own method, and by a server that does nothing else for a
+    client on the load's core. None where that cannot be told."""
     if program is None or not program.exists():
-        return None
-    command = ["taskset", "-c", core, str(program), str(directory), "600", "4096"]
+        return None, None
+    command = ["taskset", "-c", core, str(program), str(directory), "2000", "4096", "1"]
     run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    line = next((each for each in run.stdout.splitlines() if each.startswith("ring: write RWF_DSYNC")), None)
-    return float(line.split()[-4]) if line else None
+    p50 = {name: float(median) for name, median, *_ in (row.rsplit(None, 4) for row in run.stdout.splitlines()[1:])}
+    return p50.get("ring: write RWF_DSYNC"), p50.get("calling thread, asked over a socket")
 
 
 def prepare(work, form):
@@ -179,7 +180,8 @@ def prepare(work, form):
 def about(settings, arguments, directory, latency):
     facts = machine(directory)
     facts.update({"disk": disk(directory), "memory_bytes": memory_bytes()[0], "python": platform.python_version()})
-    facts["write_alone_us"] = write_alone(latency, directory, "1" if arguments.one_core else "0")
+    core = "1" if arguments.one_core else "0"
+    facts["write_alone_us"], facts["bare_server_us"] = write_alone(latency, directory, core)
     if facts["load_at_start"] > 0.5:
         say(f"the machine is busy ({facts['load_at_start']:.1f} cores at work): the figures will be worth little")
     return {

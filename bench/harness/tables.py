@@ -178,6 +178,9 @@ def hardware_lines(results):
     if machine.get("write_alone_us"):
         way = "4 KiB alone by ringd's own way of writing (RWF_DSYNC, a ring)"
         lines.append(f"{way}: {machine['write_alone_us']:.0f} µs at p50")
+    if machine.get("bare_server_us"):
+        way = "4 KiB by a server that only receives a byte, writes and sends a byte"
+        lines.append(f"{way}: {machine['bare_server_us']:.0f} µs at p50 for its client")
     return lines
 
 

@@ -1,13 +1,18 @@
 //! Latency of durable writes by each way the log core knows, one in flight, into a preallocated and zeroed file.
 //!
-//! `disk_latency DIRECTORY [WRITES] [BYTES]`: prints microseconds at p50, p90 and p99, and the CPU time that this
+//! `disk_latency DIRECTORY [WRITES] [BYTES] [CPU]`: prints microseconds at p50, p90 and p99, and the CPU time that this
 //! process (kernel workers included) spent per write. Methods are interleaved in rounds, because machines drift.
+//!
+//! The last row is a server that does nothing but receive, write and send, as seen by a client on `CPU`.
 
 use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, FileId, OpenMode, Operation, Outcome};
 use ringd::reactor::Doorbell;
 use ringd::reactor::disk::{DiskOptions, WriteMethod};
 use ringd::reactor::log::{LogReactor, Writer};
+use ringd::reactor::roles::CpuSet;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,9 +20,16 @@ use std::time::{Duration, Instant};
 const ROUNDS: usize = 4;
 const FILE_BYTES: usize = 16 << 20;
 
+#[derive(Clone, Copy)]
+enum Way {
+    ThisThread,
+    Reactor(Writer),
+    Socket,
+}
+
 struct Method {
     name: &'static str,
-    writer: Option<Writer>,
+    way: Way,
     samples: Vec<Duration>,
     cpu: Duration,
 }
@@ -27,36 +39,43 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = PathBuf::from(
         arguments
             .next()
-            .ok_or("usage: disk_latency DIRECTORY [WRITES] [BYTES]")?,
+            .ok_or("usage: disk_latency DIRECTORY [WRITES] [BYTES] [CPU]")?,
     );
     let writes: usize = arguments.next().map_or(Ok(1000), |text| text.parse())?;
     let bytes: usize = arguments.next().map_or(Ok(4096), |text| text.parse())?;
-    let method = |name, writer| Method {
+    let client_cpus = match arguments.next() {
+        Some(cpu) => CpuSet::of(&[cpu.parse()?]),
+        None => CpuSet::of_this_thread()?,
+    };
+    let method = |name, way| Method {
         name,
-        writer,
+        way,
         samples: Vec::new(),
         cpu: Duration::ZERO,
     };
     let mut methods = [
-        method("pwritev2(RWF_DSYNC), calling thread", None),
-        method("threads: pwritev2(RWF_DSYNC)", Some(Writer::Threads)),
-        method("ring: write RWF_DSYNC", Some(Writer::Ring(WriteMethod::Dsync))),
+        method("pwritev2(RWF_DSYNC), calling thread", Way::ThisThread),
+        method("threads: pwritev2(RWF_DSYNC)", Way::Reactor(Writer::Threads)),
+        method("ring: write RWF_DSYNC", Way::Reactor(Writer::Ring(WriteMethod::Dsync))),
         method(
             "ring: write, linked fdatasync",
-            Some(Writer::Ring(WriteMethod::LinkedSync)),
+            Way::Reactor(Writer::Ring(WriteMethod::LinkedSync)),
         ),
         method(
             "ring, durable writes on a thread",
-            Some(Writer::Ring(WriteMethod::Thread)),
+            Way::Reactor(Writer::Ring(WriteMethod::Thread)),
         ),
+        method("calling thread, asked over a socket", Way::Socket),
     ];
     for _ in 0..ROUNDS {
         for method in &mut methods {
             let path = directory.join("disk_latency.tmp");
             let cpu = cpu_time();
-            match method.writer {
-                Some(writer) => through_reactor(writer, &path, writes / ROUNDS, bytes, &mut method.samples)?,
-                None => on_this_thread(&path, writes / ROUNDS, bytes, &mut method.samples)?,
+            let (writes, samples) = (writes / ROUNDS, &mut method.samples);
+            match method.way {
+                Way::ThisThread => samples.extend(timed(writes, blocking_writer(&path, bytes)?)?),
+                Way::Reactor(writer) => through_reactor(writer, &path, writes, bytes, samples)?,
+                Way::Socket => samples.extend(over_a_socket(writes, &client_cpus, blocking_writer(&path, bytes)?)?),
             }
             method.cpu += cpu_time().saturating_sub(cpu);
             std::fs::remove_file(&path)?;
@@ -142,13 +161,11 @@ fn prepare(disk: &mut dyn Disk, file: FileId) -> Result<(), Box<dyn std::error::
     Ok(())
 }
 
-/// The floor: no thread is woken but this one, by the disk.
-fn on_this_thread(
+/// Makes the durable write of a number. No thread is woken but the calling one, by the disk.
+fn blocking_writer(
     path: &std::path::Path,
-    writes: usize,
     bytes: usize,
-    samples: &mut Vec<Duration>,
-) -> Result<(), Box<dyn std::error::Error>> {
+) -> Result<impl FnMut(usize) -> io::Result<()>, Box<dyn std::error::Error>> {
     let bell = Doorbell::new("bench")?;
     let mut reactor = LogReactor::new(Writer::Threads, DiskOptions::default(), &bell)?;
     let (file, _) = reactor.disk().open(path, OpenMode::CreateNew)?;
@@ -156,19 +173,53 @@ fn on_this_thread(
     let mut options = std::fs::OpenOptions::new();
     let file = std::os::unix::fs::OpenOptionsExt::custom_flags(options.write(true), libc::O_DIRECT).open(path)?;
     let buffer = AlignedBuffer::zeroed(bytes);
-    for number in 0..writes {
+    Ok(move |number: usize| {
         let offset = (number * buffer.len() % FILE_BYTES) as i64;
         let part = libc::iovec {
             iov_base: buffer.as_ptr().cast_mut().cast(),
             iov_len: buffer.len(),
         };
-        let began = Instant::now();
         // SAFETY: `part` describes `buffer`, which outlives the call and is only read by it.
         let written = unsafe { libc::pwritev2(file.as_raw_fd(), &part, 1, offset, libc::RWF_DSYNC) };
-        samples.push(began.elapsed());
-        if written != buffer.len() as isize {
-            return Err("the write failed".into());
+        match written == buffer.len() as isize {
+            true => Ok(()),
+            false => Err(io::Error::other("the write failed")),
         }
-    }
-    Ok(())
+    })
+}
+
+/// How long each of `count` calls takes.
+fn timed(count: usize, mut call: impl FnMut(usize) -> io::Result<()>) -> io::Result<Vec<Duration>> {
+    let time = |number| {
+        let began = Instant::now();
+        call(number).map(|()| began.elapsed())
+    };
+    (0..count).map(time).collect()
+}
+
+/// How long a client waits for each write that it asks for by one byte over loopback.
+fn over_a_socket(
+    writes: usize,
+    client_cpus: &CpuSet,
+    mut write: impl FnMut(usize) -> io::Result<()>,
+) -> io::Result<Vec<Duration>> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    std::thread::scope(|scope| {
+        // Closed before the scope waits for the client, so that a failure ends both.
+        let (mut server, _) = listener.accept()?;
+        let asking = scope.spawn(move || {
+            client_cpus.pin_this_thread();
+            timed(writes, |_| {
+                client.write_all(&[0])?;
+                client.read_exact(&mut [0])
+            })
+        });
+        for number in 0..writes {
+            server.read_exact(&mut [0])?;
+            write(number)?;
+            server.write_all(&[0])?;
+        }
+        asking.join().map_err(|_| io::Error::other("the client panicked"))?
+    })
 }
