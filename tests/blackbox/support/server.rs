@@ -396,13 +396,26 @@ impl Server {
         }
     }
 
-    /// Sends a signal, given by its name without `SIG`, to this server's process.
+    /// Sends a signal, given by its name without `SIG`, to this server's process. After `STOP` it does nothing more.
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill")
             .arg(format!("-{name}"))
             .arg(self.process_id().to_string())
             .status();
         assert!(sent.expect("run kill").success(), "kill -{name} failed");
+        if name == "STOP" {
+            self.wait_until_paused();
+        }
+    }
+
+    /// One thread takes the signal, when it gets a CPU, and only then stops the others: until then they serve.
+    fn wait_until_paused(&self) {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        let status = format!("/proc/{}/status", self.process_id());
+        while !fs::read_to_string(&status).expect("a process").contains("State:\tT") {
+            assert!(Instant::now() < deadline, "{:?} does not pause", self.program);
+            thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// The process id of the running server.
