@@ -6,15 +6,14 @@
 use super::free::LimitReached;
 use super::node::{self, CAPACITY, OUTSIDE_BYTES, Outside, SLOT_BYTES, decode_leaf_entry};
 use super::output::Output;
-use super::page::{ExtentRef, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
+use super::page::{EXTENT_REF_BYTES, ExtentRef, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
 use super::root::TreeRef;
 use crate::limits::pages::{EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES};
-use std::collections::VecDeque;
 
-/// An entry that waits for its node.
+/// What is known of an entry that waits for its node.
+#[derive(Clone, Copy)]
 struct Item {
-    /// As it will lie in the page.
-    bytes: Box<[u8]>,
+    length: usize,
     extent: Option<ExtentRef>,
     /// The highest page it leads to.
     highest: u32,
@@ -22,20 +21,47 @@ struct Item {
 
 impl Item {
     fn size(&self) -> usize {
-        self.bytes.len() + SLOT_BYTES
+        self.length + SLOT_BYTES
     }
 }
 
+/// Entries that wait for their node.
 #[derive(Default)]
-struct Level {
-    items: VecDeque<Item>,
-    bytes: usize,
+struct Entries {
+    items: Vec<Item>,
+    /// One after the other, as they will lie in the page.
+    bytes: Vec<u8>,
 }
 
-impl Level {
-    fn push(&mut self, item: Item) {
-        self.bytes += item.size();
-        self.items.push_back(item);
+impl Entries {
+    /// What they take in nodes.
+    fn size(&self) -> usize {
+        self.bytes.len() + self.items.len() * SLOT_BYTES
+    }
+
+    /// Adds the entry that `write` appends.
+    fn push(&mut self, extent: Option<ExtentRef>, highest: u32, write: impl FnOnce(&mut Vec<u8>)) {
+        let before = self.bytes.len();
+        write(&mut self.bytes);
+        let length = self.bytes.len() - before;
+        self.items.push(Item {
+            length,
+            extent,
+            highest,
+        });
+    }
+
+    fn iter(&self) -> impl ExactSizeIterator<Item = (&Item, &[u8])> {
+        let mut at = 0;
+        self.items.iter().map(move |item| {
+            at += item.length;
+            (item, &self.bytes[at - item.length..at])
+        })
+    }
+
+    fn remove_first(&mut self, count: usize) {
+        let length: usize = self.items.drain(..count).map(|item| item.length).sum();
+        self.bytes.drain(..length);
     }
 
     /// How many items go into the next node: as many as fit into `limit` bytes, but no cut within a shared extent.
@@ -63,10 +89,9 @@ impl Level {
 /// A tree being built.
 pub(super) struct Builder {
     tree: TreeId,
-    levels: Vec<Level>,
+    levels: Vec<Entries>,
     /// Entries whose values wait in `packed`, and entries between them.
-    group: Vec<Item>,
-    group_bytes: usize,
+    group: Entries,
     packed: Vec<u8>,
 }
 
@@ -75,28 +100,23 @@ impl Builder {
         Builder {
             tree,
             levels: Vec::new(),
-            group: Vec::new(),
-            group_bytes: 0,
+            group: Entries::default(),
             packed: Vec::new(),
         }
     }
 
     /// Adds an entry of an old leaf, with its extent where it is or was moved to.
     pub fn push_kept(&mut self, bytes: &[u8], outside: Option<Outside>, out: &mut Output) -> Result<(), LimitReached> {
-        let mut bytes: Box<[u8]> = bytes.into();
-        if let Some(outside) = outside {
+        if outside.is_some() {
             self.close_group(out)?;
-            patch(&mut bytes, &outside);
         }
-        let extent = outside.map(|outside| outside.extent);
-        self.push_leaf_item(
-            Item {
-                bytes,
-                extent,
-                highest: extent.map_or(0, |extent| extent.last()),
-            },
-            out,
-        )
+        self.push_leaf_entry(outside.map(|outside| outside.extent), out, |entries| {
+            let start = entries.len();
+            entries.extend_from_slice(bytes);
+            if let Some(outside) = outside {
+                patch(&mut entries[start..], &outside);
+            }
+        })
     }
 
     /// Adds a new entry; `payload` goes into an extent.
@@ -107,18 +127,8 @@ impl Builder {
         payload: Option<&[u8]>,
         out: &mut Output,
     ) -> Result<(), LimitReached> {
-        // Exactly, or each entry would be shrunk for its box and leave a crumb in the heap.
-        let mut bytes = Vec::with_capacity(4 + key.len() + head.len() + payload.map_or(0, |_| OUTSIDE_BYTES));
         let Some(payload) = payload else {
-            node::encode_leaf_entry(&mut bytes, key, head, None);
-            return self.push_leaf_item(
-                Item {
-                    bytes: bytes.into(),
-                    extent: None,
-                    highest: 0,
-                },
-                out,
-            );
+            return self.push_leaf_entry(None, out, |entries| node::encode_leaf_entry(entries, key, head, None));
         };
         let length = payload.len() as u32;
         // Only records come in order of their keys for good, so only theirs share extents.
@@ -129,21 +139,14 @@ impl Builder {
                 offset: 0,
                 length,
             };
-            node::encode_leaf_entry(&mut bytes, key, head, Some(&outside));
-            let (extent, highest) = (Some(outside.extent), outside.extent.last());
-            return self.push_leaf_item(
-                Item {
-                    bytes: bytes.into(),
-                    extent,
-                    highest,
-                },
-                out,
-            );
+            return self.push_leaf_entry(Some(outside.extent), out, |entries| {
+                node::encode_leaf_entry(entries, key, head, Some(&outside));
+            });
         }
         let (packed, together) = (self.packed.len(), self.packed.len() + payload.len());
         let filled = packed * 8 >= pages_for(packed) as usize * PAGE_BYTES * 7;
         let full = together > EXTENT_PACK_BYTES || (together > EXTENT_TARGET_BYTES && filled);
-        if full || self.group_bytes > CAPACITY / 2 {
+        if full || self.group.size() > CAPACITY / 2 {
             self.close_group(out)?;
         }
         // The extent is not there yet: any reference serves until `close_group` puts the right one in its place.
@@ -158,25 +161,27 @@ impl Builder {
             offset: self.packed.len() as u32,
             length,
         };
-        node::encode_leaf_entry(&mut bytes, key, head, Some(&outside));
         self.packed.extend_from_slice(payload);
-        let item = Item {
-            bytes: bytes.into(),
-            extent: Some(extent),
-            highest: 0,
-        };
-        self.group_bytes += item.size();
-        self.group.push(item);
+        self.group.push(Some(extent), 0, |entries| {
+            node::encode_leaf_entry(entries, key, head, Some(&outside));
+        });
         Ok(())
     }
 
-    fn push_leaf_item(&mut self, item: Item, out: &mut Output) -> Result<(), LimitReached> {
+    /// Adds the entry that `write` appends, behind those that wait for their extent.
+    fn push_leaf_entry(
+        &mut self,
+        extent: Option<ExtentRef>,
+        out: &mut Output,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), LimitReached> {
+        let highest = extent.map_or(0, |extent| extent.last());
         if self.packed.is_empty() {
-            return self.push(0, item, out);
+            self.level(0).push(extent, highest, write);
+            return self.emit_full(0, out);
         }
-        self.group_bytes += item.size();
-        self.group.push(item);
-        if self.group_bytes > CAPACITY / 2 {
+        self.group.push(extent, highest, write);
+        if self.group.size() > CAPACITY / 2 {
             self.close_group(out)
         } else {
             Ok(())
@@ -188,18 +193,22 @@ impl Builder {
         if self.packed.is_empty() {
             return Ok(());
         }
-        let extent = out.extent(&self.packed)?;
+        let written = out.extent(&self.packed)?;
         self.packed.clear();
-        self.group_bytes = 0;
-        for mut item in std::mem::take(&mut self.group) {
-            if item.extent.is_some() {
-                let at = item.bytes.len() - OUTSIDE_BYTES;
-                item.bytes[at..at + super::page::EXTENT_REF_BYTES].copy_from_slice(&extent.encode());
-                item.extent = Some(extent);
-                item.highest = extent.last();
-            }
-            self.push(0, item, out)?;
+        let mut group = std::mem::take(&mut self.group);
+        for (item, bytes) in group.iter() {
+            let extent = item.extent.and(Some(written));
+            self.push_leaf_entry(extent, out, |entries| {
+                entries.extend_from_slice(bytes);
+                if extent.is_some() {
+                    let at = entries.len() - OUTSIDE_BYTES;
+                    entries[at..at + EXTENT_REF_BYTES].copy_from_slice(&written.encode());
+                }
+            })?;
         }
+        // Kept for its room.
+        group.remove_first(group.items.len());
+        self.group = group;
         Ok(())
     }
 
@@ -215,24 +224,34 @@ impl Builder {
         for below in 0..=usize::from(level) {
             self.close(below, true, out)?;
         }
-        self.push(usize::from(level) + 1, subtree(key, node), out)
+        self.push_child(usize::from(level) + 1, key, node, out)
     }
 
     /// Whether closing the levels up to `level` now would leave a node less than half full.
     pub fn underfull(&self, level: u8) -> bool {
         let levels = self.levels.iter().take(usize::from(level) + 1).enumerate();
         levels.into_iter().any(|(level, pending)| {
-            let bytes = pending.bytes + if level == 0 { self.group_bytes } else { 0 };
+            let bytes = pending.size() + if level == 0 { self.group.size() } else { 0 };
             bytes > 0 && bytes < CAPACITY / 2
         })
     }
 
-    fn push(&mut self, level: usize, item: Item, out: &mut Output) -> Result<(), LimitReached> {
+    /// What waits on a level. There is always one above it.
+    fn level(&mut self, level: usize) -> &mut Entries {
         while self.levels.len() <= level + 1 {
-            self.levels.push(Level::default());
+            self.levels.push(Entries::default());
         }
-        self.levels[level].push(item);
-        while self.levels[level].bytes > 2 * CAPACITY {
+        &mut self.levels[level]
+    }
+
+    fn push_child(&mut self, level: usize, key: &[u8], child: &NodeRef, out: &mut Output) -> Result<(), LimitReached> {
+        let write = |entries: &mut Vec<u8>| node::encode_inner_entry(entries, key, child);
+        self.level(level).push(None, child.highest, write);
+        self.emit_full(level, out)
+    }
+
+    fn emit_full(&mut self, level: usize, out: &mut Output) -> Result<(), LimitReached> {
+        while self.levels[level].size() > 2 * CAPACITY {
             self.emit(level, CAPACITY, out)?;
         }
         Ok(())
@@ -240,8 +259,8 @@ impl Builder {
 
     /// Writes out what waits on a level, in nodes of even size or the first ones full.
     fn close(&mut self, level: usize, even: bool, out: &mut Output) -> Result<(), LimitReached> {
-        while self.levels.get(level).is_some_and(|pending| pending.bytes > 0) {
-            let bytes = self.levels[level].bytes;
+        while self.levels.get(level).is_some_and(|pending| pending.size() > 0) {
+            let bytes = self.levels[level].size();
             let limit = if even && bytes > CAPACITY {
                 (bytes / 2 + CAPACITY / 16).min(CAPACITY)
             } else {
@@ -256,31 +275,24 @@ impl Builder {
     fn emit(&mut self, level: usize, limit: usize, out: &mut Output) -> Result<(), LimitReached> {
         let pending = &mut self.levels[level];
         let count = pending.cut(limit);
-        let items: Vec<Item> = pending.items.drain(..count).collect();
+        let items = &pending.items[..count];
         let bytes: usize = items.iter().map(Item::size).sum();
-        pending.bytes -= bytes;
         assert!(bytes <= CAPACITY, "a node of {bytes} bytes");
         let (tree, generation) = (self.tree as u8, out.generation);
-        let entries = items.iter().map(|item| &item.bytes[..]);
+        let entries = pending.iter().take(count).map(|(_, bytes)| bytes);
         let (page, checksum) =
             out.node(|page, bytes| node::build(bytes, (tree, level as u8), (page, generation), entries))?;
-        let highest = items.iter().map(|item| item.highest).fold(page, u32::max);
-        let first = &items[0].bytes;
+        let node = NodeRef {
+            page,
+            highest: items.iter().map(|item| item.highest).fold(page, u32::max),
+            generation,
+            checksum,
+        };
+        let first = &pending.bytes;
         let at = if level == 0 { 4 } else { 2 };
-        let key = &first[at..at + usize::from(u16::from_le_bytes([first[0], first[1]]))];
-        self.push(
-            level + 1,
-            subtree(
-                key,
-                &NodeRef {
-                    page,
-                    highest,
-                    generation,
-                    checksum,
-                },
-            ),
-            out,
-        )
+        let key = first[at..at + usize::from(u16::from_le_bytes([first[0], first[1]]))].to_vec();
+        pending.remove_first(count);
+        self.push_child(level + 1, &key, &node, out)
     }
 
     /// Closes everything; the tree's root.
@@ -290,13 +302,14 @@ impl Builder {
         let even = self.tree != TreeId::Records;
         let mut level = 0;
         while level < self.levels.len() {
-            if self.levels[level + 1..].iter().all(|above| above.bytes == 0) {
-                if self.levels[level].bytes == 0 {
+            if self.levels[level + 1..].iter().all(|above| above.size() == 0) {
+                if self.levels[level].size() == 0 {
                     break;
                 }
-                if let (true, [item]) = (level > 0, self.levels[level].items.make_contiguous()) {
-                    let at = item.bytes.len() - NODE_REF_BYTES;
-                    let root = Some(NodeRef::decode(&item.bytes[at..]).expect("encoded by this builder"));
+                let Entries { items, bytes } = &self.levels[level];
+                if level > 0 && items.len() == 1 {
+                    let at = bytes.len() - NODE_REF_BYTES;
+                    let root = Some(NodeRef::decode(&bytes[at..]).expect("encoded by this builder"));
                     return Ok(TreeRef {
                         root,
                         height: level as u8,
@@ -307,16 +320,6 @@ impl Builder {
             level += 1;
         }
         Ok(TreeRef::default())
-    }
-}
-
-fn subtree(key: &[u8], node: &NodeRef) -> Item {
-    let mut bytes = Vec::with_capacity(2 + key.len() + NODE_REF_BYTES);
-    node::encode_inner_entry(&mut bytes, key, node);
-    Item {
-        bytes: bytes.into(),
-        extent: None,
-        highest: node.highest,
     }
 }
 

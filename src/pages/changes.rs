@@ -141,8 +141,8 @@ impl Changes {
         }
     }
 
-    /// Takes the first change before `upper`; `None` is behind every key.
-    pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(Key, Change)> {
+    /// Takes the first change before `upper`; `None` is behind every key. `spare` is room for its head.
+    pub fn next_before(&mut self, upper: Option<&[u8]>, spare: Vec<u8>) -> Option<(Key, Change)> {
         if !self.touch(upper) {
             return None;
         }
@@ -166,7 +166,7 @@ impl Changes {
                 );
                 assert!(record.id.main >= 0, "a revision is not negative: {:?}", record.id);
                 *last = Some(record.id);
-                let (head, payload) = record.encode();
+                let (head, payload) = record.encode(spare);
                 Some((Key::Record(record.id.encode()), Change::Put { head, payload }))
             }
             Changes::Tree { updates, .. } => updates.pop_first().map(put_or_delete),

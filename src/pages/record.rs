@@ -96,11 +96,11 @@ impl NewRecord {
         }
     }
 
-    /// The head of its leaf entry, and what goes into an extent.
-    pub(super) fn encode(&self) -> (Vec<u8>, Option<Bytes>) {
+    /// The head of its leaf entry, and what goes into an extent. The head is written over `head`.
+    pub(super) fn encode(&self, mut head: Vec<u8>) -> (Vec<u8>, Option<Bytes>) {
         let key_outside = self.key.len() > KEY_MAX_BYTES;
         let value_outside = key_outside || self.value.len() > INLINE_VALUE_MAX_BYTES;
-        let mut head = Vec::with_capacity(32 + self.key.len().min(KEY_MAX_BYTES) + INLINE_VALUE_MAX_BYTES);
+        head.clear();
         head.push(
             if self.tombstone { TOMBSTONE } else { 0 }
                 | if self.lease != 0 { LEASE } else { 0 }
@@ -301,7 +301,7 @@ mod tests {
             lease: -3,
             value: "value".into(),
         };
-        let (head, outside) = record.encode();
+        let (head, outside) = record.encode(b"of another".to_vec());
         assert_eq!(outside, None);
         let mut bytes = Vec::new();
         encode_leaf_entry(&mut bytes, &record.id.encode(), &head, None);

@@ -344,8 +344,9 @@ impl Rewriter {
         let State::Tail { upper } = &self.state else {
             unreachable!("called in this state");
         };
+        let mut spare = Vec::new();
         for _ in 0..APPEND_UNIT_RECORDS {
-            let Some((key, change)) = self.changes.next_before(upper.as_deref()) else {
+            let Some((key, change)) = self.changes.next_before(upper.as_deref(), std::mem::take(&mut spare)) else {
                 self.state = State::Walk;
                 return Ok(());
             };
@@ -357,6 +358,7 @@ impl Rewriter {
                 if long {
                     return Ok(());
                 }
+                spare = head;
             }
         }
         Ok(())
