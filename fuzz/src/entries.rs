@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringd::peers::transport;
 use ringd::proto::json;
+use ringd::proto::plain::{self, Plain};
 use ringd::proto::schema::Described;
 use ringd::proto::{etcdserverpb as pb, health};
 use ringd::state::backend;
@@ -125,6 +126,7 @@ fn requests(input: &[u8]) {
         4 => transaction(bytes),
         5 => again::<pb::WatchRequest>(bytes),
         6 => {
+            plain_is_prosts::<pb::InternalRaftRequest>(&bytes);
             let (mut request, mut again) = Default::default();
             if depth::decode_entry(&bytes, &mut request).is_ok() {
                 assert_eq!(depth::decode_entry(&request.encode_to_vec().into(), &mut again), Ok(()));
@@ -142,17 +144,23 @@ fn again<M: Described + Message + Default + PartialEq + Debug>(bytes: Bytes) {
     }
 }
 
-fn checked<M: Described + Message + Default + PartialEq + Debug>(
-    bytes: Bytes,
-    check: fn(&M) -> Result<(), StateError>,
-) {
+fn checked<M: Described + Message + Plain + PartialEq + Debug>(bytes: Bytes, check: fn(&M) -> Result<(), StateError>) {
+    plain_is_prosts::<M>(&bytes);
     if let Ok(request) = depth::decode::<M>(bytes) {
         let _ = check(&request);
         assert_eq!(depth::decode(request.encode_to_vec().into()), Ok(request));
     }
 }
 
+/// The one pass decodes nothing in another way than the long one.
+fn plain_is_prosts<M: Described + Message + Plain + PartialEq + Debug>(bytes: &Bytes) {
+    if let Some(request) = plain::decode::<M>(bytes) {
+        assert_eq!(depth::decode(bytes.clone()), Ok(request));
+    }
+}
+
 fn transaction(bytes: Bytes) {
+    plain_is_prosts::<pb::TxnRequest>(&bytes);
     let Ok(request) = depth::decode_txn(bytes, MAX_TXN_OPS) else {
         return;
     };

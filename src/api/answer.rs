@@ -2,7 +2,7 @@
 
 use super::records::Records;
 use crate::mvcc::index::KeyReader;
-use crate::mvcc::record::{KeyValueView, put_varint, varint_length};
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{
@@ -10,6 +10,7 @@ use crate::proto::etcdserverpb::{
     TxnResponse, request_op::Request, response_op::Response,
 };
 use crate::proto::mvccpb::KeyValue;
+use crate::proto::wire::{HeaderField, put_varint, varint_length};
 use crate::state::outcome::{DeleteOutcome, OperationOutcome, PutOutcome, RangeOutcome, TxnOutcome};
 use crate::state::range::{Projection, RangeRows, RangeRun, Row};
 use bytes::Bytes;
@@ -90,6 +91,13 @@ const MORE: u8 = 0x18;
 /// Tag of `RangeResponse.count`.
 const COUNT: u8 = 0x20;
 
+/// Tag of `TxnResponse.succeeded`.
+const SUCCEEDED: u8 = 0x10;
+/// Tag of `TxnResponse.responses`.
+const RESPONSES: u8 = 0x1a;
+/// Tag of `ResponseOp.response_put`.
+const RESPONSE_PUT: u8 = 0x12;
+
 /// The end of a `RangeResponse` whose count is one.
 const ONE_COUNTED: [u8; 2] = [COUNT, 1];
 
@@ -135,18 +143,11 @@ pub fn put_range_end(out: &mut Vec<u8>, more: bool, count: i64) {
     }
 }
 
-/// The beginning of a response whose first field is its header.
-pub fn put_header(out: &mut Vec<u8>, header: &ResponseHeader) {
-    out.push(0x0a);
-    put_varint(out, header.encoded_len() as u64);
-    header.encode_raw(out);
-}
-
 /// A whole `RangeResponse`; `None` when a record has to be fetched.
 pub fn range_response(header: &ResponseHeader, rows: &RangeRows, records: &Records<'_>) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(64);
     let mut buffer = Vec::new();
-    put_header(&mut out, header);
+    out.extend_from_slice(&HeaderField::new(header));
     for row in &rows.rows {
         put_kv(&mut out, row_bytes(row, rows.projection, records, &mut buffer)?);
     }
@@ -369,6 +370,47 @@ pub fn txn_response(shown: &TxnShown, header: Option<ResponseHeader>, records: &
     })
 }
 
+/// The response to a transaction whose branch is one put that shows no record, as are the writes of Kubernetes.
+pub struct OnePutResponse {
+    header: HeaderField,
+    succeeded: &'static [u8],
+    put: HeaderField,
+}
+
+impl OnePutResponse {
+    /// `None` for any other transaction.
+    pub fn of(outcome: &TxnOutcome, identity: Identity, raft_term: u64) -> Option<OnePutResponse> {
+        let [
+            OperationOutcome::Put(PutOutcome {
+                revision,
+                previous: None,
+            }),
+        ] = outcome.operations[..]
+        else {
+            return None;
+        };
+        Some(OnePutResponse {
+            header: HeaderField::new(&identity.header(outcome.revision, raft_term)),
+            succeeded: if outcome.succeeded { &[SUCCEEDED, 1] } else { &[] },
+            put: HeaderField::new(&inner_header(revision)?),
+        })
+    }
+
+    /// Bytes that `encode` appends.
+    pub fn length(&self) -> usize {
+        self.header.len() + self.succeeded.len() + 4 + self.put.len()
+    }
+
+    /// Appends the `TxnResponse`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let put_length = self.put.len() as u8;
+        out.extend_from_slice(&self.header);
+        out.extend_from_slice(self.succeeded);
+        out.extend_from_slice(&[RESPONSES, 2 + put_length, RESPONSE_PUT, put_length]);
+        out.extend_from_slice(&self.put);
+    }
+}
+
 /// A read-only transaction, its ranges finished.
 pub fn read_txn_response(
     header: ResponseHeader,
@@ -392,4 +434,48 @@ pub fn read_txn_response(
 /// An encoded message.
 pub fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_of_one_put_is_encoded_as_by_prost() {
+        let identity = Identity {
+            cluster_id: u64::MAX,
+            member_id: 300,
+        };
+        for (succeeded, revision) in [(true, 2), (false, 128), (true, i64::MAX)] {
+            let put = |previous| OperationOutcome::Put(PutOutcome { revision, previous });
+            let of = |operations| {
+                OnePutResponse::of(
+                    &TxnOutcome {
+                        revision,
+                        succeeded,
+                        operations,
+                    },
+                    identity,
+                    7,
+                )
+            };
+            let response = Some(Response::ResponsePut(PutResponse {
+                header: inner_header(revision),
+                prev_kv: None,
+            }));
+            let expected = TxnResponse {
+                header: Some(identity.header(revision, 7)),
+                succeeded,
+                responses: vec![ResponseOp { response }],
+            };
+            let (ours, mut bytes) = (of(vec![put(None)]).unwrap(), Vec::new());
+            ours.encode(&mut bytes);
+            assert_eq!(
+                (ours.length(), bytes),
+                (expected.encoded_len(), expected.encode_to_vec())
+            );
+            assert!(of(vec![put(Some(Revision::new(1, 0)))]).is_none());
+            assert!(of(vec![put(None), put(None)]).is_none());
+        }
+    }
 }

@@ -1,20 +1,20 @@
 //! The KV service: requests checked, reads handed on, writes proposed and their outcomes shown.
 
-use super::answer;
+use super::answer::OnePutResponse;
 use super::core::{ApiCore, Caller, Context, Proposal, Read, WriteRequest};
 use super::error;
 use super::read::buffered::{self, Shown};
 use super::read::cached::answer_range;
 use super::read::point;
-use super::records::Records;
 use crate::grpc::Status;
 use crate::log_core::questions::Applied;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
-use crate::state::depth::{decode, decode_txn};
-use crate::state::outcome::Answer;
+use crate::proto::wire::HeaderField;
+use crate::state::depth::{decode_hot, decode_txn};
+use crate::state::outcome::{Answer, PutOutcome};
 use crate::state::{quota, validate};
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ const DELETE_RANGE: u32 = 5;
 const TXN: u32 = 6;
 
 pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: RangeRequest = decode(message).map_err(|error| error::status(&error))?;
+    let request: RangeRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
     validate::check_range(&request).map_err(|error| error::status(&error))?;
     if request.range_end.is_empty() {
         point::get(core, net, caller, request);
@@ -39,7 +39,7 @@ pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
 }
 
 pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: PutRequest = decode(message.clone()).map_err(|error| error::status(&error))?;
+    let request: PutRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
     validate::check_put(&request).map_err(|error| error::status(&error))?;
     let proposal = Proposal {
         field: PUT,
@@ -50,7 +50,7 @@ pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
 }
 
 pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: DeleteRangeRequest = decode(message.clone()).map_err(|error| error::status(&error))?;
+    let request: DeleteRangeRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
     validate::check_delete(&request).map_err(|error| error::status(&error))?;
     let proposal = Proposal {
         field: DELETE_RANGE,
@@ -106,12 +106,27 @@ pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload
         Ok(answer) => answer,
         Err(error) => return core.fail(net, caller, &error::status(&error)),
     };
-    match (answer, payload) {
-        (Answer::Put(put), WriteRequest::Put) if put.previous.is_none() => {
-            let header = core.settings.identity.header(put.revision, view.term);
-            let response = answer::put_response(&put, Some(header), &Records::resident(&view));
-            core.answer(net, caller, &response.unwrap_or_default());
-        }
-        (answer, payload) => buffered::show(core, net, caller, Shown { payload, answer }, &view, hold),
+    let identity = core.settings.identity;
+    if let Answer::Put(PutOutcome {
+        revision,
+        previous: None,
+    }) = answer
+    {
+        let response = HeaderField::new(&identity.header(revision, view.term));
+        return reply(core, net, caller, response.len(), |out| {
+            out.extend_from_slice(&response)
+        });
     }
+    if let Answer::Txn(txn) = &answer
+        && let Some(response) = OnePutResponse::of(txn, identity, view.term)
+    {
+        return reply(core, net, caller, response.length(), |out| response.encode(out));
+    }
+    buffered::show(core, net, caller, Shown { payload, answer }, &view, hold);
+}
+
+fn reply(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    // A call that is gone meanwhile needs no answer.
+    let _ = caller.reply(net, length, write);
+    core.finished(net, caller, length);
 }

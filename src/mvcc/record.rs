@@ -5,6 +5,7 @@
 //! stored value holds the key alone.
 
 use crate::pages::RecordView;
+use crate::proto::wire::{put_varint, take_bytes, take_varint, varint_length};
 use bytes::BufMut;
 
 /// The fields of an `mvccpb.KeyValue`, borrowed from its encoded bytes.
@@ -89,41 +90,6 @@ impl<'a> KeyValueView<'a> {
         }
         Some(view)
     }
-}
-
-/// Bytes that `put_varint` writes for `value`: 1 to 10.
-pub fn varint_length(value: u64) -> usize {
-    ((64 - (value | 1).leading_zeros()) as usize).div_ceil(7)
-}
-
-/// Appends a protobuf varint.
-pub fn put_varint(out: &mut impl BufMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
-/// Takes a protobuf varint off the front; `None` when it is cut short or longer than ten bytes.
-pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0u64;
-    for shift in 0..10 {
-        let (&byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        value |= u64::from(byte & 0x7f) << (7 * shift);
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
-}
-
-fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(take_varint(bytes)?).ok()?;
-    let (taken, rest) = bytes.split_at_checked(length)?;
-    *bytes = rest;
-    Some(taken)
 }
 
 fn bytes_length(length: usize) -> usize {

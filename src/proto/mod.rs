@@ -10,7 +10,9 @@ pub mod files;
 pub mod interval;
 pub mod json;
 pub mod otlp;
+pub mod plain;
 pub mod schema;
+pub mod wire;
 
 /// Keys, values and events.
 pub mod mvccpb {

@@ -2,48 +2,34 @@
 //!
 //! For hints only. What can't be understood has no key here, and is refused where it is decoded.
 
-use prost::encoding::decode_varint;
+use crate::proto::wire::{Value, take_field};
+use std::ops::RangeInclusive;
 
-/// Field numbers of `InternalRaftRequest`.
+/// Field numbers of `InternalRaftRequest`; that of a deletion lies between them.
 const PUT: u64 = 4;
-const DELETE_RANGE: u64 = 5;
 const TXN: u64 = 6;
 
 /// The key that a put or a deletion is of, or that a transaction compares first.
 pub fn likely_key(entry: &[u8]) -> Option<&[u8]> {
-    let (number, request) = fields(entry).find(|(number, _)| matches!(*number, PUT | DELETE_RANGE | TXN))?;
-    match number {
+    let (number, request) = first(entry, PUT..=TXN)?;
+    let (_, key) = match number {
         // `Compare` has its key in field 3.
-        TXN => field(field(request, 1)?, 3),
-        _ => field(request, 1),
-    }
+        TXN => first(first(request, 1..=1)?.1, 3..=3)?,
+        _ => first(request, 1..=1)?,
+    };
+    Some(key)
 }
 
-fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
-    let found = fields(message).find(|(number, _)| *number == wanted);
-    found.map(|(_, value)| value)
-}
-
-/// The length-delimited fields of a message with their numbers, up to what is not well-formed.
-fn fields(mut message: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    std::iter::from_fn(move || {
-        loop {
-            let tag = decode_varint(&mut message).ok()?;
-            let skipped = match tag & 7 {
-                0 => decode_varint(&mut message).ok().map(|_| 0)?,
-                1 => 8,
-                2 => {
-                    let length = decode_varint(&mut message).ok()?;
-                    let value = message.get(..usize::try_from(length).ok()?)?;
-                    message = &message[value.len()..];
-                    return Some((tag >> 3, value));
-                }
-                5 => 4,
-                _ => return None,
-            };
-            message = message.get(skipped..)?;
+/// The first field of bytes that has one of these numbers.
+#[inline]
+fn first(mut message: &[u8], numbers: RangeInclusive<u64>) -> Option<(u64, &[u8])> {
+    loop {
+        if let (number, Value::Bytes(bytes)) = take_field(&mut message)?
+            && numbers.contains(&number)
+        {
+            return Some((number, bytes));
         }
-    })
+    }
 }
 
 #[cfg(test)]

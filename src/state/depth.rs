@@ -1,17 +1,20 @@
 //! Decoding requests without ever recursing deeper than a bound.
 //!
 //! prost decodes nested messages, and nested groups among unknown fields, by recursion, and is built here without its
-//! limit because nested transactions may be deeper. So every message from outside is first scanned by a loop. etcd
-//! answers a deep transaction by its validation rules, up to the 10 000 levels at which Go's protobuf gives up. Those
-//! rules never look below the level at which the budget of operations is used up, whence a transaction below that level
-//! is overwritten with an unknown field of the same length before prost sees it: same answer, bounded stack.
+//! limit because nested transactions may be deeper. So a message from outside is first scanned by a loop, unless
+//! `proto::plain` has decoded it. etcd answers a deep transaction by its validation rules, up to the 10 000 levels at
+//! which Go's protobuf gives up. Those rules never look below the level at which the budget of operations is used up,
+//! whence a transaction below that level is overwritten with an unknown field of the same length before prost sees it:
+//! same answer, bounded stack.
 //!
 //! Go's protobuf takes a known field with a value of another wire type for an unknown one, where prost gives up. What a
 //! client or another member got accepted by etcd must not be refused here, so such fields are renamed to unknown ones.
 
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
+use crate::proto::plain::{self, Plain};
 use crate::proto::schema::{Described, Field, Schema};
+use crate::proto::wire::take_varint;
 use crate::state::error::StateError;
 use crate::state::legacy;
 use bytes::{Bytes, BytesMut};
@@ -25,6 +28,12 @@ pub fn decode<M: Message + Default + Described>(bytes: Bytes) -> Result<M, State
     Ok(message)
 }
 
+/// As [`decode`], of a message that mostly is plain.
+#[inline]
+pub fn decode_hot<M: Message + Described + Plain>(bytes: &Bytes) -> Result<M, StateError> {
+    plain::decode(bytes).map_or_else(|| decode(bytes.clone()), Ok)
+}
+
 fn merge<M: Message + Described>(bytes: Bytes, message: &mut M) -> Result<(), StateError> {
     let found = scan(M::SCHEMA, &bytes, usize::MAX)?;
     if found.txns > MAX_TXN_LEVELS {
@@ -36,6 +45,10 @@ fn merge<M: Message + Described>(bytes: Bytes, message: &mut M) -> Result<(), St
 /// Decodes a log entry's request into an empty one, since it is too long to be moved. What members of 3.5 write by
 /// etcd's second API is no `InternalRaftRequest`.
 pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), StateError> {
+    if plain::fill(empty, bytes).is_some() {
+        return Ok(());
+    }
+    empty.clear();
     if let Err(error) = merge(bytes.clone(), empty) {
         *empty = legacy::request(bytes).ok_or(error)?;
     }
@@ -46,6 +59,9 @@ pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<()
 ///
 /// What the check cannot reach may be missing from the result; then the check fails.
 pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, StateError> {
+    if let Some(request) = plain::decode(&bytes) {
+        return Ok(request);
+    }
     let reached = max_txn_ops.saturating_add(1);
     let found = scan(TxnRequest::SCHEMA, &bytes, reached.saturating_add(1))?;
     if reached.min(found.txns) > MAX_TXN_LEVELS {
@@ -285,7 +301,7 @@ impl Input<'_> {
     fn varint(&mut self, end: usize) -> Result<u64, StateError> {
         let mut rest = &self.bytes[self.at..end];
         let before = rest.len();
-        match crate::mvcc::record::take_varint(&mut rest) {
+        match take_varint(&mut rest) {
             Some(value) => {
                 self.at += before - rest.len();
                 Ok(value)
@@ -427,6 +443,21 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(request_of(entry.encode_to_vec().into()), Ok(entry));
+    }
+
+    /// What the one pass has taken before it gave up is not there twice.
+    #[test]
+    fn an_entry_that_ends_unlike_a_plain_one_is_decoded_anew() {
+        let request = Some(Request::RequestPut(PutRequest::default()));
+        let entry = InternalRaftRequest {
+            txn: Some(TxnRequest {
+                success: vec![RequestOp { request }],
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let bytes = [&entry.encode_to_vec()[..], &[UNKNOWN_FIELD << 3, 1]].concat();
+        assert_eq!(request_of(bytes.into()), Ok(entry));
     }
 
     /// A known field of another wire type is an unknown field, on every level; numbers may be packed.

@@ -335,8 +335,8 @@ fn lowest_revision(request: &TxnRequest, view: &View) -> i64 {
 /// count.
 pub(in crate::api) fn rows_bytes(request: &TxnRequest, keys: &impl KeyReader, view: &View) -> usize {
     let mut rows = 0u64;
-    let mut transactions = vec![request];
-    while let Some(request) = transactions.pop() {
+    let (mut outermost, mut transactions) = (Some(request), Vec::new());
+    while let Some(request) = outermost.take().or_else(|| transactions.pop()) {
         for RequestOp { request } in request.success.iter().chain(&request.failure) {
             match request {
                 Some(Request::RequestRange(range)) if !range.range_end.is_empty() => {

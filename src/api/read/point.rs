@@ -7,7 +7,7 @@ use crate::api::answer;
 use crate::api::core::{ApiCore, Caller, Read, Wanted};
 use crate::api::read::cached::answer_range;
 use crate::api::records;
-use crate::limits::{API_HEADER_BYTES, API_PART_BYTES};
+use crate::limits::API_PART_BYTES;
 use crate::mvcc::index::{KeyMeta, Pinned};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -16,6 +16,7 @@ use crate::net::Net;
 use crate::pages::prefetch::TOGETHER;
 use crate::pages::{Leaves, RecordId};
 use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::wire::HeaderField;
 use crate::state::validate::has_revision_filter;
 
 /// What is known of a get before it is answered.
@@ -56,8 +57,7 @@ pub(in crate::api) fn answer_gets(core: &mut ApiCore, net: &mut Net) {
 pub(in crate::api) fn answer_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
     let index = core.index.clone();
     let pinned = index.pin();
-    let mut header = Vec::with_capacity(API_HEADER_BYTES);
-    answer::put_header(&mut header, &core.settings.identity.header_of(pinned.view()));
+    let header = HeaderField::new(&core.settings.identity.header_of(pinned.view()));
     for together in ranges.chunks(TOGETHER) {
         let (newest, leaves) = look_up(core, &pinned, together);
         for ((caller, request), newest) in together.iter().zip(newest) {

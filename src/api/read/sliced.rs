@@ -13,11 +13,11 @@ use crate::api::read::rows::Batch;
 use crate::api::records::Records;
 use crate::grpc::Status;
 use crate::limits::{API_PART_BYTES, API_SLICE_ROWS, API_STREAM_ROWS_MIN, API_WALK_ROWS};
-use crate::mvcc::record::{put_varint, varint_length};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use crate::proto::wire::{HeaderField, put_varint, varint_length};
 use crate::reactor::serve;
 use crate::state::StateError;
 use crate::state::depth::decode;
@@ -417,7 +417,7 @@ async fn send_held(
 async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Result<(), Ended> {
     let Measured { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
     let (mut head, mut tail) = (Vec::new(), Vec::new());
-    answer::put_header(&mut head, header);
+    head.extend_from_slice(&HeaderField::new(header));
     if let Some((more, count)) = end {
         answer::put_range_end(&mut tail, more, count);
     }
@@ -445,7 +445,7 @@ async fn send_stream(
         let Measured { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
         let (mut first, mut tail) = (Vec::new(), Vec::new());
         if let Some((more, count)) = end {
-            answer::put_header(&mut first, header);
+            first.extend_from_slice(&HeaderField::new(header));
             answer::put_range_end(&mut tail, more, count);
         }
         // `RangeStreamResponse` has the response as its field 1.

@@ -1,11 +1,12 @@
 //! `etcdserverpb.WatchResponse` by hand: a small head per watch in front of events that are encoded once.
 //!
-//! Field numbers from etcd's `rpc.proto`: ResponseHeader {cluster_id 1, member_id 2, revision 3, raft_term 4};
-//! WatchResponse {header 1, watch_id 2, created 3, canceled 4, compact_revision 5, cancel_reason 6, fragment 7,
-//! events 11}; `mvccpb.Event` {type 1, kv 2, prev_kv 3}. Zero values are left out, as Go's protobuf does.
+//! Field numbers from etcd's `rpc.proto`: WatchResponse {header 1, watch_id 2, created 3, canceled 4, compact_revision
+//! 5, cancel_reason 6, fragment 7, events 11}; `mvccpb.Event` {type 1, kv 2, prev_kv 3}. Zero values are left out, as
+//! Go's protobuf does.
 
 use crate::limits::{WATCH_SHARED_BYTES_MIN, WATCH_SHARED_FACTOR};
-use crate::mvcc::record::{put_varint, varint_length};
+use crate::proto::etcdserverpb::ResponseHeader;
+use crate::proto::wire::{HeaderField, put_varint, varint_length};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::ops::Range;
 
@@ -34,22 +35,12 @@ pub(super) struct Head<'a> {
 impl Head<'_> {
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let header = [
-            (0x08, self.cluster_id),
-            (0x10, self.member_id),
-            (0x18, self.revision as u64),
-            (0x20, self.raft_term),
-        ];
-        let length: usize = header
-            .iter()
-            .filter(|(_, value)| *value != 0)
-            .map(|(_, value)| 1 + varint_length(*value))
-            .sum();
-        out.put_u8(0x0a);
-        put_varint(out, length as u64);
-        for (tag, value) in header {
-            put_integer(out, tag, value);
-        }
+        out.put_slice(&HeaderField::new(&ResponseHeader {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            revision: self.revision,
+            raft_term: self.raft_term,
+        }));
         put_integer(out, 0x10, self.watch_id as u64);
         put_integer(out, 0x18, u64::from(self.created));
         put_integer(out, 0x20, u64::from(self.canceled));

@@ -209,17 +209,20 @@ impl BlockWriter {
         }
     }
 
-    /// Appends a record; `view` is its event form.
-    pub fn append(&mut self, revision: Revision, previous: Option<Revision>, tombstone: bool, view: &KeyValueView<'_>) {
-        let length = view.encoded_length();
-        let stored = if tombstone {
-            KeyValueView {
-                key: view.key,
-                ..Default::default()
-            }
-        } else {
-            *view
+    /// Appends a record; `view` is its event form, which has `length` bytes.
+    pub fn append(
+        &mut self,
+        revision: Revision,
+        previous: Option<Revision>,
+        tombstone: bool,
+        view: &KeyValueView<'_>,
+        length: usize,
+    ) {
+        let key_alone = KeyValueView {
+            key: view.key,
+            ..Default::default()
         };
+        let stored_length = if tombstone { key_alone.encoded_length() } else { length };
         let start = self.bytes.length();
         self.bytes.append(length, |mut out| view.encode(&mut out));
         let head = Head {
@@ -228,7 +231,7 @@ impl BlockWriter {
             tombstone,
             start: start as u32,
             length: length as u32,
-            stored_length: stored.encoded_length() as u32,
+            stored_length: stored_length as u32,
             key_length: view.key.len() as u32,
         };
         self.heads.append(HEAD_BYTES, |out| head.encode(out));

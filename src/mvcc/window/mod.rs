@@ -15,6 +15,7 @@ use super::record::KeyValueView;
 use super::revision::Revision;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_RECORD_BYTES_MIN};
 use crate::pages::prefetch::prefetch_all;
+use crate::proto::wire::varint_length;
 use block::{Block, BlockWriter};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ impl<'a> RecordRef<'a> {
         let start = if self.key_length == 0 {
             0
         } else {
-            1 + super::record::varint_length(self.key_length as u64)
+            1 + varint_length(self.key_length as u64)
         };
         &self.event[start..start + self.key_length]
     }
@@ -276,7 +277,7 @@ impl WindowWriter {
         self.newest
             .as_mut()
             .expect("just made")
-            .append(revision, previous, tombstone, fields);
+            .append(revision, previous, tombstone, fields, length);
         self.appended_bytes += (block::HEAD_BYTES + length) as u64;
         self.average = (self.average * 63 + length) / 64;
         self.last = revision;

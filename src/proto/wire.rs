@@ -1,0 +1,177 @@
+//! Protobuf's numbers and fields, for the few places that read or write a message without prost.
+
+use super::etcdserverpb::ResponseHeader;
+use bytes::BufMut;
+use std::ops::Deref;
+
+/// Bytes of the longest varint.
+const VARINT_BYTES: usize = 10;
+/// Bytes of the longest [`HeaderField`]: its tag and length, and four numbers with their tags.
+const HEADER_FIELD_BYTES: usize = 2 + 4 * (1 + VARINT_BYTES);
+
+/// Bytes that `put_varint` writes for `value`: 1 to 10.
+#[inline]
+pub fn varint_length(value: u64) -> usize {
+    // Seven bits to a byte, without a division.
+    ((value | 1).ilog2() as usize * 9 + 73) / 64
+}
+
+/// Appends a varint.
+#[inline]
+pub fn put_varint(out: &mut impl BufMut, mut value: u64) {
+    while value >= 0x80 {
+        out.put_u8(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.put_u8(value as u8);
+}
+
+/// Takes a varint off the front; `None` when it is cut short or has more than 64 bits.
+#[inline]
+pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (value, length) = match **bytes {
+        [low @ ..0x80, ..] => (u64::from(low), 1),
+        [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, 2),
+        _ => long_varint(bytes)?,
+    };
+    *bytes = &bytes[length..];
+    Some(value)
+}
+
+/// The varint at the front, and its length.
+fn long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
+    let mut value = 0;
+    for (at, &byte) in bytes.iter().take(VARINT_BYTES).enumerate() {
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            return (at < VARINT_BYTES - 1 || byte <= 1).then_some((value, at + 1));
+        }
+    }
+    None
+}
+
+/// Takes a length and so many bytes off the front.
+#[inline]
+pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_varint(bytes)?).ok()?;
+    bytes.split_off(..length)
+}
+
+/// What a field holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// A varint.
+    Number(u64),
+    /// Bytes, text or a message.
+    Bytes(&'a [u8]),
+}
+
+/// Takes a field off the front, with its number; `None` when it is cut short, or of a type that etcd's API has not.
+#[inline(always)]
+pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
+    let tag = take_varint(bytes)?;
+    let value = match tag & 7 {
+        0 => Value::Number(take_varint(bytes)?),
+        2 => Value::Bytes(take_bytes(bytes)?),
+        _ => return None,
+    };
+    Some((tag >> 3, value))
+}
+
+/// The header of a response, as its field 1. Encoded on the stack: a buffer on the heap checks its room for each byte.
+#[derive(Clone, Copy, Debug)]
+pub struct HeaderField {
+    bytes: [u8; HEADER_FIELD_BYTES],
+    length: usize,
+}
+
+impl HeaderField {
+    /// Encodes a header.
+    pub fn new(header: &ResponseHeader) -> HeaderField {
+        let numbers = [
+            header.cluster_id,
+            header.member_id,
+            header.revision as u64,
+            header.raft_term,
+        ];
+        let (mut bytes, mut length) = ([0; HEADER_FIELD_BYTES], 2);
+        for (field, mut number) in (1..).zip(numbers).filter(|(_, number)| *number != 0) {
+            let encoded = &mut bytes[length..][..1 + VARINT_BYTES];
+            encoded[0] = field << 3;
+            let last = varint_length(number).min(VARINT_BYTES);
+            for byte in &mut encoded[1..last] {
+                (*byte, number) = (number as u8 | 0x80, number >> 7);
+            }
+            encoded[last] = number as u8;
+            length += 1 + last;
+        }
+        (bytes[0], bytes[1]) = (1 << 3 | 2, length as u8 - 2);
+        HeaderField { bytes, length }
+    }
+}
+
+impl Deref for HeaderField {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcdserverpb::PutResponse;
+    use proptest::prelude::*;
+    use prost::Message;
+    use prost::encoding::{decode_varint, encode_varint};
+
+    /// Numbers of every length, and 0.
+    fn number() -> impl Strategy<Value = u64> {
+        (any::<u64>(), 0..=64u32).prop_map(|(number, shift)| number.unbounded_shr(shift))
+    }
+
+    #[test]
+    fn varints_of_every_length_are_prosts() {
+        for value in (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits, u64::MAX >> bits]) {
+            let (mut ours, mut prosts) = (Vec::new(), Vec::new());
+            put_varint(&mut ours, value);
+            encode_varint(value, &mut prosts);
+            assert_eq!((&ours, varint_length(value)), (&prosts, prosts.len()));
+            assert_eq!(take_varint(&mut &ours[..]), Some(value));
+            assert_eq!(take_varint(&mut &ours[..ours.len() - 1]), None);
+        }
+    }
+
+    #[test]
+    fn the_longest_header_has_room() {
+        let header = ResponseHeader {
+            cluster_id: u64::MAX,
+            member_id: u64::MAX,
+            revision: -1,
+            raft_term: u64::MAX,
+        };
+        assert_eq!(HeaderField::new(&header).len(), HEADER_FIELD_BYTES);
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_the_varint_that_prost_reads(
+            going_on in prop::collection::vec(0x80..=0xffu8, 0..12),
+            rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..3),
+        ) {
+            let bytes = [going_on, rest].concat();
+            let (mut ours, mut prosts) = (&bytes[..], &bytes[..]);
+            let taken = take_varint(&mut ours).map(|value| (value, ours));
+            prop_assert_eq!(taken, decode_varint(&mut prosts).ok().map(|value| (value, prosts)));
+        }
+
+        #[test]
+        fn a_header_is_encoded_as_by_prost(numbers in prop::array::uniform4(number())) {
+            let [cluster_id, member_id, revision, raft_term] = numbers;
+            let header = ResponseHeader { cluster_id, member_id, revision: revision as i64, raft_term };
+            let expected = PutResponse { header: Some(header), prev_kv: None }.encode_to_vec();
+            prop_assert_eq!(&HeaderField::new(&header)[..], &expected[..]);
+        }
+    }
+}
