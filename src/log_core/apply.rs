@@ -177,8 +177,8 @@ impl Applier {
     }
 }
 
-/// Asks the memory for the way to the keys of the entries that come next.
-pub(super) fn warm_committed(replica: &Replica, state: &State) {
+/// Looks up the keys of the entries that come next.
+pub(super) fn warm_committed(replica: &Replica, state: &mut State) {
     let mut keys: [&[u8]; TOGETHER] = [&[]; TOGETHER];
     let mut count = 0;
     let entries = replica.node_ref().committed().take(TOGETHER);
@@ -187,6 +187,6 @@ pub(super) fn warm_committed(replica: &Replica, state: &State) {
         count += 1;
     }
     if count > 1 {
-        state.keys().warm(&keys[..count]);
+        state.warm(&keys[..count]);
     }
 }

@@ -88,6 +88,11 @@ impl State {
         self.index.tree()
     }
 
+    /// Looks up the keys of the entries that come next, together.
+    pub fn warm(&mut self, keys: &[&[u8]]) {
+        self.index.warm(keys);
+    }
+
     /// The event window's writer, for trimming it.
     pub fn window_mut(&mut self) -> &mut WindowWriter {
         &mut self.window

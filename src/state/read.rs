@@ -16,13 +16,18 @@ pub(crate) fn for_each(
     at_main: i64,
     mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
 ) {
+    let end = RangeEnd::from_request(end);
+    if end == RangeEnd::Single {
+        // The writer's `get` finds a key that was warmed without going down the tree.
+        let _ = keys.get(start, at_main).map(|meta| visit(start, meta));
+        return;
+    }
     let broken = Cell::new(false);
     let mut visit = |key: &[u8], meta: KeyMeta| {
         let flow = visit(key, meta);
         broken.set(flow.is_break());
         flow
     };
-    let end = RangeEnd::from_request(end);
     let mut resume = keys.range(start, end, at_main, &mut visit);
     while let Some(key) = resume.filter(|_| !broken.get()) {
         resume = keys.range(&key, end, at_main, &mut visit);

@@ -29,7 +29,7 @@ impl LogCore {
                 break;
             }
             if number % TOGETHER == 0 {
-                warm_committed(&self.replica, &self.state);
+                warm_committed(&self.replica, &mut self.state);
             }
             if self.applier.is_idle() {
                 if self.checkpoints.is_saturated() && self.replica.node_ref().has_committed() {

@@ -33,6 +33,15 @@ impl Drop for Garbage {
 }
 
 impl Garbage {
+    /// Where it lies, for a prefetch.
+    pub fn address(&self) -> *const u8 {
+        match self {
+            Garbage::Node(node) | Garbage::Subtree(node) => node.cast(),
+            Garbage::Entry(entry) => entry.address(),
+            Garbage::List(list) => list.address().cast(),
+        }
+    }
+
     /// Frees this piece; of a subtree only its root, and leaves the parts in `parts`. So no step is long.
     pub fn free(self, parts: &mut Vec<Garbage>) {
         if let Garbage::Subtree(node) = self

@@ -9,7 +9,7 @@ use super::tree::Tree;
 use super::{KeyMeta, KeyReader, Put, ResumeKey};
 use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::TOGETHER;
+use crate::pages::prefetch::{TOGETHER, prefetch_all};
 use crate::proto::interval::RangeEnd;
 use std::marker::PhantomData;
 use std::ops::ControlFlow;
@@ -201,7 +201,12 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
             drop(published);
             self.released.extend(garbage);
         }
-        for _ in 0..pieces {
+        for freed in 0..pieces {
+            if freed % TOGETHER == 0 {
+                // The allocator looks right before and behind what is freed, which has long left the cache.
+                let next = self.released.iter().rev();
+                prefetch_all(next.map(|piece| piece.address().wrapping_sub(size_of::<usize>())), 2);
+            }
             let Some(piece) = self.released.pop() else {
                 break;
             };
@@ -213,6 +218,11 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     /// [`IndexWriter::publish`]; the old tree is freed bit by bit.
     pub fn replace(&mut self, tree: Tree) {
         self.tree.replace(tree);
+    }
+
+    /// See [`Tree::warm`].
+    pub fn warm(&mut self, keys: &[&[u8]]) {
+        self.tree.warm(keys);
     }
 
     /// See [`Tree::put`].

@@ -198,7 +198,7 @@ impl List {
         true
     }
 
-    /// A copy with room for at least one more revision, and for leases if `leases` or if this list has them.
+    /// A copy with room for at least two more revisions, and for leases if `leases` or if this list has them.
     ///
     /// # Safety
     /// The list must not be freed.
@@ -206,7 +206,7 @@ impl List {
         // SAFETY: alive by the caller's promise; the copy is ours alone.
         unsafe {
             let revisions = self.revisions();
-            let capacity = revisions.length + (revisions.length / 2).max(1);
+            let capacity = revisions.length + (revisions.length / 2).max(2);
             let leases = leases || self.shape() & HAS_LEASES != 0;
             let copy = List::new(capacity, revisions.origin(), leases);
             for index in 0..revisions.length {

@@ -6,6 +6,7 @@
 //! publication and freed when the readers of the last root are gone.
 
 mod restore;
+mod warmed;
 
 use super::entry::Entry;
 use super::garbage::{Garbage, free_below};
@@ -17,6 +18,7 @@ use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 use std::ptr::null_mut;
+use warmed::Warmed;
 
 /// The index of one store in the hands of its writer.
 ///
@@ -29,6 +31,7 @@ pub struct Tree {
     /// Whether anything of the tree was ever published; if not, what is removed is freed at once.
     shared: bool,
     garbage: Vec<Garbage>,
+    warmed: Warmed,
     bytes: usize,
     keys: usize,
     revisions: usize,
@@ -67,6 +70,7 @@ impl Tree {
             batch: 0,
             shared: false,
             garbage: Vec::new(),
+            warmed: Warmed::new(),
             bytes: NODE_COST,
             keys: 0,
             revisions: 0,
@@ -99,14 +103,23 @@ impl Tree {
         Root::new(unsafe { &*self.root })
     }
 
-    /// Asks the memory for what changes of `keys` go through; as many as [`super::Pinned::get_all`] takes.
-    pub fn warm(&self, keys: &[&[u8]]) {
-        self.root().entries(keys);
+    /// Looks up keys that are about to be changed, together: as many as [`super::Pinned::get_all`] takes.
+    pub fn warm(&mut self, keys: &[&[u8]]) {
+        for (key, entry) in keys.iter().zip(self.root().entries(keys)) {
+            if let Some(entry) = entry {
+                self.warmed.note(key, entry);
+            }
+        }
+    }
+
+    fn entry(&self, key: &[u8]) -> Option<Entry> {
+        self.warmed.get(key).or_else(|| self.root().entry(key))
     }
 
     /// As [`super::Pinned::get`], of the writer's own state.
     pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
-        self.root().get(key, at_main)
+        // SAFETY: found in the writer's tree.
+        unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
     /// As [`super::Pinned::get_before`], of the writer's own state.
@@ -140,7 +153,7 @@ impl Tree {
     /// # Panics
     /// When `revision` is not above the newest change of the tree: revisions are made by the one writer, in order.
     pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> Put {
-        let found = self.root().entry(key);
+        let found = self.entry(key);
         self.advance(revision);
         let previous = match found {
             // SAFETY: found in the writer's tree.
@@ -174,7 +187,7 @@ impl Tree {
     /// # Panics
     /// As [`Tree::put`].
     pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
-        let entry = self.root().entry(key)?;
+        let entry = self.entry(key)?;
         // SAFETY: found in the writer's tree.
         let previous = unsafe { entry.revisions() }.newest()?;
         self.advance(revision);
@@ -478,7 +491,9 @@ impl Tree {
 
     fn lose_entry(&mut self, entry: Entry) {
         // SAFETY: not freed before it is retired.
-        self.bytes -= cost(unsafe { entry.size() });
+        let (key, size) = unsafe { (entry.key(), entry.size()) };
+        self.warmed.forget(key);
+        self.bytes -= cost(size);
         self.retire(Garbage::Entry(entry));
     }
 
