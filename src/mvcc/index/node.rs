@@ -370,6 +370,10 @@ impl<const N: usize> Keys<N> {
         self.fragments.copy_within(at + 1..length, at);
         self.length -= 1;
         self.entries[length - 1] = Entry::NONE;
+        if length == 1 {
+            // No key is left at which a long common beginning could be checked.
+            self.refresh();
+        }
         entry
     }
 

@@ -59,3 +59,24 @@ fn are_the_same_after_a_restart() {
         seen.push(before);
     }
 }
+
+/// The store still holds the key's compacted record, so the start takes the key out of the index and puts it in again.
+#[test]
+fn are_the_same_when_the_only_key_is_long_and_was_just_compacted() {
+    let mut server = Server::subject(&[]);
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        for value in ["old", "new"] {
+            let _: pb::PutResponse = channel.call(PUT, &put("k".repeat(100), value)).await.expect("a put");
+        }
+        let compaction = pb::CompactionRequest {
+            revision: 3,
+            physical: false,
+        };
+        let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+    });
+    let (_, before) = block_on(hashes(&server));
+    server.stop();
+    server.restart();
+    assert_eq!(block_on(hashes(&server)).1, before);
+}

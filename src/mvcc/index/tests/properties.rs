@@ -32,7 +32,7 @@ enum Step {
 /// Keys that are hard to tell apart: prefixes of each other, zeroes, long common parts.
 fn key(number: usize) -> Vec<u8> {
     let mut key = match number % 4 {
-        0 => b"/registry/pods/default/".to_vec(),
+        0 => b"/registry/pods/a-namespace-with-a-long-name/more-than-a-node-keeps-of-a-key-".to_vec(),
         1 => b"/registry/pods/".to_vec(),
         2 => b"a".to_vec(),
         _ => vec![0xff; 9],
@@ -224,7 +224,14 @@ fn grows_and_shrinks() {
     let mut random = ChaCha8Rng::seed_from_u64(7);
     let mut writer = IndexWriter::new(Tree::new(), 0);
     let mut keys: Vec<Vec<u8>> = (0..20_000u32)
-        .map(|number| format!("/registry/{}/{number:05}", number % 7).into_bytes())
+        .map(|number| {
+            format!(
+                "/registry/{}/{number:0digits$}",
+                number % 7,
+                digits = 5 + number as usize % 7 * 12
+            )
+            .into_bytes()
+        })
         .collect();
     let empty = writer.tree().bytes();
     let mut main = 1;

@@ -2,6 +2,8 @@
 
 use super::check::{Reader, sound};
 use super::model::Model;
+use crate::mvcc::index::entry::Entry;
+use crate::mvcc::index::node::Keys;
 use crate::mvcc::index::{IndexWriter, KeyMeta, NEWEST, RestoreBatch, RestoreError, Tree};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -309,6 +311,26 @@ fn what_a_compaction_removed_is_left_out_at_boot_whatever_of_it_is_still_stored(
     // Without a compaction there is no such gap.
     let refused = Tree::new().restore(&batch, 2, &mut Vec::new());
     assert!(matches!(refused, Err(RestoreError::Disagrees { .. })), "{refused:?}");
+}
+
+/// A node compares a long common beginning at one of its keys, and may have none left: a leaf that is the root, or an
+/// inner node with one child.
+#[test]
+fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
+    let key = [b'k'; 100];
+    let separator = Entry::separator(&key);
+    let mut keys = Keys::<4>::of(&[separator]);
+    keys.remove(0);
+    assert_eq!(keys.search(&key), Err(0));
+    // SAFETY: no node has it any more.
+    unsafe { separator.free() };
+
+    let mut tree = Tree::new();
+    tree.put(&key, at(2, 0), 0);
+    tree.delete(&key, at(3, 0));
+    tree.prune(&key, 4, &mut Vec::new());
+    assert_eq!((tree.keys(), tree.get(&key, NEWEST)), (0, None));
+    assert_eq!(tree.put(&key, at(5, 0), 0).current.version, 1);
 }
 
 /// Enough keys for several levels, in an order in which batches meet old leaves and new ones, full and not.
