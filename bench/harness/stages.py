@@ -29,9 +29,10 @@ STAGES = {
     "mailboxes and executor": r"ringd::reactor|io_uring::|core::task",
 }
 KERNEL = {
-    "kernel: disk": r"blk|bio|ext4|jbd2|virtqueue|iomap|dio|scsi|nvme|mq_|dd_|vring|io_(write|read|rw)|fsync",
+    "kernel: disk": r"blk|bio|ext4|jbd2|virtqueue|iomap|dio|scsi|nvme|mq_|dd_|vring|iowrite|io_(write|read|rw)|fsync",
     "kernel: network": r"tcp|skb|sock|inet|ip_|net_|netif|loopback|dst_|nf_|_rcv|sendmsg|recvmsg|napi|io_(send|recv)",
-    "kernel: memory": r"page|folio|clear_|mmap|vma|pte|pmd|lru|memcg|charge|kmalloc|kfree|slab|kmem|tlb|mm_|madvise",
+    "kernel: memory": r"page|folio|clear_|mmap|vma|pte|pmd|lru|memcg|charge|kmalloc|kfree|slab|kmem|tlb|mm_|madvise"
+    r"|alloc_hook|addr_fault|gup_",
     "kernel: switching and waking threads": r"sched|switch|wake|ttwu|futex|eventfd|enqueue|dequeue|pick_next|idle|rq|cfs|hrtimer"
     r"|clockevents|timer|schedul|update_load|io_(cqring|uring|submit|wq|poll|issue|req|run|async|task)",
     "kernel: interrupts, return to user mode": r"irq|apic|ipi|interrupt|sysvec|exit_to_user|entry_SYSCALL|syscall|swapgs",

@@ -16,9 +16,10 @@
 //! With n keys: `get`, `put`, `delete`, `prune` O(log n); `range` O(log n) and a step per key; `count` O(log n) at the
 //! newest revision, at older ones O(log n) and a step per key in leaves where keys were created or deleted since.
 //! A key with one revision takes about 90 bytes and its own length, measured at a million keys: 12 of the entry, 24 of
-//! the list, 18 to 26 in its leaf, the rest the allocator's rounding. A further revision takes 16, with growing room up
-//! to 24; in a key that ever had a lease 8 more. `bytes` says what a tree really takes. Replaced memory and views come
-//! home to the writer when their readers are gone, and are freed in bounded steps with later publications.
+//! the list, 18 to 26 in its leaf, the rest the allocator's rounding. A further revision takes 16, and a list has room
+//! for two or half as many more; in a key that ever had a lease 8 more. `bytes` says what a tree really takes. Replaced
+//! memory and views come home to the writer when their readers are gone, and are freed in bounded steps with later
+//! publications.
 //!
 //! # Promises
 //!
