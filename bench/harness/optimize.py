@@ -1,0 +1,112 @@
+"""Builds a ringd that the compiler has optimised by a profile of its work, and leaves it in target/optimized/ringd.
+
+A first build counts what it does under the loads of scripts/compare.sh; the second is guided by those counts. Needs two
+cores, taskset, and Rust by rustup, whose component llvm-tools it adds.
+"""
+
+import argparse
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import tempfile
+import urllib.request
+
+from . import scenarios
+from .cluster import Cluster
+from .machine import ROOT, TARGET, Failure
+from .server import Server, exit_code
+
+OPTIMIZED = TARGET / "optimized"
+KEYS_MAX, SECONDS = 300_000, 1
+# Values that share pages, and that have pages of their own; the stages' own lie in leaves.
+LONG_VALUES = (4096, 65_536)
+
+
+def say(text):
+    print(f"optimize: {text}", file=sys.stderr)
+
+
+def rustc_prints(what):
+    return subprocess.run(["rustc", "--print", what], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def profdata():
+    """The llvm-profdata of the compiler's own LLVM: that of another can't read the counts."""
+    program = pathlib.Path(rustc_prints("target-libdir")).parent / "bin/llvm-profdata"
+    if not program.exists() and shutil.which("rustup"):
+        subprocess.run(["rustup", "component", "add", "llvm-tools"], cwd=ROOT, check=True)
+    if not program.exists():
+        raise Failure(f"there is no {program}; install Rust by rustup, which has it in the component llvm-tools")
+    return program
+
+
+def build(name, flag):
+    """Builds ringd with one more flag of the compiler. The target is named so that build scripts go without it."""
+    host, directory = rustc_prints("host-tuple"), OPTIMIZED / name
+    flags = "\x1f".join([*os.environ.get("RUSTFLAGS", "").split(), flag])
+    command = ["cargo", "build", "--release", "--locked", "-p", "ringd", "--bin", "ringd", "--target", host]
+    environment = {**os.environ, "CARGO_ENCODED_RUSTFLAGS": flags, "CARGO_TARGET_DIR": str(directory)}
+    subprocess.run(command, cwd=ROOT, check=True, env=environment)
+    return directory / host / "release/ringd"
+
+
+def load(server, stage):
+    """Every scenario of a stage for a moment, but those whose rate comes from etcd's."""
+    keys, values = ("--keys", min(stage.keys, KEYS_MAX)), ("--value-bytes", stage.value_bytes)
+    server.load("fill", *keys, *values)
+    for scenario in stage.scenarios:
+        if scenario.share_of is None:
+            flags = (*(keys if scenario.usual_flags else ()), *values, "--seconds", SECONDS, *scenario.flags)
+            server.load(scenario.command, *flags, **({"follower": True} if scenario.follower else {}))
+
+
+def maintain(server):
+    """What no scenario does. Code that never ran would be made small instead of fast."""
+    for value_bytes in LONG_VALUES:
+        for command in ("fill", "get"):
+            server.load(command, "--keys", 1000, "--value-bytes", value_bytes, "--seconds", SECONDS, *scenarios.FEW)
+    server.hashes()
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{server.address}/v3/maintenance/snapshot", b"{}", timeout=60) as backup:
+        while backup.read(1 << 20):
+            pass
+    server.restart()
+
+
+def train(program):
+    for stage in scenarios.STAGES:
+        say(f"counting: {stage.title}")
+        with tempfile.TemporaryDirectory(prefix="data-", dir=OPTIMIZED) as path:
+            server = (Cluster if stage.members > 1 else Server)("ringd", program, pathlib.Path(path))
+            try:
+                server.await_ready()
+                load(server, stage)
+                if stage is scenarios.LISTS:
+                    maintain(server)
+            finally:
+                # The counts are written when it ends.
+                server.stop()
+
+
+def run(_arguments):
+    merger, counts, profile = profdata(), OPTIMIZED / "counts", OPTIMIZED / "ringd.profdata"
+    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "ringd", "-p", "ringd-bench"], cwd=ROOT, check=True)
+    shutil.rmtree(counts, ignore_errors=True)
+    train(build("counting", f"-Cprofile-generate={counts}"))
+    subprocess.run([merger, "merge", "--output", profile, counts], check=True)
+    shutil.copy(build("guided", f"-Cprofile-use={profile}"), OPTIMIZED / "ringd")
+    print(OPTIMIZED / "ringd")
+    return 0
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        prog="scripts/optimize", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    return exit_code(run, parser.parse_args(), say)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
