@@ -9,12 +9,15 @@ use std::ops::RangeInclusive;
 const PUT: u64 = 4;
 const TXN: u64 = 6;
 
-/// The key that a put or a deletion is of, or that a transaction compares first.
+/// The key that a put or a deletion is of, or that of a transaction's first compare or operation.
 pub fn likely_key(entry: &[u8]) -> Option<&[u8]> {
     let (number, request) = first(entry, PUT..=TXN)?;
     let (_, key) = match number {
-        // `Compare` has its key in field 3.
-        TXN => first(first(request, 1..=1)?.1, 3..=3)?,
+        TXN => match first(request, 1..=2)? {
+            // `Compare` has its key in field 3.
+            (1, compare) => first(compare, 3..=3)?,
+            (_, operation) => first(first(operation, 1..=3)?.1, 1..=1)?,
+        },
         _ => first(request, 1..=1)?,
     };
     Some(key)
@@ -36,7 +39,8 @@ fn first(mut message: &[u8], numbers: RangeInclusive<u64>) -> Option<(u64, &[u8]
 mod tests {
     use super::*;
     use crate::proto::etcdserverpb::{
-        Compare, DeleteRangeRequest, InternalRaftRequest, LeaseRevokeRequest, PutRequest, RequestHeader, TxnRequest,
+        Compare, DeleteRangeRequest, InternalRaftRequest, LeaseRevokeRequest, PutRequest, RequestHeader, RequestOp,
+        TxnRequest, request_op::Request,
     };
     use prost::Message;
 
@@ -66,7 +70,19 @@ mod tests {
             compare: vec![compare],
             ..Default::default()
         });
+        let request = put.clone().map(Request::RequestPut);
+        let without_compare = Some(TxnRequest {
+            success: vec![RequestOp { request }],
+            ..Default::default()
+        });
         let requests = [
+            (
+                InternalRaftRequest {
+                    txn: without_compare,
+                    ..Default::default()
+                },
+                Some("a"),
+            ),
             (
                 InternalRaftRequest {
                     put,
