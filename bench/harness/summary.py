@@ -21,7 +21,10 @@ def merged(runs):
         whole[key] = {name: each for run in runs for name, each in run.get(key, {}).items()}
     whole["sweeps"] = list({sweep["name"]: sweep for run in runs for sweep in run["sweeps"]}.values())
     found = {}
-    for scenario in (each for run in runs for each in run["scenarios"]):
+    for run, scenario in ((run, each) for run in runs for each in run["scenarios"]):
+        if scenario["name"] == "put-1" and scenario["status"] == "measured":
+            # The disk drifts, so a single put is held against the write of its own run.
+            whole["machine"] |= {key: run["machine"].get(key) for key in ("write_alone_us", "bare_server_us")}
         if scenario["status"] == "measured" or scenario["name"] not in found:
             found[scenario["name"]] = scenario
     order = [each.name for stage in scenarios.STAGES for each in stage.scenarios]

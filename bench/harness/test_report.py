@@ -196,6 +196,12 @@ def large(tag, attributes):
 
 
 class Figures(unittest.TestCase):
+    def test_a_single_put_is_held_against_the_write_of_its_own_run(self):
+        first, later = json.loads(STORED.read_text()), json.loads(STORED.read_text())
+        later["scenarios"] = [each for each in later["scenarios"] if each["name"] != "put-1"]
+        later["machine"]["write_alone_us"] += 100
+        self.assertEqual(summary.write_alone(summary.merged([first, later]))["alone_us"], first["machine"]["write_alone_us"])
+
     def test_goals_go_by_the_ratio_in_their_direction(self):
         results = {"ours": "ringd", "references": ["etcd"]}
         for goal, ours, met in (
