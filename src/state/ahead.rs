@@ -45,6 +45,24 @@ mod tests {
     use prost::Message;
 
     #[test]
+    fn a_transaction_without_a_compare_has_the_key_of_its_first_operation() {
+        let put = PutRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
+        let request = Some(Request::RequestPut(put));
+        let txn = Some(TxnRequest {
+            success: vec![RequestOp { request }],
+            ..Default::default()
+        });
+        let entry = InternalRaftRequest {
+            txn,
+            ..Default::default()
+        };
+        assert_eq!(likely_key(&entry.encode_to_vec()), Some(&b"a"[..]));
+    }
+
+    #[test]
     fn the_key_of_a_write_is_found_and_nothing_is_read_past_the_end() {
         let header = Some(RequestHeader {
             id: 1 << 60,
@@ -70,19 +88,7 @@ mod tests {
             compare: vec![compare],
             ..Default::default()
         });
-        let request = put.clone().map(Request::RequestPut);
-        let without_compare = Some(TxnRequest {
-            success: vec![RequestOp { request }],
-            ..Default::default()
-        });
         let requests = [
-            (
-                InternalRaftRequest {
-                    txn: without_compare,
-                    ..Default::default()
-                },
-                Some("a"),
-            ),
             (
                 InternalRaftRequest {
                     put,
