@@ -113,20 +113,12 @@ pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload
     }) = answer
     {
         let response = HeaderField::new(&identity.header(revision, view.term));
-        return reply(core, net, caller, response.len(), |out| {
-            out.extend_from_slice(&response)
-        });
+        return core.reply(net, caller, response.len(), |out| out.extend_from_slice(&response));
     }
     if let Answer::Txn(txn) = &answer
         && let Some(response) = OnePutResponse::of(txn, identity, view.term)
     {
-        return reply(core, net, caller, response.length(), |out| response.encode(out));
+        return core.reply(net, caller, response.length(), |out| response.encode(out));
     }
     buffered::show(core, net, caller, Shown { payload, answer }, &view, hold);
-}
-
-fn reply(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
-    // A call that is gone meanwhile needs no answer.
-    let _ = caller.reply(net, length, write);
-    core.finished(net, caller, length);
 }

@@ -196,8 +196,7 @@ impl ApiCore {
     /// Answers with a message that may be long: in parts, as the caller takes them. An error if no memory is left.
     pub(in crate::api) fn answer_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
         if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) {
-            let _ = caller.reply(net, bytes.len(), |out| out.extend_from_slice(bytes));
-            self.finished(net, caller, bytes.len());
+            self.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
             return Ok(());
         }
         let mut grant = self.settings.read_memory.grant();

@@ -297,8 +297,13 @@ impl ApiCore {
             let sent = self.answer_bytes(net, caller, &message.encode_to_vec());
             return self.fail_if(net, caller, sent);
         }
+        self.reply(net, caller, length, |out| message.encode_raw(out));
+    }
+
+    /// Answers a unary call at once with a short message of `length` bytes, which `write` appends.
+    pub(super) fn reply(&mut self, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
         // A call that is gone meanwhile needs no answer.
-        let _ = caller.reply(net, length, |out| message.encode_raw(out));
+        let _ = caller.reply(net, length, write);
         self.finished(net, caller, length);
     }
 

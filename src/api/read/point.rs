@@ -138,8 +138,7 @@ fn answer_row(
 
 fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
     core.metrics().ranges.add(1);
-    let _ = caller.reply(net, length, write);
-    core.finished(net, caller, length);
+    core.reply(net, caller, length, write);
 }
 
 /// Finds each key at the view's revision, and asks the memory for its record, in the window or in the cached pages.
