@@ -1,7 +1,7 @@
 """Builds a ringd that the compiler has optimised by a profile of its work, and leaves it in target/optimized/ringd.
 
-A first build counts what it does under the loads of scripts/compare.sh; the second is guided by those counts. Needs two
-cores, taskset, and Rust by rustup, whose component llvm-tools it adds.
+A first build counts what it does under the benchmarks' loads, on free ports; the second is guided by those counts. Takes
+about a quarter of an hour. Needs two cores, taskset, and Rust by rustup, whose component llvm-tools it adds.
 """
 
 import argparse
