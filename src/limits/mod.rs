@@ -22,6 +22,8 @@ pub use wal::*;
 pub const STALL_REPORT: std::time::Duration = std::time::Duration::from_millis(100);
 /// Log lines about stalls per second; the rest is only counted.
 pub const STALL_REPORTS_PER_SECOND: u64 = 10;
+/// The largest `--cores` that may exceed the number of CPUs. Each core has a thread, a ring and buffers of its own.
+pub const CORES_UNPINNED_MAX: usize = 64;
 /// Submission queue entries of the log core's ring; more operations than that queue in memory.
 pub const LOG_RING_ENTRIES: u32 = 256;
 /// How often, and after which pause, it is looked whether there is memory for a ring after all.

@@ -3,9 +3,10 @@
 //! Usable are the CPUs of the process's affinity mask (so `taskset` and cpusets are respected), as many as the cgroup's
 //! CPU quota pays for. Threads are pinned one to a CPU when the CPUs are this process's own by all signs: the whole
 //! mask is used, or `--cores` was given. Under a quota below the mask they float, because every container of the
-//! machine would pin itself to the same first CPUs.
+//! machine would pin itself to the same first CPUs. They also float when `--cores` exceeds the mask.
 
 use super::cgroup;
+use crate::limits::CORES_UNPINNED_MAX;
 use std::fmt;
 
 /// A set of CPUs.
@@ -107,10 +108,10 @@ pub enum RolesError {
     /// Zero cores.
     #[error("--cores 0: at least one core is needed; leave the flag out to use every CPU of this process")]
     None,
-    /// More cores than CPUs in the affinity mask.
+    /// More cores than CPUs in the affinity mask, and too many to share them.
     #[error(
-        "--cores {asked}: this process may use {usable} CPUs only (its affinity mask, see `taskset -p`); give --cores \
-         {usable} or less, or widen the mask"
+        "--cores {asked}: this process may use {usable} CPUs only (its affinity mask, see `taskset -p`), and at most \
+         {CORES_UNPINNED_MAX} cores can share CPUs; give --cores {usable} or less, or widen the mask"
     )]
     TooMany {
         /// What was asked for.
@@ -150,11 +151,18 @@ pub fn assign(cores: Option<usize>, allowance: &Allowance) -> Result<Roles, Role
     let usable = allowance.cpus.len();
     let count = match cores {
         Some(0) => return Err(RolesError::None),
-        Some(asked) if asked > usable => return Err(RolesError::TooMany { asked, usable }),
+        Some(asked) if asked > usable.max(CORES_UNPINNED_MAX) => return Err(RolesError::TooMany { asked, usable }),
         Some(asked) => asked,
         None => allowance.default_cores(),
     };
-    let pinned = cores.is_some() || count == usable;
+    if count > usable {
+        tracing::warn!(
+            cores = count,
+            cpus = usable,
+            "--cores exceeds the CPUs this process may use; threads share the CPUs unpinned, which adds latency"
+        );
+    }
+    let pinned = count == usable || (cores.is_some() && count < usable);
     let place = |index: usize| {
         if pinned {
             CpuSet::of(&allowance.cpus[index..=index])
@@ -225,17 +233,23 @@ mod tests {
     }
 
     #[test]
+    fn more_cores_than_cpus_are_unpinned() {
+        let all = vec![2, 5];
+        assert_eq!(places(Some(5), &all, None), (all.clone(), vec![all.clone(); 4]));
+    }
+
+    #[test]
     fn impossible_wishes_are_refused() {
         let allowance = Allowance {
             cpus: vec![0, 1],
             quota: None,
         };
         assert_eq!(assign(Some(0), &allowance).unwrap_err(), RolesError::None);
-        let error = assign(Some(3), &allowance).unwrap_err();
+        let error = assign(Some(65), &allowance).unwrap_err();
         assert!(
             error
                 .to_string()
-                .starts_with("--cores 3: this process may use 2 CPUs only"),
+                .starts_with("--cores 65: this process may use 2 CPUs only"),
             "{error}"
         );
     }

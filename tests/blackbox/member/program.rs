@@ -107,6 +107,16 @@ fn the_start_tells_cores_and_memory() {
 }
 
 #[test]
+fn more_cores_than_cpus_serve_with_a_warning() {
+    let allowed = CpuSet::of_this_thread().expect("a mask").cpus();
+    CpuSet::of(&allowed[..allowed.len().min(2)]).pin_this_thread();
+    let server = Server::start(Program::Ringd, &["--cores=5"]);
+    assert!(server.log().contains("--cores exceeds the CPUs"), "{}", server.log());
+    let metrics = server.http_body("/metrics").expect("metrics");
+    assert!(metrics.contains("core=\"serve-3\""), "{metrics}");
+}
+
+#[test]
 fn a_memory_budget_beyond_the_machine_is_warned_of() {
     let budget = format!("--memory-budget={}", 1u64 << 50);
     let server = Server::start(Program::Ringd, &["--cores=1", &budget]);
