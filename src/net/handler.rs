@@ -19,6 +19,11 @@ pub trait Handler: 'static {
     /// Looks at the header list of a call that begins, which is gone afterwards.
     fn head(&mut self, request: &Request<'_>, peer: &ClientInfo) -> Self::Head;
 
+    /// Copies into the head of a nested call what it inherits from the open call `parent`.
+    fn inherit(&self, head: &mut Self::Head, parent: Call, tag: u64) {
+        let (_, _, _) = (head, parent, tag);
+    }
+
     /// A call began. What is returned comes back with every later event of the call: a key into a table of the
     /// handler's. With a `timeout` the call is cancelled by itself, at most a tick of `limits::NET_TICK` late.
     fn started(&mut self, net: &mut Net, call: Call, head: Self::Head, timeout: Option<Duration>) -> u64;

@@ -45,8 +45,8 @@ pub(super) struct LocalId {
 /// Whose request makes a task of the core call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behalf {
-    /// That of a call.
-    Call(Call),
+    /// That of a call, with the tag that the handler gave it.
+    Call(Call, u64),
     /// One of plain HTTP.
     Exchange(Exchange),
 }
@@ -55,7 +55,7 @@ impl Behalf {
     /// The connection it came in by.
     pub fn connection(&self) -> ConnectionKey {
         match self {
-            Behalf::Call(call) => call.connection,
+            Behalf::Call(call, _) => call.connection,
             Behalf::Exchange(exchange) => exchange.connection,
         }
     }

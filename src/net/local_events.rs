@@ -25,23 +25,22 @@ pub(super) fn begin<H: Handler>(
         return Err(cancelled());
     };
     // Not only at the next tick: who has given up waiting for a lock would get it meanwhile.
-    if matches!(behalf, Behalf::Call(call) if !net.is_open(call)) {
+    if matches!(behalf, Behalf::Call(call, _) if !net.is_open(call)) {
         return Err(cancelled());
     }
     if net.locals.len() >= NET_LOCAL_CALLS {
         return Err(Status::new(Code::ResourceExhausted, "too many calls are under way"));
     }
-    let head = match behalf {
-        Behalf::Call(_) => handler.head(&Request::new(headers), peer),
-        // A browser shows its user's certificate with what any page asks: that is nobody's word.
-        Behalf::Exchange(_) => {
-            let peer = ClientInfo {
-                common_name: None,
-                ..peer.clone()
-            };
-            handler.head(&Request::new(headers), &peer)
-        }
+    // A local call never gets the connection's certificate: a browser presents it for any page's request. A nested
+    // call inherits the identity of its parent instead.
+    let peer = ClientInfo {
+        common_name: None,
+        ..peer.clone()
     };
+    let mut head = handler.head(&Request::new(headers), &peer);
+    if let Behalf::Call(parent, tag) = behalf {
+        handler.inherit(&mut head, parent, tag);
+    }
     let deadline = timeout.map(|timeout| net.now().saturating_add(timeout));
     let id = net.locals.insert(behalf, deadline, changed);
     let call = behalf.call(Id::Local(id));

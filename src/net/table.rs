@@ -429,7 +429,7 @@ impl Net {
     /// HTTP/1.1 is taken for gone, as by Go's server, though what is ready soon still gets there.
     pub(super) fn is_awaited(&self, behalf: &Behalf) -> bool {
         let exchange = match behalf {
-            Behalf::Call(call) => return self.is_open(*call),
+            Behalf::Call(call, _) => return self.is_open(*call),
             Behalf::Exchange(exchange) => *exchange,
         };
         let Some(slot) = self.find(exchange.connection) else {

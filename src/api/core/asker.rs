@@ -24,6 +24,16 @@ pub struct Credentials {
     /// The common name of its certificate, where that is a user's.
     pub common_name: Option<Rc<str>>,
     known: OnceCell<Known>,
+    pinned: Option<Pinned>,
+}
+
+/// The user of a token that was valid when a long call began. Expiry of the token does not affect it; deleting the user
+/// or changing the password does.
+#[derive(Debug)]
+struct Pinned {
+    name: Box<str>,
+    /// The user's [`User::since`] at that time.
+    since: u64,
 }
 
 /// Whose a token was found to be.
@@ -143,6 +153,12 @@ impl ApiCore {
         if let Some(Known { name, user, .. }) = credentials.known.get().filter(|known| known.at == at) {
             return Ok(permissions.user_with(name, user));
         }
+        if let Some(Pinned { name, since }) = &credentials.pinned
+            && let Some(asker) = permissions.known(name)
+            && asker.account().is_some_and(|account| account.since == *since)
+        {
+            return Ok(asker);
+        }
         let Some(token) = &credentials.token else {
             return Ok(match &credentials.common_name {
                 Some(name) => permissions.user(name),
@@ -172,12 +188,17 @@ impl ApiCore {
         self.index.pin().view().permissions.is_some()
     }
 
-    /// The name of who makes a call; empty for nobody, and while authentication is off.
+    /// The name of the caller; empty if anonymous. While authentication is off only a certificate gives a name.
     pub(in crate::api) fn asker_name(&self, caller: Caller) -> String {
         let pinned = self.index.pin();
-        let permissions = pinned.view().permissions.as_ref();
-        let asker = permissions.and_then(|permissions| self.asker(caller, permissions).ok());
-        asker.map_or_else(String::new, |asker| asker.name.to_string())
+        let name = match &pinned.view().permissions {
+            Some(permissions) => self.asker(caller, permissions).ok().map(|asker| asker.name),
+            None => self
+                .calls
+                .get(caller)
+                .and_then(|state| state.credentials.common_name.as_deref()),
+        };
+        name.unwrap_or_default().to_string()
     }
 
     /// Who makes a call, by name and revision of users and roles, if that is to be checked elsewhere: `None` for root,
@@ -241,11 +262,23 @@ impl ApiCore {
         }
     }
 
-    /// What a task says in a call on a caller's behalf: who that is. A certificate speaks for itself.
-    pub(super) fn metadata(&self, caller: Caller) -> Vec<(String, Vec<u8>)> {
-        let credentials = self.calls.get(caller).map(|state| &state.credentials);
-        let token = credentials.and_then(|credentials| credentials.token.as_ref());
-        let field = token.map(|token| ("authorization".to_string(), token.to_vec()));
-        field.into_iter().collect()
+    /// Keeps the user of a call's token, if that is valid now, for the rest of the call and for its nested calls.
+    pub(super) fn pin_identity(&mut self, caller: Caller) {
+        let pinned = self.pinned_credentials(caller);
+        if let Some((credentials, state)) = pinned.zip(self.state(caller)) {
+            state.credentials = Rc::new(credentials);
+        }
+    }
+
+    fn pinned_credentials(&self, caller: Caller) -> Option<Credentials> {
+        let token = self.calls.get(caller)?.credentials.token.as_ref()?;
+        let index = self.index.pin();
+        let asker = self.asker(caller, index.view().permissions.as_ref()?).ok()?;
+        let (name, since) = (asker.name.into(), asker.account()?.since);
+        Some(Credentials {
+            token: Some(token.clone()),
+            pinned: Some(Pinned { name, since }),
+            ..Default::default()
+        })
     }
 }

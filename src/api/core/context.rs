@@ -237,10 +237,11 @@ where
 }
 
 impl Context {
-    /// Makes calls on the caller's behalf, by what they have shown of themselves.
+    /// Makes nested calls with the caller's identity, which outlives the caller's token from here on.
     pub(in crate::api) fn client(&self) -> LocalClient<ApiCore> {
-        let metadata = self.connections.with(|core, _| core.metadata(self.caller));
-        LocalClient::new(self.connections.clone(), Behalf::Call(self.caller.call), metadata)
+        self.connections.with(|core, _| core.pin_identity(self.caller));
+        let Caller { call, tag } = self.caller;
+        LocalClient::new(self.connections.clone(), Behalf::Call(call, tag), Vec::new())
     }
 
     /// Asks the log core.

@@ -44,6 +44,8 @@ struct Said<'a> {
     version: Option<&'a [u8]>,
     leader: Option<&'a [u8]>,
     token: Option<&'a [u8]>,
+    /// Set by a grpc-gateway, whose certificate is its own and not that of its clients.
+    gateway: Option<&'a [u8]>,
 }
 
 impl<'a> Said<'a> {
@@ -54,6 +56,7 @@ impl<'a> Said<'a> {
                 b"client-api-version" => &mut said.version,
                 b"hasleader" => &mut said.leader,
                 b"token" => &mut said.token,
+                b"grpcgateway-accept" => &mut said.gateway,
                 b"authorization" => &mut authorization,
                 _ => continue,
             };
@@ -78,7 +81,12 @@ impl Handler for ApiCore {
         if let Some(status) = request.refused_encoding() {
             return Head::Refused(status);
         }
-        let Said { version, leader, token } = Said::by(&request.metadata());
+        let Said {
+            version,
+            leader,
+            token,
+            gateway,
+        } = Said::by(&request.metadata());
         let has_version = version.is_none_or(|version| std::str::from_utf8(version).is_ok());
         let wants_leader = leader == Some(b"true");
         if !method.is_unary() {
@@ -98,7 +106,7 @@ impl Handler for ApiCore {
         {
             return Head::Refused(status);
         }
-        let by_certificate = self.settings.access.users_by_certificate;
+        let by_certificate = self.settings.access.users_by_certificate && gateway.is_none();
         let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
         let credentials = self.shown.credentials(token, common_name, self.now_s);
         let tracer = self.tracer.as_ref();
@@ -108,6 +116,12 @@ impl Handler for ApiCore {
             wants_leader,
             traced: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
             credentials,
+        }
+    }
+
+    fn inherit(&self, head: &mut Head, call: Call, tag: u64) {
+        if let (Head::Known { credentials, .. }, Some(parent)) = (head, self.calls.get(Caller { call, tag })) {
+            *credentials = parent.credentials.clone();
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use super::{ApiCore, Settings};
-use crate::access::AccessError;
+use crate::access::{AccessError, Permissions};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::records::PageReads;
@@ -306,13 +306,31 @@ impl ApiCore {
         // The smallest key stands for none.
         let key = if key.is_empty() { b"\0" } else { key };
         let (watcher, permitted) = match self.asker(caller, permissions) {
-            Ok(asker) => (Some(asker.name.into()), asker.may_read(key, range_end)),
+            Ok(asker) => (
+                (asker.revision != 0).then(|| asker.name.into()),
+                asker.may_read(key, range_end),
+            ),
             Err(error) => (None, Err(error)),
         };
-        if let Some(state) = self.state(caller) {
+        // An expired token refuses this watch only: the earlier ones on the stream keep their user.
+        if let Some(state) = self.state(caller).filter(|_| watcher.is_some()) {
             state.watcher = watcher;
         }
         permitted.err().map(reason)
+    }
+
+    /// Finds the users of streams whose watches were created while authentication was off.
+    fn identify_watchers(&mut self, permissions: &Permissions) {
+        let unidentified = self
+            .calls
+            .which(|state| state.method == Method::Watch && state.watcher.is_none());
+        for caller in unidentified {
+            let asker = self.asker(caller, permissions).ok().filter(|asker| asker.revision != 0);
+            let watcher = asker.map(|asker| asker.name.into());
+            if let Some(state) = self.state(caller) {
+                state.watcher = watcher;
+            }
+        }
     }
 
     /// Ends watches whose users may not read their keys any more. etcd looks when they begin alone.
@@ -322,6 +340,7 @@ impl ApiCore {
             return;
         }
         let Some(permissions) = &view.permissions else { return };
+        self.identify_watchers(permissions);
         let metrics = self.settings.metrics.core(self.number);
         let calls = &self.calls;
         self.watches.end(net, view, metrics, |stream, key, range_end| {

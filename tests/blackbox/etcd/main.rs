@@ -12,6 +12,7 @@ mod etcdctl;
 mod every_call;
 mod gateway;
 mod h2spec;
+mod identity;
 mod kubernetes;
 mod locks;
 mod peer_codec;

@@ -18,6 +18,7 @@ mod http_endpoints;
 mod io_drivers;
 mod kubeadm;
 mod lists;
+mod long_calls;
 mod metrics;
 mod old_versions;
 mod overload;
