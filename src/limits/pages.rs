@@ -41,8 +41,10 @@ pub const READ_AHEAD: usize = 32;
 /// Bytes of the checkpoint's own page cache unless options say otherwise, and at least.
 pub const WRITER_CACHE_BYTES: usize = 8 << 20;
 pub const WRITER_CACHE_BYTES_MIN: usize = 4 * READ_AHEAD * PAGE_BYTES;
-/// Entries a page cache keeps whatever their size, so that a reader always gets on: a path of a tree and two extents.
+/// Entries a page cache keeps beyond its capacity, so that a reader makes progress: a path of a tree and two extents.
 pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
+/// Of these, extents larger than [`EXTENT_PACK_BYTES`]: a record and its previous version.
+pub const CACHE_MIN_LARGE_EXTENTS: usize = 2;
 /// What a cache may hold beyond the pages in use, beside a quarter of these, before it drops as much as is too much.
 pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
 /// Pages that it drops at a time: under 1 ms of work.
@@ -90,16 +92,15 @@ pub const PUNCH_PAGES: u32 = 8192;
 /// Operations that give space back after one checkpoint.
 pub const PUNCH_OPERATIONS: usize = 16;
 
-/// Leaves read at once when the index is rebuilt at boot.
+/// Leaves read at once when the index is rebuilt at startup: the default, and the least for a small memory budget.
 pub const BOOT_LEAVES: usize = 1024;
+pub const BOOT_LEAVES_MIN: usize = 64;
 /// Longest read at boot.
 pub const BOOT_READ_BYTES: usize = 1 << 20;
 /// Reads in flight at boot.
 pub const BOOT_READS: usize = 64;
 /// The same when a member goes on with a state that it was sent. Its cluster works meanwhile, perhaps on the same disk.
 pub const BOOT_READS_BESIDE_OTHERS: usize = 2;
-/// Bytes of buffers that wait to be used again at boot.
-pub const BOOT_SPARE_BYTES: usize = 16 << 20;
 /// Pages not wanted that a read at boot may carry along to join two that are.
 pub const BOOT_GAP_PAGES: u32 = 4;
 
@@ -113,6 +114,4 @@ const _: () = assert!(IN_FLIGHT_BYTES >= 4 * WRITE_BYTES);
 const _: () = assert!(WRITING_BYTES < IN_FLIGHT_BYTES);
 const _: () = assert!(READ_AHEAD < OPERATIONS);
 const _: () = assert!(WRITER_CACHE_BYTES >= WRITER_CACHE_BYTES_MIN);
-// A batch of leaves that lie together fits into the buffers that wait.
-const _: () = assert!(BOOT_SPARE_BYTES >= BOOT_LEAVES * PAGE_BYTES);
 const _: () = assert!(BOOT_READ_BYTES.is_multiple_of(PAGE_BYTES) && (BOOT_READ_BYTES / PAGE_BYTES).is_power_of_two());

@@ -14,7 +14,7 @@ use super::root::{Root, not_a_record};
 use super::store::{PageStore, read_outcome};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Completion, Disk, DiskError, Operation};
-use crate::limits::pages::{BOOT_GAP_PAGES, BOOT_LEAVES, BOOT_READ_BYTES, BOOT_SPARE_BYTES, PAGE_BYTES};
+use crate::limits::pages::{BOOT_GAP_PAGES, BOOT_READ_BYTES, PAGE_BYTES};
 use std::collections::VecDeque;
 
 const RECORDS: u8 = TreeId::Records as u8;
@@ -88,7 +88,10 @@ impl BootScan {
             next_child: 0,
             single: None,
             reading: None,
-            spare: Spare::default(),
+            spare: Spare {
+                bytes_max: 2 * store.options.boot_leaves * PAGE_BYTES,
+                ..Spare::default()
+            },
         };
         match (start.root, start.height) {
             (None, _) => {}
@@ -186,10 +189,10 @@ impl BootScan {
     /// The addresses of the next leaves.
     fn collect(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<Vec<PageAddress>, StoreFailure> {
         let mut addresses: Vec<PageAddress> = self.single.take().into_iter().collect();
-        while addresses.len() < BOOT_LEAVES && self.has_parent(store, disk)? {
+        while addresses.len() < store.options.boot_leaves && self.has_parent(store, disk)? {
             let node = Node::new(self.parents[0].bytes());
             let (from, to) = (self.next_child, node.count());
-            let to = to.min(from + BOOT_LEAVES - addresses.len());
+            let to = to.min(from + store.options.boot_leaves - addresses.len());
             addresses.extend((from..to).map(|index| node.child(index).1.address(RECORDS, 0)));
             self.next_child = to;
             if to == node.count() {
@@ -401,6 +404,7 @@ fn runs(addresses: &[PageAddress]) -> (Vec<Run>, Vec<(u32, u32)>) {
 struct Spare {
     classes: [Vec<AlignedBuffer>; CLASSES],
     bytes: usize,
+    bytes_max: usize,
 }
 
 const CLASSES: usize = (BOOT_READ_BYTES / PAGE_BYTES).ilog2() as usize + 1;
@@ -422,7 +426,7 @@ impl Spare {
     fn put(&mut self, buffer: AlignedBuffer) {
         let class = (buffer.capacity() / PAGE_BYTES).ilog2() as usize;
         let capacity = PAGE_BYTES << class;
-        if self.bytes + capacity <= BOOT_SPARE_BYTES {
+        if self.bytes + capacity <= self.bytes_max {
             self.bytes += capacity;
             self.classes[class].push(buffer);
         }

@@ -1,16 +1,16 @@
 //! A cache of verified pages, bounded in bytes, for one thread.
 //!
 //! Keyed by page number and generation, so that a page written anew is another entry. A clock hand looks for what was
-//! not used since it last came by; the last few used stay whatever their size, so that a reader that loads what it was
-//! told is missing always gets on. A leaf may be thin (see `thin`): then it counts as missing, but for the records that
-//! it still has.
+//! not used since it last came by. The last few used stay even beyond the capacity, two large extents among them, so
+//! that a reader that loads its missing pages always makes progress. A leaf may be thin (see `thin`): then it counts as
+//! missing, but for the records that it still has.
 
 use super::node::{LeafEntry, Node, Outside, thin_leaf};
 use super::page::{Corrupt, Kind, PageAddress, TreeId, checksum};
 use super::prefetch::{TOGETHER, prefetch_all};
 use crate::limits::pages::{
-    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_SHED_ENTRIES, PAGE_BYTES, THIN_OVERHEAD_BYTES,
-    THIN_SPARED_AGAIN_PERIODS, THIN_SPARED_PERIODS,
+    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EXTENT_PACK_BYTES, PAGE_BYTES,
+    THIN_OVERHEAD_BYTES, THIN_SPARED_AGAIN_PERIODS, THIN_SPARED_PERIODS,
 };
 use rustc_hash::FxHashMap;
 use std::ops::Add;
@@ -248,7 +248,20 @@ impl PageCache {
         if evicted {
             self.move_behind_hand();
         }
+        while self.bytes > self.capacity
+            && let Some(index) = self.surplus_large_extent()
+        {
+            self.remove(index);
+        }
         Ok(())
+    }
+
+    /// The least recently used large extent, if there are more than readers need. Only called with few entries.
+    fn surplus_large_extent(&self) -> Option<usize> {
+        let entries = self.entries.iter().enumerate();
+        let large = entries.filter(|(_, entry)| entry.length > EXTENT_PACK_BYTES);
+        let oldest = large.clone().min_by_key(|(_, entry)| entry.used_at)?;
+        (large.count() > CACHE_MIN_LARGE_EXTENTS).then_some(oldest.0)
     }
 
     /// Puts the newest entry where the hand is and moves the hand on, so that it has a whole round to be used again.
@@ -423,6 +436,20 @@ mod tests {
         }
         assert!((51 - CACHE_MIN_ENTRIES..50).all(|page| cache.contains(&extent(2 + 4 * page as u32, &bytes))));
         assert_eq!(cache.usage().bytes, CACHE_MIN_ENTRIES * bytes.len());
+    }
+
+    #[test]
+    fn large_extents_exceed_the_capacity_by_two_at_most() {
+        let (small, large) = (vec![7; PAGE_BYTES], vec![7; 64 * PAGE_BYTES]);
+        let mut cache = PageCache::new(PAGE_BYTES);
+        for page in 1..30 {
+            if cache.get(&extent(2, &small)).is_none() {
+                cache.insert(&extent(2, &small), &small).unwrap();
+            }
+            cache.insert(&extent(64 * page, &large), &large).unwrap();
+        }
+        assert_eq!(cache.usage().bytes, small.len() + 2 * large.len());
+        assert!((28..30).all(|page| cache.contains(&extent(64 * page, &large))));
     }
 
     /// Pages that the file no longer has leave a large cache, and what is used stays.

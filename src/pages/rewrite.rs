@@ -16,7 +16,7 @@ use crate::limits::pages::{APPEND_UNIT_RECORDS, EXTENT_PACK_BYTES, PAGE_BYTES, R
 
 /// Why a unit of work was not done.
 pub(super) enum Stop {
-    /// The cache lacks these pages; the first ones are needed, the rest soon.
+    /// The cache lacks these pages; the first is needed now, the rest are read ahead.
     Missing(Vec<PageAddress>),
     /// The file may not grow.
     LimitReached,
@@ -69,14 +69,36 @@ struct Plan {
     moved: Option<ExtentRef>,
 }
 
+/// A leaf that is being merged with its changes. The merge needs one extent at a time, so it makes progress with a cache
+/// of any size.
+struct LeafMerge {
+    block: Block,
+    upper: Option<Vec<u8>>,
+    plans: Vec<Plan>,
+    /// The next entry.
+    next: usize,
+    /// The plan of the latest entry that has an extent.
+    plan: usize,
+}
+
+impl LeafMerge {
+    /// The extent of the current plan, and those after it that will be repacked.
+    fn missing(&self, cache: &PageCache) -> Stop {
+        let later = self.plans[self.plan + 1..].iter();
+        let ahead = later
+            .filter(|plan| plan.fate == Fate::Repack)
+            .map(|plan| plan.extent.address())
+            .take(READ_AHEAD / 2)
+            .filter(|address| !cache.contains(address));
+        let needed = self.plans[self.plan].extent.address();
+        Stop::Missing(std::iter::once(needed).chain(ahead).collect())
+    }
+}
+
 enum State {
     Start(TreeRef),
     Walk,
-    Leaf {
-        block: Block,
-        upper: Option<Vec<u8>>,
-        plans: Vec<Plan>,
-    },
+    Leaf(LeafMerge),
     /// Changes between the last entry of a leaf and the next leaf.
     Tail {
         upper: Option<Vec<u8>>,
@@ -129,7 +151,7 @@ impl Rewriter {
                 }
             }
             State::Walk => self.walk(cache, out)?,
-            State::Leaf { .. } => self.leaf(cache, out)?,
+            State::Leaf(_) => self.leaf(cache, out)?,
             State::Tail { .. } => self.tail(out)?,
             State::Finish => return Ok(Some(self.builder.finish(out)?)),
         }
@@ -186,7 +208,15 @@ impl Rewriter {
             self.state = State::Walk;
         } else {
             let plans = self.plan(&block, out);
-            self.state = State::Leaf { block, upper, plans };
+            let node = Node::new(block.bytes());
+            self.changes.follow(node.leaf_entry(node.count() - 1).key);
+            self.state = State::Leaf(LeafMerge {
+                block,
+                upper,
+                plans,
+                next: 0,
+                plan: 0,
+            });
         }
         Ok(())
     }
@@ -251,56 +281,38 @@ impl Rewriter {
         plans
     }
 
-    /// Moves one extent of the leaf, or merges the leaf with its changes.
+    /// Merges the leaf with its changes, until an extent is missing or one was moved.
     fn leaf(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<(), Stop> {
-        let State::Leaf { block, plans, .. } = &mut self.state else {
+        let State::Leaf(leaf) = &mut self.state else {
             unreachable!("called in this state");
         };
-        let block = block.clone();
-        let mut repacked = Vec::new();
-        let mut missing = Vec::new();
-        for plan in plans.iter_mut() {
-            let address = plan.extent.address();
-            match (plan.fate, cache.get(&address).cloned()) {
-                (Fate::Move, None) if plan.moved.is_none() => return Err(Stop::Missing(vec![address])),
-                (Fate::Move, Some(bytes)) if plan.moved.is_none() => {
-                    let moved = out.extent(bytes.bytes())?;
-                    assert_eq!((moved.pages, moved.checksum), (plan.extent.pages, plan.extent.checksum));
-                    plan.moved = Some(moved);
+        let block = leaf.block.clone();
+        let node = Node::new(block.bytes());
+        while leaf.next < node.count() {
+            let entry = node.leaf_entry(leaf.next);
+            // Fetched first: taking the entry's changes can't be repeated.
+            let mut values = None;
+            if let Some(outside) = entry.outside {
+                while leaf.plans[leaf.plan].extent != outside.extent {
+                    leaf.plan += 1;
+                }
+                let Plan { fate, moved, .. } = leaf.plans[leaf.plan];
+                if fate == Fate::Repack || fate == Fate::Move && moved.is_none() {
+                    let cached = cache.get(&outside.extent.address()).cloned();
+                    values = Some(cached.ok_or_else(|| leaf.missing(cache))?);
+                }
+                if let (Fate::Move, Some(values)) = (fate, &values) {
+                    let moved = out.extent(values.bytes())?;
+                    assert_eq!(
+                        (moved.pages, moved.checksum),
+                        (outside.extent.pages, outside.extent.checksum)
+                    );
+                    leaf.plans[leaf.plan].moved = Some(moved);
+                    cache.release(&outside.extent.address());
                     return Ok(());
                 }
-                (Fate::Repack, None) => missing.push(address),
-                (Fate::Repack, Some(bytes)) => repacked.push((plan.extent, bytes)),
-                _ => {}
             }
-        }
-        if !missing.is_empty() {
-            missing.truncate(READ_AHEAD);
-            return Err(Stop::Missing(missing));
-        }
-        let State::Leaf { upper, plans, .. } = std::mem::replace(&mut self.state, State::Walk) else {
-            unreachable!("called in this state");
-        };
-        for plan in plans.iter().filter(|plan| plan.fate != Fate::Keep) {
-            out.free(plan.extent.page, plan.extent.pages, plan.extent.generation);
-        }
-        self.merge(&block, &plans, &repacked, out)?;
-        self.state = State::Tail { upper };
-        Ok(())
-    }
-
-    fn merge(
-        &mut self,
-        block: &Block,
-        plans: &[Plan],
-        repacked: &[(ExtentRef, Block)],
-        out: &mut Output,
-    ) -> Result<(), Stop> {
-        let node = Node::new(block.bytes());
-        let mut plan_index = 0;
-        self.changes.follow(node.leaf_entry(node.count() - 1).key);
-        for index in 0..node.count() {
-            let entry = node.leaf_entry(index);
+            leaf.next += 1;
             let mut replaced = false;
             while let Some((key, change)) = self.changes.next_to(entry.key) {
                 replaced = *key == *entry.key;
@@ -308,35 +320,26 @@ impl Rewriter {
                     self.builder.push_new(&key, &head, payload.as_deref(), out)?;
                 }
             }
-            while entry
-                .outside
-                .is_some_and(|outside| plans[plan_index].extent != outside.extent)
-            {
-                plan_index += 1;
-            }
-            if replaced {
-                continue;
-            }
-            let Some(outside) = entry.outside else {
-                self.builder.push_kept(entry.bytes, None, out)?;
-                continue;
-            };
-            let plan = &plans[plan_index];
-            if plan.fate == Fate::Repack {
-                let (_, values) = repacked
-                    .iter()
-                    .find(|(extent, _)| *extent == plan.extent)
-                    .expect("loaded before");
-                self.builder
-                    .push_new(entry.key, entry.head, Some(values.outside(&outside)), out)?;
-            } else {
-                let outside = Outside {
-                    extent: plan.moved.unwrap_or(plan.extent),
-                    ..outside
-                };
-                self.builder.push_kept(entry.bytes, Some(outside), out)?;
+            match (entry.outside, values) {
+                _ if replaced => {}
+                (None, _) => self.builder.push_kept(entry.bytes, None, out)?,
+                (Some(outside), Some(values)) => {
+                    let value = values.outside(&outside);
+                    self.builder.push_new(entry.key, entry.head, Some(value), out)?;
+                }
+                (Some(outside), None) => {
+                    let extent = leaf.plans[leaf.plan].moved.unwrap_or(outside.extent);
+                    self.builder
+                        .push_kept(entry.bytes, Some(Outside { extent, ..outside }), out)?;
+                }
             }
         }
+        for plan in leaf.plans.iter().filter(|plan| plan.fate != Fate::Keep) {
+            out.free(plan.extent.page, plan.extent.pages, plan.extent.generation);
+            cache.release(&plan.extent.address());
+        }
+        let upper = leaf.upper.take();
+        self.state = State::Tail { upper };
         Ok(())
     }
 

@@ -16,7 +16,8 @@ use super::root::{Root, RootInner, StateFields, TreeRef};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
 use crate::limits::pages::{
-    BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES, WRITER_CACHE_BYTES_MIN,
+    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
+    WRITER_CACHE_BYTES_MIN,
 };
 use checkpoint::Checkpoint;
 use space::SpaceReturn;
@@ -38,6 +39,8 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Reads in flight when all records are read at boot. The fewer, the more of the disk is left to others.
     pub boot_reads: usize,
+    /// Leaves in one batch of that scan.
+    pub boot_leaves: usize,
 }
 
 impl Options {
@@ -49,6 +52,7 @@ impl Options {
             limit_bytes: u64::MAX,
             cache_bytes: WRITER_CACHE_BYTES,
             boot_reads: BOOT_READS,
+            boot_leaves: BOOT_LEAVES,
         }
     }
 }

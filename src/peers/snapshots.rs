@@ -77,8 +77,10 @@ impl Sending {
             self.insert(coming.pages().await)?;
         }
         if !self.cache.contains(&missing) {
-            let mut addresses = vec![missing];
-            addresses.extend(self.ahead().into_iter().filter(|address| *address != missing));
+            // Last, so that read-ahead can't evict it.
+            let mut addresses = self.ahead();
+            addresses.retain(|address| *address != missing);
+            addresses.push(missing);
             self.insert(read(&self.file, addresses).await)?;
         }
         let next = self.ahead();

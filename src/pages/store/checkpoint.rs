@@ -5,11 +5,12 @@
 //! back: a failure ends the store.
 
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Completion, Disk, Operation, Outcome};
+use crate::io::disk::{Completion, Disk, DiskError, Operation, Outcome};
 use crate::limits::pages::{
     DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, RECLAIM_UNIT_RUNS,
     RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
+use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
 use crate::pages::failure::{Aborted, CutError, StoreFailure};
 use crate::pages::free::{Batch, Cursor, FreeSpace};
@@ -142,6 +143,10 @@ pub(in crate::pages) struct Checkpoint {
     /// Pages wanted and not yet asked for.
     wanted: Vec<PageAddress>,
     reads: usize,
+    /// The wanted page that the rewriter is blocked on, and its bytes once they are read. It enters the cache last, so
+    /// that read-ahead can't evict it.
+    needed: Option<PageAddress>,
+    needed_bytes: Option<(AlignedBuffer, usize)>,
     remaining_deletes: Vec<RecordId>,
     aborted: Option<Aborted>,
     /// Pages for which the disk had no room.
@@ -157,8 +162,29 @@ impl Checkpoint {
         self.aborted.get_or_insert(reason);
     }
 
+    fn read_completed(&mut self, address: PageAddress, result: Result<Outcome, DiskError>, cache: &mut PageCache) {
+        self.reads -= 1;
+        match result.map(read_outcome) {
+            Ok(read) if self.needed == Some(address) => self.needed_bytes = Some(read),
+            Ok(read) => self.insert(address, read, cache),
+            Err(error) => self.abort(Aborted::Read(error)),
+        }
+        if self.reads == 0
+            && self.wanted.is_empty()
+            && let (Some(address), Some(read)) = (self.needed.take(), self.needed_bytes.take())
+        {
+            self.insert(address, read, cache);
+        }
+    }
+
+    fn insert(&mut self, address: PageAddress, (buffer, length): (AlignedBuffer, usize), cache: &mut PageCache) {
+        if let Err(corrupt) = cache.insert(&address, &buffer[..length]) {
+            self.abort(Aborted::Corrupt(corrupt));
+        }
+    }
+
     /// Does one unit of work on the trees.
-    fn unit(&mut self, cache: &mut crate::pages::cache::PageCache) {
+    fn unit(&mut self, cache: &mut PageCache) {
         let limit_bytes = u64::from(self.out.space.limit) * PAGE_BYTES as u64;
         match self.rewriter.advance(cache, &mut self.out) {
             Ok(None) => {}
@@ -170,7 +196,10 @@ impl Checkpoint {
                     None => self.phase = Phase::FreeList,
                 }
             }
-            Err(Stop::Missing(addresses)) => self.wanted = addresses,
+            Err(Stop::Missing(addresses)) => {
+                self.needed = addresses.first().copied();
+                self.wanted = addresses;
+            }
             Err(Stop::LimitReached) => self.abort(Aborted::Limit { limit_bytes }),
         }
     }
@@ -236,6 +265,8 @@ impl PageStore {
             now_ms: cut.now_ms,
             wanted: Vec::new(),
             reads: 0,
+            needed: None,
+            needed_bytes: None,
             remaining_deletes: Vec::new(),
             aborted: None,
             unbacked: Vec::new(),
@@ -439,16 +470,7 @@ impl PageStore {
                 return Ok(());
             }
             (InFlight::Read { address }, Activity::Checkpoint(checkpoint)) => {
-                checkpoint.reads -= 1;
-                match completion.result {
-                    Ok(outcome) => {
-                        let (buffer, length) = read_outcome(outcome);
-                        if let Err(corrupt) = self.cache.insert(&address, &buffer[..length]) {
-                            checkpoint.abort(Aborted::Corrupt(corrupt));
-                        }
-                    }
-                    Err(error) => checkpoint.abort(Aborted::Read(error)),
-                }
+                checkpoint.read_completed(address, completion.result, &mut self.cache);
                 return Ok(());
             }
             (InFlight::Write { page, bytes }, Activity::Checkpoint(checkpoint)) => match completion.result {
