@@ -105,8 +105,15 @@ pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<L
     } else {
         applied.conf_state.clone()
     };
-    let entries = recovered.entries.iter().map(from_wal);
-    let mut storage = LogStorage::new(released, entries, hard_state, conf_state);
+    let applied_count = recovered
+        .entries
+        .partition_point(|entry| entry.index <= applied.position.index);
+    let (on_disk, unapplied) = recovered.entries.split_at(applied_count);
+    let mut storage = LogStorage::new(released, [], hard_state, conf_state);
+    for &wal::Entry { index, term, .. } in on_disk {
+        storage.older().push(Position { index, term });
+    }
+    storage.append(unapplied.iter().map(from_wal));
     if applied.position.index > 0 {
         // What the page store holds can be sent to who lags, however long the next checkpoint is off.
         storage.set_snapshot(applied.position, applied.conf_state.clone());

@@ -448,6 +448,11 @@ impl Node {
         self.raw.store().unapplied_bytes()
     }
 
+    /// Payload bytes of all entries in memory.
+    pub fn entry_bytes(&self) -> usize {
+        self.raw.store().bytes_after(0)
+    }
+
     /// The oldest entry that a follower that lags can get.
     pub fn first_index(&self) -> u64 {
         self.raw.raft.raft_log.first_index()

@@ -40,6 +40,7 @@ pub struct Replica {
     progressed_at: Duration,
     group_commits: GroupCommits,
     reader: LogReader,
+    recovery_bytes: usize,
 }
 
 impl Replica {
@@ -54,6 +55,7 @@ impl Replica {
     ) -> Result<(Replica, Option<wal::Repair>), ReplicaError> {
         let after = applied.position.index;
         let recovered = recover(disk, directory, &options, applied)?;
+        let recovery_bytes = recovered.as_ref().map_or(0, |recovered| recovered.peak_bytes);
         let (identity, wal, storage, repair) = match recovered {
             Some(mut recovered) => {
                 // As with etcd, what the command line says of the cluster is for its beginning only.
@@ -104,6 +106,7 @@ impl Replica {
                 progressed_at: Duration::ZERO,
                 group_commits: GroupCommits::default(),
                 reader: LogReader::new(options.read_token),
+                recovery_bytes,
             },
             repair,
         ))
@@ -112,6 +115,11 @@ impl Replica {
     /// Who this member is.
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// The most memory that WAL recovery held, in bytes.
+    pub fn recovery_bytes(&self) -> usize {
+        self.recovery_bytes
     }
 
     /// The raft node, to be looked at.

@@ -188,6 +188,12 @@ pub enum Frame<'a> {
     Damaged { reason: String, torn: bool },
 }
 
+/// The bytes that the frame at `position` claims, its length field included; `None` if that field is incomplete.
+pub fn claimed_length(bytes: &[u8], position: usize) -> Option<u64> {
+    let field = u64::from_le_bytes(*bytes[position..].first_chunk()?);
+    Some(FRAME_HEADER as u64 + (field & !(0xff << 56)).next_multiple_of(8))
+}
+
 /// Reads the frame at `position`.
 pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
     let rest = &bytes[position..];
@@ -259,8 +265,8 @@ pub fn is_mark(record: &RawRecord<'_>, key: MarkKey, sequence: u64, offset: u64)
         && ChecksumUse::of(record.data) == Some(ChecksumUse::Mark(key.check(sequence, offset, record.crc)))
 }
 
-/// The first genuine mark at or behind `from`, whatever lies before it.
-pub fn find_mark(bytes: &[u8], from: usize, key: MarkKey, sequence: u64) -> Option<usize> {
+/// The first genuine mark at or after `from`, whatever lies before it. `bytes` start at offset `base` of the segment.
+pub fn find_mark(bytes: &[u8], base: u64, from: usize, key: MarkKey, sequence: u64) -> Option<usize> {
     let mut at = from.next_multiple_of(FRAME_HEADER);
     while let Some(field) = bytes.get(at..at + FRAME_HEADER) {
         let mut word = [0; FRAME_HEADER];
@@ -268,7 +274,7 @@ pub fn find_mark(bytes: &[u8], from: usize, key: MarkKey, sequence: u64) -> Opti
         let length = u64::from_le_bytes(word) & !(0xff << 56);
         if (1..=MARK_RECORD_MAX).contains(&length)
             && let Frame::Record { record, .. } = read_frame(bytes, at)
-            && is_mark(&record, key, sequence, at as u64)
+            && is_mark(&record, key, sequence, base + at as u64)
         {
             return Some(at);
         }
@@ -360,15 +366,15 @@ mod tests {
         let mut buffer = vec![0xa5; 8192];
         let mut writer = FrameWriter::new(&mut buffer, 504, 77);
         writer.put_mark(KEY, 3, 504);
-        assert_eq!(find_mark(&buffer, 1, KEY, 3), Some(504));
-        assert_eq!(find_mark(&buffer, 505, KEY, 3), None);
-        assert_eq!(find_mark(&buffer, 0, KEY, 4), None, "another segment's");
-        assert_eq!(find_mark(&buffer, 0, MarkKey(1), 3), None, "another key's");
+        assert_eq!(find_mark(&buffer, 0, 1, KEY, 3), Some(504));
+        assert_eq!(find_mark(&buffer, 0, 505, KEY, 3), None);
+        assert_eq!(find_mark(&buffer, 0, 0, KEY, 4), None, "another segment's");
+        assert_eq!(find_mark(&buffer, 0, 0, MarkKey(1), 3), None, "another key's");
         let mut moved = vec![0; 8192];
         moved[..4000].copy_from_slice(&buffer[8..4008]);
-        assert_eq!(find_mark(&moved, 0, KEY, 3), None, "a copy at another place");
+        assert_eq!(find_mark(&moved, 0, 0, KEY, 3), None, "a copy at another place");
         buffer[510] ^= 1;
-        assert_eq!(find_mark(&buffer, 0, KEY, 3), None);
+        assert_eq!(find_mark(&buffer, 0, 0, KEY, 3), None);
     }
 
     #[test]

@@ -5,17 +5,20 @@
 //! explains it; the cut is zeroed, and the log's end written again and synced, before the writer exists (`repair`).
 //! Everything else that is wrong refuses the start and names file and offset.
 
+mod reader;
 pub(super) mod repair;
 
 use super::frame::MarkKey;
 use super::readback::Positions;
 use super::record::{Entry, HardState, Malformed, Metadata, RecordKind, Snapshot};
-use super::segment::{Damage, Live, Place, Scanned, SegmentName, scan, write_head};
+use super::segment::{Damage, Live, Place, Scanned, SegmentName, write_head};
 use super::writer::Writer;
 use super::{Error, Options};
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
+use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, FileId, OpenMode, Operation};
-use crate::limits::{WAL_PIECE_BYTES, WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
+use crate::limits::WAL_PIECE_BYTES;
+use bytes::Bytes;
+use reader::Segment;
 use repair::{Repair, cut, write_again};
 use std::path::{Path, PathBuf};
 
@@ -31,8 +34,11 @@ pub struct Recovered {
     pub entries_after: u64,
     /// The term of the entry at `entries_after`, if the log says it.
     pub term_after: Option<u64>,
-    /// The entries after `entries_after`, without gaps.
+    /// The entries after `entries_after`, without gaps. Those that the caller has applied have no data: it is read back
+    /// from the disk if a follower needs it.
     pub entries: Vec<Entry>,
+    /// The most memory that recovery held, in bytes.
+    pub peak_bytes: usize,
     /// What was cut off, if a power cut had torn the tail.
     pub repair: Option<Repair>,
     /// Continues the log.
@@ -190,16 +196,8 @@ fn write_zeros<D: Disk + ?Sized>(disk: &mut D, file: FileId, from: u64, to: u64)
     Ok(())
 }
 
-/// One segment as read.
-pub(super) struct Segment {
-    pub name: SegmentName,
-    pub path: PathBuf,
-    pub file: FileId,
-    pub bytes: Vec<u8>,
-}
-
 /// Reads the log in `directory` and makes it ready for writing. `after` is the last index the caller has durably
-/// applied; entries from up to `margin` before it are handed over as well, for raft and its followers.
+/// applied; index and term of up to `margin` entries before it are returned as well, for raft and its followers.
 pub fn recover<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -217,19 +215,19 @@ pub fn recover<D: Disk + ?Sized>(
     let mut last = open_last(disk, directory, &mut names, &options)?;
     let (start, first) = choose_start(directory, &names, after, margin)?;
 
-    let mut log = Log::new(start);
+    let mut log = Log::new(start, after);
     let mut previous: Option<(SegmentName, u32)> = None;
     for name in &names[first..names.len() - 1] {
-        let segment = open_and_read(disk, directory, *name, &options)?;
-        let scanned = read_segment(&segment, previous, &mut log)?;
+        let mut segment = Segment::open(disk, directory, *name, &options)?;
+        let scanned = read_segment(disk, &mut segment, previous, &mut log)?;
         if let Some(damage) = scanned.damage {
             return Err(corrupt(&segment, &damage));
         }
         previous = Some((*name, scanned.crc));
         disk.call(Operation::Close { file: segment.file })?;
     }
-    let scanned = read_segment(&last, previous, &mut log)?;
-    let repair = cut(&mut last, &scanned, &options)?;
+    let scanned = read_segment(disk, &mut last, previous, &mut log)?;
+    let repair = cut(&last, &scanned, &options)?;
     if scanned.key.is_some() {
         check_length(&last, &options)?;
     }
@@ -243,8 +241,8 @@ pub fn recover<D: Disk + ?Sized>(
     log.settle();
     write_again(disk, directory, &mut last, &scanned, repair.as_ref(), &options)?;
 
-    let block = scanned.end as usize / ALIGNMENT * ALIGNMENT;
-    let tail = last.bytes[block..scanned.end as usize].to_vec();
+    let (window, tail_bytes) = (last.window(), scanned.end as usize % ALIGNMENT);
+    let tail = window.bytes[(scanned.end - window.base) as usize - tail_bytes..][..tail_bytes].to_vec();
     let live = Live::new(last.file, last.name, scanned.end, tail, scanned.crc, scanned.key);
     let last_index = log.last_index;
     let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, live, last_index);
@@ -256,6 +254,7 @@ pub fn recover<D: Disk + ?Sized>(
         entries_after: log.after,
         term_after: log.term_after,
         entries: log.entries,
+        peak_bytes: log.peak_bytes,
         repair,
         writer,
     })
@@ -282,7 +281,7 @@ fn settled_names<D: Disk + ?Sized>(
     Ok(names)
 }
 
-/// Opens and reads the newest segment that holds anything; newer ones that hold nothing at all, not even a head, never
+/// Opens the newest segment that holds anything; newer ones that hold nothing at all, not even a head, never
 /// held anything and are removed.
 fn open_last<D: Disk + ?Sized>(
     disk: &mut D,
@@ -296,8 +295,8 @@ fn open_last<D: Disk + ?Sized>(
                 directory: directory.to_path_buf(),
             });
         };
-        let segment = open_and_read(disk, directory, name, options)?;
-        if !is_zero(&segment.bytes) {
+        let mut segment = Segment::open(disk, directory, name, options)?;
+        if !segment.is_blank(disk)? {
             return Ok(segment);
         }
         if names.len() == 1 {
@@ -343,62 +342,22 @@ fn choose_start(directory: &Path, names: &[SegmentName], after: u64, margin: u64
     Ok((start, chosen.unwrap_or(contiguous).max(contiguous)))
 }
 
-/// Syncs a segment, then reads it.
-fn open_and_read<D: Disk + ?Sized>(
+fn read_segment<D: Disk + ?Sized>(
     disk: &mut D,
-    directory: &Path,
-    name: SegmentName,
-    options: &Options,
-) -> Result<Segment, Error> {
-    let path = directory.join(name.file_name());
-    let (file, length) = disk.open(&path, OpenMode::Existing)?;
-    sync(disk, file, options)?;
-    if length > WAL_SEGMENT_READ_BYTES_MAX {
-        return Err(Error::Corrupt {
-            path,
-            offset: 0,
-            reason: format!("{length} bytes are no segment; at most {WAL_SEGMENT_READ_BYTES_MAX} are read"),
-        });
-    }
-    // Zeros that are never written to take no memory, and much of a segment is made ahead.
-    let mut bytes = vec![0; length as usize];
-    let mut buffer = AlignedBuffer::zeroed(WAL_READ_BYTES.min(bytes.len()));
-    let mut offset = 0;
-    while offset < bytes.len() {
-        let (back, filled) = disk.read_into(file, offset as u64, buffer)?;
-        buffer = back;
-        if filled == 0 {
-            return Err(Error::Corrupt {
-                path,
-                offset: offset as u64,
-                reason: format!("the file ends before its length of {length} bytes"),
-            });
-        }
-        let rest = &mut bytes[offset..];
-        let filled = filled.min(rest.len());
-        if !is_zero(&buffer[..filled]) {
-            rest[..filled].copy_from_slice(&buffer[..filled]);
-        }
-        offset += filled;
-    }
-    Ok(Segment {
-        name,
-        path,
-        file,
-        bytes,
-    })
-}
-
-fn read_segment(segment: &Segment, previous: Option<(SegmentName, u32)>, log: &mut Log) -> Result<Scanned, Error> {
-    let crc = previous.map(|(_, crc)| crc);
-    let scanned = scan(&segment.bytes, segment.name.sequence, crc, |place, kind, data| {
-        log.take(segment.name, place, kind, data)
-            .map_err(|reason| Error::Corrupt {
-                path: segment.path.clone(),
-                offset: place.offset,
-                reason,
-            })
+    segment: &mut Segment,
+    previous: Option<(SegmentName, u32)>,
+    log: &mut Log,
+) -> Result<Scanned, Error> {
+    let (name, path) = (segment.name, segment.path.clone());
+    let scanned = segment.scan(disk, previous.map(|(_, crc)| crc), |place, kind, data| {
+        log.take(name, place, kind, data).map_err(|reason| Error::Corrupt {
+            path: path.clone(),
+            offset: place.offset,
+            reason,
+        })
     })?;
+    let entry_bytes = log.entries.iter().map(|entry| size_of::<Entry>() + entry.data.len());
+    log.peak_bytes = log.peak_bytes.max(segment.peak_bytes() + entry_bytes.sum::<usize>());
     match (&scanned.damage, previous) {
         (Some(damage), Some((before, _))) if damage.offset == 0 => Err(Error::Corrupt {
             path: segment.path.clone(),
@@ -412,7 +371,7 @@ fn read_segment(segment: &Segment, previous: Option<(SegmentName, u32)>, log: &m
 /// Refuses a last segment that lacks its end: what is left may look sound or torn, and what followed is lost. One
 /// of ours has its whole length before it gets its name; etcd cuts its own.
 fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
-    let length = segment.bytes.len() as u64;
+    let length = segment.length;
     if length >= options.segment_bytes {
         return Ok(());
     }
@@ -426,7 +385,7 @@ fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
     })
 }
 
-pub(super) fn corrupt(segment: &Segment, damage: &Damage) -> Error {
+fn corrupt(segment: &Segment, damage: &Damage) -> Error {
     let reason = match damage.mark_behind {
         Some(mark) => format!("{}; a later batch begins at offset {mark}", damage.reason),
         None => damage.reason.clone(),
@@ -471,6 +430,9 @@ struct Log {
     after: u64,
     term_after: Option<u64>,
     entries: Vec<Entry>,
+    /// Entries up to this index are kept without their data.
+    applied: u64,
+    peak_bytes: usize,
     last_index: u64,
     positions: Positions,
     /// A snapshot beyond the commit index, whose own commit index has not come yet. What stands before it is not what
@@ -479,7 +441,7 @@ struct Log {
 }
 
 impl Log {
-    fn new(after: u64) -> Log {
+    fn new(after: u64, applied: u64) -> Log {
         Log {
             metadata: None,
             hard_state: HardState::default(),
@@ -487,6 +449,8 @@ impl Log {
             after,
             term_after: (after == 0).then_some(0),
             entries: Vec::new(),
+            applied,
+            peak_bytes: 0,
             last_index: 0,
             positions: Positions::default(),
             installed: None,
@@ -539,7 +503,7 @@ impl Log {
     }
 
     /// An entry ends the log behind its own index: what was there was never committed.
-    fn take_entry(&mut self, entry: Entry) -> Result<(), String> {
+    fn take_entry(&mut self, mut entry: Entry) -> Result<(), String> {
         self.last_index = entry.index;
         if entry.index <= self.after {
             self.entries.clear();
@@ -564,6 +528,9 @@ impl Log {
             self.entries.clear();
         } else {
             self.entries.truncate(place as usize);
+        }
+        if entry.index <= self.applied {
+            entry.data = Bytes::new();
         }
         self.entries.push(entry);
         Ok(())

@@ -1,6 +1,6 @@
 //! A segment: its name, its head, and reading one from its bytes.
 
-use super::frame::{ChecksumUse, Frame, FrameWriter, MarkKey, find_mark, is_mark, is_torn, read_frame};
+use super::frame::{ChecksumUse, Frame, FrameWriter, MarkKey, claimed_length, find_mark, is_mark, is_torn, read_frame};
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::io::buffer::{ALIGNMENT, is_zero};
 use crate::io::disk::FileId;
@@ -82,6 +82,8 @@ pub struct Damage {
     pub torn: bool,
     /// A genuine mark behind the damage: what was damaged had been acknowledged.
     pub mark_behind: Option<u64>,
+    /// Bytes from `offset` through the last one that is not zero.
+    pub bytes: u64,
 }
 
 /// What was found in a segment besides its records.
@@ -111,85 +113,174 @@ pub struct Place {
     pub crc: u32,
 }
 
-impl Place {
-    fn new(position: usize, crc: u32) -> Place {
-        let offset = position as u64;
-        Place { offset, crc }
+/// Consecutive bytes of a segment.
+#[derive(Clone, Copy)]
+pub struct Window<'a> {
+    /// The file offset of `bytes`, a multiple of the sector size.
+    pub base: u64,
+    pub bytes: &'a [u8],
+    pub file_length: u64,
+}
+
+impl Window<'_> {
+    /// The file offset after the last byte.
+    pub fn end(&self) -> u64 {
+        self.base + self.bytes.len() as u64
+    }
+
+    /// Whether the frame at `position` can be validated without reading on. One that claims to extend past the end
+    /// of the file is invalid whatever follows.
+    fn holds_frame(&self, position: usize) -> bool {
+        let end = claimed_length(self.bytes, position).map(|length| self.base + position as u64 + length);
+        self.end() == self.file_length || end.is_some_and(|end| end <= self.end() || end > self.file_length)
     }
 }
 
-/// Reads the segment with number `sequence` from its bytes and calls `visit` with the place, kind and data of each
-/// sound record that is not a checksum. `previous_crc` is the running checksum at the end of the segment before it, if
-/// that was read. An error of `visit` ends the reading and is passed on.
+/// Validates a segment from a sequence of windows: first its records, then the remainder of the file.
+pub struct Scanner {
+    sequence: u64,
+    previous_crc: Option<u32>,
+    /// The valid part so far.
+    scanned: Scanned,
+    /// Why the record at `scanned.end` is invalid, and whether a torn write explains it.
+    invalid: Option<(String, bool)>,
+    /// The offset after the last non-zero byte of the remainder.
+    data_end: u64,
+    mark_behind: Option<u64>,
+}
+
+impl Scanner {
+    /// `previous_crc` is the running checksum at the end of the preceding segment, if that was read.
+    pub fn new(sequence: u64, previous_crc: Option<u32>) -> Scanner {
+        Scanner {
+            sequence,
+            previous_crc,
+            scanned: Scanned {
+                end: 0,
+                crc: previous_crc.unwrap_or(0),
+                key: None,
+                last_mark: None,
+                damage: None,
+            },
+            invalid: None,
+            data_end: 0,
+            mark_behind: None,
+        }
+    }
+
+    /// Where the newest batch so far begins.
+    pub fn last_mark(&self) -> Option<u64> {
+        self.scanned.last_mark
+    }
+
+    /// Calls `visit` with the place, kind and data of each valid record that is not a checksum. Returns true at the end
+    /// of the valid records, and false if it needs a window that reaches further.
+    pub fn records<E>(
+        &mut self,
+        window: Window<'_>,
+        visit: &mut impl FnMut(Place, RecordKind, &[u8]) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let (bytes, valid) = (window.bytes, &mut self.scanned);
+        let invalid = loop {
+            let (offset, position) = (valid.end, (valid.end - window.base) as usize);
+            if !window.holds_frame(position) {
+                return Ok(false);
+            }
+            let (record, next) = match read_frame(bytes, position) {
+                Frame::End => return Ok(true),
+                Frame::Damaged { reason, torn } => break (reason, torn),
+                Frame::Record { record, next } => (record, next),
+            };
+            let kind = RecordKind::from_number(record.kind);
+            if offset == 0 && kind != Some(RecordKind::Checksum) {
+                break ("a segment must begin with a checksum record".to_string(), false);
+            }
+            if offset == 0 && self.previous_crc.is_none() {
+                valid.crc = record.crc;
+            }
+            let crc = valid.crc;
+            let running = match kind {
+                Some(RecordKind::Checksum) => crc,
+                _ => crc32c::crc32c_append(crc, record.data),
+            };
+            if running != record.crc {
+                let torn = offset != 0 && is_torn(bytes, position);
+                break (chain_broken(record.crc, running), torn);
+            }
+            match kind {
+                None => break (format!("record of unknown kind {}", record.kind), false),
+                Some(RecordKind::Checksum) => match ChecksumUse::of(record.data) {
+                    Some(ChecksumUse::Format(found)) if valid.key.is_none() => valid.key = Some(found),
+                    Some(ChecksumUse::Plain | ChecksumUse::Padding) => {}
+                    _ if valid
+                        .key
+                        .is_some_and(|key| is_mark(&record, key, self.sequence, offset)) =>
+                    {
+                        valid.last_mark = Some(offset);
+                    }
+                    _ => {
+                        break (
+                            "a mark that is not this segment's".to_string(),
+                            is_torn(bytes, position),
+                        );
+                    }
+                },
+                Some(kind) => visit(Place { offset, crc }, kind, record.data)?,
+            }
+            valid.crc = running;
+            valid.end = window.base + next as u64;
+        };
+        self.invalid = Some(invalid);
+        Ok(true)
+    }
+
+    /// Searches the bytes after the valid records for data and marks. Windows ascend and may overlap.
+    pub fn remainder(&mut self, window: Window<'_>) {
+        let from = self.scanned.end.saturating_sub(window.base) as usize;
+        let rest = &window.bytes[from..];
+        if is_zero(rest) {
+            return;
+        }
+        let zeros = rest.iter().rev().take_while(|byte| **byte == 0).count();
+        self.data_end = window.end() - zeros as u64;
+        if let (Some(key), None) = (self.scanned.key, self.mark_behind) {
+            let mark = find_mark(window.bytes, window.base, from, key, self.sequence);
+            self.mark_behind = mark.map(|at| window.base + at as u64);
+        }
+    }
+
+    /// The result, once the whole remainder was searched.
+    pub fn finish(self) -> Scanned {
+        let offset = self.scanned.end;
+        let bytes = self.data_end.saturating_sub(offset);
+        let orphaned = || (bytes > 0).then(|| ("a record's beginning is missing".to_string(), true));
+        let damage = self.invalid.or_else(orphaned).map(|(reason, torn)| Damage {
+            offset,
+            reason,
+            torn,
+            mark_behind: self.mark_behind,
+            bytes,
+        });
+        Scanned { damage, ..self.scanned }
+    }
+}
+
+/// Runs a [`Scanner`] over a segment that is entirely in memory.
 pub fn scan<E>(
     bytes: &[u8],
     sequence: u64,
     previous_crc: Option<u32>,
     mut visit: impl FnMut(Place, RecordKind, &[u8]) -> Result<(), E>,
 ) -> Result<Scanned, E> {
-    let mut position = 0;
-    let mut crc = previous_crc.unwrap_or(0);
-    let mut key = None;
-    let mut last_mark = None;
-    let damage = loop {
-        let (record, next) = match read_frame(bytes, position) {
-            Frame::End => {
-                let more = !is_zero(&bytes[position..]);
-                break more.then(|| ("a record's beginning is missing".to_string(), true));
-            }
-            Frame::Damaged { reason, torn } => break Some((reason, torn)),
-            Frame::Record { record, next } => (record, next),
-        };
-        let (kind, offset) = (RecordKind::from_number(record.kind), position as u64);
-        if position == 0 && kind != Some(RecordKind::Checksum) {
-            break Some(("a segment must begin with a checksum record".to_string(), false));
-        }
-        if position == 0 && previous_crc.is_none() {
-            crc = record.crc;
-        }
-        let running = match kind {
-            Some(RecordKind::Checksum) => crc,
-            _ => crc32c::crc32c_append(crc, record.data),
-        };
-        if running != record.crc {
-            break Some((
-                chain_broken(record.crc, running),
-                position != 0 && is_torn(bytes, position),
-            ));
-        }
-        match kind {
-            None => break Some((format!("record of unknown kind {}", record.kind), false)),
-            Some(RecordKind::Checksum) => match ChecksumUse::of(record.data) {
-                Some(ChecksumUse::Format(found)) if key.is_none() => key = Some(found),
-                Some(ChecksumUse::Plain | ChecksumUse::Padding) => {}
-                _ if key.is_some_and(|key| is_mark(&record, key, sequence, offset)) => last_mark = Some(offset),
-                _ => {
-                    break Some((
-                        "a mark that is not this segment's".to_string(),
-                        is_torn(bytes, position),
-                    ));
-                }
-            },
-            Some(kind) => visit(Place::new(position, crc), kind, record.data)?,
-        }
-        crc = running;
-        position = next;
+    let mut scanner = Scanner::new(sequence, previous_crc);
+    let window = Window {
+        base: 0,
+        bytes,
+        file_length: bytes.len() as u64,
     };
-    let damage = damage.map(|(reason, torn)| Damage {
-        offset: position as u64,
-        reason,
-        torn,
-        mark_behind: key
-            .and_then(|key| find_mark(bytes, position, key, sequence))
-            .map(|at| at as u64),
-    });
-    Ok(Scanned {
-        end: position as u64,
-        crc,
-        key,
-        last_mark,
-        damage,
-    })
+    scanner.records(window, &mut visit)?;
+    scanner.remainder(window);
+    Ok(scanner.finish())
 }
 
 /// The segment that is written to.

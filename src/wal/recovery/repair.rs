@@ -6,12 +6,12 @@
 //! the medium is written again, with the bytes that were read, and synced: the last batch, because every earlier one
 //! was durable before the one after it was begun, and zeros as far behind it as a batch that was cut may reach.
 
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
+use crate::io::buffer::ALIGNMENT;
 use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::{WAL_CUT_BYTES_MAX, WAL_PIECE_BYTES};
-use crate::wal::frame::is_torn;
+use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
-use crate::wal::segment::Scanned;
+use crate::wal::segment::{Scanned, Window};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -32,39 +32,33 @@ pub struct Repair {
     pub reason: String,
 }
 
-/// Cuts the last segment's tail, in memory, if it may be cut, and refuses if not.
-pub fn cut(segment: &mut Segment, scanned: &Scanned, options: &Options) -> Result<Option<Repair>, Error> {
+/// The torn tail of the last segment, if it has one; an error if its damage is not a torn write.
+pub fn cut(segment: &Segment, scanned: &Scanned, options: &Options) -> Result<Option<Repair>, Error> {
     let Some(damage) = &scanned.damage else {
         return Ok(None);
     };
     // A record without any head before it: the head is synced before the segment gets its name.
     let headless = scanned.end == 0;
     // Etcd truncates files; a frame that reaches beyond the end of one of its files is a tear like any other.
-    let beyond_end = scanned.key.is_none() && is_torn_at_end(&segment.bytes, damage.offset);
+    let beyond_end = scanned.key.is_none() && is_torn_at_end(segment.window(), damage.offset);
     let torn = damage.torn || beyond_end || options.pad_batches;
     if headless || damage.mark_behind.is_some() || !torn {
         return Err(corrupt(segment, damage));
     }
     assert_eq!(damage.offset, scanned.end);
-    let tail = &mut segment.bytes[damage.offset as usize..];
-    let bytes = tail.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
-    tail.fill(0);
     Ok(Some(Repair {
         path: segment.path.clone(),
         offset: damage.offset,
-        bytes: bytes as u64,
+        bytes: damage.bytes,
         reason: damage.reason.clone(),
     }))
 }
 
 /// Whether the frame at `offset` claims more than the file holds.
-fn is_torn_at_end(bytes: &[u8], offset: u64) -> bool {
-    let rest = &bytes[offset as usize..];
-    let Some((field, rest)) = rest.split_first_chunk() else {
-        return true;
-    };
-    let length = u64::from_le_bytes(*field) & !(0xff << 56);
-    length > rest.len() as u64 || is_torn(bytes, offset as usize)
+fn is_torn_at_end(window: Window<'_>, offset: u64) -> bool {
+    let position = (offset - window.base) as usize;
+    let length = claimed_length(window.bytes, position);
+    length.is_none_or(|length| offset + length > window.file_length) || is_torn(window.bytes, position)
 }
 
 /// Writes the log's end again and syncs it; afterwards what was read of the last segment is what is on the medium.
@@ -76,9 +70,8 @@ pub fn write_again<D: Disk + ?Sized>(
     repair: Option<&Repair>,
     options: &Options,
 ) -> Result<(), Error> {
-    let length = segment.bytes.len().next_multiple_of(ALIGNMENT);
-    segment.bytes.resize(length, 0);
-    if options.pad_batches && copy(disk, directory, segment, options)? {
+    let length = (segment.length as usize).next_multiple_of(ALIGNMENT);
+    if options.pad_batches && copy(disk, directory, segment, scanned.end, options)? {
         return Ok(());
     }
     let end = scanned.end as usize;
@@ -99,7 +92,7 @@ pub fn write_again<D: Disk + ?Sized>(
     };
     let from = from / ALIGNMENT * ALIGNMENT;
     let to = to.min(length).next_multiple_of(ALIGNMENT);
-    write(disk, segment.file, &segment.bytes, from..to)?;
+    write(disk, segment.file, segment, scanned.end, from..to)?;
     sync(disk, segment.file, options)
 }
 
@@ -109,6 +102,7 @@ fn copy<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
     segment: &mut Segment,
+    end: u64,
     options: &Options,
 ) -> Result<bool, Error> {
     let temporary = directory.join("0.tmp");
@@ -116,7 +110,7 @@ fn copy<D: Disk + ?Sized>(
         Err(error) if error.is_no_space() => return Ok(false),
         opened => opened?.0,
     };
-    let filled = fill(disk, file, &segment.bytes, options);
+    let filled = fill(disk, file, segment, end, options);
     if matches!(&filled, Err(Error::Disk(error)) if error.is_no_space()) {
         disk.call(Operation::Close { file })?;
         disk.call(Operation::Remove { path: temporary })?;
@@ -129,18 +123,30 @@ fn copy<D: Disk + ?Sized>(
     Ok(true)
 }
 
-fn fill<D: Disk + ?Sized>(disk: &mut D, file: FileId, bytes: &[u8], options: &Options) -> Result<(), Error> {
-    allocate(disk, file, bytes.len() as u64)?;
-    write(disk, file, bytes, 0..bytes.len())?;
+fn fill<D: Disk + ?Sized>(
+    disk: &mut D,
+    file: FileId,
+    segment: &Segment,
+    end: u64,
+    options: &Options,
+) -> Result<(), Error> {
+    let length = (segment.length as usize).next_multiple_of(ALIGNMENT);
+    allocate(disk, file, length as u64)?;
+    write(disk, file, segment, end, 0..length)?;
     sync(disk, file, options)
 }
 
-/// Writes a range of a file that holds `bytes`; both ends are multiples of 4096.
-fn write<D: Disk + ?Sized>(disk: &mut D, file: FileId, bytes: &[u8], range: Range<usize>) -> Result<(), Error> {
+/// Writes a range of `segment` to `file`, with zeros from `end` on; both ends of the range are multiples of 4096.
+fn write<D: Disk + ?Sized>(
+    disk: &mut D,
+    file: FileId,
+    segment: &Segment,
+    end: u64,
+    range: Range<usize>,
+) -> Result<(), Error> {
     for offset in range.clone().step_by(WAL_PIECE_BYTES) {
-        let piece = &bytes[offset..range.end.min(offset + WAL_PIECE_BYTES)];
-        let mut buffer = AlignedBuffer::zeroed(piece.len());
-        buffer.copy_from_slice(piece);
+        let length = WAL_PIECE_BYTES.min(range.end - offset);
+        let buffer = segment.repaired(disk, offset as u64, length, end)?;
         disk.call(Operation::Write {
             file,
             offset: offset as u64,
