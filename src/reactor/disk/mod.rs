@@ -2,8 +2,10 @@
 //!
 //! Both open files with O_DIRECT and fall back to the page cache, with one warning, where the file system refuses it. A
 //! durable write is one with RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that (`dsync`).
-//! A failed operation is reported once and never retried; only interrupted and short transfers are continued.
+//! A failed operation is reported once and never retried; only interrupted and short transfers are continued, and
+//! what the kernel cancelled without running it goes to a helper thread (`attempt`).
 
+mod attempt;
 mod blocking;
 mod dsync;
 mod files;

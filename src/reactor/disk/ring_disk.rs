@@ -5,12 +5,13 @@
 //! completions, helpers, mailboxes and a time-out.
 
 use super::DiskOptions;
+use super::attempt::{Attempt, Next};
 use super::blocking::{self, Job, PUNCH_HOLE, Progress};
 use super::files::{FileTable, OpenFile};
 use super::pending::Pending;
 use super::workers::Workers;
 use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Completion, Disk, Operation, Outcome};
+use crate::io::disk::{Completion, Disk, FileId, Operation, Outcome};
 use crate::limits::{DISK_CONTINUATIONS, LOG_RING_ENTRIES};
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -34,7 +35,7 @@ pub enum WriteMethod {
     Thread,
 }
 
-/// `user_data` of the bell's poll. Other values are a key in `in_flight` times two, plus one for a linked sync.
+/// `user_data` of the bell's poll. Other values are a key in `in_flight` times two, plus one for a sync.
 const BELL: u64 = u64::MAX;
 
 /// The disk. It stays on the thread that made it.
@@ -44,6 +45,9 @@ pub struct RingDisk {
     bell_armed: bool,
     options: DiskOptions,
     method: WriteMethod,
+    /// The kernel has cancelled an operation for lack of a worker thread. It takes its time to give up, so from then
+    /// on only reads go through the ring.
+    lacks_workers: bool,
     files: FileTable,
     workers: Workers,
     in_flight: Slab<InFlight>,
@@ -57,16 +61,12 @@ struct InFlight {
     pending: Pending,
     /// What the ring works on; `None` while a helper does.
     transfer: Option<Transfer>,
-    /// Completions the ring still owes: two for a write with a linked sync.
-    owed: u8,
+    attempt: Attempt,
     continuations: u32,
-    /// The first error of a linked pair.
-    error: Option<io::Error>,
-    /// Bytes moved by the completion that is being waited out.
-    moved: usize,
 }
 
 struct Transfer {
+    id: FileId,
     file: Arc<OpenFile>,
     kind: Kind,
 }
@@ -102,6 +102,7 @@ impl RingDisk {
             bell_armed: false,
             options,
             method,
+            lacks_workers: false,
             files: FileTable::default(),
             workers: Workers::start(options, bell)?,
             in_flight: Slab::new(),
@@ -119,15 +120,16 @@ impl RingDisk {
     /// Sleeps until an operation completes, the bell rings or `until` has passed; not at all if something has completed
     /// or `has_work` says so. Hands everything queued to the kernel in the same system call.
     pub fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
-        self.fill_submission_queue();
+        // In this order: a completion may queue a continuation or end the bell's poll, and both must be submitted.
         self.reap();
+        self.fill_submission_queue();
         self.bell.about_to_sleep();
         self.collect_helpers();
         let sleeps = self.ready.is_empty() && !has_work();
         if sleeps {
-            ring::enter(&self.ring, Some(until));
+            self.enter(Some(until));
         } else if ring::needs_enter(&mut self.ring) {
-            ring::enter(&self.ring, None);
+            self.enter(None);
         }
         self.bell.awake();
         self.reap();
@@ -144,12 +146,22 @@ impl RingDisk {
         Some((oldest.to_string(), oldest.since))
     }
 
+    fn enter(&mut self, sleep: Option<Option<Duration>>) {
+        ring::enter(&self.ring, sleep);
+        if !self.ring.submission().is_empty() {
+            for (_, entry) in &mut self.in_flight {
+                entry.attempt.note_partial_submission();
+            }
+        }
+    }
+
     fn uses_ring(&self, operation: &Operation) -> bool {
         match operation {
+            Operation::Read { .. } => true,
+            _ if self.lacks_workers => false,
             Operation::Write { durable: true, .. } => self.method != WriteMethod::Thread,
             Operation::Sync { .. } => !self.options.no_fsync,
-            Operation::Read { .. } | Operation::Write { .. } => true,
-            Operation::Allocate { .. } | Operation::PunchHole { .. } => true,
+            Operation::Write { .. } | Operation::Allocate { .. } | Operation::PunchHole { .. } => true,
             _ => false,
         }
     }
@@ -168,7 +180,7 @@ impl RingDisk {
             if unsafe { self.ring.submission().push_multiple(&entries) }.is_err() {
                 return;
             }
-            self.in_flight[key].owed = entries.len() as u8;
+            self.in_flight[key].attempt = Attempt::new(entries.len());
             self.backlog.pop_front();
         }
     }
@@ -176,7 +188,7 @@ impl RingDisk {
     /// The submission entries for what is left of an operation: one, or two linked ones.
     fn entries_of(&mut self, key: usize) -> Vec<squeue::Entry> {
         let (method, syncs) = (self.method, !self.options.no_fsync);
-        let Some(Transfer { file, kind }) = &mut self.in_flight[key].transfer else {
+        let Some(Transfer { file, kind, .. }) = &mut self.in_flight[key].transfer else {
             unreachable!("only transfers are queued for the ring")
         };
         let fd = types::Fd(file.file.as_raw_fd());
@@ -204,7 +216,7 @@ impl RingDisk {
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
                 vec![write.rw_flags(flags).build().user_data(user_data)]
             }
-            Kind::Sync => vec![fdatasync.user_data(user_data)],
+            Kind::Sync => vec![fdatasync.user_data(user_data + 1)],
             Kind::Fallocate { mode, offset, length } => {
                 let fallocate = opcode::Fallocate::new(fd, *length).offset(*offset).mode(*mode);
                 vec![fallocate.build().user_data(user_data)]
@@ -223,24 +235,10 @@ impl RingDisk {
                 continue;
             }
             let (key, of_sync) = ((entry.user_data() / 2) as usize, entry.user_data() % 2 == 1);
-            if self.note(key, of_sync, entry.result()) {
+            if self.in_flight[key].attempt.note(of_sync, entry.result()) {
                 self.settle(key);
             }
         }
-    }
-
-    /// Takes one completion down; whether it was the last one owed.
-    fn note(&mut self, key: usize, of_sync: bool, result: i32) -> bool {
-        let entry = &mut self.in_flight[key];
-        entry.owed -= 1;
-        match u32::try_from(result) {
-            Ok(_) if of_sync => {}
-            Ok(moved) => entry.moved = moved as usize,
-            // The sync of a short or failed write is cancelled; the write says how to go on.
-            Err(_) if of_sync && result == -libc::ECANCELED => {}
-            Err(_) => entry.error = entry.error.take().or(Some(io::Error::from_raw_os_error(-result))),
-        }
-        entry.owed == 0
     }
 
     /// Everything owed has come: goes on with the rest of a transfer, or completes the operation.
@@ -248,22 +246,30 @@ impl RingDisk {
         let entry = &mut self.in_flight[key];
         entry.continuations += 1;
         let may_continue = entry.continuations < DISK_CONTINUATIONS;
-        let again = match &entry.error {
-            Some(error) => {
-                let transient = matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN));
-                transient && may_continue
-            }
-            None => false,
-        };
-        if again {
-            entry.error = None;
-            return self.backlog.push_back(key);
-        }
-        if let Some(error) = entry.error.take() {
-            return self.complete(key, |_| Err(error));
-        }
-        let (moved, Some(transfer)) = (entry.moved, &mut entry.transfer) else {
+        let Some(transfer) = &mut entry.transfer else {
             unreachable!("only transfers complete on the ring")
+        };
+        let length = match &transfer.kind {
+            Kind::Read { buffer, done, .. } | Kind::Write { buffer, done, .. } => buffer.len() - done,
+            Kind::Sync | Kind::Fallocate { .. } => 0,
+        };
+        let moved = match entry.attempt.next(length) {
+            Next::Moved(moved) => moved,
+            Next::Retry(_) if may_continue => return self.backlog.push_back(key),
+            Next::Retry(errno) | Next::Failed(errno) => {
+                return self.complete(key, |_| Err(io::Error::from_raw_os_error(errno)));
+            }
+            Next::Unordered => return self.send_to_helper(key),
+            Next::Cancelled => {
+                if !std::mem::replace(&mut self.lacks_workers, true) {
+                    tracing::warn!(
+                        operation = %entry.pending,
+                        "the kernel cancelled a disk operation, probably at a thread limit (RLIMIT_NPROC, pids.max); \
+                         writing and syncing on helper threads from now on"
+                    );
+                }
+                return self.send_to_helper(key);
+            }
         };
         let progress = match &transfer.kind {
             Kind::Read { buffer, done, .. } => blocking::after_read(*done, moved, buffer.len()),
@@ -278,6 +284,15 @@ impl RingDisk {
             (Progress::Complete(length), _) => self.complete(key, |kind| Ok(outcome_of(kind, length))),
             _ => self.complete(key, |_| Err(blocking::write_is_stuck())),
         }
+    }
+
+    /// Has a helper thread run the whole operation. Writing the same bytes again is harmless.
+    fn send_to_helper(&mut self, key: usize) {
+        let Some(Transfer { id, file, kind }) = self.in_flight[key].transfer.take() else {
+            unreachable!("only transfers complete on the ring")
+        };
+        let (operation, file) = (operation_of(id, kind), Some(file));
+        self.workers.send(key, Job { operation, file });
     }
 
     fn complete(&mut self, key: usize, outcome: impl FnOnce(Kind) -> io::Result<Outcome>) {
@@ -310,6 +325,28 @@ fn outcome_of(kind: Kind, length: usize) -> Outcome {
         Kind::Read { buffer, .. } => Outcome::Read { buffer, length },
         Kind::Write { buffer, .. } => Outcome::Written { buffer },
         Kind::Sync | Kind::Fallocate { .. } => Outcome::Done,
+    }
+}
+
+fn operation_of(file: FileId, kind: Kind) -> Operation {
+    match kind {
+        Kind::Read { offset, buffer, .. } => Operation::Read { file, offset, buffer },
+        Kind::Write {
+            offset,
+            buffer,
+            durable,
+            ..
+        } => Operation::Write {
+            file,
+            offset,
+            buffer,
+            durable,
+        },
+        Kind::Sync => Operation::Sync { file },
+        Kind::Fallocate { mode, offset, length } => match mode {
+            PUNCH_HOLE => Operation::PunchHole { file, offset, length },
+            _ => Operation::Allocate { file, offset, length },
+        },
     }
 }
 
@@ -356,19 +393,18 @@ impl Disk for RingDisk {
         let mut entry = InFlight {
             pending,
             transfer: None,
-            owed: 0,
+            attempt: Attempt::default(),
             continuations: 0,
-            error: None,
-            moved: 0,
         };
         if !self.uses_ring(&operation) {
             let key = self.in_flight.insert(entry);
             return self.workers.send(key, Job { operation, file });
         }
-        let Some(file) = file else {
+        let (Some(id), Some(file)) = (operation.file(), file) else {
             unreachable!("operations of the ring are about a file")
         };
         entry.transfer = Some(Transfer {
+            id,
             file,
             kind: kind_of(operation),
         });
@@ -376,14 +412,14 @@ impl Disk for RingDisk {
         self.backlog.push_back(key);
         self.fill_submission_queue();
         if urgent {
-            ring::enter(&self.ring, None);
+            self.enter(None);
         }
     }
 
     fn poll(&mut self, completions: &mut Vec<Completion>) {
         self.fill_submission_queue();
         if ring::needs_enter(&mut self.ring) {
-            ring::enter(&self.ring, None);
+            self.enter(None);
         }
         self.reap();
         self.collect_helpers();

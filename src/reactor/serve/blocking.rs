@@ -1,7 +1,8 @@
 //! The threads on which a serve core has calls made that block or compute: one for short calls, one for long ones, one
 //! for handshakes, one for what computes longer than these.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
+use std::io;
 use std::sync::mpsc;
 use std::thread;
 
@@ -24,6 +25,7 @@ pub(super) struct Pool {
 pub(super) struct Caller {
     name: String,
     calls: OnceCell<mpsc::Sender<Call>>,
+    has_warned: Cell<bool>,
 }
 
 impl Pool {
@@ -43,19 +45,31 @@ impl Caller {
         Caller {
             name,
             calls: OnceCell::new(),
+            has_warned: Cell::new(false),
         }
     }
 
-    /// Makes a call after those that were given before.
+    /// Makes a call after those that were given before. At a thread limit the core makes it itself: a stall is better
+    /// than the end of the member.
     pub fn call(&self, call: Call) {
-        let calls = self.calls.get_or_init(|| {
-            let (sender, calls) = mpsc::channel::<Call>();
-            let thread = thread::Builder::new().name(self.name.clone());
-            if let Err(error) = thread.spawn(move || calls.iter().for_each(|call| call())) {
-                panic!("no thread for {}: {error}", self.name);
+        match self.thread() {
+            Ok(calls) => assert!(calls.send(call).is_ok(), "{} has ended: a call panicked", self.name),
+            Err(error) => {
+                if !self.has_warned.replace(true) {
+                    tracing::warn!(thread = self.name, %error, "failed to spawn a thread; blocking the serve core");
+                }
+                call();
             }
-            sender
-        });
-        assert!(calls.send(call).is_ok(), "{} has ended: a call panicked", self.name);
+        }
+    }
+
+    fn thread(&self) -> io::Result<&mpsc::Sender<Call>> {
+        if let Some(calls) = self.calls.get() {
+            return Ok(calls);
+        }
+        let (sender, calls) = mpsc::channel::<Call>();
+        let thread = thread::Builder::new().name(self.name.clone());
+        thread.spawn(move || calls.iter().for_each(|call| call()))?;
+        Ok(self.calls.get_or_init(|| sender))
     }
 }

@@ -5,7 +5,7 @@ use super::waits;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{DiskError, OpenMode};
 use crate::limits::{DISK_CONTINUATIONS, PAGE_READS_IN_FLIGHT};
-use crate::reactor::disk::{OpenFile, Progress, after_read, open};
+use crate::reactor::disk::{OpenFile, Progress, after_read, open, read_at};
 use crate::reactor::stall;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -87,6 +87,11 @@ impl PageFileReader {
             let moved = match usize::try_from(result) {
                 Ok(moved) => moved,
                 Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => continue,
+                // The kernel could not create a worker thread, so neither can we: the core has to read itself.
+                Err(_) if -result == libc::ECANCELED => {
+                    let read = read_at(&self.file.file, offset + done as u64, &mut buffer[done..]);
+                    read.map_err(|error| self.failed(error))?
+                }
                 Err(_) => return Err(self.failed(io::Error::from_raw_os_error(-result))),
             };
             match after_read(done, moved, buffer.len()) {

@@ -34,6 +34,7 @@ mod start_failures;
 mod stored_formats;
 mod stored_reads;
 mod synced_writes;
+mod thread_limit;
 mod tls_exchange;
 mod tls_files;
 mod users;

@@ -44,12 +44,23 @@ struct Table {
 impl PassThrough {
     /// `None`, said loudly, where this process may not mount.
     pub fn mount() -> Option<PassThrough> {
+        Self::mount_with(&fuser::Config::default())
+    }
+
+    /// As `mount`, for a server that runs as another user.
+    pub fn mount_for_all_users() -> Option<PassThrough> {
+        let mut config = fuser::Config::default();
+        config.acl = fuser::SessionACL::All;
+        Self::mount_with(&config)
+    }
+
+    fn mount_with(config: &fuser::Config) -> Option<PassThrough> {
         let directory = || tempfile::tempdir().expect("a temporary directory");
         let (mounted, behind) = (directory(), directory());
         let table = Arc::new(Mutex::new(Table::default()));
         lock(&table).paths.insert(INodeNo::ROOT, behind.path().to_path_buf());
         let files = Files { table: table.clone() };
-        match fuser::spawn_mount(files, mounted.path(), &fuser::Config::default()) {
+        match fuser::spawn_mount(files, mounted.path(), config) {
             Ok(session) => Some(PassThrough {
                 _session: session,
                 mounted,

@@ -18,6 +18,9 @@ const BELL: u64 = 1 << 62;
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
     bells: Vec<Bell>,
+    /// A bell's poll has completed since the bells were armed. Entering to make room in a full submission queue can
+    /// consume that completion, and nothing else would end the sleep that follows.
+    was_rung: bool,
 }
 
 struct Bell {
@@ -30,8 +33,11 @@ impl Ring {
     pub fn new() -> io::Result<Ring> {
         let ring = ring::build(SERVE_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
-        let bells = Vec::new();
-        Ok(Ring { ring, bells })
+        Ok(Ring {
+            ring,
+            bells: Vec::new(),
+            was_rung: false,
+        })
     }
 
     pub fn listen(&mut self, bell: &Doorbell) {
@@ -40,6 +46,7 @@ impl Ring {
     }
 
     pub fn about_to_sleep(&mut self) -> bool {
+        self.was_rung = false;
         for (number, Bell { bell, is_polled }) in self.bells.iter_mut().enumerate() {
             bell.about_to_sleep();
             if !*is_polled {
@@ -88,6 +95,7 @@ impl Ring {
     }
 
     pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(Done)) {
+        let sleep = sleep.filter(|_| !std::mem::take(&mut self.was_rung));
         if sleep.is_some() || ring::needs_enter(&mut self.ring) {
             ring::enter(&self.ring, sleep);
         }
@@ -97,6 +105,7 @@ impl Ring {
                 continue;
             }
             if data & BELL != 0 {
+                self.was_rung = true;
                 self.bells[(data & !BELL) as usize].is_polled &= cqueue::more(completion.flags());
                 continue;
             }

@@ -1,0 +1,132 @@
+//! One submission of a disk operation to the ring, and what its completion codes mean.
+//!
+//! | result | of a read, write or fallocate | of an fdatasync, alone or linked to a write |
+//! |---|---|---|
+//! | `ECANCELED` | never ran: a helper thread runs it | the same; after a short or failed write the write decides |
+//! | `EINTR` | submitted again | submitted again, with its write |
+//! | `EAGAIN` | submitted again | failure: it may be a writeback error, which a second sync would hide |
+//! | other errors | failure | failure |
+//!
+//! The kernel cancels what needs an io-wq worker when it can't create one (`RLIMIT_NPROC`, `pids.max`).
+
+/// The completions of one submission.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Attempt {
+    /// Completions that the ring still owes: two for a write with a linked sync.
+    owed: u8,
+    /// The result of the read, write or fallocate, if there is one.
+    transfer: Option<i32>,
+    /// The result of the fdatasync, if there is one.
+    sync: Option<i32>,
+    is_linked: bool,
+    /// The kernel may have taken write and sync in separate system calls, which breaks their link.
+    may_be_unlinked: bool,
+}
+
+/// What to do after an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// So many bytes were moved. If they are all that were asked for, they are also synced as asked.
+    Moved(usize),
+    /// Submit it again; the errno counts if that happens too often.
+    Retry(i32),
+    /// The kernel did not run it, or its sync.
+    Cancelled,
+    /// The sync may have run before the write.
+    Unordered,
+    /// It failed with this errno.
+    Failed(i32),
+}
+
+impl Attempt {
+    pub(super) fn new(entries: usize) -> Attempt {
+        Attempt {
+            owed: entries as u8,
+            is_linked: entries > 1,
+            ..Attempt::default()
+        }
+    }
+
+    /// The kernel took only a part of the submission queue.
+    pub(super) fn note_partial_submission(&mut self) {
+        self.may_be_unlinked = self.is_linked;
+    }
+
+    /// Records a completion; returns whether it was the last one owed.
+    pub(super) fn note(&mut self, of_sync: bool, result: i32) -> bool {
+        *(if of_sync { &mut self.sync } else { &mut self.transfer }) = Some(result);
+        self.owed -= 1;
+        self.owed == 0
+    }
+
+    /// `length` is the number of bytes that the attempt was to move.
+    pub(super) fn next(&self, length: usize) -> Next {
+        let sync_errno = self.sync.filter(|result| *result < 0).map(|result| -result);
+        if let Some(errno) = sync_errno.filter(|errno| !matches!(*errno, libc::ECANCELED | libc::EINTR)) {
+            return Next::Failed(errno);
+        }
+        let result = self.transfer.unwrap_or(0);
+        let Ok(moved) = usize::try_from(result) else {
+            return match -result {
+                libc::ECANCELED => Next::Cancelled,
+                errno @ (libc::EINTR | libc::EAGAIN) => Next::Retry(errno),
+                errno => Next::Failed(errno),
+            };
+        };
+        match sync_errno {
+            // The rest is written with another sync, which covers these bytes too.
+            _ if moved < length => Next::Moved(moved),
+            Some(libc::ECANCELED) => Next::Cancelled,
+            Some(errno) => Next::Retry(errno),
+            None if self.may_be_unlinked => Next::Unordered,
+            None => Next::Moved(moved),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use libc::{EAGAIN, ECANCELED, EINTR, EIO, ENOSPC};
+
+    const LENGTH: i32 = 8192;
+
+    fn linked(write: i32, sync: i32) -> Attempt {
+        let mut attempt = Attempt::new(2);
+        assert!(!attempt.note(false, write) && attempt.note(true, sync));
+        attempt
+    }
+
+    #[test]
+    fn full_write_completes_only_with_a_successful_sync() {
+        let next = |attempt: Attempt| attempt.next(LENGTH as usize);
+        assert_eq!(next(linked(LENGTH, 0)), Next::Moved(LENGTH as usize));
+        for errno in 1..200 {
+            let expected = match errno {
+                ECANCELED => Next::Cancelled,
+                EINTR => Next::Retry(EINTR),
+                _ => Next::Failed(errno),
+            };
+            assert_eq!(next(linked(LENGTH, -errno)), expected);
+            let mut alone = Attempt::new(1);
+            alone.note(true, -errno);
+            assert_eq!(alone.next(0), expected);
+        }
+        let mut split = linked(LENGTH, 0);
+        split.note_partial_submission();
+        assert_eq!(next(split), Next::Unordered);
+    }
+
+    #[test]
+    fn short_or_failed_write_decides_over_its_cancelled_sync() {
+        for (write, expected) in [
+            (4096, Next::Moved(4096)),
+            (-ENOSPC, Next::Failed(ENOSPC)),
+            (-EAGAIN, Next::Retry(EAGAIN)),
+            (-ECANCELED, Next::Cancelled),
+        ] {
+            assert_eq!(linked(write, -ECANCELED).next(LENGTH as usize), expected);
+            assert_eq!(linked(write, -EIO).next(LENGTH as usize), Next::Failed(EIO));
+        }
+    }
+}

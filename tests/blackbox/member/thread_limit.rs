@@ -1,0 +1,139 @@
+//! At a thread limit the kernel can't create io_uring's workers and cancels what needs one. Writes are still synced
+//! before they are acknowledged, and the member goes on.
+
+use crate::support::grpc::Channel;
+use crate::support::pass_through::PassThrough;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd, skipped, users};
+use ringd::proto::etcdserverpb as pb;
+use ringd::reactor::roles::CpuSet;
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const PUTS: usize = 20;
+/// Root is exempt from RLIMIT_NPROC, so the server runs as this user.
+const USER: &str = "--reuid=65534";
+/// Idle workers exit after 5 s; kernels before 6.3 keep the last one.
+const WORKERS_GONE: Duration = Duration::from_secs(25);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A server that is killed when this is dropped.
+struct Limited(Child);
+
+impl Drop for Limited {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A command of the other user that can still reach the test's files.
+fn as_user() -> Command {
+    let mut command = Command::new("setpriv");
+    command.args([USER, "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]);
+    command.args(["--pdeathsig=KILL", "--"]);
+    command
+}
+
+fn eventually(bound: Duration, condition: impl Fn() -> bool) -> bool {
+    let began = Instant::now();
+    while !condition() {
+        if began.elapsed() > bound {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(250));
+    }
+    true
+}
+
+/// The thread IDs of the process's kernel workers.
+fn workers(process: u32) -> Vec<OsString> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).expect("the process runs");
+    let is_worker =
+        |thread: &fs::DirEntry| fs::read(thread.path().join("comm")).is_ok_and(|name| name.starts_with(b"iou-wrk"));
+    let workers = threads.flatten().filter(is_worker);
+    workers.map(|thread| thread.file_name()).collect()
+}
+
+/// The last idle worker exits only if it wakes on a CPU outside its ring's mask, which is the first CPU here.
+fn evict_workers(process: u32) -> bool {
+    let cpus = CpuSet::of_this_thread().expect("a mask").cpus();
+    let last = cpus.last().expect("a CPU").to_string();
+    let workers = workers(process);
+    for worker in &workers {
+        // It may have exited meanwhile.
+        let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
+    }
+    workers.is_empty()
+}
+
+/// Starts `server`, waits until it has no kernel worker, and forbids new threads.
+fn start_limited(server: &Server, log: &Path) -> Option<Limited> {
+    if !as_user().arg("true").status().is_ok_and(|status| status.success()) {
+        skipped("running a server as another user");
+        return None;
+    }
+    let (plain, mut command) = (server.command(Program::Ringd), as_user());
+    command.arg(plain.get_program()).args(plain.get_args());
+    command.stdin(Stdio::null()).stdout(Stdio::null());
+    command.stderr(fs::File::create(log).expect("a log file"));
+    let limited = Limited(command.spawn().expect("a process"));
+    let log = || fs::read_to_string(log).expect("the log");
+    let is_healthy = || server.http_get("/health").is_ok_and(|body| body.contains("\"true\""));
+    assert!(eventually(PATIENCE, is_healthy), "{}", log());
+    let process = limited.0.id();
+    if log().contains("instead of io_uring") || !eventually(WORKERS_GONE, || evict_workers(process)) {
+        skipped("a ring without kernel workers");
+        return None;
+    }
+    let mut prlimit = as_user();
+    prlimit.args(["prlimit", "--nproc=1", &format!("--pid={process}")]);
+    assert!(prlimit.status().expect("prlimit runs").success());
+    Some(limited)
+}
+
+fn puts_succeed(parent: &Path, after_each: impl Fn()) {
+    let directory = tempfile::tempdir_in(parent).expect("a temporary directory");
+    let wal = format!("--wal-dir={}", directory.path().join("wal").display());
+    let server = Server::prepare(Program::Ringd, &["--wal-writer=ring-linked", "--io-driver=auto", &wal]);
+    let log = server.data_directory().with_file_name("limited.log");
+    let Some(limited) = start_limited(&server, &log) else {
+        return;
+    };
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        for key in 0..PUTS {
+            let put = etcd::put(format!("key/{key}"), b"value");
+            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            after_each();
+        }
+        // Hashing a password needs a thread of the serve core's that is not started yet.
+        let user = users::user("ann", "ann");
+        let added = channel.call::<pb::AuthUserAddResponse>(etcd::USER_ADD, &user).await;
+        added.expect("a user");
+    });
+    let log = fs::read_to_string(log).expect("the log");
+    // A checkpoint may have created a worker just before the limit was set.
+    let noticed = log.matches("the kernel cancelled a disk operation").count();
+    assert!(noticed == 1 || !workers(limited.0.id()).is_empty(), "{log}");
+}
+
+/// With direct I/O the write needs no worker and succeeds; only its linked sync is cancelled.
+#[test]
+fn cancelled_linked_sync_is_noticed() {
+    puts_succeed(&std::env::temp_dir(), || {});
+}
+
+#[test]
+fn writes_are_synced_when_the_kernel_cancels_them() {
+    let Some(files) = PassThrough::mount_for_all_users() else {
+        return;
+    };
+    puts_succeed(files.path(), || {
+        let unsynced = files.unsynced();
+        assert!(!unsynced.iter().any(|name| name.ends_with(".wal")), "{unsynced:?}");
+    });
+}
