@@ -49,6 +49,7 @@ pub struct Flags {
 
 /// The directory. No server starts on it while this lives.
 pub struct Directory {
+    pub data: PathBuf,
     pub page_file: PathBuf,
     pub wal: PathBuf,
     _locks: Vec<File>,
@@ -68,6 +69,7 @@ impl Directory {
             locks.push(lock(&wal, wanted, timeout)?);
         }
         Ok(Directory {
+            data: data.clone(),
             page_file,
             wal,
             _locks: locks,

@@ -13,6 +13,7 @@ mod dump_logs;
 mod hashkv;
 mod log;
 mod output;
+mod page_file;
 mod place;
 mod progress;
 mod restore;
@@ -120,7 +121,7 @@ fn code_of(error: &clap::Error) -> u8 {
 fn run(line: &CommandLine) -> Result<(), Box<dyn Error>> {
     match &line.command {
         Command::Snapshot(Snapshot::Status(arguments)) => status::run(arguments, line.write_out, line.timeout),
-        Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(arguments),
+        Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(arguments, line.timeout),
         Command::Hashkv(arguments) => hashkv::run(arguments, line.write_out, line.timeout),
         Command::Defrag(arguments) => defrag::run(arguments, line.timeout),
         Command::Verify(arguments) => verify::run(arguments, line.timeout),

@@ -3,7 +3,7 @@
 use crate::disk::Watched;
 use crate::place::{Found, Making, PlaceError, look, make_directory};
 use crate::progress::Progress;
-use crate::{BadFlags, backup};
+use crate::{BadFlags, backup, page_file};
 use clap::ArgAction;
 use ringd::config::cluster::InitialCluster;
 use ringd::config::{ConfigError, values};
@@ -12,10 +12,11 @@ use ringd::state::members::{Member, founders};
 use std::error::Error;
 use std::io;
 use std::path::{PathBuf, absolute};
+use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The backup: of ringd or etcd 3.5 to 3.7, by `etcdctl snapshot save`
+    /// A backup of ringd or etcd 3.5 to 3.7 by `etcdctl snapshot save`, or ringd's page file, member/snap/db.ringd
     #[arg(value_name = "FILE")]
     backup: PathBuf,
     /// The directory to make; NAME.etcd if not given
@@ -52,7 +53,7 @@ pub struct Arguments {
     initial_memory_map_size: Option<u64>,
 }
 
-pub fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
+pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
     if (arguments.bump_revision > 0) != arguments.mark_compacted {
         let problem = "--mark-compacted required if --bump-revision > 0, and of no use without it";
         return Err(BadFlags(problem.to_string()).into());
@@ -61,7 +62,9 @@ pub fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         .map_err(|_| BadFlags("--bump-revision: no revision is as high".to_string()))?;
     let (founders, member_id) = cluster(arguments)?;
     let target = Target::begin(arguments)?;
-    if !arguments.skip_hash_check {
+    let page_file = page_file::open(&arguments.backup, timeout)?;
+    // A page file has no hash at its end; each of its pages has a checksum.
+    if page_file.is_none() && !arguments.skip_hash_check {
         backup::demand_hash(&arguments.backup)?;
     }
     let backup = Backup {
@@ -72,9 +75,14 @@ pub fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         member_id,
         raise_revision,
     };
-    let mut disk = Watched::open(Progress::reading("restoring", &backup.database))?;
-    let restored = restore(&mut disk, &backup, |_| {})?;
-    drop(disk);
+    let is_page_file = page_file.is_some();
+    let restored = match page_file {
+        Some(page_file) => page_file::restore(page_file, &backup)?,
+        None => {
+            let mut disk = Watched::open(Progress::reading("restoring", &backup.database))?;
+            restore(&mut disk, &backup, |_| {})?
+        }
+    };
     let data = target.finish()?;
     eprintln!(
         "restored {} to {}: revision {}, {} records; member {member_id:x}",
@@ -83,6 +91,13 @@ pub fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         restored.fields.revision,
         restored.records
     );
+    if is_page_file {
+        let revision = restored.fields.revision - raise_revision;
+        eprintln!(
+            "recovered revision {revision}, the last checkpoint in the page file; later writes were only in the WAL \
+             and are not included"
+        );
+    }
     Ok(())
 }
 

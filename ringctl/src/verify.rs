@@ -4,8 +4,9 @@ use crate::directory::{self, Directory, Use};
 use crate::disk::ReadOnly;
 use crate::progress::Progress;
 use crate::{log, output};
-use ringd::io::damage::REMEDY;
+use ringd::io::damage::WAL_REMEDY;
 use ringd::limits::pages::OPERATIONS;
+use ringd::log_core::boot::directory::open_tracker;
 use ringd::log_core::boot::{Applied, check_state};
 use ringd::pages::{Options, PageStore};
 use ringd::wal::Recovered;
@@ -31,16 +32,18 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     if let Ok((text, _)) = &pages {
         output::print(&format!("{page_file}: {text}\n"))?;
     }
-    if let Ok(log) = &log {
+    let tracked = open_tracker(&mut ReadOnly::open()?, &directory.data, &directory.wal);
+    if let (Ok(log), Ok(_)) = (&log, &tracked) {
         output::print(&format!("{wal}: {}\n", describe(log)))?;
     }
-    let problems: Vec<String> = match (&pages, &log) {
+    let mut problems: Vec<String> = match (&pages, &log) {
         (Ok((_, applied)), Ok(log)) => fits(applied, log).into_iter().collect(),
         (pages, log) => {
             let problems = [pages.as_ref().err(), log.as_ref().err()];
             problems.into_iter().flatten().map(ToString::to_string).collect()
         }
     };
+    problems.extend(tracked.err().map(|error| error.to_string()));
     match problems.is_empty() {
         true => Ok(()),
         false => Err(Damaged(problems.join("\nError: ")).into()),
@@ -76,7 +79,7 @@ fn fits(held: &Applied, log: &Recovered) -> Option<String> {
         () if after > applied => format!("the log begins behind entry {after}, the page file ends at {applied}"),
         () => return None,
     };
-    Some(format!("{problem}; {REMEDY}"))
+    Some(format!("{problem}; {WAL_REMEDY}"))
 }
 
 /// Checks the page file: its pages, and that its records and rows make a state. Tells what is in it, and what its log

@@ -1,7 +1,7 @@
 //! What a replica starts from, and why it can't.
 
 use super::position::Position;
-use crate::io::damage::REMEDY;
+use crate::io::damage::WAL_REMEDY;
 use crate::io::disk::Disk;
 use crate::wal;
 use bytes::Bytes;
@@ -116,7 +116,7 @@ pub enum ReplicaError {
     #[error(
         "the write-ahead log ends at entry {last}, before entry {applied} that the page store holds: the end of it was \
          lost; {}",
-        REMEDY
+        WAL_REMEDY
     )]
     LogTooShort {
         /// The log's last entry.

@@ -1,6 +1,6 @@
 //! What can be wrong with a log, or with the disk under it.
 
-use crate::io::damage::REMEDY;
+use crate::io::damage::WAL_REMEDY;
 use crate::io::disk::DiskError;
 use std::fmt;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ impl fmt::Display for Error {
             Error::Corrupt { path, offset, reason } => write!(
                 formatter,
                 "log: {} is damaged at offset {offset}: {reason}; what follows had been acknowledged, so the start is \
-                 refused: {REMEDY}",
+                 refused: {WAL_REMEDY}",
                 path.display()
             ),
             Error::Missing { directory } => write!(formatter, "log: no segment in {}", directory.display()),
@@ -58,7 +58,8 @@ impl fmt::Display for Error {
                 first_index,
             } => write!(
                 formatter,
-                "log: entries after {after} are needed, but {} begins at {first_index}; a segment is missing: {REMEDY}",
+                "log: entries after {after} are needed, but {} begins at {first_index}; a segment is missing: \
+                 {WAL_REMEDY}",
                 directory.display()
             ),
         }

@@ -10,12 +10,14 @@ mod ahead;
 mod error;
 mod frame;
 mod housekeeping;
+mod payload;
 mod readback;
 mod record;
 mod recovery;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod tracker;
 mod writer;
 
 pub use error::Error;
@@ -24,6 +26,7 @@ pub use record::{ConfState, Entry, HardState, Malformed, Metadata, Snapshot};
 pub use recovery::repair::Repair;
 pub use recovery::{Recovered, create, exists, recover, recover_whole};
 pub use segment::SegmentName;
+pub use tracker::{Tracker, TrackerError};
 pub use writer::{Persisted, Ticket, Writer};
 
 use crate::limits;

@@ -4,7 +4,8 @@
 //! a bound; so the batch grows with the device's latency and a lone append never waits. A batch is one durable write,
 //! aligned to blocks, that begins with the block the log ended in and opens with a mark. When a batch would not fit
 //! into the segment, the log goes on in the one prepared ahead: its head is written durably, it gets its name, the
-//! directory is synced, and only then is the batch written; all of the old segment is durable by then.
+//! directory is synced, the [`Tracker`] records it, and only then is the batch written; all of the old segment is
+//! durable by then.
 //!
 //! The caller routes completions by token to [`Writer::completed`] and calls `submit` again afterwards, and at
 //! [`Writer::deadline`]. An error of `completed` is the end: nothing is known about what is durable, nothing is ever
@@ -13,10 +14,11 @@
 use super::ahead::Ahead;
 use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey};
 use super::housekeeping::Housekeeping;
+use super::payload::Payload;
 use super::readback::{Positions, ReadBack};
-use super::record::{Entry, HardState, Metadata, RecordKind, Snapshot};
+use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::segment::{Live, Place, SegmentName, write_head};
-use super::{Error, Options, TOKENS};
+use super::{Error, Options, TOKENS, Tracker};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, Operation, Outcome};
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
@@ -48,12 +50,6 @@ struct Item {
     ticket: Option<Ticket>,
 }
 
-enum Payload {
-    Entry(Entry),
-    State(HardState),
-    Snapshot(Snapshot),
-}
-
 /// What the log itself has in flight.
 enum Flight {
     Idle,
@@ -69,6 +65,8 @@ enum Flight {
         temporary: PathBuf,
         next: Box<Live>,
     },
+    /// An operation of the tracker.
+    Tracking,
     Failed,
 }
 
@@ -108,6 +106,7 @@ pub struct Writer {
     spare_tail: Vec<u8>,
     ahead: Ahead,
     housekeeping: Housekeeping,
+    tracker: Option<Tracker>,
 }
 
 impl Writer {
@@ -146,7 +145,13 @@ impl Writer {
             positions: Positions::default(),
             spare: None,
             spare_tail: Vec::new(),
+            tracker: None,
         }
+    }
+
+    /// From now on no batch is written to a segment before `tracker` has recorded that segment.
+    pub fn track(&mut self, tracker: Tracker) {
+        self.tracker = Some(tracker);
     }
 
     /// Gathers entries and, behind them, a hard state. The entries follow each other; the first may lie at or below the
@@ -351,6 +356,12 @@ impl Writer {
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
+        if let (Flight::Idle, Some(tracker)) = (&self.flight, &mut self.tracker)
+            && let Some(operation) = tracker.next_operation(&self.live)
+        {
+            self.flight = Flight::Tracking;
+            return disk.submit(self.options.tokens.start, operation);
+        }
         match &self.flight {
             Flight::Idle if self.queue.is_empty() => {}
             Flight::Idle => {
@@ -363,7 +374,7 @@ impl Writer {
             Flight::Rotation {
                 step, submitted: false, ..
             } => self.submit_rotation_step(disk, *step),
-            Flight::Rotation { .. } | Flight::Batch { .. } | Flight::Failed => {}
+            Flight::Rotation { .. } | Flight::Batch { .. } | Flight::Tracking | Flight::Failed => {}
         }
     }
 
@@ -530,6 +541,13 @@ impl Writer {
                 self.flight = self.after_rotation_step(step, temporary, next);
                 Ok(None)
             }
+            Flight::Tracking => {
+                if let Some(tracker) = &mut self.tracker {
+                    tracker.completed(result)?;
+                }
+                self.flight = Flight::Idle;
+                Ok(None)
+            }
             Flight::Failed => Ok(None),
             Flight::Idle => unreachable!("a completion although nothing was in flight"),
         }
@@ -558,39 +576,3 @@ impl Writer {
 
 /// The most bytes of a mark's frame.
 const MARK_BYTES_MAX: usize = FRAME_OVERHEAD_MAX + 5;
-/// The most bytes of three numbers as fields: all of a hard state, and of an entry but its payload.
-const THREE_NUMBERS_MAX: usize = 3 * 11;
-
-impl Payload {
-    /// The most bytes its frame can be.
-    fn bytes_max(&self) -> usize {
-        FRAME_OVERHEAD_MAX
-            + match self {
-                Payload::Entry(entry) => THREE_NUMBERS_MAX + 11 + entry.data.len(),
-                Payload::State(_) => THREE_NUMBERS_MAX,
-                Payload::Snapshot(snapshot) => {
-                    let mut data = Vec::new();
-                    snapshot.encode(&mut data);
-                    data.len()
-                }
-            }
-    }
-
-    fn write(&self, frames: &mut FrameWriter<'_>, scratch: &mut Vec<u8>) {
-        scratch.clear();
-        match self {
-            Payload::Entry(entry) => {
-                entry.encode_head(scratch);
-                frames.put(RecordKind::Entry, scratch, &entry.data);
-            }
-            Payload::State(state) => {
-                state.encode(scratch);
-                frames.put(RecordKind::State, scratch, &[]);
-            }
-            Payload::Snapshot(snapshot) => {
-                snapshot.encode(scratch);
-                frames.put(RecordKind::Snapshot, scratch, &[]);
-            }
-        }
-    }
-}

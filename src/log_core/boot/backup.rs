@@ -11,7 +11,7 @@ use crate::consensus::replica::{Applied, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::limits::pages::OPERATIONS;
 use crate::pages::{Options, StateFields};
-use crate::state::backend::{Import, ImportError, ImportProgress, Imported};
+use crate::state::backend::{Import, ImportError, ImportProgress, Imported, StoreBuilder};
 use crate::state::identity::cluster_id;
 use crate::state::members::Member;
 use crate::wal;
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// What a member's directory is made of.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The backup: etcd's database file.
+    /// The backup: etcd's database file, or the file that the pairs of [`Restore`] come from.
     pub database: PathBuf,
     /// What becomes `member` in the data directory. The directory around it exists.
     pub directory: PathBuf,
@@ -52,14 +52,8 @@ pub enum BackupError {
 /// Makes the directory, durable when this returns, and tells how many records were taken over on the way. After an
 /// error it is of no use.
 pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(u64)) -> Result<Imported, BackupError> {
-    let snap = backup.directory.join("snap");
-    for directory in [&backup.directory, &snap] {
-        let path = directory.clone();
-        disk.call(Operation::CreateDirectory { path })?;
-    }
-    make_guard(disk, &snap)?;
-    let options = Options::new(0..OPERATIONS as u64);
-    let mut import = Import::new(disk, &backup.database, &snap.join(PAGE_FILE), options)?;
+    let pages = make_directories(disk, backup)?;
+    let mut import = Import::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
     import.found_cluster(&backup.founders, backup.raise_revision)?;
     let imported = loop {
         match import.step(disk)? {
@@ -67,8 +61,51 @@ pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(
             ImportProgress::Done(imported) => break imported,
         }
     };
+    complete(disk, backup, imported)
+}
+
+/// As [`restore`], of pairs that the caller reads: those of a page file whose WAL is lost.
+pub struct Restore<'a, D> {
+    disk: &'a mut D,
+    backup: &'a Backup,
+    builder: StoreBuilder,
+}
+
+impl<'a, D: Disk> Restore<'a, D> {
+    /// Makes the directory with an empty page file.
+    pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
+        let pages = make_directories(disk, backup)?;
+        let mut builder = StoreBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
+        builder.found_cluster(&backup.founders, backup.raise_revision)?;
+        Ok(Restore { disk, backup, builder })
+    }
+
+    /// See [`StoreBuilder::put`].
+    pub fn put(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), BackupError> {
+        Ok(self.builder.put(self.disk, bucket, key, value)?)
+    }
+
+    /// Completes the directory, durable when this returns.
+    pub fn finish(mut self) -> Result<Imported, BackupError> {
+        let imported = self.builder.finish(self.disk)?;
+        complete(self.disk, self.backup, imported)
+    }
+}
+
+/// Returns the path of the page file.
+fn make_directories<D: Disk>(disk: &mut D, backup: &Backup) -> Result<PathBuf, DiskError> {
+    let snap = backup.directory.join("snap");
+    for directory in [&backup.directory, &snap] {
+        let path = directory.clone();
+        disk.call(Operation::CreateDirectory { path })?;
+    }
+    make_guard(disk, &snap)?;
+    Ok(snap.join(PAGE_FILE))
+}
+
+fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: Imported) -> Result<Imported, BackupError> {
     found_log(disk, backup, &imported.fields)?;
-    for path in [snap, backup.directory.clone()] {
+    for path in [backup.directory.join("snap"), backup.directory.clone()] {
         disk.call(Operation::SyncDirectory { path })?;
     }
     Ok(imported)

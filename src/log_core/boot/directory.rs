@@ -31,6 +31,18 @@ instead of beginning with an empty store. Do not remove it.
 /// Its length: two pages of bbolt, whose first look then is at their contents and not at their number.
 const GUARD_BYTES: usize = 8192;
 
+/// Checks that the WAL reaches the last segment that the member wrote to. Changes nothing.
+pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wal::Tracker, BootError> {
+    let snap = data.join("member").join("snap");
+    wal::Tracker::open(disk, &snap, wal).map_err(|error| match error {
+        wal::TrackerError::Disk(error) => error.into(),
+        lost => BootError::WalLost {
+            problem: lost.to_string(),
+            pages: snap.join(PAGE_FILE),
+        },
+    })
+}
+
 /// Opens the page store, making directory, guard and page file where there is nothing yet.
 pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore, BootError> {
     let member = boot.data_directory.join("member");
@@ -65,7 +77,12 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore
     log_warnings(&mut store);
     let applied = store.root().fields().applied_index;
     if !found.log && applied > 0 {
-        return Err(BootError::PagesWithoutLog { wal, pages, applied });
+        // A directory of an older release, or a restored one that was never started: there is no tracker file.
+        let problem = format!(
+            "the WAL is missing: {} has no segment, but the page file holds data up to entry {applied}",
+            wal.display()
+        );
+        return Err(BootError::WalLost { problem, pages });
     }
     Ok(store)
 }
@@ -100,7 +117,8 @@ impl Found {
     }
 }
 
-fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
+/// Whether a file is the guard, and so no database.
+pub fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
     let (file, _) = disk.open(path, OpenMode::ReadOnly)?;
     let read = disk.read(file, 0, crate::io::buffer::ALIGNMENT);
     disk.call(Operation::Close { file })?;

@@ -24,7 +24,7 @@ use crate::state::RestoreError;
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::state::version;
-use directory::open_pages;
+use directory::{open_pages, open_tracker};
 use restore::restore;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -103,19 +103,18 @@ pub enum BootError {
         /// The page file.
         pages: PathBuf,
     },
-    /// There is a page file with data but no log.
+    /// The WAL, or its end, is not there.
     #[error(
-        "{pages} holds data up to entry {applied} but {wal} has no write-ahead log: --wal-dir is wrong, or the log was \
-         lost; then {}",
-        REMEDY
+        "{problem}; refusing to start without acknowledged writes. Check --wal-dir and that its volume is mounted. If \
+         the WAL is lost: for a member of a cluster, remove it (`etcdctl member remove`), add it again (`etcdctl \
+         member add`) and start it with an empty directory; for a single member, restore a backup, or recover the \
+         last checkpoint with `ringctl snapshot restore {pages} --data-dir NEW-DIR`"
     )]
-    PagesWithoutLog {
-        /// The log's directory.
-        wal: PathBuf,
+    WalLost {
+        /// What is missing.
+        problem: String,
         /// The page file.
         pages: PathBuf,
-        /// The page file's applied index.
-        applied: u64,
     },
     /// The page store.
     #[error(transparent)]
@@ -142,6 +141,7 @@ pub enum BootError {
 /// Starts a log core. A sole voter leads when this returns, has applied an entry of its own term and has published
 /// itself; any other has applied what it knows to be committed, and does the rest as it goes on.
 pub fn start<D: Disk>(disk: &mut D, boot: Boot, now: impl Fn() -> Duration) -> Result<LogCore, BootError> {
+    let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
     let store = open_pages(disk, &boot)?;
     let began = Instant::now();
@@ -158,7 +158,8 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, now: impl Fn() -> Duration) -> R
     }
     let applied = applied(store.root(), store.path())?;
     let founders: Vec<Founder> = boot.founders.iter().map(founder).collect();
-    let (replica, repair) = Replica::start(disk, &boot.wal_directory, boot.replica.clone(), &applied, &founders)?;
+    let (mut replica, repair) = Replica::start(disk, &boot.wal_directory, boot.replica.clone(), &applied, &founders)?;
+    replica.wal().track(tracker);
     if let Some(repair) = repair {
         tracing::warn!(
             file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,

@@ -101,14 +101,20 @@ pub struct Imported {
 
 /// An import under way.
 pub struct Import {
-    name: String,
     file: bbolt::File,
     source: DiskFile,
-    store: PageStore,
     /// The buckets not read yet.
     buckets: std::vec::IntoIter<(Vec<u8>, Bucket)>,
     /// The bucket that is being read.
     current: Option<(Vec<u8>, Cursor)>,
+    builder: StoreBuilder,
+}
+
+/// Builds a page file from etcd's pairs, wherever they are read from.
+pub struct StoreBuilder {
+    /// The file that the pairs come from, for errors.
+    name: String,
+    store: PageStore,
     found: Found,
     batch: Batch,
 }
@@ -145,15 +151,12 @@ impl Import {
         let (file, length) = disk.open(database, OpenMode::ReadOnly)?;
         let mut source = DiskFile::new(file, length);
         match Import::open(disk, &mut source, database, pages, options) {
-            Ok((name, file, store, buckets)) => Ok(Import {
-                name,
+            Ok((file, builder, buckets)) => Ok(Import {
                 file,
                 source,
-                store,
                 buckets: buckets.into_iter(),
                 current: None,
-                found: Found::default(),
-                batch: Batch::default(),
+                builder,
             }),
             Err(error) => {
                 disk.call(Operation::Close { file })?;
@@ -169,7 +172,7 @@ impl Import {
         database: &Path,
         pages: &Path,
         options: Options,
-    ) -> Result<(String, bbolt::File, PageStore, Vec<(Vec<u8>, Bucket)>), ImportError> {
+    ) -> Result<(bbolt::File, StoreBuilder, Vec<(Vec<u8>, Bucket)>), ImportError> {
         let name = database.display().to_string();
         let file = bbolt::File::open(&mut source.on(disk), &name)?;
         let mut cursor = file.cursor(&file.root());
@@ -191,11 +194,80 @@ impl Import {
             .collect();
         // What may make it unreadable comes first, the long part last.
         buckets.sort_by_key(|(name, _)| (name == names::KEY, name != names::META));
-        let store = PageStore::create(disk, pages, options)?;
-        Ok((name, file, store, buckets))
+        Ok((file, StoreBuilder::new(disk, database, pages, options)?, buckets))
     }
 
-    /// Makes it the store of a new cluster, before the first step: with these members, whose changes are the log's
+    /// See [`StoreBuilder::found_cluster`].
+    pub fn found_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
+        self.builder.found_cluster(members, raise)
+    }
+
+    /// Takes over a batch. After [`ImportProgress::Done`], and after an error, nothing more is to be done with it.
+    pub fn step(&mut self, disk: &mut dyn Disk) -> Result<ImportProgress, ImportError> {
+        while !self.builder.is_full() {
+            if !self.read(disk)? {
+                let imported = self.builder.finish(disk)?;
+                let file = self.source.file();
+                disk.call(Operation::Close { file })?;
+                return Ok(ImportProgress::Done(imported));
+            }
+        }
+        self.builder.flush(disk)?;
+        Ok(ImportProgress::More(self.builder.found.records))
+    }
+
+    /// Gives up: closes both files and removes the page file.
+    pub fn abandon(self, disk: &mut dyn Disk) -> Result<(), DiskError> {
+        let store = &self.builder.store;
+        for file in [self.source.file(), store.file()] {
+            disk.call(Operation::Close { file })?;
+        }
+        let path = store.path().to_path_buf();
+        disk.call(Operation::Remove { path }).map(|_| ())
+    }
+
+    /// The database file, and where the page file is made.
+    pub fn paths(&self) -> (&str, &Path) {
+        (&self.builder.name, self.builder.store.path())
+    }
+
+    /// Takes over the next pair. Whether there was one.
+    fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, ImportError> {
+        loop {
+            let Some((bucket, cursor)) = &mut self.current else {
+                let Some((name, bucket)) = self.buckets.next() else {
+                    return Ok(false);
+                };
+                self.current = Some((name, self.file.cursor(&bucket)));
+                continue;
+            };
+            let Some(element) = cursor.next(&mut self.source.on(disk))? else {
+                self.current = None;
+                continue;
+            };
+            let builder = &mut self.builder;
+            let taken = match element.content {
+                Content::Bucket(_) => Err("a bucket inside of a bucket"),
+                Content::Value(value) => builder.batch.take(&mut builder.found, bucket, element.key, value),
+            };
+            taken.map_err(|reason| builder.bad_pair(bucket, element.key, reason))?;
+            return Ok(true);
+        }
+    }
+}
+
+impl StoreBuilder {
+    /// Makes an empty page file, over one that may lie there, for the pairs of the file `source`.
+    pub fn new(disk: &mut dyn Disk, source: &Path, pages: &Path, options: Options) -> Result<Self, ImportError> {
+        Ok(StoreBuilder {
+            name: source.display().to_string(),
+            store: PageStore::create(disk, pages, options)?,
+            found: Found::default(),
+            batch: Batch::default(),
+        })
+    }
+
+    /// Makes it the store of a new cluster, before the first pair: with these members, whose changes are the log's
     /// first entries, and without the old ones. If `raise` is above 0 the revision rises by so much, and all before it
     /// counts as compacted. As etcdutl restores a backup.
     pub fn found_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
@@ -231,49 +303,52 @@ impl Import {
         Ok(())
     }
 
-    /// Takes over a batch. After [`ImportProgress::Done`], and after an error, nothing more is to be done with it.
-    pub fn step(&mut self, disk: &mut dyn Disk) -> Result<ImportProgress, ImportError> {
-        while self.batch.bytes < IMPORT_BATCH_BYTES {
-            if !self.read(disk)? {
-                self.raise_revision()?;
-                self.commit(disk, self.fields())?;
-                // Both meta pages name the whole.
-                self.commit(disk, self.fields())?;
-                self.close(disk)?;
-                return Ok(ImportProgress::Done(Imported {
-                    fields: self.fields(),
-                    records: self.found.records,
-                    rows: self.found.rows,
-                    skipped: std::mem::take(&mut self.found.skipped),
-                }));
-            }
+    /// Adds a pair. Records have to come in the order of their revisions.
+    pub fn put(&mut self, disk: &mut dyn Disk, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), ImportError> {
+        let taken = self.batch.take(&mut self.found, bucket, key, value);
+        taken.map_err(|reason| self.bad_pair(bucket, key, reason))?;
+        if self.is_full() {
+            self.flush(disk)?;
         }
+        Ok(())
+    }
+
+    /// Makes everything durable and closes the page file.
+    pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<Imported, ImportError> {
+        self.raise_revision()?;
+        self.commit(disk, self.fields())?;
+        // Both meta pages name the whole.
+        self.commit(disk, self.fields())?;
+        let file = self.store.file();
+        disk.call(Operation::Close { file })?;
+        Ok(Imported {
+            fields: self.fields(),
+            records: self.found.records,
+            rows: self.found.rows,
+            skipped: std::mem::take(&mut self.found.skipped),
+        })
+    }
+
+    fn bad_pair(&self, bucket: &[u8], key: &[u8], reason: &'static str) -> ImportError {
+        ImportError::Row {
+            file: self.name.clone(),
+            bucket: bucket.to_vec(),
+            key: key.to_vec(),
+            reason,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.batch.bytes >= IMPORT_BATCH_BYTES
+    }
+
+    fn flush(&mut self, disk: &mut dyn Disk) -> Result<(), ImportError> {
         let on_the_way = StateFields {
             revision: self.found.last.main,
             compact_revision: -1,
             ..Default::default()
         };
-        self.commit(disk, on_the_way)?;
-        Ok(ImportProgress::More(self.found.records))
-    }
-
-    /// Gives up: closes both files and removes the page file.
-    pub fn abandon(self, disk: &mut dyn Disk) -> Result<(), DiskError> {
-        self.close(disk)?;
-        let path = self.store.path().to_path_buf();
-        disk.call(Operation::Remove { path }).map(|_| ())
-    }
-
-    /// The database file, and where the page file is made.
-    pub fn paths(&self) -> (&str, &Path) {
-        (&self.name, self.store.path())
-    }
-
-    fn close(&self, disk: &mut dyn Disk) -> Result<(), DiskError> {
-        for file in [self.source.file(), self.store.file()] {
-            disk.call(Operation::Close { file })?;
-        }
-        Ok(())
+        self.commit(disk, on_the_way)
     }
 
     fn fields(&self) -> StateFields {
@@ -299,33 +374,6 @@ impl Import {
             source,
         };
         result.map(|_| ()).map_err(room)
-    }
-
-    /// Takes over the next pair. Whether there was one.
-    fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, ImportError> {
-        loop {
-            let Some((bucket, cursor)) = &mut self.current else {
-                let Some((name, bucket)) = self.buckets.next() else {
-                    return Ok(false);
-                };
-                self.current = Some((name, self.file.cursor(&bucket)));
-                continue;
-            };
-            let Some(element) = cursor.next(&mut self.source.on(disk))? else {
-                self.current = None;
-                continue;
-            };
-            let taken = match element.content {
-                Content::Bucket(_) => Err("a bucket inside of a bucket"),
-                Content::Value(value) => self.batch.take(&mut self.found, bucket, element.key, value),
-            };
-            return taken.map(|()| true).map_err(|reason| ImportError::Row {
-                file: self.name.clone(),
-                bucket: bucket.clone(),
-                key: element.key.to_vec(),
-                reason,
-            });
-        }
     }
 }
 

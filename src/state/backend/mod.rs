@@ -16,5 +16,5 @@ mod row;
 mod tests;
 
 pub use export::{Export, ExportError, Exported};
-pub use import::{Import, ImportError, ImportProgress, Imported};
+pub use import::{Import, ImportError, ImportProgress, Imported, StoreBuilder};
 pub use row::{ConfState, Row};

@@ -5,6 +5,7 @@ mod failed_syncs;
 mod format;
 mod rules;
 mod space;
+mod tracker;
 
 use super::{Entry, Error, HardState, Metadata, Options, Persisted, Recovered, Ticket, Writer, create, recover};
 use crate::io::disk::{Completion, Disk};

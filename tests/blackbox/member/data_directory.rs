@@ -122,7 +122,6 @@ fn a_directory_of_etcds_is_refused(program: Program) {
     ringd_refuses(&server, &log);
 }
 
-/// The page file knows of entries that the log has lost.
 #[test]
 fn a_log_that_lost_its_entries_is_refused() {
     let mut server = Server::start(Program::Ringd, &[]);
@@ -141,7 +140,7 @@ fn a_log_that_lost_its_entries_is_refused() {
     ended.expect(
         1,
         &[
-            "the write-ahead log ends at entry 0",
+            "0000000000000000-0000000000000000.wal is damaged at offset",
             "start it with an empty directory",
         ],
     );

@@ -19,6 +19,7 @@ mod io_drivers;
 mod kubeadm;
 mod lists;
 mod long_calls;
+mod lost_wal;
 mod metrics;
 mod old_versions;
 mod overload;

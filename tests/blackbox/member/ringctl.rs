@@ -3,6 +3,7 @@
 
 mod carried;
 mod directories;
+mod page_file;
 mod progress;
 mod refused;
 mod restored;

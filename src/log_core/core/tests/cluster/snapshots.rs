@@ -252,7 +252,8 @@ fn a_member_that_lags_too_far_gets_the_whole_state() {
         .disk
         .list(Path::new("/data/member/snap"));
     let names = names.unwrap();
-    assert!(names.iter().all(|name| name == "db" || name == "db.ringd"), "{names:?}");
+    let is_permanent = |name: &String| name == "db" || name == "db.ringd" || name.starts_with("last-wal-");
+    assert!(names.iter().all(is_permanent), "{names:?}");
     let sent = FromPeers::SnapshotSent { id: 3, received: true };
     let bench = cluster.up.get_mut(&leader).unwrap();
     bench.core.handle_peer(sent, bench.now);

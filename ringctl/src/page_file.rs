@@ -1,0 +1,52 @@
+//! `snapshot restore` of ringd's own page file, for a member whose WAL is lost.
+
+use crate::database::Database;
+use crate::disk::{self, ReadOnly};
+use ringd::io::buffer::ALIGNMENT;
+use ringd::log_core::boot::backup::{Backup, Restore};
+use ringd::log_core::boot::directory::{PAGE_FILE, is_guard};
+use ringd::pages::is_page_file;
+use ringd::state::backend::Imported;
+use std::error::Error;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+
+/// Opens and locks `path` if it is a page file. Any other file, readable or not, is left to the restore of backups.
+pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn Error>> {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(ALIGNMENT as u64).read_to_end(&mut start));
+    if read.is_err() {
+        return Ok(None);
+    }
+    if is_page_file(&start) {
+        return Ok(Some(Database::open(path, timeout)?));
+    }
+    // etcd's manual restores member/snap/db.
+    let pages = path.with_file_name(PAGE_FILE);
+    if pages.exists() && is_guard(&mut ReadOnly::open()?, path)? {
+        let (path, pages) = (path.display(), pages.display());
+        return Err(format!("{path} only keeps etcd out of ringd's directory; the data is in {pages}").into());
+    }
+    Ok(None)
+}
+
+/// Makes the member's directory of the last checkpoint in `source`, verifying every page that it reads.
+pub fn restore(mut source: Database, backup: &Backup) -> Result<Imported, Box<dyn Error>> {
+    let mut disk = disk::open()?;
+    let mut restore = Restore::begin(&mut disk, backup)?;
+    for bucket in source.buckets()? {
+        let mut failure = None;
+        let visited = source.for_each(&bucket, &mut |key, value| {
+            failure = restore.put(&bucket, key, value).err();
+            failure.as_ref().map_or(Ok(()), |error| Err(error.to_string().into()))
+        });
+        // `for_each` would blame the source's pair for a failed write.
+        if let Some(failure) = failure {
+            return Err(failure.into());
+        }
+        visited?;
+    }
+    Ok(restore.finish()?)
+}

@@ -1,0 +1,47 @@
+//! A record that waits for its batch, and its encoding.
+
+use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter};
+use super::record::{Entry, HardState, RecordKind, Snapshot};
+
+pub enum Payload {
+    Entry(Entry),
+    State(HardState),
+    Snapshot(Snapshot),
+}
+
+/// The most bytes of three numbers as fields: all of a hard state, and of an entry but its payload.
+const THREE_NUMBERS_MAX: usize = 3 * 11;
+
+impl Payload {
+    /// The most bytes its frame can be.
+    pub fn bytes_max(&self) -> usize {
+        FRAME_OVERHEAD_MAX
+            + match self {
+                Payload::Entry(entry) => THREE_NUMBERS_MAX + 11 + entry.data.len(),
+                Payload::State(_) => THREE_NUMBERS_MAX,
+                Payload::Snapshot(snapshot) => {
+                    let mut data = Vec::new();
+                    snapshot.encode(&mut data);
+                    data.len()
+                }
+            }
+    }
+
+    pub fn write(&self, frames: &mut FrameWriter<'_>, scratch: &mut Vec<u8>) {
+        scratch.clear();
+        match self {
+            Payload::Entry(entry) => {
+                entry.encode_head(scratch);
+                frames.put(RecordKind::Entry, scratch, &entry.data);
+            }
+            Payload::State(state) => {
+                state.encode(scratch);
+                frames.put(RecordKind::State, scratch, &[]);
+            }
+            Payload::Snapshot(snapshot) => {
+                snapshot.encode(scratch);
+                frames.put(RecordKind::Snapshot, scratch, &[]);
+            }
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Tracks the newest WAL segment outside the WAL, so that startup notices when the end of the WAL is gone.
+//!
+//! A WAL without its last segments is a valid, shorter WAL, and a missing directory looks like a new member's. So an
+//! empty file beside the page file is named after the newest segment. The name changes by an atomic rename, after the
+//! segment's own name is durable and before its first batch is written. Hence after any crash the tracked segment
+//! exists, and no acknowledged record lies in a later one.
+//!
+//! The name is only a lower bound: a release without the tracker, or a full disk, leaves it behind or absent, and the
+//! writer catches up later.
+
+use super::Error;
+use super::frame::MarkKey;
+use super::record::{Metadata, RecordKind};
+use super::segment::{Live, SegmentName, scan};
+use crate::io::buffer::ALIGNMENT;
+use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+
+const PREFIX: &str = "last-wal-";
+
+/// Why the WAL is not the one that the member last wrote to.
+#[derive(Debug, thiserror::Error)]
+pub enum TrackerError {
+    /// A directory or segment can't be read.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The directory is missing or has no segment.
+    #[error("the WAL is missing: {} has no segment, but this member has written up to {segment}", directory.display())]
+    NoWal { directory: PathBuf, segment: String },
+    /// The last segments are missing.
+    #[error(
+        "the end of the WAL is missing: {} ends with {found}, but this member has written up to {segment}",
+        directory.display()
+    )]
+    SegmentMissing {
+        directory: PathBuf,
+        found: String,
+        segment: String,
+    },
+    /// The segment is truncated or overwritten within its head.
+    #[error(
+        "WAL segment {} is damaged at offset {offset}: its head is incomplete (the file has {length} bytes)",
+        path.display()
+    )]
+    HeadDamaged { path: PathBuf, offset: u64, length: u64 },
+    /// Another WAL has a segment of this number.
+    #[error(
+        "WAL segment {} belongs to another data directory (member {:x} of cluster {:x})",
+        path.display(), metadata.node_id, metadata.cluster_id
+    )]
+    Foreign { path: PathBuf, metadata: Metadata },
+}
+
+/// What the name of the tracker file says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Tracked {
+    segment: SegmentName,
+    /// Of the segment's random key. Member and cluster IDs would not do: all members with default flags share them.
+    fingerprint: u32,
+}
+
+impl Tracked {
+    fn new(segment: SegmentName, key: MarkKey) -> Tracked {
+        // Not a CRC: marks are CRCs over the key, and this name may appear in logs.
+        let fingerprint = (key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
+        Tracked { segment, fingerprint }
+    }
+
+    fn file_name(self) -> String {
+        let SegmentName { sequence, first_index } = self.segment;
+        format!("{PREFIX}{sequence:016x}-{first_index:016x}-{:08x}", self.fingerprint)
+    }
+
+    fn parse(name: &str) -> Option<Tracked> {
+        let (segment, fingerprint) = name.strip_prefix(PREFIX)?.rsplit_once('-')?;
+        let tracked = Tracked {
+            segment: SegmentName::parse(&format!("{segment}.wal"))?,
+            fingerprint: u32::from_str_radix(fingerprint, 16).ok()?,
+        };
+        (tracked.file_name() == name).then_some(tracked)
+    }
+
+    /// Checks that the WAL in `directory` reaches this segment.
+    fn verify<D: Disk + ?Sized>(self, disk: &mut D, directory: &Path) -> Result<(), TrackerError> {
+        let names = list(disk, directory)?;
+        let segments = || names.iter().filter_map(|name| SegmentName::parse(name));
+        let (directory, segment) = (directory.to_path_buf(), self.segment.file_name());
+        let Some(last) = segments().max() else {
+            return Err(TrackerError::NoWal { directory, segment });
+        };
+        if last.sequence < self.segment.sequence {
+            return Err(TrackerError::SegmentMissing {
+                directory,
+                found: last.file_name(),
+                segment,
+            });
+        }
+        match segments().find(|name| name.sequence == self.segment.sequence) {
+            Some(name) => self.verify_head(disk, name, directory.join(name.file_name())),
+            // A release without the tracker has trimmed it. Recovery reports a gap that matters.
+            None => Ok(()),
+        }
+    }
+
+    fn verify_head<D: Disk + ?Sized>(self, disk: &mut D, name: SegmentName, path: PathBuf) -> Result<(), TrackerError> {
+        let (file, length) = disk.open(&path, OpenMode::ReadOnly)?;
+        let read = disk.read(file, 0, ALIGNMENT);
+        disk.call(Operation::Close { file })?;
+        let (block, filled) = read?;
+        let mut metadata = Metadata::default();
+        let Ok(head) = scan(&block[..filled], name.sequence, None, |_, kind, data| {
+            if kind == RecordKind::Metadata {
+                metadata = Metadata::decode(data).unwrap_or_default();
+            }
+            Ok::<_, Infallible>(())
+        });
+        match head.key {
+            Some(key) if Tracked::new(name, key) == self => Ok(()),
+            Some(_) => Err(TrackerError::Foreign { path, metadata }),
+            None => Err(TrackerError::HeadDamaged {
+                path,
+                offset: head.end,
+                length,
+            }),
+        }
+    }
+}
+
+fn list<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<Vec<String>, DiskError> {
+    match disk.list(directory) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        other => other,
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Create,
+    Close(FileId),
+    Rename(Tracked),
+    SyncDirectory,
+}
+
+/// The tracker file. [`super::Writer::track`] keeps it up to date.
+#[derive(Debug)]
+pub struct Tracker {
+    directory: PathBuf,
+    /// The file that exists.
+    current: Option<Tracked>,
+    /// The segment of the last update.
+    wanted: Option<Tracked>,
+    /// The next or in-flight step of that update; `None` when it is over.
+    step: Option<Step>,
+}
+
+impl Tracker {
+    /// Finds the tracker file in `directory`, if any, and checks the WAL against it. Changes nothing; the caller syncs
+    /// `directory` before the writer goes on.
+    pub fn open<D: Disk + ?Sized>(disk: &mut D, directory: &Path, wal: &Path) -> Result<Tracker, TrackerError> {
+        let names = list(disk, directory)?;
+        // A copy of a running member may have caught two names.
+        let current = names.iter().filter_map(|name| Tracked::parse(name)).max();
+        if let Some(tracked) = current {
+            tracked.verify(disk, wal)?;
+        }
+        Ok(Tracker {
+            directory: directory.to_path_buf(),
+            current,
+            wanted: current,
+            step: None,
+        })
+    }
+
+    /// The next operation that has to complete before a batch may be written to `live`, whose name is durable.
+    pub(super) fn next_operation(&mut self, live: &Live) -> Option<Operation> {
+        let wanted = Tracked::new(live.name, live.key?);
+        if self.wanted.replace(wanted) != Some(wanted) {
+            self.step = Some(self.current.map_or(Step::Create, Step::Rename));
+        }
+        let path = |tracked: Tracked| self.directory.join(tracked.file_name());
+        Some(match self.step? {
+            Step::Create => Operation::Open {
+                path: path(wanted),
+                mode: OpenMode::CreateNew,
+            },
+            Step::Close(file) => Operation::Close { file },
+            Step::Rename(from) => Operation::Rename {
+                from: path(from),
+                to: path(wanted),
+            },
+            Step::SyncDirectory => Operation::SyncDirectory {
+                path: self.directory.clone(),
+            },
+        })
+    }
+
+    /// Takes the result of that operation.
+    pub(super) fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
+        self.step = match (self.step, result) {
+            (Some(Step::Create), Ok(Outcome::Opened { file, .. })) => Some(Step::Close(file)),
+            (Some(Step::Close(_) | Step::Rename(_)), Ok(_)) => {
+                self.current = self.wanted;
+                Some(Step::SyncDirectory)
+            }
+            (_, Ok(_)) => None,
+            (Some(Step::Rename(_)), Err(error)) if error.is_not_found() => {
+                self.current = None;
+                Some(Step::Create)
+            }
+            // The WAL must go on: deletions and compactions are what frees the space.
+            (Some(Step::Create | Step::Rename(_)), Err(error)) if error.is_no_space() => {
+                tracing::warn!(%error, "failed to track the newest WAL segment; its loss would go unnoticed");
+                None
+            }
+            (_, Err(error)) => return Err(error.into()),
+        };
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! A member whose WAL, or the end of it, is gone refuses to start, and names the way out.
+
+use crate::data_directory::contents;
+use crate::support::ending::Ended;
+use crate::support::grpc::Channel;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb as pb;
+use std::fs;
+use std::path::PathBuf;
+
+/// No checkpoint is due within a few puts, nor right after them.
+const BUDGET: &str = "--memory-budget=2GiB";
+
+fn put(server: &Server, length: usize) -> i64 {
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let put = etcd::put("key", vec![b'v'; length]);
+        let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        response.header.expect("a header").revision
+    })
+}
+
+fn segments(server: &Server) -> Vec<PathBuf> {
+    let entries = fs::read_dir(server.data_directory().join("member/wal")).expect("the WAL");
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    paths.sort();
+    paths
+}
+
+fn expect_refusal(server: &Server, expected: &[&str]) {
+    let data = server.data_directory();
+    let before = contents(&data.join("member/snap"));
+    let ended = Ended::of(server.command(Program::Ringd));
+    ended.expect(1, expected);
+    let restore = format!("ringctl snapshot restore {}/member/snap/db.ringd", data.display());
+    ended.expect(1, &[&restore, "--wal-dir", "etcdctl member remove"]);
+    assert_eq!(contents(&data.join("member/snap")), before);
+}
+
+#[test]
+fn last_segment_deleted_or_truncated_after_kill_is_refused() {
+    let mut server = Server::start(Program::Ringd, &[BUDGET]);
+    while segments(&server).len() < 2 {
+        put(&server, 1_400_000);
+    }
+    let revision = put(&server, 1);
+    server.kill();
+    let last = segments(&server).pop().expect("a segment");
+    let name = last.file_name().and_then(|name| name.to_str()).expect("a name");
+    let aside = server.data_directory().with_file_name("aside");
+    fs::rename(&last, &aside).expect("the segment is moved");
+    expect_refusal(&server, &["the end of the WAL is missing", name]);
+    let bytes = fs::read(&aside).expect("the segment");
+    for length in [0, 16, 40] {
+        fs::write(&last, &bytes[..length]).expect("a truncated segment");
+        expect_refusal(&server, &["its head is incomplete", name]);
+    }
+    fs::rename(&aside, &last).expect("the segment is back");
+    server.restart();
+    assert_eq!(put(&server, 1), revision + 1);
+}
+
+#[test]
+fn missing_empty_or_foreign_wal_directory_is_refused_before_and_after_the_first_checkpoint() {
+    // The same flags give it the same member and cluster IDs.
+    let mut other = Server::start(Program::Ringd, &[BUDGET]);
+    other.kill();
+    let foreign = format!("--wal-dir={}/member/wal", other.data_directory().display());
+    let mut server = Server::start(Program::Ringd, &[BUDGET]);
+    for has_checkpoint in [false, true] {
+        let revision = put(&server, 1);
+        match has_checkpoint {
+            false => server.kill(),
+            true => assert!(server.stop().success()),
+        }
+        let data = server.data_directory();
+        let (wal, aside) = (data.join("member/wal"), data.with_file_name("aside"));
+        fs::rename(&wal, &aside).expect("the WAL is moved");
+        expect_refusal(&server, &["the WAL is missing", "member/wal"]);
+        fs::rename(&aside, &wal).expect("the WAL is back");
+
+        server.set_arguments(&[&format!("--wal-dir={}", data.with_file_name("empty").display())]);
+        expect_refusal(&server, &["the WAL is missing", "/empty"]);
+        server.set_arguments(&[&foreign]);
+        expect_refusal(&server, &["belongs to another data directory"]);
+        server.set_arguments(&[BUDGET]);
+        server.restart();
+        assert_eq!(put(&server, 1), revision + 1);
+    }
+}
