@@ -16,3 +16,9 @@ pub const REVOCATIONS_PAUSE: Duration = Duration::from_secs(1);
 pub const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
 /// Bytes encrypted ahead of what a socket has taken.
 pub const SEALED_BYTES_MAX: usize = 64 << 10;
+/// Sessions that a server keeps for resumption; rustls's default.
+pub const SESSIONS_MAX: usize = 256;
+/// A rejected connection is logged once in this time for each remote address and reason.
+pub const REJECTIONS_WINDOW: Duration = Duration::from_secs(10);
+/// Lines about rejected connections in one such window, for clients and for peers each.
+pub const REJECTIONS_LOGGED_MAX: usize = 32;

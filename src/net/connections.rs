@@ -9,8 +9,9 @@ use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
 use crate::reactor::accept::{Accepted, AcceptedReceiver};
 use crate::reactor::serve::{self, BellWaiter, Notify, Stream};
-use crate::tls::{Acceptor, Security, common_name};
+use crate::tls::{Acceptor, HANDSHAKE_RECORD, Security, common_name};
 use std::cell::RefCell;
+use std::io;
 use std::net::Shutdown;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -103,6 +104,7 @@ impl<H: Handler> Connections<H> {
         }
         let stream = Stream::from_socket(connection.socket);
         let listener = net.options.listeners.get(connection.listener);
+        let plaintext = listener.and_then(|listener| listener.plaintext);
         match listener.and_then(|listener| listener.security.clone()) {
             Some(acceptor) => {
                 net.greeting += 1;
@@ -110,6 +112,7 @@ impl<H: Handler> Connections<H> {
                     Rc::downgrade(&self.shared),
                     stream,
                     connection.listener,
+                    plaintext,
                     acceptor,
                 ));
             }
@@ -277,26 +280,32 @@ impl<H: Handler> Connections<H> {
 }
 
 /// Shakes hands with who has connected; only then it is a connection.
-async fn greet<H: Handler>(shared: Weak<Shared<H>>, stream: Stream, listener: usize, acceptor: Arc<Acceptor>) {
+async fn greet<H: Handler>(
+    shared: Weak<Shared<H>>,
+    stream: Stream,
+    listener: usize,
+    plaintext: Option<usize>,
+    acceptor: Arc<Acceptor>,
+) {
     let address = stream.peer_address();
-    let secured = serve::timeout(HANDSHAKE_TIMEOUT, serve::accept_secured(stream, &acceptor)).await;
+    let handshake = async {
+        if let Some(plaintext) = plaintext
+            && stream.peek().await? != Some(HANDSHAKE_RECORD)
+        {
+            return Ok((stream, plaintext));
+        }
+        Ok((serve::accept_secured(stream, &acceptor).await?, listener))
+    };
+    let result = serve::timeout(HANDSHAKE_TIMEOUT, handshake).await;
     let Some(shared) = shared.upgrade() else { return };
     let core = Connections { shared };
     let net = &mut core.shared.driver.borrow_mut().net;
     net.greeting -= 1;
-    let error = match secured {
-        Some(Ok(stream)) if !net.closing => return core.begin(net, stream, listener),
-        Some(Ok(_)) => return,
-        Some(Err(error)) => error.to_string(),
-        None => "no handshake in time".to_string(),
-    };
-    let remote_addr = address.map(|address| address.to_string());
-    tracing::warn!(
-        "remote-addr" = remote_addr,
-        error,
-        "rejected connection on {}",
-        acceptor.of
-    );
+    match result.unwrap_or_else(|| Err(io::Error::other("TLS handshake timed out"))) {
+        Ok((stream, listener)) if !net.closing => core.begin(net, stream, listener),
+        Ok(_) => {}
+        Err(error) => acceptor.log_rejection(address, &error),
+    }
 }
 
 /// Looks at the connections' clocks again and again while there is a core.

@@ -31,6 +31,8 @@ pub struct Listener {
     pub speaks: Speaks,
     /// What secures them, if that is wanted.
     pub security: Option<Arc<Acceptor>>,
+    /// If its port serves both with TLS and without: the listener of the connections that do not begin with TLS.
+    pub plaintext: Option<usize>,
 }
 
 /// What the peers of a listener may speak.

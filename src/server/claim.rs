@@ -12,35 +12,89 @@ use std::fs::File;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
-/// Binds every URL that is listened on.
+/// A socket to listen on.
+struct Endpoint<'a> {
+    flag: &'static str,
+    place: &'a Place,
+    kind: Kind,
+    /// URLs name it both with TLS and without.
+    is_mixed: bool,
+}
+
+/// The sockets that the URLs name. As in etcd, client URLs with the same address share one.
+fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
+    let client = match config.listen_client_http_urls.is_empty() {
+        true => Speaks::Both,
+        false => Speaks::Grpc,
+    };
+    let lists = [
+        ("listen-client-urls", &config.listen_client_urls, client, Offer::Client),
+        (
+            "listen-client-http-urls",
+            &config.listen_client_http_urls,
+            Speaks::Http1,
+            Offer::Client,
+        ),
+        (
+            "listen-metrics-urls",
+            &config.listen_metrics_urls,
+            Speaks::Http1,
+            Offer::Metrics,
+        ),
+        ("listen-peer-urls", &config.listen_peer_urls, Speaks::Http1, Offer::Peer),
+    ];
+    let mut endpoints: Vec<Endpoint<'_>> = Vec::new();
+    for (flag, urls, speaks, offer) in lists {
+        for url in urls {
+            let (place, is_secured) = (&url.place, url.is_secured());
+            let same = endpoints
+                .iter_mut()
+                .find(|other| other.flag == flag && other.place == place);
+            match same.filter(|_| offer == Offer::Client) {
+                Some(same) => {
+                    same.is_mixed |= same.kind.is_secured != is_secured;
+                    same.kind.is_secured |= is_secured;
+                }
+                None => {
+                    let kind = Kind {
+                        speaks,
+                        offer,
+                        is_secured,
+                        plaintext: None,
+                    };
+                    endpoints.push(Endpoint {
+                        flag,
+                        place,
+                        kind,
+                        is_mixed: false,
+                    });
+                }
+            }
+        }
+    }
+    endpoints
+}
+
+/// Binds every address that is listened on.
 pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Goes)>, ServerError> {
     let options = ListenOptions {
         reuse_port: config.reuse_port,
     };
-    let lists = [
-        ("listen-client-urls", &config.listen_client_urls),
-        ("listen-client-http-urls", &config.listen_client_http_urls),
-        ("listen-metrics-urls", &config.listen_metrics_urls),
-        ("listen-peer-urls", &config.listen_peer_urls),
-    ];
     let mut sockets = Vec::new();
-    // Their order is that of `listener_kinds`.
-    for (flag, urls) in lists {
-        let goes = match flag {
-            "listen-peer-urls" => Goes::ToFirst,
-            _ => Goes::ToLeastLoaded,
+    for Endpoint { flag, place, kind, .. } in endpoints(config) {
+        let goes = match kind.offer {
+            Offer::Peer => Goes::ToFirst,
+            Offer::Client | Offer::Metrics => Goes::ToLeastLoaded,
         };
-        for url in urls {
-            let address = match &url.place {
-                Place::Unix(path) => ListenAddress::Unix(path.clone()),
-                Place::Tcp { host, port } => bind_address(host, *port)
-                    .map(ListenAddress::Tcp)
-                    .map_err(|problem| ServerError::Listen { flag, problem })?,
-            };
-            let socket = ListenSocket::bind(&address, options);
-            let socket = socket.map_err(|source| ServerError::Bind { flag, source })?;
-            sockets.push((socket, goes));
-        }
+        let address = match place {
+            Place::Unix(path) => ListenAddress::Unix(path.clone()),
+            Place::Tcp { host, port } => bind_address(host, *port)
+                .map(ListenAddress::Tcp)
+                .map_err(|problem| ServerError::Listen { flag, problem })?,
+        };
+        let socket = ListenSocket::bind(&address, options);
+        let socket = socket.map_err(|source| ServerError::Bind { flag, source })?;
+        sockets.push((socket, goes));
     }
     Ok(sockets)
 }
@@ -54,28 +108,23 @@ pub struct Kind {
     pub offer: Offer,
     /// Whether its URL asks for TLS.
     pub is_secured: bool,
+    /// The listener of its connections that do not begin with TLS, if those are served too.
+    pub plaintext: Option<usize>,
 }
 
-/// The listeners, in the order in which `listen` binds them.
+/// The listeners, in the order in which `listen` binds them. After these comes a second one for each socket that serves
+/// both with TLS and without, so that a connection's listener always tells whether it is encrypted.
 pub fn listener_kinds(config: &Config) -> Vec<Kind> {
-    let client = match config.listen_client_http_urls.is_empty() {
-        true => Speaks::Both,
-        false => Speaks::Grpc,
-    };
-    let lists = [
-        (&config.listen_client_urls, client, Offer::Client),
-        (&config.listen_client_http_urls, Speaks::Http1, Offer::Client),
-        (&config.listen_metrics_urls, Speaks::Http1, Offer::Metrics),
-        (&config.listen_peer_urls, Speaks::Http1, Offer::Peer),
-    ];
-    let kinds = lists.iter().flat_map(|(urls, speaks, offer)| {
-        urls.iter().map(|url| Kind {
-            speaks: *speaks,
-            offer: *offer,
-            is_secured: url.is_secured(),
-        })
-    });
-    kinds.collect()
+    let endpoints = endpoints(config);
+    let mut kinds: Vec<Kind> = endpoints.iter().map(|endpoint| endpoint.kind).collect();
+    for (number, endpoint) in endpoints.iter().enumerate().filter(|(_, endpoint)| endpoint.is_mixed) {
+        kinds[number].plaintext = Some(kinds.len());
+        kinds.push(Kind {
+            is_secured: false,
+            ..endpoint.kind
+        });
+    }
+    kinds
 }
 
 /// Takes the data directory, and that of the log if it lies elsewhere, for this process alone until the files are

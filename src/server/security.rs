@@ -31,6 +31,7 @@ impl Securities {
         let listener = |kind: Kind| Listener {
             speaks: kind.speaks,
             security: kind.is_secured.then(|| Arc::new(self.acceptor(config, kind))),
+            plaintext: kind.plaintext,
         };
         listener_kinds(config).into_iter().map(listener).collect()
     }

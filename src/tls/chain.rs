@@ -1,104 +1,101 @@
-//! Whether a chain of signatures leads from a certificate to an authority that is trusted, by Go's rules.
+//! Builds a chain from a certificate to a trusted CA, by Go's rules. rustls-webpki verifies the signatures.
 
-use super::certificate::{Certificate, Subtrees, Usage};
-use super::hosts::{is_below, may_be};
+use super::certificate::Certificate;
+use super::extensions::Usage;
+use super::policies;
+use super::rejection::{Rejection, because};
 use crate::limits::tls::CHAIN_SIGNATURES_MAX;
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use std::net::IpAddr;
+use rustls::pki_types::UnixTime;
+use std::time::Duration;
 use webpki::RawPublicKeyEntity;
 
-/// The authorities that are trusted.
+/// The trusted CAs.
 #[derive(Debug, Default)]
 pub(super) struct Authorities {
     certificates: Vec<Certificate>,
 }
 
 impl Authorities {
-    /// These.
+    /// Trusts these certificates.
     pub fn new(certificates: Vec<Certificate>) -> Authorities {
         Authorities { certificates }
     }
 
-    /// Their subjects, encoded.
+    /// Their subjects, as DER.
     pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(|certificate| &certificate.subject[..])
     }
 }
 
-/// What a chain is looked for with.
+/// The inputs of a search for a chain.
 pub(super) struct Search<'a> {
-    /// Who is trusted.
     pub authorities: &'a Authorities,
-    /// What was sent with the certificate.
+    /// The certificates that were sent after the leaf.
     pub others: &'a [Certificate],
-    /// What it is shown for.
     pub usage: Usage,
     /// Seconds since 1970.
     pub now: i64,
-    /// What signatures may be made with.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl<'a> Search<'a> {
-    /// Looks for a chain from `leaf` to an authority.
-    pub fn run(&self, leaf: &'a Certificate) -> Result<(), CertificateError> {
-        self.is_fit(leaf, &[], false)?;
-        let is_trusted = |authority: &Certificate| authority.der == leaf.der;
-        if self.authorities.certificates.iter().any(is_trusted) {
-            return self.serves(&[leaf]);
+    /// Finds a valid chain from `leaf` to a trusted CA. Returns the last second at which all of it is valid.
+    pub fn run(&self, leaf: &'a Certificate) -> Result<i64, CertificateError> {
+        self.check_certificate(leaf)?;
+        let mut chain = vec![leaf];
+        match self
+            .authorities
+            .certificates
+            .iter()
+            .any(|trusted| trusted.der == leaf.der)
+        {
+            true => self.check_chain(&chain)?,
+            false => self.extend(&mut chain, &mut 0)?,
         }
-        let (mut signatures, mut flaw) = (0, CertificateError::UnknownIssuer);
-        match self.extend(&mut vec![leaf], &mut signatures, &mut flaw) {
-            true => Ok(()),
-            false => Err(flaw),
-        }
+        Ok(chain
+            .iter()
+            .fold(i64::MAX, |expiry, link| expiry.min(*link.valid.end())))
     }
 
-    /// Goes on from the end of a chain. `flaw` is what was last in the way.
-    fn extend(&self, chain: &mut Vec<&'a Certificate>, signatures: &mut usize, flaw: &mut CertificateError) -> bool {
+    /// Completes a chain, or returns why the last candidate failed.
+    fn extend(&self, chain: &mut Vec<&'a Certificate>, signatures: &mut usize) -> Result<(), CertificateError> {
         let last = chain[chain.len() - 1];
-        let authorities = self.authorities.certificates.iter().map(|authority| (authority, true));
+        let trusted = self.authorities.certificates.iter().map(|trusted| (trusted, true));
         let others = self.others.iter().map(|other| (other, false));
-        for (parent, is_authority) in authorities.chain(others) {
+        let mut failure = CertificateError::UnknownIssuer;
+        for (parent, is_trusted) in trusted.chain(others) {
             if parent.subject != last.issuer || chain.iter().any(|certificate| certificate.is_like(parent)) {
                 continue;
             }
             *signatures += 1;
             if *signatures > CHAIN_SIGNATURES_MAX {
-                return false;
+                return Err(because(Rejection::TooManyCandidates));
             }
-            let is_fit = self
-                .is_signed(last, parent)
-                .and_then(|()| self.is_fit(parent, chain, !is_authority));
-            if let Err(found) = is_fit {
-                *flaw = found;
-                continue;
-            }
+            let checked = self.check_signature(last, parent);
+            let checked = checked.and_then(|()| check_issuer(parent, is_trusted, chain.len() - 1));
             chain.push(parent);
-            let is_done = match is_authority {
-                true => self.serves(chain).map_err(|found| *flaw = found).is_ok(),
-                false => self.extend(chain, signatures, flaw),
-            };
-            if is_done {
-                return true;
+            let completed = checked
+                .and_then(|()| self.check_certificate(parent))
+                .and_then(|()| match is_trusted {
+                    true => self.check_chain(chain),
+                    false => self.extend(chain, signatures),
+                });
+            match completed {
+                Ok(()) => return Ok(()),
+                // A copy of the root among those that were sent must not hide why the trusted root failed.
+                Err(CertificateError::UnknownIssuer) => {}
+                Err(error) => failure = error,
             }
             chain.pop();
         }
-        false
+        Err(failure)
     }
 
-    /// Whether `parent` has signed `certificate`, and may.
-    fn is_signed(&self, certificate: &Certificate, parent: &Certificate) -> Result<(), CertificateError> {
-        let is_authority = match parent.authority {
-            Some((is_authority, _)) => is_authority,
-            None => parent.version < 3,
-        };
-        if !is_authority || parent.signs == Some(false) {
-            return Err(CertificateError::UnknownIssuer);
-        }
+    fn check_signature(&self, certificate: &Certificate, parent: &Certificate) -> Result<(), CertificateError> {
         let signature = &certificate.signature;
-        // Some write that an algorithm without parameters has none.
+        // Some encoders write NULL parameters for an algorithm that has none.
         let plain = signature
             .algorithm
             .strip_suffix(&[5, 0])
@@ -114,74 +111,65 @@ impl<'a> Search<'a> {
         is_valid.then_some(()).ok_or(CertificateError::BadSignature)
     }
 
-    /// Whether a certificate may stand behind `chain`.
-    fn is_fit(
-        &self,
-        certificate: &Certificate,
-        chain: &[&Certificate],
-        is_between: bool,
-    ) -> Result<(), CertificateError> {
-        if certificate.is_unknown {
-            return Err(CertificateError::UnhandledCriticalExtension);
-        }
-        if self.now < *certificate.valid.start() {
-            return Err(CertificateError::NotValidYet);
-        }
-        if self.now > *certificate.valid.end() {
-            return Err(CertificateError::Expired);
-        }
-        if !chain.iter().all(|below| is_allowed(below, certificate)) {
-            return Err(CertificateError::NotValidForName);
-        }
-        let is_authority = matches!(certificate.authority, Some((true, _)));
-        if is_between && !is_authority {
-            return Err(CertificateError::UnknownIssuer);
-        }
-        match certificate.authority {
-            Some((_, Some(most))) if chain.len().saturating_sub(1) > most as usize => {
-                Err(CertificateError::UnknownIssuer)
-            }
-            _ => Ok(()),
+    /// The checks that apply at every position, the root's included.
+    fn check_certificate(&self, certificate: &Certificate) -> Result<(), CertificateError> {
+        let unix = |seconds: i64| UnixTime::since_unix_epoch(Duration::from_secs(seconds.max(0).unsigned_abs()));
+        let (time, start, end) = (unix(self.now), *certificate.valid.start(), *certificate.valid.end());
+        if certificate.extensions.has_unhandled_critical {
+            Err(CertificateError::UnhandledCriticalExtension)
+        } else if self.now < start {
+            Err(CertificateError::NotValidYetContext {
+                time,
+                not_before: unix(start),
+            })
+        } else if self.now > end {
+            Err(CertificateError::ExpiredContext {
+                time,
+                not_after: unix(end),
+            })
+        } else {
+            Ok(())
         }
     }
 
-    /// Whether all of a chain may be used for what it is shown for.
-    fn serves(&self, chain: &[&Certificate]) -> Result<(), CertificateError> {
-        let serves = chain.iter().all(|certificate| certificate.usages.allow(self.usage));
-        serves.then_some(()).ok_or(CertificateError::InvalidPurpose)
-    }
-}
-
-/// Whether an authority may have signed for a certificate's names.
-fn is_allowed(certificate: &Certificate, authority: &Certificate) -> bool {
-    let (names, permitted, excluded) = (&certificate.names, &authority.permitted, &authority.excluded);
-    let is_of = |host: &str, subtrees: &Subtrees| subtrees.hosts.iter().any(|subtree| is_below(host, subtree));
-    let is_in = |address: &IpAddr, subtrees: &Subtrees| {
-        let mut networks = subtrees.networks.iter();
-        networks.any(|(network, mask)| is_within(*address, *network, *mask))
-    };
-    let hosts = names
-        .hosts
-        .iter()
-        .all(|host| (permitted.hosts.is_empty() || is_of(host, permitted)) && !is_of(host, excluded))
-        && !names
-            .hosts
+    /// The checks of a whole chain. They run last, so that only a trusted CA can make them expensive.
+    fn check_chain(&self, chain: &[&Certificate]) -> Result<(), CertificateError> {
+        if chain
             .iter()
-            .any(|host| excluded.hosts.iter().any(|subtree| may_be(host, subtree)));
-    let addresses = names
-        .addresses
-        .iter()
-        .all(|address| (permitted.networks.is_empty() || is_in(address, permitted)) && !is_in(address, excluded));
-    // Which mails and URLs an authority may sign for is of no interest here: if it matters the answer is no.
-    let mails = names.mails.is_empty() || !(permitted.has_mails || excluded.has_mails);
-    let urls = names.urls.is_empty() || !(permitted.has_urls || excluded.has_urls);
-    hosts && addresses && mails && urls
+            .any(|link| link.extensions.forbidden_usages.contains(&self.usage))
+        {
+            return Err(CertificateError::InvalidPurpose);
+        }
+        for (position, issuer) in chain.iter().enumerate() {
+            let Some(constraints) = &issuer.extensions.constraints else {
+                continue;
+            };
+            let checked = chain[..position]
+                .iter()
+                .try_for_each(|below| constraints.check(&below.names));
+            checked.map_err(|name| because(Rejection::NameConstraint(issuer.common_name.clone(), name)))?;
+        }
+        let below_root = chain.iter().rev().skip(1);
+        let policies: Vec<_> = below_root
+            .map(|link| (&link.extensions.policies, link.subject == link.issuer))
+            .collect();
+        match policies::are_valid(&policies) {
+            true => Ok(()),
+            false => Err(because(Rejection::Policies)),
+        }
+    }
 }
 
-fn is_within(address: IpAddr, network: IpAddr, mask: IpAddr) -> bool {
-    match (address, network, mask) {
-        (IpAddr::V4(address), IpAddr::V4(network), IpAddr::V4(mask)) => address & mask == network & mask,
-        (IpAddr::V6(address), IpAddr::V6(network), IpAddr::V6(mask)) => address & mask == network & mask,
-        _ => false,
+/// Whether a certificate may sign, with so many intermediate CAs below it.
+fn check_issuer(issuer: &Certificate, is_trusted: bool, intermediates: usize) -> Result<(), CertificateError> {
+    let basic = issuer.extensions.basic;
+    // Only version 3 can say that it is a CA; older roots are trusted without.
+    let is_ca = basic.map_or(is_trusted && issuer.version < 3, |basic| basic.is_ca);
+    if !is_ca || issuer.extensions.forbids_signing {
+        return Err(because(Rejection::NotCa(issuer.common_name.clone())));
+    }
+    match basic.and_then(|basic| basic.path_length) {
+        Some(limit) if intermediates > limit => Err(because(Rejection::PathLength(issuer.common_name.clone()))),
+        _ => Ok(()),
     }
 }

@@ -5,14 +5,22 @@ use crate::config::decode_text;
 use crate::config::security::NamedFile;
 use crate::limits::tls::{FILE_BYTES_MAX, FILE_SETTLED};
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use std::fmt::Display;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+
+/// As lenient as the decoders of Go and rustls together.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
 
 /// Why TLS can't be had from a flag's file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -107,9 +115,15 @@ impl File {
         Ok(has_changed)
     }
 
-    /// The certificates in it, at least one.
+    /// The certificates in it, at least one. etcd reads a CA under any label, such as `TRUSTED CERTIFICATE`.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let found = self.all::<CertificateDer<'static>>()?;
+        let mut found = Vec::new();
+        for (label, content) in self.blocks() {
+            let is_certificate = |der: &Vec<u8>| Certificate::parse(&der[..].into()).is_ok();
+            if matches!(&*label, "" | "CERTIFICATE") || content.as_ref().is_ok_and(is_certificate) {
+                found.push(content?.into());
+            }
+        }
         match found.is_empty() {
             true => Err(self.wrong(self.missing("certificate", "CERTIFICATE"))),
             false => Ok(found),
@@ -118,10 +132,10 @@ impl File {
 
     /// The revocation lists in it, at least one.
     pub fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-        let found = self.all::<CertificateRevocationListDer<'static>>()?;
-        match found.is_empty() {
-            true => Err(self.wrong(self.missing("revocation list", "X509 CRL"))),
-            false => Ok(found),
+        let found: Result<Vec<_>, _> = self.labelled("X509 CRL").map(|der| der.map(Into::into)).collect();
+        match found? {
+            found if found.is_empty() => Err(self.wrong(self.missing("revocation list", "X509 CRL"))),
+            found => Ok(found),
         }
     }
 
@@ -132,48 +146,56 @@ impl File {
 
     /// The public key in it, as a `SubjectPublicKeyInfo` or an `RSAPublicKey`; that of a certificate, too.
     pub fn public_key(&self) -> Result<Vec<u8>, TlsError> {
-        let keys = self.all::<SubjectPublicKeyInfoDer<'static>>()?;
-        if let Some(key) = keys.first() {
-            return Ok(key.to_vec());
-        }
-        if let Some(certificate) = self.all::<CertificateDer<'static>>()?.first() {
-            let certificate = Certificate::parse(certificate).map_err(|error| self.wrong(error))?;
-            return Ok(certificate.public_key.to_vec());
-        }
-        let text = self.text();
-        let rest = text.split_once("-----BEGIN RSA PUBLIC KEY-----").map(|(_, rest)| rest);
-        let base64 = rest.and_then(|rest| rest.split_once("-----END")).map(|(key, _)| key);
-        let base64 = base64.ok_or_else(|| self.wrong(self.missing("public key", "PUBLIC KEY")))?;
-        let key = STANDARD.decode(base64.replace('\n', ""));
-        key.map_err(|error| self.wrong(format!("its PEM is damaged: {error}")))
+        let found = self.labelled("PUBLIC KEY").chain(self.labelled("CERTIFICATE")).next();
+        let der = found.ok_or_else(|| self.wrong(self.missing("public key", "PUBLIC KEY")))??;
+        Ok(match Certificate::parse(&der[..].into()) {
+            Ok(certificate) => certificate.public_key.to_vec(),
+            Err(_) => der,
+        })
     }
 
-    /// The private key in it.
+    /// The private key in it. As in Go, its content tells the format, and not its label.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        let text = self.text();
-        if text.contains("ENCRYPTED") {
-            return Err(self.wrong(
+        let found = self.labelled("PRIVATE KEY").next();
+        let der = found.ok_or_else(|| self.wrong(self.missing("private key", "PRIVATE KEY")))??;
+        PrivateKeyDer::try_from(der).map_err(|_| match self.text().contains("ENCRYPTED") {
+            true => self.wrong(
                 "the key is encrypted; give one without a passphrase (`openssl pkey -in KEY -out PLAIN` makes it)",
-            ));
-        }
-        let is_der = !text.contains("-----BEGIN") && self.bytes.first() == Some(&0x30);
-        let key = match is_der {
-            true => PrivateKeyDer::try_from(self.bytes.clone()).map_err(|error| self.wrong(error))?,
-            false => match PrivateKeyDer::pem_slice_iter(text.as_bytes()).next() {
-                Some(key) => key.map_err(|error| self.wrong(format!("its PEM is damaged: {error}")))?,
-                None => return Err(self.wrong(self.missing("private key", "PRIVATE KEY"))),
-            },
-        };
-        Ok(key)
+            ),
+            false => self.wrong("the key is not in the format PKCS#8, PKCS#1 or SEC1"),
+        })
     }
 
-    fn all<T: PemObject + From<Vec<u8>>>(&self) -> Result<Vec<T>, TlsError> {
+    /// The content of the blocks whose label ends so, or of a DER file.
+    fn labelled(&self, end: &str) -> impl Iterator<Item = Result<Vec<u8>, TlsError>> {
+        let blocks = self.blocks().into_iter();
+        blocks.filter_map(move |(label, content)| (label.is_empty() || label.ends_with(end)).then_some(content))
+    }
+
+    /// The PEM blocks with their labels. A DER file is one block with an empty label.
+    fn blocks(&self) -> Vec<(String, Result<Vec<u8>, TlsError>)> {
         let text = self.text();
         if !text.contains("-----BEGIN") && self.bytes.first() == Some(&0x30) {
-            return Ok(vec![T::from(self.bytes.clone())]);
+            return vec![(String::new(), Ok(self.bytes.clone()))];
         }
-        let found: Result<Vec<T>, _> = T::pem_slice_iter(text.as_bytes()).collect();
-        found.map_err(|error| self.wrong(format!("its PEM is damaged: {error}")))
+        let damaged = |problem: &dyn Display| self.wrong(format!("its PEM is damaged: {problem}"));
+        let decode = |label: &str, rest: &str| {
+            let end = format!("-----END {label}-----");
+            let (body, _) = rest
+                .split_once(&end)
+                .ok_or_else(|| damaged(&format!("{end} is missing")))?;
+            // Lines with a colon are headers.
+            let lines = body.lines().filter(|line| !line.contains(':'));
+            let base64: String = lines.flat_map(str::split_whitespace).collect();
+            BASE64.decode(base64).map_err(|error| damaged(&error))
+        };
+        // A marker counts only at the start of a line, so that a block can be commented out.
+        let text = format!("\n{text}");
+        let blocks = text.split("\n-----BEGIN ").skip(1);
+        let blocks = blocks.filter_map(|block| block.split_once("-----").filter(|(label, _)| !label.is_empty()));
+        blocks
+            .map(|(label, rest)| (label.to_string(), decode(label, rest)))
+            .collect()
     }
 
     /// What it says, each line from its first letter on: PEM that was cut out of a YAML file is indented.

@@ -52,24 +52,6 @@ fn is_name(text: &str) -> bool {
     text.split('.').all(is_label)
 }
 
-/// Whether a certificate's name that begins with a `*` may be this host.
-pub(super) fn may_be(pattern: &str, host: &str) -> bool {
-    let end = pattern.strip_prefix('*').filter(|end| !end.is_empty());
-    end.is_some_and(|end| host.find('.').is_some_and(|dot| host[dot..].eq_ignore_ascii_case(end)))
-}
-
-/// Whether a name is a subtree's or below it. One that begins with a dot has only what is below.
-pub(super) fn is_below(host: &str, subtree: &str) -> bool {
-    if subtree.is_empty() {
-        return true;
-    }
-    let (host, subtree) = (host.to_ascii_lowercase(), subtree.to_ascii_lowercase());
-    match subtree.strip_prefix('.') {
-        Some(_) => host.ends_with(&subtree) && host.len() > subtree.len(),
-        None => host == subtree || host.ends_with(&format!(".{subtree}")),
-    }
-}
-
 /// Whether who connects from `address` may show this certificate: one that names addresses or hosts must name its own,
 /// by whatever name others know it.
 pub fn is_of_host(shown: &CertificateDer<'_>, address: IpAddr, known: &dyn HostNames) -> Result<(), String> {
@@ -129,20 +111,6 @@ mod tests {
             ("a b", "A b", true),
         ] {
             assert_eq!(matches(pattern, host), expected, "{pattern} {host}");
-        }
-    }
-
-    #[test]
-    fn subtrees_have_their_names_and_those_below() {
-        for (host, subtree, expected) in [
-            ("a.example", "example", true),
-            ("example", "example", true),
-            ("example", ".example", false),
-            ("a.EXAMPLE", ".example", true),
-            ("anexample", "example", false),
-            ("anything", "", true),
-        ] {
-            assert_eq!(is_below(host, subtree), expected, "{host} {subtree}");
         }
     }
 }

@@ -6,13 +6,21 @@
 
 mod certificate;
 mod chain;
+mod constraints;
+mod der;
+mod extensions;
 mod files;
 mod generated;
 mod hosts;
 mod kept;
 mod material;
+mod names;
+mod policies;
 mod protocol;
+mod rejection;
+mod resumption;
 mod security;
+mod sni;
 mod verifier;
 
 pub use certificate::common_name;
@@ -20,7 +28,9 @@ pub use files::{File, TlsError};
 pub use hosts::{HostNames, is_of_host};
 pub use kept::Kept;
 pub use material::Revocations;
+pub use rejection::handshake_error;
 pub use security::{Acceptor, Security};
+pub use sni::{HANDSHAKE_RECORD, is_partial_hello, mask_invalid_sni};
 
 #[cfg(test)]
 mod tests;

@@ -4,15 +4,18 @@ use super::chain::Authorities;
 use super::files::{File, TlsError};
 use super::kept::Kept;
 use super::material::{self, Revocations};
+use super::rejection::RejectionLog;
+use super::resumption::{Expiry, Sessions};
 use super::verifier::Verifier;
-use super::{generated, protocol};
+use super::{generated, protocol, sni};
 use crate::config::security::{Allowed, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
-use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{fmt, io};
 
 /// Certificates, keys, authorities and revocations of one side. Each handshake looks whether their files have changed,
 /// so it belongs on a thread that may block.
@@ -20,6 +23,7 @@ pub struct Security {
     settings: TlsSettings,
     provider: Arc<CryptoProvider>,
     state: Mutex<State>,
+    rejections: RejectionLog,
 }
 
 #[derive(Default)]
@@ -28,10 +32,17 @@ struct State {
     connecting: Option<Kept<CertifiedKey>>,
     authorities: Option<Kept<Authorities>>,
     revocations: Option<Kept<Revocations>>,
-    /// What is made of them, until one changes. Sessions that can be resumed go with it, since these are not judged
-    /// again.
-    accepts: Option<Arc<ServerConfig>>,
+    /// Built from the files, until one changes or `expiry` passes. Resumable sessions are dropped with them, because a
+    /// resumed session is not verified again.
+    accepts: Option<Arc<ServerConfigs>>,
     connects: Option<Arc<ClientConfig>>,
+    expiry: Arc<Expiry>,
+}
+
+struct ServerConfigs {
+    usual: ServerConfig,
+    /// See [`sni`].
+    for_masked_sni: ServerConfig,
 }
 
 impl fmt::Debug for Security {
@@ -83,6 +94,7 @@ impl Security {
             settings: settings.clone(),
             provider: protocol::provider(&settings.protocol),
             state: Mutex::new(state),
+            rejections: RejectionLog::default(),
         }))
     }
 
@@ -119,7 +131,7 @@ impl Security {
             return Ok(config.clone());
         }
         let authorities = (!self.settings.trusts_servers).then(|| state.authorities());
-        let verifier = self.verifier(authorities, Arc::default());
+        let verifier = self.verifier(&state, authorities, Arc::default());
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?
             .dangerous()
@@ -131,34 +143,48 @@ impl Security {
         Ok(state.connects.insert(Arc::new(config)).clone())
     }
 
-    fn server_config(&self) -> Result<Arc<ServerConfig>, Error> {
+    fn server_configs(&self) -> Result<Arc<ServerConfigs>, Error> {
         let mut state = self.state();
-        if let Some(config) = &state.accepts {
-            return Ok(config.clone());
+        if let Some(configs) = &state.accepts {
+            return Ok(configs.clone());
         }
+        let configs = ServerConfigs {
+            usual: self.server_config(&state, self.provider.clone())?,
+            for_masked_sni: self.server_config(&state, Arc::new(sni::unmasking(&self.provider)))?,
+        };
+        Ok(state.accepts.insert(Arc::new(configs)).clone())
+    }
+
+    fn server_config(&self, state: &State, provider: Arc<CryptoProvider>) -> Result<ServerConfig, Error> {
         let own = state.own.as_ref().map(|own| own.value().clone());
         let own = own.ok_or_else(|| Error::General("there is no certificate to show".to_string()))?;
-        let builder = ServerConfig::builder_with_provider(self.provider.clone())
+        let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?;
         let builder = match self.settings.demands_certificate || self.settings.authorities.is_some() {
             false => builder.with_no_client_auth(),
             true => {
-                let verifier = self.verifier(Some(state.authorities()), state.revoked());
+                let verifier = self.verifier(state, Some(state.authorities()), state.revoked());
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.ignore_client_order = true;
-        Ok(state.accepts.insert(Arc::new(config)).clone())
+        config.session_storage = Arc::new(Sessions::new(state.expiry.clone()));
+        Ok(config)
     }
 
-    fn verifier(&self, authorities: Option<Arc<Authorities>>, revocations: Arc<Revocations>) -> Verifier {
+    fn verifier(
+        &self,
+        state: &State,
+        authorities: Option<Arc<Authorities>>,
+        revocations: Arc<Revocations>,
+    ) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => Allowed::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
-        Verifier::new(authorities, revocations, allowed, algorithms)
+        Verifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())
     }
 }
 
@@ -169,8 +195,8 @@ impl State {
         is_new |= self.connecting.as_mut().is_some_and(Kept::refresh);
         is_new |= self.authorities.as_mut().is_some_and(Kept::refresh);
         is_new |= self.revocations.as_mut().is_some_and(Kept::refresh);
-        if is_new {
-            (self.accepts, self.connects) = (None, None);
+        if is_new || self.expiry.has_passed() {
+            (self.accepts, self.connects, self.expiry) = (None, None, Arc::default());
         }
     }
 
@@ -203,10 +229,19 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Begins TLS with who has connected.
-    pub fn accept(&self) -> Result<ServerConnection, Error> {
-        let mut config = ServerConfig::clone(&*self.security.server_config()?);
+    /// Begins TLS with a client, given whether [`sni::mask_invalid_sni`] has changed its ClientHello.
+    pub fn accept(&self, is_sni_masked: bool) -> Result<ServerConnection, Error> {
+        let configs = self.security.server_configs()?;
+        let mut config = match is_sni_masked {
+            true => configs.for_masked_sni.clone(),
+            false => configs.usual.clone(),
+        };
         config.alpn_protocols = named(self.protocols);
         ServerConnection::new(Arc::new(config))
+    }
+
+    /// Logs a failed handshake, at a limited rate.
+    pub fn log_rejection(&self, address: Option<SocketAddr>, error: &io::Error) {
+        self.security.rejections.log(self.of, address, error);
     }
 }

@@ -34,7 +34,12 @@ impl<'a> Authority<'a> {
 
     /// Writes a certificate for 127.0.0.1 and its key.
     fn sign(&self, name: &str, serial: u64) {
+        self.sign_until(name, serial, SystemTime::now() + Duration::from_secs(3600));
+    }
+
+    fn sign_until(&self, name: &str, serial: u64, not_after: SystemTime) {
         let mut parameters = CertificateParams::new(["127.0.0.1".to_string()]).unwrap();
+        parameters.not_after = not_after.into();
         parameters.serial_number = Some(SerialNumber::from(serial));
         let key = KeyPair::generate().unwrap();
         let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
@@ -116,7 +121,7 @@ fn connect(client: &Security, server: &Arc<Security>) -> Result<bool, rustls::Er
     };
     shake(
         client.connect("127.0.0.1", &["h2"]).unwrap(),
-        acceptor.accept().unwrap(),
+        acceptor.accept(false).unwrap(),
     )
 }
 
@@ -172,4 +177,22 @@ fn who_is_revoked_is_let_in_no_more() {
         assert_eq!(refused, rustls::CertificateError::Revoked.into());
     }
     assert_eq!(connect(&other, &server), Ok(false));
+}
+
+/// The server's side of this is in `tests/blackbox/member/tls_handshakes.rs`.
+#[test]
+fn client_does_not_resume_after_the_servers_certificate_has_expired() {
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new(directory.path(), "authority");
+    authority.write("ca", &authority.pem);
+    authority.sign("client", 1);
+    authority.sign_until("server", 2, SystemTime::now() + Duration::from_secs(3));
+    let [client, server] = ["client", "server"].map(|name| open(directory.path(), name, &[]));
+    assert_eq!(
+        [connect(&client, &server), connect(&client, &server)],
+        [Ok(false), Ok(true)]
+    );
+    std::thread::sleep(Duration::from_secs(4));
+    let refused = handshake_error(&connect(&client, &server).unwrap_err());
+    assert!(refused.to_string().contains("has expired at"), "{refused}");
 }

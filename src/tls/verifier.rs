@@ -1,9 +1,13 @@
 //! rustls's questions about what the other side shows, answered.
 
-use super::certificate::{Certificate, Usage};
+use super::certificate::Certificate;
 use super::chain::{Authorities, Search};
+use super::extensions::Usage;
 use super::hosts::is_named;
 use super::material::Revocations;
+use super::rejection::{Rejection, because};
+use super::resumption::Expiry;
+use super::sni::unmasked;
 use crate::config::security::Allowed;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -23,6 +27,7 @@ pub(super) struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
     /// Told to clients, so that they can choose.
     subjects: Vec<DistinguishedName>,
+    expiry: Arc<Expiry>,
 }
 
 impl Verifier {
@@ -32,6 +37,7 @@ impl Verifier {
         revocations: Arc<Revocations>,
         allowed: Allowed,
         algorithms: WebPkiSupportedAlgorithms,
+        expiry: Arc<Expiry>,
     ) -> Verifier {
         let content = |subject: &[u8]| Any::from_der(subject).ok().map(|(_, name)| name.data.to_vec());
         let subjects = authorities.iter().flat_map(|authorities| authorities.subjects());
@@ -44,6 +50,7 @@ impl Verifier {
             revocations,
             allowed,
             algorithms,
+            expiry,
         }
     }
 
@@ -54,7 +61,7 @@ impl Verifier {
         usage: Usage,
         now: UnixTime,
     ) -> Result<Certificate, CertificateError> {
-        let parse = |der| Certificate::parse(der).map_err(|_| CertificateError::BadEncoding);
+        let parse = |der| Certificate::parse(der).map_err(|error| because(Rejection::Malformed(error)));
         let certificate = parse(shown)?;
         let Some(authorities) = &self.authorities else {
             return Ok(certificate);
@@ -67,15 +74,15 @@ impl Verifier {
             now: i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
             algorithms: self.algorithms,
         };
-        search.run(&certificate)?;
-        let is_allowed = match &self.allowed {
-            Allowed::All => true,
-            Allowed::CommonNames(names) => names.contains(&certificate.common_name),
-            Allowed::Hosts(hosts) => hosts.iter().any(|host| is_named(&certificate, host)),
-        };
-        match is_allowed {
-            true => Ok(certificate),
-            false => Err(CertificateError::ApplicationVerificationFailure),
+        self.expiry.include(search.run(&certificate)?);
+        match &self.allowed {
+            Allowed::CommonNames(names) if !names.contains(&certificate.common_name) => {
+                Err(because(Rejection::CommonName(certificate.common_name, names.clone())))
+            }
+            Allowed::Hosts(hosts) if !hosts.iter().any(|host| is_named(&certificate, host)) => {
+                Err(not_valid_for(&certificate, hosts))
+            }
+            Allowed::All | Allowed::CommonNames(_) | Allowed::Hosts(_) => Ok(certificate),
         }
     }
 
@@ -100,6 +107,15 @@ impl Verifier {
             false => Err(CertificateError::BadSignature.into()),
         }
     }
+}
+
+fn not_valid_for(certificate: &Certificate, hosts: &[String]) -> CertificateError {
+    let names = &certificate.names;
+    let addresses = names.addresses.iter().map(ToString::to_string);
+    because(Rejection::Hosts(
+        names.hosts.iter().cloned().chain(addresses).collect(),
+        hosts.to_vec(),
+    ))
 }
 
 /// A scheme of TLS 1.3 stands for one algorithm, the first; before that for several.
@@ -129,7 +145,8 @@ impl ClientCertVerifier for Verifier {
         shown: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.has_key(message, shown, signed, usize::MAX)
+        // A client of TLS 1.2 signs the transcript itself, not its hash.
+        self.has_key(&unmasked(message), shown, signed, usize::MAX)
     }
 
     fn verify_tls13_signature(
@@ -157,7 +174,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let certificate = self.judge(shown, others, Usage::Server, now)?;
         if self.authorities.is_some() && !is_named(&certificate, &host.to_str()) {
-            return Err(CertificateError::NotValidForName.into());
+            return Err(not_valid_for(&certificate, &[host.to_str().into_owned()]).into());
         }
         Ok(ServerCertVerified::assertion())
     }

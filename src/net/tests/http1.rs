@@ -79,8 +79,10 @@ fn the_service_learns_that_an_http1_peer_is_gone() {
 }
 
 fn listeners(speaks: Speaks) -> Arc<[Listener]> {
-    let security = None;
-    Arc::new([Listener { speaks, security }])
+    Arc::new([Listener {
+        speaks,
+        ..Listener::default()
+    }])
 }
 
 #[test]

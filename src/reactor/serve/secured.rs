@@ -6,9 +6,9 @@ use super::stream::Stream;
 use super::waits::{run_blocking, run_handshake};
 use crate::limits::tls::REVOCATIONS_PAUSE;
 use crate::reactor::lookup::KnownHosts;
-use crate::tls::{Acceptor, Revocations, Security, is_of_host};
+use crate::tls::{Acceptor, Revocations, Security, handshake_error, is_of_host, is_partial_hello, mask_invalid_sni};
 use bytes::{Buf, Bytes};
-use rustls::Connection;
+use rustls::{CertificateError, Connection};
 use std::io::{self, ErrorKind};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -23,28 +23,56 @@ struct Part {
 /// Secures a connection that was accepted.
 pub async fn accept_secured(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<Stream> {
     // Nothing is done for who says nothing.
-    let hello = stream.receive().await?;
-    if hello.is_empty() {
-        return Err(ErrorKind::UnexpectedEof.into());
-    }
+    let (hello, is_masked) = receive_hello(&stream).await?;
     let accept = acceptor.clone();
-    let connection = run_handshake(move || accept.accept()).await;
+    let connection = run_handshake(move || accept.accept(is_masked)).await;
     let connection = connection.map_err(io::Error::other)?;
-    let stream = greet(stream, connection.into(), hello).await?;
+    let stream = greet(stream, connection.into(), hello, is_masked).await?;
     if let Some(address) = stream.peer_address().filter(|_| acceptor.checks_address)
         && let Some(shown) = stream.certificates().first().cloned()
     {
         let checked = run_blocking(move || is_of_host(&shown, address.ip(), &KnownHosts)).await;
         checked.map_err(io::Error::other)?;
     }
+    // The handshake has used the CRL of its beginning, and the check of open connections may be over by now.
+    if acceptor.security.can_revoke() {
+        let (security, chain) = (acceptor.security.clone(), stream.certificates());
+        if run_handshake(move || security.revocations().have(&chain)).await {
+            return Err(handshake_error(&CertificateError::Revoked.into()));
+        }
+    }
     Ok(stream)
+}
+
+/// Receives the first record of a flight, and masks an invalid SNI in it. Returns whether there was one.
+async fn receive_hello(stream: &Stream) -> io::Result<(Bytes, bool)> {
+    let mut input = Vec::new();
+    // The length of a record bounds this.
+    while input.is_empty() || is_partial_hello(&input) {
+        input.extend_from_slice(&receive_some(stream).await?);
+    }
+    let is_masked = mask_invalid_sni(&mut input);
+    Ok((input.into(), is_masked))
+}
+
+async fn receive_some(stream: &Stream) -> io::Result<Bytes> {
+    match stream.receive().await? {
+        input if input.is_empty() => Err(ErrorKind::UnexpectedEof.into()),
+        input => Ok(input),
+    }
 }
 
 /// Secures a connection to `host`.
 pub async fn connect_secured(stream: Stream, host: &str, security: &Arc<Security>) -> io::Result<Stream> {
     let (security, host) = (security.clone(), host.to_string());
     let connection = run_handshake(move || security.connect(&host, &[])).await;
-    greet(stream, connection.map_err(io::Error::other)?.into(), Bytes::new()).await
+    greet(
+        stream,
+        connection.map_err(io::Error::other)?.into(),
+        Bytes::new(),
+        false,
+    )
+    .await
 }
 
 /// Has `end` look at the owner's connections whenever there are other revocations than before, for as long as there is
@@ -63,7 +91,12 @@ pub async fn watch_revocations<T>(owner: Weak<T>, security: Arc<Security>, end: 
     }
 }
 
-async fn greet(stream: Stream, mut connection: Connection, mut input: Bytes) -> io::Result<Stream> {
+async fn greet(
+    stream: Stream,
+    mut connection: Connection,
+    mut input: Bytes,
+    mut is_masked: bool,
+) -> io::Result<Stream> {
     loop {
         let (back, part) = run_handshake(move || {
             let part = advance(&mut connection, input);
@@ -72,16 +105,17 @@ async fn greet(stream: Stream, mut connection: Connection, mut input: Bytes) -> 
         .await;
         connection = back;
         // Also when it has failed: the other side is told why.
-        stream.write_all(&part.output).await?;
-        part.result
-            .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
+        let written = stream.write_all(&part.output).await;
+        part.result.map_err(|error| handshake_error(&error))?;
+        written?;
         if !connection.is_handshaking() {
             return Ok(stream.secured(Session::new(connection, part.left)));
         }
-        input = stream.receive().await?;
-        if input.is_empty() {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
+        input = match std::mem::take(&mut is_masked) {
+            // After a HelloRetryRequest the second flight is a ClientHello again.
+            true => receive_hello(&stream).await?.0,
+            false => receive_some(&stream).await?,
+        };
     }
 }
 

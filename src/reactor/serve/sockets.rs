@@ -11,6 +11,14 @@ pub(super) fn receive_from(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<us
     again(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })
 }
 
+/// The next byte of a socket, which stays there; `None` when the peer has ended its side.
+pub(super) fn peek_from(socket: &OwnedFd) -> io::Result<Option<u8>> {
+    let (mut byte, flags) = (0u8, libc::MSG_DONTWAIT | libc::MSG_PEEK);
+    // SAFETY: the pointer is to one byte, which outlives the call.
+    let length = again(|| unsafe { libc::recv(socket.as_raw_fd(), (&raw mut byte).cast(), 1, flags) })?;
+    Ok((length == 1).then_some(byte))
+}
+
 /// Sends as much of `parts` as a socket takes at once, in one system call.
 pub(super) fn send_to(socket: &OwnedFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
     // SAFETY: msghdr is plain data for which zeros are a valid value.

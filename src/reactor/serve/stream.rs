@@ -1,7 +1,7 @@
 //! A connected socket on a serve core, with TLS on it or without: one task reads, one writes.
 
 use super::session::Session;
-use super::sockets::{receive_from, send_to};
+use super::sockets::{peek_from, receive_from, send_to};
 use super::timeout;
 use super::waits::{ready, run_blocking};
 use crate::config::values::Place;
@@ -107,6 +107,17 @@ impl Stream {
                 ready(&self.socket, libc::POLLIN).await?;
             }
             match RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer)) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                other => return other,
+            }
+        }
+    }
+
+    /// Waits for the next byte on the socket and leaves it there; `None` when the peer has ended its side.
+    pub async fn peek(&self) -> io::Result<Option<u8>> {
+        loop {
+            ready(&self.socket, libc::POLLIN).await?;
+            match peek_from(&self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return other,
             }

@@ -63,6 +63,7 @@ func generate(directory string) error {
 		usagesOfKeys, versions, shapes, pathLengths, dates, leaves, twins, crossed,
 		subjects, alternativeNames, constraints, policies,
 		keyAlgorithms, signatures, serials, extensions, encodings,
+		mixedConstraints, nameSyntax, olderVersions, randomConstraints, randomPolicies, randomDamage,
 	} {
 		family(s)
 	}

@@ -1,6 +1,6 @@
 //! Whose certificates are taken: ringd judges a generated set of chains, good and bad ones, as etcd does.
 //! `tests/blackbox/certificates` is the Go program that makes them, shows them to a server, and says what Go, and so a
-//! member of etcd's, makes of a server that shows them.
+//! member of etcd's, makes of a server that shows them. `RINGD_CHAINS=n` makes n chains of each random family.
 
 use std::{
     collections::BTreeMap,
@@ -35,13 +35,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("signature-ecdsa-sha256-of-p-224", "a curve that rustls lacks"),
     ("signature-ecdsa-sha384-of-p-224", "a curve that rustls lacks"),
     ("signature-ecdsa-sha512-of-p-224", "a curve that rustls lacks"),
-    (
-        "issuer-in-mail-domain-mail with TLS",
-        "who limits mails is not believed",
-    ),
-    ("issuer-in-uri-domain-uri with TLS", "who limits URLs is not believed"),
-    ("policy-demanded-and-named", "who demands policies is not believed"),
-    ("name-broken-uri with TLS", "nobody is found by a URL"),
     ("name-dot-at-end with member.example.com.", "rustls drops the dot"),
     ("time-with-offset", "an offset of zero is read as one"),
 ];
@@ -107,8 +100,8 @@ fn compare(etcd: &Verdicts, ringd: &Verdicts) {
     );
 }
 
-#[test]
-fn clients_are_judged_as_by_etcd() {
+/// The verdicts of etcd and ringd on the clients of a command.
+fn served(command: &str, scheme: &str) -> [Verdicts; 2] {
     let (_, directory) = set();
     let file = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
     let flags = [
@@ -118,10 +111,31 @@ fn clients_are_judged_as_by_etcd() {
         "--client-cert-auth".to_string(),
     ];
     let flags = flags.each_ref().map(String::as_str);
-    let [etcd, ringd] = [Program::Reference, Program::subject()].map(|program| {
+    [Program::Reference, Program::subject()].map(|program| {
         let server = Server::start(program, &flags);
-        verdicts("try", Some(format!("https://{}", server.address())))
-    });
+        verdicts(command, Some(format!("{scheme}{}", server.address())))
+    })
+}
+
+#[test]
+fn server_name_that_is_no_host_name_is_served_as_by_etcd() {
+    let [etcd, ringd] = served("greet", "");
+    assert!(
+        !etcd.is_empty() && etcd.values().all(|(accepted, _)| *accepted),
+        "{etcd:?}"
+    );
+    compare(&etcd, &ringd);
+    // These are the handshakes in which more than one whole ClientHello is hashed.
+    assert_eq!(ringd["localhost:2379 with TLS 1.3"].1, "resumed true, retried false");
+    assert_eq!(
+        ringd["localhost:2379 with HelloRetryRequest"].1,
+        "resumed true, retried true"
+    );
+}
+
+#[test]
+fn clients_are_judged_as_by_etcd() {
+    let [etcd, ringd] = served("try", "https://");
     for (case, accepted) in [("chain-of-1-whole", true), ("chain-of-a-stranger", false)] {
         assert_eq!(etcd[&format!("{case} with TLS 1.3")].0, accepted, "{case}");
     }

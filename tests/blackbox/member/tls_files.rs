@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use pem::Pem;
-use rcgen::{CertificateRevocationList, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256};
+use rcgen::{CertificateRevocationList, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256};
 
 use crate::support::{
     certificates::{Authority, Files, Identity, PLACES, unwrapped, words},
@@ -124,6 +124,32 @@ fn every_form_of_a_file_serves() {
             "{}: the list is not heeded",
             form.what
         );
+    }
+}
+
+#[test]
+fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
+    let authority = Authority::new("authority");
+    let client = authority.client(Some(&authority.certify("client")));
+    let keys = [&PKCS_RSA_SHA256, &PKCS_ECDSA_P256_SHA256, &PKCS_ED25519];
+    let [rsa, ec, ed25519] =
+        keys.map(|kind| authority.certify_key("server", &PLACES, KeyPair::generate_for(kind).expect("a key")));
+    let sec1 = pem::parse_many(sec1(&ec.key)).expect("PEM").remove(1).into_contents();
+    for (identity, label, der) in [
+        (&rsa, "RSA PRIVATE KEY", rsa.key.serialize_der()),
+        (&rsa, "PRIVATE KEY", unwrapped(&rsa.key)),
+        (&rsa, "EC PRIVATE KEY", unwrapped(&rsa.key)),
+        (&ec, "ECDSA PRIVATE KEY", ec.key.serialize_der()),
+        (&ec, "RSA PRIVATE KEY", sec1),
+        (&ed25519, "ED25519 PRIVATE KEY", ed25519.key.serialize_der()),
+    ] {
+        let files = Files::of(&authority, identity);
+        let key = text(label, der).replacen("-----\r\n", "-----\r\nComment: NOT ENCRYPTED\r\n\r\n", 1);
+        files.write("server.key", key);
+        files.write("ca.crt", authority.pem().replace("CERTIFICATE", "TRUSTED CERTIFICATE"));
+        let server = Server::subject(&words(&files.for_clients()));
+        let status = status_with_tls(&server.address(), &client, "/version");
+        assert_eq!(status.expect(label), "HTTP/1.1 200 OK");
     }
 }
 

@@ -1,0 +1,78 @@
+//! A strict DER reader for certificate extensions.
+//!
+//! x509-parser skips the parts of an extension that it cannot parse. For a constraint that would grant more than the CA
+//! has signed, so the extensions that decide about trust are read with this.
+
+pub const BOOLEAN: u8 = 0x01;
+pub const INTEGER: u8 = 0x02;
+pub const BIT_STRING: u8 = 0x03;
+pub const OCTET_STRING: u8 = 0x04;
+pub const OID: u8 = 0x06;
+pub const SEQUENCE: u8 = 0x30;
+/// Added to the number of a context-specific tag.
+pub const CONTEXT: u8 = 0x80;
+pub const CONSTRUCTED_CONTEXT: u8 = 0xa0;
+
+/// The elements that are not read yet. Every method returns `None` for invalid input.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Der<'a>(pub &'a [u8]);
+
+impl<'a> Der<'a> {
+    /// The tag and content of the next element.
+    pub fn any(&mut self) -> Option<(u8, &'a [u8])> {
+        let [tag, first, rest @ ..] = self.0 else { return None };
+        let (length, rest) = match *first {
+            0..=0x7f => (usize::from(*first), rest),
+            0x81..=0x84 => {
+                let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+                let length = bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+                (bytes[0] != 0 && length >= 0x80).then_some((length, rest))?
+            }
+            _ => return None,
+        };
+        let (content, rest) = rest.split_at_checked(length)?;
+        self.0 = rest;
+        (tag & 0x1f != 0x1f).then_some((*tag, content))
+    }
+
+    /// The content of the next element, which must have this tag.
+    pub fn read(&mut self, tag: u8) -> Option<Der<'a>> {
+        self.any()
+            .filter(|(found, _)| *found == tag)
+            .map(|(_, content)| Der(content))
+    }
+
+    /// As `read`, but `Some(None)` if the next element has another tag.
+    pub fn optional(&mut self, tag: u8) -> Option<Option<Der<'a>>> {
+        match self.0.first() == Some(&tag) {
+            true => self.read(tag).map(Some),
+            false => Some(None),
+        }
+    }
+
+    /// An optional integer of at most 64 bits.
+    pub fn optional_integer(&mut self, tag: u8) -> Option<Option<i64>> {
+        let Some(Der(bytes)) = self.optional(tag)? else {
+            return Some(None);
+        };
+        if bytes.len() > 8 || matches!(bytes, [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..]) {
+            return None;
+        }
+        let (first, rest) = bytes.split_first()?;
+        Some(Some(rest.iter().fold(i64::from(*first as i8), |value, byte| {
+            value << 8 | i64::from(*byte)
+        })))
+    }
+
+    /// The content of an object identifier.
+    pub fn oid(&mut self) -> Option<&'a [u8]> {
+        let Der(oid) = self.read(OID)?;
+        let mut arcs = oid.split_inclusive(|byte| byte & 0x80 == 0);
+        (*oid.last()? < 0x80 && arcs.all(|arc| arc[0] != 0x80)).then_some(oid)
+    }
+
+    /// Reads all remaining elements.
+    pub fn all<T>(mut self, mut read: impl FnMut(&mut Der<'a>) -> Option<T>) -> Option<Vec<T>> {
+        std::iter::from_fn(|| (!self.0.is_empty()).then(|| read(&mut self))).collect()
+    }
+}

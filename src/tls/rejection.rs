@@ -1,0 +1,157 @@
+//! Why a handshake failed, in words for an operator, and the rate-limited log of rejected connections.
+
+use super::certificate::Malformed;
+use crate::limits::tls::{REJECTIONS_LOGGED_MAX, REJECTIONS_WINDOW};
+use rustls::pki_types::UnixTime;
+use rustls::{CertificateError, Error, OtherError};
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+use x509_parser::time::ASN1Time;
+
+/// The reasons against a certificate that rustls has no variant for. CAs are named by their common names.
+#[derive(thiserror::Error)]
+pub(super) enum Rejection {
+    #[error(transparent)]
+    Malformed(Malformed),
+    #[error("issuer {0:?} is not allowed to sign certificates")]
+    NotCa(String),
+    #[error("too many intermediate CAs for the path length constraint of {0:?}")]
+    PathLength(String),
+    #[error("the name constraints of CA {0:?} do not allow {1:?}")]
+    NameConstraint(String, String),
+    #[error("the certificate chain has no valid policy")]
+    Policies,
+    #[error("too many candidate issuers in the certificate chain")]
+    TooManyCandidates,
+    #[error("common name {0:?} is not among the allowed ones {1:?}")]
+    CommonName(String, Vec<String>),
+    #[error("certificate is valid for {0:?}, not for any of {1:?}")]
+    Hosts(Vec<String>, Vec<String>),
+}
+
+/// rustls displays foreign errors with `Debug`.
+impl fmt::Debug for Rejection {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, formatter)
+    }
+}
+
+pub(super) fn because(rejection: Rejection) -> CertificateError {
+    CertificateError::Other(OtherError(Arc::new(rejection)))
+}
+
+/// The reason for a failed handshake. It is the same at each attempt, so that logs can skip repetitions.
+pub fn handshake_error(error: &Error) -> io::Error {
+    let date = |time: &UnixTime| {
+        let date = ASN1Time::from_timestamp(time.as_secs().cast_signed());
+        date.map_or_else(|_| time.as_secs().to_string(), |date| date.to_string())
+    };
+    let Error::InvalidCertificate(reason) = error else {
+        return io::Error::new(ErrorKind::InvalidData, error.to_string());
+    };
+    let reason = match reason {
+        CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_string(),
+        CertificateError::BadSignature => {
+            "the signature is wrong, or its algorithm or key is not supported".to_string()
+        }
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("the certificate or one of its CAs has expired at {}", date(not_after))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!(
+                "the certificate or one of its CAs is not valid before {}",
+                date(not_before)
+            )
+        }
+        CertificateError::Revoked => "certificate has been revoked".to_string(),
+        CertificateError::UnhandledCriticalExtension => "unhandled critical extension".to_string(),
+        CertificateError::InvalidPurpose => {
+            "incompatible extended key usage: clients need clientAuth, servers serverAuth, peers both".to_string()
+        }
+        CertificateError::Other(other) => other.to_string(),
+        other => other.to_string(),
+    };
+    io::Error::new(
+        ErrorKind::InvalidData,
+        format!("failed to verify certificate: {reason}"),
+    )
+}
+
+/// Logs each reason once per remote address and window.
+#[derive(Default)]
+pub(super) struct RejectionLog(Mutex<Window>);
+
+#[derive(Default)]
+struct Window {
+    start: Option<Instant>,
+    logged: Vec<(Option<IpAddr>, String)>,
+    /// Rejections since the last line.
+    suppressed: u64,
+}
+
+impl RejectionLog {
+    pub fn log(&self, endpoint: &str, address: Option<SocketAddr>, error: &io::Error) {
+        use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        let (remote, reason) = (address.map(|address| address.to_string()), error.to_string());
+        // TCP probes, and clients that cancel a dial, are no fault of anybody.
+        if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) {
+            return tracing::debug!(
+                "remote-addr" = remote,
+                error = reason,
+                "rejected connection on {endpoint}"
+            );
+        }
+        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let admitted = window.admit(Instant::now(), address.map(|address| address.ip()), &reason);
+        drop(window);
+        if let Some(suppressed) = admitted {
+            let suppressed = (suppressed > 0).then_some(suppressed);
+            tracing::warn!(
+                "remote-addr" = remote,
+                error = reason,
+                suppressed,
+                "rejected connection on {endpoint}"
+            );
+        }
+    }
+}
+
+impl Window {
+    /// If this rejection is to be logged: how many were suppressed before it.
+    fn admit(&mut self, now: Instant, address: Option<IpAddr>, reason: &str) -> Option<u64> {
+        if self.start.is_none_or(|start| now >= start + REJECTIONS_WINDOW) {
+            self.start = Some(now);
+            self.logged.clear();
+        }
+        let is_repeated = self
+            .logged
+            .iter()
+            .any(|logged| logged.0 == address && logged.1 == reason);
+        if is_repeated || self.logged.len() >= REJECTIONS_LOGGED_MAX {
+            self.suppressed += 1;
+            return None;
+        }
+        self.logged.push((address, reason.to_string()));
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_and_excess_rejections_are_counted_and_logged_in_the_next_window() {
+        let (mut window, now) = (Window::default(), Instant::now());
+        let address = |last: usize| Some(IpAddr::from([127, 0, 0, last as u8]));
+        assert_eq!(window.admit(now, address(0), "expired"), Some(0));
+        assert_eq!(window.admit(now, address(0), "expired"), None);
+        assert_eq!(window.admit(now, address(0), "revoked"), Some(1));
+        let logged = (1..=REJECTIONS_LOGGED_MAX).filter_map(|last| window.admit(now, address(last), "expired"));
+        assert_eq!(logged.count(), REJECTIONS_LOGGED_MAX - 2);
+        assert_eq!(window.admit(now + REJECTIONS_WINDOW, address(0), "expired"), Some(2));
+    }
+}
