@@ -1,4 +1,8 @@
 //! Builds a chain from a certificate to a trusted CA, by Go's rules. rustls-webpki verifies the signatures.
+//!
+//! webpki's own path builder cannot replace this one. It ignores the validity, usages and basic constraints of a root
+//! and the key usage of any CA, so it admits clients that etcd refuses. It also refuses what clusters use: X.509 v1, a
+//! CA as its own leaf, anyExtendedKeyUsage, and constraints on directory names, email addresses and URIs.
 
 use super::certificate::Certificate;
 use super::extensions::Usage;
