@@ -14,7 +14,7 @@ pub struct Arguments {
     #[command(flatten)]
     directory: directory::Flags,
     /// The first entry to print
-    #[arg(long, value_name = "INDEX", default_value_t = 0)]
+    #[arg(long, value_name = "INDEX", default_value_t = 0, value_parser = crate::arguments::unsigned)]
     from: u64,
 }
 

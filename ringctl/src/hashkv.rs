@@ -21,7 +21,7 @@ pub struct Arguments {
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// The last revision to hash; 0 for the newest
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = ringd::config::values::integer)]
     rev: i64,
 }
 

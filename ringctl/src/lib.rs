@@ -2,6 +2,7 @@
 //!
 //! Commands, flags, outputs and exit codes are etcdutl's, so that scripts written for it go on. One file a command.
 
+mod arguments;
 mod backup;
 mod completion;
 mod database;
@@ -21,10 +22,11 @@ mod status;
 mod verify;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use output::Format;
-use ringd::config::{CLUSTER_VERSION, values};
+use ringd::config::CLUSTER_VERSION;
 use std::error::Error;
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -41,7 +43,7 @@ struct CommandLine {
     #[arg(short, long, global = true, value_name = "FORM", default_value = "simple")]
     write_out: Format,
     /// How long to wait for a directory that a server uses; 0 for ever
-    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = values::duration)]
+    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = arguments::timeout)]
     timeout: Duration,
     #[command(subcommand)]
     command: Command,
@@ -83,12 +85,15 @@ struct BadFlags(String);
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let line = match CommandLine::try_parse() {
+    let mut root = CommandLine::command();
+    root.build();
+    let arguments = arguments::normalize(&root, std::env::args_os().skip(1).collect());
+    let line = match CommandLine::try_parse_from(&arguments) {
         Ok(line) => line,
         Err(error) => {
             // Nothing is left to be told it when that fails.
             let _ = error.print();
-            return ExitCode::from(code_of(&error));
+            return ExitCode::from(code_of(&error, arguments.get(1)));
         }
     };
     match run(&line) {
@@ -104,16 +109,19 @@ pub fn main() -> ExitCode {
 }
 
 /// etcdutl's exit code for a command line that can't be read.
-fn code_of(error: &clap::Error) -> u8 {
+fn code_of(error: &clap::Error, command: Option<&OsString>) -> u8 {
+    // cobra checks the arguments of these itself, and exits with 1.
+    let by_cobra = command.is_some_and(|name| ["hashkv", "defrag", "completion"].iter().any(|other| name == other));
     let names = |is_it: fn(&str) -> bool| {
         let name = error.get(ContextKind::InvalidArg);
         matches!(name, Some(ContextValue::String(name)) if is_it(name))
     };
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => 0,
-        ErrorKind::MissingRequiredArgument => BAD_FLAGS,
+        ErrorKind::MissingSubcommand => 0,
+        ErrorKind::MissingRequiredArgument if !by_cobra => BAD_FLAGS,
         ErrorKind::InvalidValue if names(|name| name.starts_with("--write-out")) => BAD_FORM,
-        ErrorKind::UnknownArgument if names(|name| !name.starts_with('-')) => BAD_FLAGS,
+        ErrorKind::UnknownArgument if !by_cobra && names(|name| !name.starts_with('-')) => BAD_FLAGS,
         _ => 1,
     }
 }

@@ -1,5 +1,6 @@
 //! `snapshot restore`: the directory of a new cluster's member, made of a backup.
 
+use crate::arguments::unsigned;
 use crate::disk::Watched;
 use crate::place::{Found, Making, PlaceError, look, make_directory};
 use crate::progress::Progress;
@@ -10,6 +11,7 @@ use ringd::config::{ConfigError, values};
 use ringd::log_core::boot::backup::{Backup, restore};
 use ringd::state::members::{Member, founders};
 use std::error::Error;
+use std::ffi::OsString;
 use std::io;
 use std::path::{PathBuf, absolute};
 use std::time::Duration;
@@ -21,10 +23,10 @@ pub struct Arguments {
     backup: PathBuf,
     /// The directory to make; NAME.etcd if not given
     #[arg(long, value_name = "DIRECTORY")]
-    data_dir: Option<PathBuf>,
+    data_dir: Option<OsString>,
     /// The log's directory, if not in the other one
     #[arg(long, value_name = "DIRECTORY")]
-    wal_dir: Option<PathBuf>,
+    wal_dir: Option<OsString>,
     /// The member's name
     #[arg(long, default_value = "default")]
     name: String,
@@ -42,14 +44,14 @@ pub struct Arguments {
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     skip_hash_check: bool,
     /// By how much the revision rises, so that no client sees it fall; with --mark-compacted
-    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = unsigned)]
     bump_revision: u64,
     /// Have all revisions up to the new one compacted, so that watches begin anew; with --bump-revision
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     mark_compacted: bool,
     /// Without effect: nothing is mapped into memory
-    #[arg(long, value_name = "BYTES", hide = true)]
+    #[arg(long, value_name = "BYTES", hide = true, value_parser = unsigned)]
     initial_memory_map_size: Option<u64>,
 }
 
@@ -127,6 +129,11 @@ struct Target {
     wal: PathBuf,
 }
 
+/// An empty value means the default, as for etcdutl.
+fn given(directory: &Option<OsString>) -> Option<PathBuf> {
+    directory.clone().filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
 /// An absolute path without the slash that a shell's completion leaves at its end.
 fn plain(path: PathBuf) -> io::Result<PathBuf> {
     Ok(absolute(path)?.components().collect())
@@ -135,7 +142,7 @@ fn plain(path: PathBuf) -> io::Result<PathBuf> {
 impl Target {
     fn begin(arguments: &Arguments) -> Result<Target, Box<dyn Error>> {
         let default = || PathBuf::from(format!("{}.etcd", arguments.name));
-        let data = plain(arguments.data_dir.clone().unwrap_or_else(default))?;
+        let data = plain(given(&arguments.data_dir).unwrap_or_else(default))?;
         let place = match look(&data)? {
             Found::Nothing => data.clone(),
             Found::Empty => data.join("member"),
@@ -149,7 +156,7 @@ impl Target {
             true => making.path().join("member"),
             false => making.path().to_path_buf(),
         };
-        let wal = plain(arguments.wal_dir.clone().unwrap_or_else(|| data.join("member/wal")))?;
+        let wal = plain(given(&arguments.wal_dir).unwrap_or_else(|| data.join("member/wal")))?;
         let (making_log, wal) = match wal.strip_prefix(&place) {
             Ok(inside) => {
                 let wal = making.path().join(inside);

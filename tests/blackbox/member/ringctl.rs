@@ -2,6 +2,7 @@
 //! what is wrong is refused without a change.
 
 mod carried;
+mod command_line;
 mod directories;
 mod page_file;
 mod progress;

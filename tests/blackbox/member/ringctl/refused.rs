@@ -70,7 +70,11 @@ fn a_target_that_is_in_use_is_refused() {
         refuses(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), code, said);
     };
     refuses(vec!["snapshot".into(), "status".into()], 128, &["FILE"]);
-    refuses(vec!["version".into(), "--write-out=xml".into()], 4, &["xml"]);
+    refuses(
+        vec!["hashkv".into(), text(&backup).into(), "--write-out=xml".into()],
+        4,
+        &["xml"],
+    );
     fs::create_dir(at("full")).expect("a directory");
     fs::write(at("full/file"), "x").expect("a file");
     refuses(restore(&at("full"), &[]), 1, &["not empty", "--data-dir"]);

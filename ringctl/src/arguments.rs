@@ -1,0 +1,152 @@
+//! Reads a command line by the rules of cobra and pflag, as etcdutl does, and rewrites it in a form that means the same
+//! to clap: the commands, then each flag once as `--name=value`, then the operands.
+//!
+//! The rules: flags of a command may stand anywhere, also before its name; a command may be abbreviated; a flag takes
+//! the next argument as its value, whatever that looks like; a boolean flag takes a value only after `=`; the last of a
+//! repeated flag counts.
+
+use clap::{Arg, Command};
+use ringd::config::values;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+/// Rewrites `arguments`, which lack the program's name. What is wrong is passed on for clap to report.
+pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let mut line = vec![OsString::from(root.get_name())];
+    let mut command = root;
+    while let Some(position) = first_operand(command, &arguments) {
+        let Some(next) = subcommand(command, &arguments[position]) else {
+            break;
+        };
+        arguments.remove(position);
+        line.push(next.get_name().into());
+        command = next;
+    }
+    let (mut flags, mut operands) = (Vec::<(OsString, Option<OsString>)>::new(), Vec::new());
+    let mut arguments = arguments.into_iter();
+    while let Some(argument) = arguments.next() {
+        if argument == "--" {
+            operands.extend(arguments.by_ref());
+        } else if !is_flag(&argument) {
+            operands.push(argument);
+        } else if let Some((flag, inline)) = find_flag(command, &argument) {
+            let name = OsString::from(format!("--{}", flag.get_long().unwrap_or_default()));
+            let value = inline.or_else(|| needs_value(flag).then(|| arguments.next()).flatten());
+            flags.retain(|(earlier, _)| *earlier != name);
+            match (
+                flag.get_action().takes_values(),
+                value.as_deref().and_then(OsStr::to_str),
+            ) {
+                // `--help=false`.
+                (false, Some(text)) if values::boolean(text) == Ok(false) => {}
+                (false, Some(text)) if values::boolean(text) == Ok(true) => flags.push((name, None)),
+                _ => flags.push((name, value)),
+            }
+        } else {
+            // Unknown, or of a command that was not named: clap names it.
+            flags.push((argument, None));
+        }
+    }
+    // etcdutl looks at these only where it uses them.
+    if !["status", "hashkv"].contains(&command.get_name()) {
+        flags.retain(|(name, value)| name != "--write-out" || value.is_none());
+    }
+    if command.get_name() == "version" || flags.iter().any(|(name, _)| name == "--help") {
+        operands.clear();
+    }
+    line.extend(flags.into_iter().map(|(mut name, value)| {
+        if let Some(value) = value {
+            name.push("=");
+            name.push(value);
+        }
+        name
+    }));
+    if !operands.is_empty() && !command.has_subcommands() {
+        line.push("--".into());
+    }
+    line.extend(operands);
+    line
+}
+
+fn is_flag(argument: &OsStr) -> bool {
+    argument.len() > 1 && argument.as_bytes().starts_with(b"-")
+}
+
+fn needs_value(flag: &Arg) -> bool {
+    flag.get_num_args().is_some_and(|count| count.min_values() > 0)
+}
+
+/// The position of the first argument that is neither a flag nor its value.
+fn first_operand(command: &Command, arguments: &[OsString]) -> Option<usize> {
+    let mut position = 0;
+    loop {
+        let argument = arguments.get(position).filter(|argument| *argument != "--")?;
+        if !is_flag(argument) {
+            return Some(position);
+        }
+        // cobra takes any flag of a later command for one with a value. Knowing the boolean ones only accepts more.
+        let has_value_next = match find_flag_below(command, argument) {
+            Some((flag, inline)) => inline.is_none() && needs_value(flag),
+            None => false,
+        };
+        position += 1 + usize::from(has_value_next);
+    }
+}
+
+/// The command of this name, or the only one that begins with it.
+fn subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
+    let word = word.to_str().filter(|word| !word.is_empty())?;
+    let starting = command
+        .get_subcommands()
+        .filter(|next| next.get_name().starts_with(word));
+    let starting: Vec<&Command> = starting.collect();
+    if let [only] = starting[..] {
+        return Some(only);
+    }
+    // `d` and `v` mean what they mean to etcdutl, which lacks ringctl's own commands.
+    let is_meant = |next: &&Command| next.get_name() == word || ["defrag", "version"].contains(&next.get_name());
+    starting.into_iter().find(is_meant)
+}
+
+/// The flag that `argument` names, and a value that is part of the same argument.
+fn find_flag<'a>(command: &'a Command, argument: &OsStr) -> Option<(&'a Arg, Option<OsString>)> {
+    let owned = |bytes: &[u8]| OsStr::from_bytes(bytes).to_os_string();
+    let mut flags = command.get_arguments();
+    match argument.as_bytes() {
+        [b'-', b'-', rest @ ..] => {
+            let mut parts = rest.splitn(2, |byte| *byte == b'=');
+            let name = parts.next()?;
+            let flag = flags.find(|flag| flag.get_long().is_some_and(|long| long.as_bytes() == name))?;
+            Some((flag, parts.next().map(owned)))
+        }
+        [b'-', short, rest @ ..] => {
+            let flag = flags.find(|flag| flag.get_short() == Some(char::from(*short)))?;
+            match rest {
+                [] => Some((flag, None)),
+                [b'=', value @ ..] => Some((flag, Some(owned(value)))),
+                value => needs_value(flag).then(|| (flag, Some(owned(value)))),
+            }
+        }
+        _ => None,
+    }
+}
+
+fn find_flag_below<'a>(command: &'a Command, argument: &OsStr) -> Option<(&'a Arg, Option<OsString>)> {
+    let below = || (command.get_subcommands()).find_map(|next| find_flag_below(next, argument));
+    find_flag(command, argument).or_else(below)
+}
+
+/// An unsigned number in any of Go's forms: `1000`, `1_000`, `0x3e8`, `01750`.
+pub fn unsigned(text: &str) -> Result<u64, String> {
+    let number = values::integer(text).map_or_else(|_| text.parse().ok(), |number| u64::try_from(number).ok());
+    number.ok_or_else(|| format!("{text:?} is not a whole number of 0 or more"))
+}
+
+/// `--timeout`. A negative one is valid in Go, and has passed at once.
+pub fn timeout(text: &str) -> Result<Duration, String> {
+    match text.strip_prefix('-') {
+        Some(magnitude) => values::duration(magnitude).map(|time| time.min(Duration::from_nanos(1))),
+        None => values::duration(text),
+    }
+}
