@@ -16,7 +16,7 @@ mod requests;
 mod watching;
 
 use self::pair::{Difference, Pair};
-use crate::support::{block_on, server::Program};
+use crate::support::{block_on, four_serve_cores, server::Program};
 
 /// How many requests a random run sends when nothing else is asked.
 const QUICK_COUNT: u64 = 3000;
@@ -46,10 +46,21 @@ fn runs() -> Vec<(u64, u64)> {
 
 #[test]
 fn random_requests() {
+    compare_random(&runs(), &[], 1);
+}
+
+/// A write on one core has to be visible to the next request, a watch and a keep-alive on the others.
+#[test]
+fn random_requests_on_four_serve_cores() {
+    let runs = runs();
+    compare_random(&runs[runs.len() - 1..], four_serve_cores(), 8);
+}
+
+fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
     block_on(async {
-        for (seed, count) in runs() {
+        for &(seed, count) in runs {
             println!("RINGD_DIFFERENTIAL={seed}:{count}");
-            let mut pair = Pair::start(Program::subject()).await;
+            let mut pair = Pair::start_with(Program::subject(), flags, connections).await;
             expect_same(pair.run_random(seed, count).await);
             println!("seed {seed}: {count} requests, all answers the same");
             pair.tally()

@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::support::{
-    block_on, etcd,
+    block_on, etcd, four_serve_cores,
     grpc::{Channel, Status},
     number_from_environment,
     server::Server,
@@ -325,6 +325,15 @@ async fn hash_at(channel: &Channel, revision: i64) -> Result<u32, Status> {
 
 #[test]
 fn acknowledged_writes_survive_kill_9() {
+    kill_repeatedly(Server::subject(&[]));
+}
+
+#[test]
+fn acknowledged_writes_survive_kill_9_on_four_serve_cores() {
+    kill_repeatedly(Server::subject(four_serve_cores()));
+}
+
+fn kill_repeatedly(mut server: Server) {
     let rounds = number_from_environment("RINGD_CRASH_ROUNDS", QUICK_ROUNDS);
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -332,7 +341,6 @@ fn acknowledged_writes_survive_kill_9() {
     let seed = number_from_environment("RINGD_CRASH_SEED", u64::from(now.subsec_nanos()));
     println!("RINGD_CRASH_SEED={seed} RINGD_CRASH_ROUNDS={rounds}");
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let mut server = Server::subject(&[]);
     let ledger = Rc::new(RefCell::new(Ledger {
         revision: 1,
         ..Default::default()

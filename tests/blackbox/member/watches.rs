@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::support::{
-    block_on, etcd,
+    block_on, etcd, four_serve_cores,
     grpc::{Channel, Stream},
     number_from_environment,
     server::Server,
@@ -246,6 +246,7 @@ async fn versions(address: &str) -> Versions {
 fn read_streams(
     address: &str,
     load: &Load,
+    streams_per_connection: usize,
     thread: usize,
     opened: mpsc::Sender<()>,
     finals: &Arc<OnceLock<Versions>>,
@@ -255,7 +256,7 @@ fn read_streams(
         let mut watching = Vec::new();
         let mut channel = None;
         for number in (thread..load.streams).step_by(load.threads) {
-            if watching.len() % STREAMS_PER_CONNECTION == 0 {
+            if watching.len() % streams_per_connection == 0 {
                 let connecting = Channel::connect_with_windows(address, STREAM_WINDOW, CONNECTION_WINDOW);
                 channel = Some(connecting.await.expect("a connection"));
             }
@@ -283,17 +284,27 @@ fn read_streams(
 
 #[test]
 fn many_watches_lose_nothing() {
+    watch_under_load(&[], STREAMS_PER_CONNECTION);
+}
+
+/// Each stream has its own connection, so that all cores have watches.
+#[test]
+fn many_watches_lose_nothing_on_four_serve_cores() {
+    watch_under_load(four_serve_cores(), 1);
+}
+
+fn watch_under_load(flags: &[&str], streams_per_connection: usize) {
     let load = match number_from_environment("RINGD_WATCH_LONG", 0) {
         0 => &QUICK,
         _ => &LONG,
     };
-    let server = Server::subject_of_fixed_size("8GiB", &["--unsafe-no-fsync"]);
+    let server = Server::subject_of_fixed_size("8GiB", &[&["--unsafe-no-fsync"], flags].concat());
     let address = server.address();
     let finals: Arc<OnceLock<Versions>> = Arc::default();
     let (opened, all_opened) = mpsc::channel();
     let reading = (0..load.threads).map(|thread| {
         let (address, finals, opened) = (address.clone(), finals.clone(), opened.clone());
-        thread::spawn(move || read_streams(&address, load, thread, opened, &finals))
+        thread::spawn(move || read_streams(&address, load, streams_per_connection, thread, opened, &finals))
     });
     let reading: Vec<_> = reading.collect();
     drop(opened);

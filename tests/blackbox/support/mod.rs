@@ -33,6 +33,14 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
         .block_on(future)
 }
 
+/// Flags that give the program under test four serve cores, however few CPUs there are. None for etcd.
+pub fn four_serve_cores() -> &'static [&'static str] {
+    match server::Program::subject() {
+        server::Program::Ringd => &["--cores=5"],
+        _ => &[],
+    }
+}
+
 /// A number from the environment, or `default` when the variable is not set. Panics, naming it, on anything else.
 pub fn number_from_environment(name: &str, default: u64) -> u64 {
     match std::env::var(name) {

@@ -1,7 +1,7 @@
 //! Two servers that are given the same requests, one after the other, and whose answers are compared at once.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     fmt,
     time::{Duration, Instant},
 };
@@ -55,23 +55,27 @@ impl fmt::Display for Difference {
 struct Side {
     server: Server,
     channel: Channel,
+    /// All connections; they take turns as `channel`.
+    channels: VecDeque<Channel>,
     keep_alive: Stream,
     watching: Vec<Watching>,
 }
 
 impl Side {
-    async fn start(program: Program) -> Result<Self, String> {
-        let server = Server::start(program, &["--unsafe-no-fsync"]);
-        let channel = Channel::connect(&server.address())
-            .await
-            .map_err(|error| error.to_string())?;
+    async fn start(program: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
+        let server = Server::start(program, &[&["--unsafe-no-fsync"], flags].concat());
+        let (address, mut channels) = (server.address(), VecDeque::new());
+        for _ in 0..connections {
+            channels.push_back(Channel::connect(&address).await.map_err(|error| error.to_string())?);
+        }
+        let channel = channels[0].clone();
         let keep_alive = channel
             .stream(etcd::LEASE_KEEP_ALIVE, &[])
             .await
             .map_err(|status| format!("{status:?}"))?;
         let mut watching = Vec::new();
-        for _ in 0..STREAMS {
-            let mut stream = Watching::open(&channel).await?;
+        for channel in channels.iter().cycle().skip(1).take(STREAMS) {
+            let mut stream = Watching::open(channel).await?;
             if program == Program::Etcd351 {
                 stream.let_progress_overtake();
             }
@@ -81,9 +85,15 @@ impl Side {
         Ok(Self {
             server,
             channel,
+            channels,
             keep_alive,
             watching,
         })
+    }
+
+    fn next_connection(&mut self) {
+        self.channels.rotate_left(1);
+        self.channel = self.channels[0].clone();
     }
 
     async fn keep_alive(&mut self, request: &pb::LeaseKeepAliveRequest) -> Reply {
@@ -192,15 +202,20 @@ pub struct Pair {
 impl Pair {
     /// Starts both servers.
     pub async fn start(subject: Program) -> Self {
-        Self::try_start(subject)
+        Self::start_with(subject, &[], 1).await
+    }
+
+    /// As `start`, with flags for the subject. Consecutive steps and the watch streams use different connections.
+    pub async fn start_with(subject: Program, flags: &[&str], connections: usize) -> Self {
+        Self::try_start(subject, flags, connections)
             .await
             .unwrap_or_else(|problem| panic!("the servers do not start: {problem}"))
     }
 
-    async fn try_start(subject: Program) -> Result<Self, String> {
+    async fn try_start(subject: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
         Ok(Self {
-            subject: Side::start(subject).await?,
-            reference: Side::start(Program::Reference).await?,
+            subject: Side::start(subject, flags, connections).await?,
+            reference: Side::start(Program::Reference, &[], 1).await?,
             exceptions: Exceptions::of(subject),
             number: 0,
             seed: None,
@@ -306,6 +321,7 @@ impl Pair {
     }
 
     async fn run(&mut self, step: &Step, generator: &mut Generator) -> Result<(), Difference> {
+        self.subject.next_connection();
         match step {
             Step::Call { method, request } => {
                 if *method == etcd::COMPACT {
