@@ -15,7 +15,7 @@ Version: {version}
 Architecture: {architecture}
 Maintainer: the ringd authors <ringd@localhost>
 Installed-Size: {kilobytes}
-Depends: libc6 (>= {glibc}), passwd
+Depends: libc6 (>= {glibc}), init-system-helpers, passwd
 Recommends: ca-certificates
 Section: database
 Priority: optional

@@ -155,6 +155,35 @@ class Packages(unittest.TestCase):
         self.assertFalse((root / "usr/bin/ringd").exists())
         self.assertTrue((root / DATA / "member").exists(), "the data is gone")
 
+    def test_upgrade_succeeds_without_quorum_and_obeys_policy_rc_d(self) -> None:
+        need("dpkg", "deb-systemd-invoke")
+        root = self.machine()
+        architecture = run("dpkg", "--print-architecture").strip()
+        shutil.copy(self.package(f"ringd_*_{architecture}.deb"), root / "ringd.deb")
+        (root / "run/systemd/system").mkdir(parents=True, exist_ok=True)
+        calls, policy = root / "systemctl.calls", root / "usr/sbin/policy-rc.d"
+
+        def script(path: Path, body: str) -> None:
+            path.unlink(missing_ok=True)
+            path.write_text(f"#!/bin/sh\n{body}\n")
+            path.chmod(0o755)
+
+        def dpkg(*arguments: str) -> tuple[str, str]:
+            calls.write_text("")
+            return run("chroot", root, "dpkg", *arguments), calls.read_text()
+
+        # A restart fails, as it does when the member finds no quorum.
+        script(root / "usr/bin/systemctl", 'echo "$*" >>/systemctl.calls; case "$*" in *restart*) exit 1; esac')
+        policy.unlink(missing_ok=True)
+        self.assertNotIn("start", dpkg("--install", "/ringd.deb")[1])
+        printed, called = dpkg("--install", "/ringd.deb")
+        self.assertIn("try-restart ringd.service", called)
+        self.assertIn("may lack a quorum", printed)
+        self.assertIn("stop ringd.service", dpkg("--remove", "ringd")[1])
+        script(policy, "exit 101")
+        for arguments in (("--install", "/ringd.deb"), ("--install", "/ringd.deb"), ("--remove", "ringd")):
+            self.assertNotRegex(dpkg(*arguments)[1], "start|stop|--now")
+
     def test_an_image(self) -> None:
         need("skopeo", "umoci", "runc")
         image = self.package(f"ringd-*-image-{platform.machine()}.tar")
