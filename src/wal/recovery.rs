@@ -11,7 +11,7 @@ pub(super) mod repair;
 use super::frame::MarkKey;
 use super::readback::Positions;
 use super::record::{Entry, HardState, Malformed, Metadata, RecordKind, Snapshot};
-use super::segment::{Damage, Live, Place, Scanned, SegmentName, write_head};
+use super::segment::{Damage, HEAD_MAX, Live, Place, Scanned, SegmentName, write_head};
 use super::writer::Writer;
 use super::{Error, Options};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -228,7 +228,8 @@ pub fn recover<D: Disk + ?Sized>(
     }
     let scanned = read_segment(disk, &mut last, previous, &mut log)?;
     let repair = cut(&last, &scanned, &options)?;
-    if scanned.key.is_some() {
+    // Truncated within its head, a segment of ours has lost the format record and would pass for etcd's.
+    if scanned.key.is_some() || last.length < HEAD_MAX as u64 {
         check_length(&last, &options)?;
     }
     let Some(metadata) = log.metadata else {

@@ -102,6 +102,17 @@ fn last_segment_truncated_or_zeroed_within_its_head_is_refused() {
 }
 
 #[test]
+fn untracked_last_segment_truncated_within_its_head_is_refused() {
+    let mut bench = untracked(1);
+    fill(&mut bench, 2);
+    for length in 0..200 {
+        let mut disk = bench.disk.after_power_cut(1);
+        disk.tamper(&bench.segment_path(1), |contents| contents.truncate(length));
+        assert!(matches!(reopen(&mut disk, 0), Err(Error::Corrupt { .. })), "{length}");
+    }
+}
+
+#[test]
 fn wal_written_without_the_tracker_opens_and_is_tracked_again() {
     for mut bench in [tracked(1), untracked(1)] {
         fill(&mut bench, 2);
