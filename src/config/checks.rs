@@ -18,6 +18,7 @@ type Check = fn(&Texts) -> Result<(), ConfigError>;
 /// Ends the reading of texts: an error with all that is wrong if any is none of its kind.
 pub fn finish(texts: &mut Texts) -> Result<(), ConfigError> {
     let mut found = texts.finish();
+    texts.warnings.extend(Log::warning(texts));
     if !found.is_empty() {
         // Nobody wants to hear of the rest at the next start.
         found.extend(problems(texts));
@@ -93,7 +94,7 @@ fn relations(texts: &Texts) -> Vec<String> {
     check(values::duration(time) != Ok(Duration::ZERO), &|| {
         format!("--compact-hash-check-time must be >0 (set to {time})")
     });
-    for name in ["max-txn-ops", "max-request-bytes", "max-concurrent-streams"] {
+    for name in ["max-txn-ops", "max-request-bytes"] {
         check(number(name) > 0, &|| format!("--{name} must be above 0"));
     }
     problems

@@ -59,8 +59,12 @@ impl Reader {
     fn mapping(&mut self, block: &str, entries: &[Entry]) {
         let mut seen: BTreeMap<String, usize> = BTreeMap::new();
         // Of a key that stands there twice the last one counts, and of two spellings that which sorts last, as in etcd.
+        // Blocks come last: what etcd reads wins over a top-level key that it ignores.
         let mut entries: Vec<&Entry> = entries.iter().collect();
-        entries.sort_by_key(|entry| (!names::is_old(&entry.key), &entry.key));
+        entries.sort_by_cached_key(|entry| {
+            let is_block = names::is_block(&entry.key.to_ascii_lowercase());
+            (is_block, !names::is_old(&entry.key), &entry.key)
+        });
         for Entry { key, line, value } in entries {
             let path = format!("{block}{}", key.to_ascii_lowercase());
             if let Some(first) = seen.insert(path.clone(), *line) {
@@ -70,6 +74,19 @@ impl Reader {
             }
             self.entry(&path, *line, value);
         }
+    }
+
+    /// Ignoring these keys as etcd does would turn off protection that the file asks for.
+    fn warn_of_top_level(&mut self, path: &str, place: &str, meaning: Meaning) {
+        let Meaning::Flag(flag) = meaning else { return };
+        let advice = match names::place_in_block(flag.name) {
+            Some(nested) if nested != path => format!(" unless {nested} is set, which both read"),
+            None if flag.name.ends_with("-crl-file") => String::new(),
+            _ => return,
+        };
+        self.texts.warnings.push(format!(
+            "config file: {place}: etcd ignores this key at the top level; ringd applies it{advice}"
+        ));
     }
 
     fn entry(&mut self, path: &str, line: usize, value: &Node) {
@@ -93,6 +110,7 @@ impl Reader {
                     }
                     Some(text) => {
                         self.texts.warn_of_old(path, &place, meaning);
+                        self.warn_of_top_level(path, &place, meaning);
                         self.texts.set(meaning, text.into(), &place);
                     }
                     None => self.texts.wrong(&place, "it takes a value, or a list of them"),
@@ -110,6 +128,8 @@ fn text(kind: Kind, value: &Node) -> Option<String> {
             (Kind::Boolean, _, Some(value)) => value.to_string(),
             _ => scalar.text.clone(),
         }),
+        // Aliases of nested lists could expand to any size.
+        Node::List(items) if items.iter().any(|item| matches!(**item, Node::List(_))) => None,
         Node::List(items) => {
             let texts: Option<Vec<String>> = items.iter().map(|item| text(kind, item)).collect();
             texts.map(|texts| texts.join(","))
@@ -205,6 +225,55 @@ mod tests {
             "config file: what follows the `---` in line 6 is not read",
         ];
         assert_eq!(texts.warnings, expected);
+    }
+
+    #[test]
+    fn merge_keys_have_etcds_precedence() {
+        let anchors = "a: &a {name: a, max-wals: 1}\nb: &b {name: b, max-txn-ops: 2}\nc: &c {<<: *a, name: c}\n";
+        for (rest, expected) in [
+            ("<<: *a", ["a", "1", "128"]),
+            ("<<: [*b, *a]", ["b", "1", "2"]),
+            ("<<: *c", ["c", "1", "128"]),
+            ("<<: *a\n<<: *b", ["b", "1", "2"]),
+            ("<<: *a\nname: own", ["own", "1", "128"]),
+            ("name: own\n<<: *a", ["a", "1", "128"]),
+            ("<<: {name: inline}", ["inline", "5", "128"]),
+            ("'<<': *a", ["default", "5", "128"]),
+            ("k: &k name\n*k : aliased", ["aliased", "5", "128"]),
+        ] {
+            let texts = read(&format!("{anchors}{rest}\n")).unwrap();
+            let found = ["name", "max-wals", "max-txn-ops"].map(|flag| texts.get(flag));
+            assert_eq!(found, expected, "{rest}");
+            let warns = texts.warnings.iter().any(|warning| warning.contains("which counts"));
+            assert_eq!(warns, rest.starts_with("name: own"), "{rest}");
+        }
+        let shared = "client-transport-security: &tls {cert-file: c, key-file: k}\n\
+                      peer-transport-security: {<<: *tls, key-file: p}\n";
+        let texts = read(shared).unwrap();
+        assert_eq!(
+            ["peer-cert-file", "peer-key-file"].map(|flag| texts.get(flag)),
+            ["c", "p"]
+        );
+        assert_eq!(texts.warnings, [""; 0]);
+        assert!(read("<<: text").unwrap_err().contains("line 1: `<<` takes a mapping"));
+        assert!(read("log-outputs: [[a, b]]").is_err());
+    }
+
+    #[test]
+    fn top_level_keys_that_etcd_ignores_apply_with_a_warning() {
+        for (key, value) in [
+            ("client-cert-auth", "true"),
+            ("peer-cert-file", "x"),
+            ("client-crl-file", "x"),
+            ("discovery-token", "x"),
+        ] {
+            let texts = read(&format!("{key}: {value}")).unwrap();
+            assert_eq!(texts.get(key), value);
+            let expected = format!("line 1: {key}: etcd ignores this key at the top level; ringd applies it");
+            assert!(texts.warnings[0].contains(&expected), "{:?}", texts.warnings);
+        }
+        let both = read("trusted-ca-file: top\nclient-transport-security: {trusted-ca-file: nested}").unwrap();
+        assert_eq!(both.get("trusted-ca-file"), "nested");
     }
 
     #[test]

@@ -5,7 +5,7 @@
 pub enum Kind {
     /// Any text.
     Text,
-    /// One of a few words. None stands for the default.
+    /// One of a few words, or another text for which an empty one stands for the default.
     Word,
     /// A file's name, which need not be UTF-8.
     Path,

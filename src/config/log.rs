@@ -72,14 +72,24 @@ impl Log {
             }
         };
         let outputs = outputs(texts.get("log-outputs"));
-        let rotation = boolean(texts, "enable-log-rotation")?
-            .then(|| Rotation::for_outputs(texts.get("log-rotation-config-json"), &outputs))
-            .transpose()?;
+        let rotates = boolean(texts, "enable-log-rotation")? && has_one_file(&outputs);
+        let rotation = rotates.then(|| Rotation::parse(texts.get("log-rotation-config-json")));
+        let rotation = rotation
+            .transpose()
+            .map_err(|problem| ConfigError::new(format!("--log-rotation-config-json: {problem}")))?;
         Ok(Log {
             level,
             is_json: texts.get("log-format") == "json",
             outputs,
             rotation,
+        })
+    }
+
+    /// etcd refuses rotation without exactly one file, but earlier releases of ringd started with it.
+    pub(super) fn warning(texts: &Texts) -> Option<String> {
+        let is_enabled = boolean(texts, "enable-log-rotation").unwrap_or_default();
+        (is_enabled && !has_one_file(&outputs(texts.get("log-outputs")))).then(|| {
+            "--enable-log-rotation has no effect: --log-outputs has to name exactly one file to rotate".to_string()
         })
     }
 
@@ -108,16 +118,12 @@ fn outputs(text: &str) -> Vec<LogOutput> {
     outputs
 }
 
-impl Rotation {
-    fn for_outputs(json: &str, outputs: &[LogOutput]) -> Result<Rotation, ConfigError> {
-        let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_)));
-        if files.count() != 1 {
-            let problem = "--enable-log-rotation: --log-outputs has to name one file, which is then rotated";
-            return Err(ConfigError::new(problem.to_string()));
-        }
-        Rotation::parse(json).map_err(|problem| ConfigError::new(format!("--log-rotation-config-json: {problem}")))
-    }
+fn has_one_file(outputs: &[LogOutput]) -> bool {
+    let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_)));
+    files.count() == 1
+}
 
+impl Rotation {
     /// Reads the settings of etcd's logger: `maxsize` in MB, `maxage` in days, `maxbackups`, `compress`. `localtime` is
     /// about the names of old files only, which have UTC here.
     fn parse(json: &str) -> Result<Rotation, String> {
@@ -212,7 +218,14 @@ mod tests {
         assert_eq!(rotation(json), Ok(expected));
         assert!(rotation("{").unwrap_err().starts_with("--log-rotation-config-json: "));
         assert!(rotation(r#"{"maxsize": "1"}"#).unwrap_err().contains("maxsize"));
-        assert!(log(&["--enable-log-rotation"]).unwrap_err().contains("one file"));
+        assert_eq!(rotation(""), rotation("{}"));
+        for outputs in ["", "--log-outputs=a,b", "--log-outputs=stdout,stderr"] {
+            let flags: Vec<&str> = ["--enable-log-rotation"]
+                .into_iter()
+                .chain(outputs.split_whitespace())
+                .collect();
+            assert_eq!(log(&flags).unwrap().rotation, None);
+        }
         assert_eq!(log(&[]).unwrap().rotation, None);
     }
 }

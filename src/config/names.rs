@@ -146,6 +146,11 @@ pub fn meaning_in_file(path: &str) -> Option<Meaning> {
     }
 }
 
+/// Where etcd's config file has a flag that it reads in a block only.
+pub fn place_in_block(flag: &str) -> Option<&'static str> {
+    BLOCKS.iter().find(|(_, name)| *name == flag).map(|(place, _)| *place)
+}
+
 /// Whether a place in the config file has keys of its own.
 pub fn is_block(path: &str) -> bool {
     let inside = |place: &str| place.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));

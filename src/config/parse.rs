@@ -7,7 +7,7 @@
 use super::flags::Kind;
 use super::names::{IGNORED, Meaning, is_old, meaning, nearest};
 use super::texts::Texts;
-use super::{ConfigError, checks};
+use super::{ConfigError, checks, values};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
@@ -48,7 +48,12 @@ pub fn read(
         let (name, inline) = split(&argument).ok_or_else(|| stray(&argument))?;
         match name.as_str() {
             "h" | "help" => return Ok(Request::Help),
-            "version" if inline.as_ref().is_none_or(|value| value == "true") => return Ok(Request::Version),
+            "version" => {
+                let value = inline.map_or(Ok(true), |value| values::boolean(&value.to_string_lossy()));
+                if value.map_err(|problem| ConfigError::new(format!("--version: {problem}")))? {
+                    return Ok(Request::Version);
+                }
+            }
             _ => take(&mut texts, &name, inline, || arguments.next())?,
         }
     }
@@ -220,6 +225,28 @@ mod tests {
         assert!(start(&["--max-wals=x"], &[]).unwrap_err().contains("--max-wals"));
         let error = start(&["--data-dri=x"], &[]).unwrap_err();
         assert!(error.contains("did you mean --data-dir?"), "{error}");
+    }
+
+    #[test]
+    fn values_that_gos_flags_accept_are_accepted() {
+        for (flag, value, expected) in [
+            ("snapshot-count", "18446744073709551615", "9223372036854775807"),
+            ("max-concurrent-streams", "0", "4294967295"),
+            ("corrupt-check-time", "-1s", "0s"),
+            ("backend-batch-interval", "+0", "0s"),
+            ("distributed-tracing-address", "", "localhost:4317"),
+        ] {
+            let texts = start(&["--version=false", &format!("--{flag}"), value], &[]).unwrap();
+            assert_eq!(texts.get(flag), expected, "{flag}");
+        }
+        for wrong in [
+            "--max-wals=18446744073709551616",
+            "--corrupt-check-time=-x",
+            "--version=2",
+        ] {
+            assert!(start(&[wrong], &[]).is_err(), "{wrong}");
+        }
+        assert!(matches!(read(["-version=1"], []), Ok(Request::Version)));
     }
 
     #[test]

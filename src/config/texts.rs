@@ -5,7 +5,7 @@
 use super::flags::{self, FLAGS, Flag, Handling, Kind};
 use super::gates::Gates;
 use super::names::{Meaning, is_old};
-use super::values;
+use super::{values, yaml};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -153,14 +153,28 @@ fn checked(flag: &Flag, value: OsString) -> Result<OsString, String> {
     let text = value.to_str().ok_or_else(|| format!("{value:?} is not UTF-8"))?;
     let text = match flag.kind {
         Kind::Boolean => values::boolean(text.trim())?.to_string(),
-        Kind::Integer => values::integer(text.trim())?.to_string(),
-        // etcd sends no pings then.
-        Kind::Duration if flag.name.starts_with("grpc-keepalive-") && text.trim().starts_with('-') => {
-            values::duration(text.trim().trim_start_matches('-')).map(|_| "0s".to_string())?
-        }
-        Kind::Duration => values::duration(text.trim()).map(|_| text.trim().to_string())?,
+        Kind::Integer => integer(flag, text.trim())?.to_string(),
+        // Go takes negative durations, and etcd treats them like 0: off, or the default.
+        Kind::Duration => match text.trim().strip_prefix('-') {
+            _ if text.trim() == "+0" => "0s".to_string(),
+            Some(magnitude) if values::duration(magnitude).is_ok() => "0s".to_string(),
+            _ => values::duration(text.trim()).map(|_| text.trim().to_string())?,
+        },
         Kind::Word | Kind::Urls | Kind::List => text.trim().to_string(),
         Kind::Text | Kind::Path => text.to_string(),
     };
     Ok(text.into())
+}
+
+/// A flag's number, with the ways to write "no limit" mapped to one that can be computed with.
+fn integer(flag: &Flag, text: &str) -> Result<i64, String> {
+    // Go's unsigned flags go beyond `i64`.
+    let is_unsigned = yaml::integer(text).is_some_and(|number| u64::try_from(number).is_ok());
+    let number = values::integer(text).or_else(|problem| is_unsigned.then_some(i64::MAX).ok_or(problem))?;
+    Ok(match flag.name {
+        "max-concurrent-streams" if number == 0 => u32::MAX.into(),
+        // The length of a gRPC message has 32 bits.
+        "max-request-bytes" => number.min(u32::MAX.into()),
+        _ => number,
+    })
 }

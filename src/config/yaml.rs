@@ -3,7 +3,7 @@
 //! and nothing of flags.
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// How deep lists and mappings may lie in each other. Nothing that is read lies deeper than four.
@@ -169,25 +169,55 @@ impl<'a> Loader<'a> {
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Vec<Entry>, String> {
-        let mut entries = Vec::new();
+        let mut entries: Vec<Entry> = Vec::new();
+        // Keys that a merge has set. A later key replaces such an entry silently: that is what merges are for.
+        let mut merged = BTreeSet::new();
         loop {
             let event = self.next()?;
             let line = self.line;
-            let key = match event {
-                Event::MappingEnd => return Ok(entries),
-                Event::Scalar(key, ..) if key != "<<" => key.to_string(),
-                Event::Scalar(..) => {
-                    return Err(format!(
-                        "line {line}: `<<` is not read here; write the settings themselves"
-                    ));
-                }
-                _ => return Err(format!("line {line}: a key is no name")),
+            if matches!(event, Event::MappingEnd) {
+                return Ok(entries);
+            }
+            let key = self.node(event, depth + 1)?;
+            let Node::Scalar(key) = &*key else {
+                return Err(format!("line {line}: a key is no name"));
             };
             let value = self.next()?;
             let value = self.node(value, depth + 1)?;
-            entries.push(Entry { key, line, value });
+            let is_merge = key.text == "<<" && !key.is_quoted;
+            let key = key.text.clone();
+            let added = match is_merge {
+                true => merge(&value).ok_or_else(|| format!("line {line}: `<<` takes a mapping or a list of them"))?,
+                false => vec![Entry { key, line, value }],
+            };
+            for entry in added {
+                if merged.remove(&entry.key) {
+                    entries.retain(|earlier| earlier.key != entry.key);
+                }
+                if is_merge {
+                    merged.insert(entry.key.clone());
+                }
+                entries.push(entry);
+            }
         }
     }
+}
+
+/// The entries that `<<: value` stands for; of a list, the first mapping with a key wins. As in etcd's parser, and
+/// unlike in the YAML specification, they also replace keys that stand before the `<<`.
+fn merge(value: &Rc<Node>) -> Option<Vec<Entry>> {
+    let sources = match &**value {
+        Node::List(items) => &items[..],
+        _ => std::slice::from_ref(value),
+    };
+    let mut by_key = BTreeMap::new();
+    for source in sources.iter().rev() {
+        let Node::Mapping(entries) = &**source else {
+            return None;
+        };
+        by_key.extend(entries.iter().map(|entry| (&entry.key, entry)));
+    }
+    Some(by_key.into_values().cloned().collect())
 }
 
 impl Scalar {
@@ -298,7 +328,7 @@ mod tests {
         assert_eq!(lines, [("a", 3), ("b", 4)]);
         assert_eq!(document.second, Some(6));
         assert!(parse("a: 1\nb: [1\n").unwrap_err().starts_with("line "));
-        assert!(parse("a: 1\n<<: {b: 1}\n").unwrap_err().contains("line 2"));
+        assert!(parse("a: 1\n<<: [b]\n").unwrap_err().contains("line 2"));
         assert!(
             parse("name:\u{a0}one\na: 1\n")
                 .unwrap_err()

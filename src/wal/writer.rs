@@ -327,7 +327,7 @@ impl Writer {
     pub fn bytes_kept(&self) -> u64 {
         match self.options.max_wals {
             0 => u64::MAX,
-            kept => (kept as u64 - 1) * self.options.segment_bytes,
+            kept => (kept as u64 - 1).saturating_mul(self.options.segment_bytes),
         }
     }
 

@@ -17,6 +17,7 @@ mod hostile;
 mod http_endpoints;
 mod io_drivers;
 mod kubeadm;
+mod lenient_settings;
 mod lists;
 mod long_calls;
 mod lost_wal;

@@ -1,0 +1,77 @@
+//! Settings that etcd, or an earlier release, starts with.
+
+use crate::support::grpc::Channel;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb as pb;
+
+fn expect_put(server: &Server) {
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("k", "v")).await.expect("a put");
+    });
+}
+
+#[test]
+fn log_rotation_without_a_file_warns() {
+    let server = Server::start(Program::Ringd, &["--enable-log-rotation"]);
+    let log = server.log();
+    assert!(log.contains("--enable-log-rotation has no effect"), "{log}");
+}
+
+#[test]
+fn largest_numbers_and_negative_durations_serve() {
+    let numbers = [
+        "snapshot-count",
+        "snapshot-catchup-entries",
+        "max-wals",
+        "max-txn-ops",
+        "max-request-bytes",
+        "auth-token-ttl",
+    ];
+    let durations = [
+        "corrupt-check-time",
+        "watch-progress-notify-interval",
+        "warning-apply-duration",
+    ];
+    let numbers = numbers.iter().map(|flag| format!("--{flag}={}", u64::MAX));
+    let flags: Vec<String> = numbers.chain(durations.map(|flag| format!("--{flag}=-1s"))).collect();
+    let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    flags.push("--max-concurrent-streams=0");
+    let mut server = Server::start(Program::Ringd, &flags);
+    expect_put(&server);
+    assert!(server.stop().success());
+    server.restart();
+    expect_put(&server);
+}
+
+#[test]
+fn merge_keys_give_the_same_name_as_in_etcd_and_top_level_tls_keys_warn() {
+    for (lines, name) in [
+        ("<<: [*a, *b]", "a"),
+        ("<<: *a\nname: c", "c"),
+        ("name: c\n<<: *b", "b"),
+    ] {
+        let mut server = Server::prepare(Program::Ringd, &[]);
+        let data = server.data_directory();
+        let file = data.with_file_name("config.yaml");
+        let text = format!(
+            "a: &a {{name: a}}\nb: &b {{name: b}}\n{lines}\nclient-cert-auth: true\ndata-dir: {}\n\
+             listen-client-urls: http://{}\nlisten-peer-urls: http://{}\n",
+            data.display(),
+            server.address(),
+            server.peer_address()
+        );
+        std::fs::write(&file, text).expect("a file");
+        server.set_arguments(&[&format!("--config-file={}", file.display())]);
+        server.restart();
+        let members: pb::MemberListResponse = block_on(async {
+            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let request = pb::MemberListRequest::default();
+            let listed = channel.call("/etcdserverpb.Cluster/MemberList", &request).await;
+            listed.expect("the members")
+        });
+        assert_eq!(members.members[0].name, name);
+        assert!(server.log().contains("client-cert-auth: etcd ignores this key"));
+    }
+}
