@@ -9,7 +9,8 @@ use crate::reactor::ListenSocket;
 use crate::reactor::accept::Goes;
 use crate::reactor::socket::{ListenAddress, ListenOptions};
 use std::fs::File;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// A socket to listen on.
@@ -145,6 +146,13 @@ fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
     };
     let mut builder = std::fs::DirBuilder::new();
     let made = builder.recursive(true).mode(0o700).create(directory);
+    if is_read_only(directory, &made) {
+        return Err(wrong(format!(
+            "it is on a read-only file system; under systemd with ProtectSystem=strict, create it and add \
+             ReadWritePaths={} to the unit (`systemctl edit ringd`)",
+            directory.display()
+        )));
+    }
     made.map_err(|error| wrong(format!("it can't be made: {error}; name one that ringd may write to")))?;
     let file = File::open(directory).map_err(|error| wrong(format!("it can't be opened: {error}")))?;
     warn_of_others(directory, &file);
@@ -157,6 +165,14 @@ fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
             "it can't be locked: {error}; it must lie on a local file system"
         ))),
     }
+}
+
+/// An existing directory is probed with an unnamed file, which leaves no trace.
+fn is_read_only(directory: &Path, made: &io::Result<()>) -> bool {
+    let says_so = |error: &io::Error| error.kind() == io::ErrorKind::ReadOnlyFilesystem;
+    let mut unnamed = File::options();
+    unnamed.write(true).custom_flags(libc::O_TMPFILE);
+    made.as_ref().is_err_and(says_so) || unnamed.open(directory).as_ref().is_err_and(says_so)
 }
 
 /// A directory that was there already may be open to others on this machine.

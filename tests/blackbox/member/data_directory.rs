@@ -5,6 +5,7 @@ use crate::support;
 use crate::support::ending::Ended;
 use crate::support::etcd;
 use crate::support::grpc::Channel;
+use crate::support::mount::Mount;
 use crate::support::server::{Program, Server};
 use ringd::proto::etcdserverpb as pb;
 use std::collections::BTreeMap;
@@ -213,5 +214,19 @@ fn a_directory_open_to_others_is_warned_of() {
     for path in contents(&directory).into_keys() {
         let mode = fs::metadata(&path).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o077, 0, "{}", path.display());
+    }
+}
+
+/// As under systemd's `ProtectSystem=strict`.
+#[test]
+fn read_only_directory_is_refused_with_the_remedy() {
+    let Some(mount) = Mount::tmpfs(1 << 20) else { return };
+    let mut remount = std::process::Command::new("mount");
+    remount.args(["-o", "remount,ro"]).arg(mount.path());
+    assert!(remount.status().expect("mount runs").success());
+    for (flag, path) in [("data-dir", mount.path()), ("wal-dir", mount.path().join("new"))] {
+        let server = Server::prepare(Program::Ringd, &[&format!("--{flag}={}", path.display())]);
+        let remedy = format!("ReadWritePaths={}", path.display());
+        Ended::of(server.command(Program::Ringd)).expect(1, &[flag, &remedy]);
     }
 }
