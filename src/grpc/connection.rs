@@ -541,6 +541,11 @@ impl Connection {
         self.http.capacity(call)
     }
 
+    /// Bytes in the call's queue.
+    pub fn queued(&self, call: CallId) -> usize {
+        self.http.queued(call)
+    }
+
     /// Asks for one [`Event::Writable`]; see [`http::Connection::notify_writable`].
     pub fn notify_writable(&mut self, call: CallId) {
         self.http.notify_writable(call);

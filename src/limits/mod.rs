@@ -13,8 +13,10 @@ pub mod spans;
 pub mod tls;
 pub mod transport;
 mod wal;
+mod watch;
 
 pub use wal::*;
+pub use watch::*;
 
 // reactor
 
@@ -169,9 +171,12 @@ pub const HTTP_OUTPUT_BYTES: usize = 262_144;
 pub const HTTP_CONTROL_BYTES: usize = 65_536;
 /// Bytes a stream may queue for its windows before its producer is told to wait.
 pub const HTTP_STREAM_QUEUE_BYTES: usize = 262_144;
-/// Bytes all streams of a connection may queue before their producers are told to wait. Above it new streams are
-/// refused, unless there is memory for more: one record, or one event, can be larger.
+/// Bytes all streams of a connection may queue before their producers are told to wait. One record, or one event, can
+/// be larger.
 pub const HTTP_CONNECTION_QUEUE_BYTES: usize = 1 << 20;
+/// Complete responses in the queues of a connection from which its new streams are refused, if the queues also hold
+/// more than there is memory for.
+pub const HTTP_UNSENT_RESPONSES: u32 = 256;
 /// Replies up to this size go ahead of bulk data that waits for its turn, in bytes.
 pub const HTTP_DIRECT_BYTES: usize = 4_096;
 /// Streams the server reset and whose late frames it still ignores.
@@ -206,6 +211,8 @@ pub const HTTP1_HEAD_BYTES: usize = 65_536;
 pub const HTTP1_HEADERS: usize = 128;
 /// A head that is not whole this long after its first byte closes the connection, in seconds (etcd's bound).
 pub const HTTP1_HEAD_SECONDS: u64 = 300;
+/// How long reading pauses behind bytes that follow a pending request. Only reading shows that the client has left.
+pub const HTTP1_PIPELINE_PAUSE: std::time::Duration = std::time::Duration::from_secs(2);
 /// A chunk's size line with its extensions, and all trailer lines of a body, in bytes.
 pub const HTTP1_CHUNK_LINE_BYTES: usize = 4_096;
 
@@ -249,49 +256,14 @@ pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
 /// Record length assumed before any was seen, when a block's table of heads is sized.
 pub const WINDOW_RECORD_BYTES_MIN: usize = 64;
 
-// mvcc::watch: one call of a hub's `advance`, and what a batch of events may hold. A batch ends at a main revision, so
-// one larger than these is a batch of its own.
-
-/// Records that a batch looks at.
-pub const WATCH_BATCH_RECORDS: usize = 2048;
-/// Events of a batch, counted per watch.
-pub const WATCH_BATCH_EVENTS: usize = 4096;
-/// Encoded events of a batch, each counted once.
-pub const WATCH_BATCH_BYTES: usize = 1 << 20;
-/// Main revisions in a batch: etcd's number for one message to a watch that catches up.
-pub const WATCH_BATCH_REVISIONS: usize = 1000;
-/// Records, events and messages that one call works on for the watches in step, and again for those that lag.
-pub const WATCH_ADVANCE_WORK: usize = 4096;
-/// Bytes of events in one slice for watches that lag: as long to send as a few calls. A message is never cut for it.
-pub const WATCH_SLICE_BYTES: usize = 32 << 10;
-/// They get a slice for each wait of this length, which is more than the sockets need to take one.
-pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
-/// After so many turns without other work they get one more slice in each.
-pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
-/// Watches that one call moves from one set to another.
-pub const WATCH_MOVES: usize = 1024;
-/// Pages of the page store that a batch asks for at once.
-pub const WATCH_MISSING_PAGES: usize = 32;
-/// Progress requests of one stream that wait for an answer; more are dropped, as etcd's full channel does.
-pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
-/// Shortest interval of progress notifications; a shorter one is raised to it, as in etcd.
-pub const WATCH_PROGRESS_INTERVAL_MIN: std::time::Duration = std::time::Duration::from_millis(100);
-/// Events of at least this many bytes in one message are shared between messages instead of copied.
-pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
-/// A message that shares the bytes of its batch keeps at most this many times its own length alive.
-pub const WATCH_SHARED_FACTOR: usize = 8;
-
-/// Time after which a page that the disk did not give is asked for again by watches that wait for it.
-pub const WATCH_READ_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
-
-const _: () = assert!(WATCH_BATCH_RECORDS <= WATCH_ADVANCE_WORK);
-
 // proto::json
 
 /// Levels of arrays and objects in each other, three of which are a nested transaction. Go takes 10 000.
 pub const JSON_LEVELS: usize = 1000;
 /// Values in the body of a request that becomes a stream, each of which is a message of it.
-pub const JSON_VALUES: usize = 100;
+pub const JSON_VALUES: usize = 10_000;
+/// How long a message of a stream waits for memory in which to become one HTTP/1.1 chunk; then it is sent in several.
+pub const JSON_BUFFER_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 /// What is shown of a value that is refused, in bytes.
 pub const JSON_SHOWN_BYTES: usize = 128;
 

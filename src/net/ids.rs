@@ -75,6 +75,13 @@ pub struct Exchange {
     pub(super) request: RequestId,
 }
 
+impl Exchange {
+    /// Whether the request came over HTTP/1.
+    pub fn is_http1(self) -> bool {
+        matches!(self.request, RequestId::Number(_))
+    }
+}
+
 /// Names a request on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum RequestId {

@@ -47,6 +47,8 @@ pub(super) struct Local {
     is_over: bool,
     /// The handler takes no more messages for now.
     pub(super) is_paused: bool,
+    /// The task has sent its only message.
+    pub(super) is_unary: bool,
     /// The handler waits for room.
     wants_room: bool,
     /// Wakes the task.
@@ -81,6 +83,7 @@ impl LocalCalls {
             bytes: 0,
             is_over: false,
             is_paused: false,
+            is_unary: false,
             wants_room: false,
             changed,
         });

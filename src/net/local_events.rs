@@ -58,6 +58,11 @@ pub(super) fn message<H: Handler>(driver: &mut Driver<H>, call: Call, message: &
     };
     let (is_paused, tag) = (local.is_paused, local.tag);
     if !is_paused {
+        if let Id::Local(id) = call.id
+            && let Some(local) = driver.net.locals.get_mut(id)
+        {
+            local.is_unary = last;
+        }
         driver
             .handler
             .message(&mut driver.net, call, tag, message.clone(), last);
@@ -98,7 +103,9 @@ pub(super) fn expire<H: Handler>(driver: &mut Driver<H>) {
     let over = net.locals.open().filter_map(|(call, local)| {
         let is_late = local.deadline.is_some_and(|deadline| net.now() >= deadline);
         let status = is_late.then(Status::deadline_exceeded);
-        let status = status.or_else(|| (!net.is_awaited(&local.behalf)).then(cancelled));
+        // A nested unary call completes by itself, and its task has to learn what it wrote in order to undo that.
+        let completes = local.is_unary && matches!(local.behalf, Behalf::Call(..));
+        let status = status.or_else(|| (!completes && !net.is_awaited(&local.behalf)).then(cancelled));
         Some((call, local.tag, status?))
     });
     let over: Vec<(Call, u64, Status)> = over.collect();

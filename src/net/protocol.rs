@@ -121,8 +121,9 @@ impl Protocol {
                 due
             }
             Protocol::Http1(http1) => {
+                let wanted_read = http1.connection.wants_read();
                 http1.connection.on_timer(now);
-                http1.connection.is_closed()
+                http1.connection.is_closed() || http1.connection.wants_read() != wanted_read
             }
         }
     }

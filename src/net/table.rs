@@ -1,16 +1,17 @@
 //! The connections of one serve core, and what can be sent on them.
 
+mod exchanges;
+
 use super::connection::Connection;
-use super::ids::{Behalf, Call, ClientInfo, ConnectionKey, Exchange, Id, RequestId};
+use super::ids::{Call, ClientInfo, ConnectionKey, Id};
 use super::local_calls::{self, Local, LocalCalls};
 use super::memory::{Held, Memory, Reserved};
 use super::options::Options;
 use super::plain::PlainRequests;
-use super::protocol::{Answer, Http1, Protocol};
+use super::protocol::Protocol;
 use super::receiver::Receiver;
-use crate::grpc::{self, CallId, Status};
-use crate::http::http1::ResponseError;
-use crate::http::{self, ErrorCode, SendError};
+use crate::grpc::{self, Status};
+use crate::http::{ErrorCode, SendError};
 use crate::limits;
 use crate::reactor::serve::{Notify, Stream};
 use bytes::Bytes;
@@ -31,14 +32,6 @@ pub struct Statistics {
     pub sent_bytes: u64,
     /// Sends, each of one connection's output of a turn.
     pub sends: u64,
-}
-
-/// The connection of a request that is not answered yet.
-enum Answering<'a> {
-    /// Over HTTP/1.1.
-    Single(&'a mut Http1),
-    /// Over HTTP/2, one among others.
-    Stream(&'a mut PlainRequests, &'a mut http::Connection, CallId),
 }
 
 /// The connections of one serve core. What is sent is flushed at the end of the turn.
@@ -203,6 +196,14 @@ impl Net {
         }
     }
 
+    /// Bytes that were sent on a call and wait for its peer.
+    pub fn queued(&self, call: Call) -> usize {
+        match call.id {
+            Id::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.queued(id)),
+            Id::Local(id) => self.locals.get(id).map_or(0, |local| local.held().answers),
+        }
+    }
+
     /// Tells that an event took a look at `keys` keys: its connection gets its next turn the sooner.
     pub fn spend(&mut self, keys: usize) {
         self.spent += keys / limits::NET_KEYS_PER_EVENT;
@@ -313,152 +314,6 @@ impl Net {
     /// Counts `bytes` that somebody holds for a peer as if they were queued.
     pub fn promise(&self, bytes: usize) -> Reserved {
         self.memory.reserve(bytes)
-    }
-
-    /// Sends a whole answer to a request.
-    pub fn respond(
-        &mut self,
-        exchange: Exchange,
-        status: u16,
-        fields: &[(&str, &str)],
-        body: &[u8],
-    ) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.respond(http, id, status, fields, body),
-            Answering::Single(http1) => {
-                http1.connection.respond(status, fields, body)?;
-                http1.answer = Answer::None;
-                Ok(())
-            }
-        }
-    }
-
-    /// Begins an answer whose body comes in parts.
-    pub fn start_response(
-        &mut self,
-        exchange: Exchange,
-        status: u16,
-        fields: &[(&str, &str)],
-    ) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.start(http, id, status, fields),
-            Answering::Single(http1) => {
-                http1.connection.start_response(status, fields)?;
-                http1.answer = Answer::Streaming;
-                Ok(())
-            }
-        }
-    }
-
-    /// Sends a part of the body of an answer begun. Wait for [`Self::response_drained`] then.
-    pub fn send_response_part(&mut self, exchange: Exchange, part: &[u8]) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.send_part(http, id, part),
-            Answering::Single(http1) => http1.connection.send_part(part),
-        }
-    }
-
-    /// Speaks another protocol on a connection of HTTP/1.1 from the answer to this request on: its bytes go as parts of
-    /// the answer. What is returned wakes when [`Self::take_received`] has something to tell.
-    pub fn switch_protocols(
-        &mut self,
-        exchange: Exchange,
-        fields: &[(&str, &str)],
-    ) -> Result<Rc<Notify>, ResponseError> {
-        let Answering::Single(http1) = self.answering(exchange)? else {
-            return Err(ResponseError::Begun);
-        };
-        http1.connection.switch_protocols(fields)?;
-        http1.answer = Answer::Streaming;
-        Ok(http1.heard.insert(Rc::new(Notify::new())).clone())
-    }
-
-    /// What came of the other protocol; an error when the peer is gone. `unfinished` bytes of what came before are held
-    /// until more comes, and count as those of a request.
-    pub fn take_received(&mut self, exchange: Exchange, unfinished: usize) -> Result<Bytes, ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Single(http1) => {
-                http1.unfinished = unfinished;
-                Ok(http1.connection.take_received())
-            }
-            Answering::Stream(..) => Err(ResponseError::NotStreaming),
-        }
-    }
-
-    /// Ends an answer that came in parts.
-    pub fn finish_response(&mut self, exchange: Exchange) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.finish(http, id),
-            Answering::Single(http1) => {
-                http1.connection.finish_response()?;
-                http1.answer = Answer::None;
-                Ok(())
-            }
-        }
-    }
-
-    /// Gives up an answer that was begun: the peer sees that it is cut.
-    pub fn abort_response(&mut self, exchange: Exchange) {
-        match self.answering(exchange) {
-            Ok(Answering::Stream(plain, http, id)) => plain.abort(http, id),
-            Ok(Answering::Single(http1)) => {
-                http1.connection.abort();
-                http1.answer = Answer::None;
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// What wakes when a peer has taken more of an answer in parts, if enough of it waits to be sent.
-    pub fn response_drained(&mut self, exchange: Exchange) -> Option<Rc<Notify>> {
-        let slot = self.find(exchange.connection)?;
-        let connection = &mut self.connections[slot];
-        let has_room = match (&mut connection.protocol, exchange.request) {
-            (Protocol::Grpc(grpc), RequestId::Stream(id)) => !grpc.http().is_open(id) || grpc.capacity(id) > 0,
-            _ => connection.held().answers < limits::HTTP_OUTPUT_BYTES,
-        };
-        if has_room {
-            return None;
-        }
-        let drained = Rc::new(Notify::new());
-        connection.drained.push(drained.clone());
-        Some(drained)
-    }
-
-    /// Whether somebody still waits for what is done on their behalf. Who has ended their side of a connection of
-    /// HTTP/1.1 is taken for gone, as by Go's server, though what is ready soon still gets there.
-    pub(super) fn is_awaited(&self, behalf: &Behalf) -> bool {
-        let exchange = match behalf {
-            Behalf::Call(call, _) => return self.is_open(*call),
-            Behalf::Exchange(exchange) => *exchange,
-        };
-        let Some(slot) = self.find(exchange.connection) else {
-            return false;
-        };
-        let connection = &self.connections[slot];
-        match (&connection.protocol, exchange.request) {
-            (Protocol::Http1(http1), RequestId::Number(number)) => {
-                http1.number == number && http1.answer != Answer::None && !http1.input_ended
-            }
-            (_, RequestId::Stream(id)) => connection.plain.has(id).is_ok(),
-            _ => false,
-        }
-    }
-
-    /// Where a request that is not answered yet is to be answered.
-    fn answering(&mut self, exchange: Exchange) -> Result<Answering<'_>, ResponseError> {
-        let slot = self.find(exchange.connection).ok_or(ResponseError::NoRequest)?;
-        self.mark(slot);
-        let Connection { protocol, plain, .. } = &mut self.connections[slot];
-        match (protocol, exchange.request) {
-            (Protocol::Http1(http1), RequestId::Number(number))
-                if http1.number == number && http1.answer != Answer::None =>
-            {
-                Ok(Answering::Single(http1))
-            }
-            (Protocol::Grpc(grpc), RequestId::Stream(id)) => Ok(Answering::Stream(plain, grpc.http(), id)),
-            _ => Err(ResponseError::NoRequest),
-        }
     }
 
     /// Adds a connection.

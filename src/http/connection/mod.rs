@@ -175,7 +175,9 @@ pub struct Connection {
     ready: VecDeque<StreamKey>,
     /// Bytes in all streams' queues, and above how many new streams are refused.
     queued: usize,
-    queue_max: usize,
+    queue_max: u32,
+    /// Streams whose responses are complete and still queued. With few of them no stream is refused.
+    ended: u32,
     /// Streams whose producers wait for room.
     waiting: Vec<StreamKey>,
     /// Whether room may have come up for one of them.
@@ -220,7 +222,8 @@ impl Connection {
             peer_window: DEFAULT_WINDOW,
             ready: VecDeque::new(),
             queued: 0,
-            queue_max: HTTP_CONNECTION_QUEUE_BYTES,
+            queue_max: HTTP_CONNECTION_QUEUE_BYTES as u32,
+            ended: 0,
             waiting: Vec::new(),
             recheck_waiting: false,
             config,
@@ -315,7 +318,7 @@ impl Connection {
 
     /// Says above how many queued bytes new streams are refused; [`HTTP_CONNECTION_QUEUE_BYTES`] if nothing is said.
     pub fn set_queue_max(&mut self, bytes: usize) {
-        self.queue_max = bytes;
+        self.queue_max = u32::try_from(bytes).unwrap_or(u32::MAX);
     }
 
     /// Says how many bytes of a header block in several frames there is memory for. A block no longer than a list may
@@ -388,13 +391,14 @@ impl Connection {
             .extend(streams.keys().map(|stream| Event::Reset { stream, code }));
         self.ready = VecDeque::new();
         self.waiting = Vec::new();
-        self.queued = 0;
+        (self.queued, self.ended) = (0, 0);
     }
 
     /// Takes a stream off the table, with all that is queued for it.
     fn remove(&mut self, stream: StreamKey) {
         if let Some(removed) = self.streams.remove(stream) {
             self.queued -= removed.queued;
+            self.ended -= u32::from(removed.local == super::stream::Local::Ended);
             self.recheck_waiting |= !self.waiting.is_empty();
             if self.streams.is_empty() && self.drain == Drain::Final {
                 self.end(CloseReason::Drained);

@@ -7,7 +7,7 @@ use crate::http::flow::{MAX_WINDOW, ReceiveWindow, SendWindow};
 use crate::http::frame::{self, ErrorCode, FrameHeader, flag, kind, read_u32, setting};
 use crate::http::stream::{Stream, StreamKey};
 use crate::limits::{
-    HTTP_CONTINUATION_FRAMES, HTTP_FRAME_BYTES, HTTP_IDLE_FRAMES_PER_RESET, HTTP_STREAMS,
+    HTTP_CONTINUATION_FRAMES, HTTP_FRAME_BYTES, HTTP_IDLE_FRAMES_PER_RESET, HTTP_STREAMS, HTTP_UNSENT_RESPONSES,
     HTTP_WINDOW_UPDATES_PER_STREAM,
 };
 
@@ -175,7 +175,9 @@ impl Connection {
             return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         let limit = HTTP_STREAMS.min(self.config.max_concurrent_streams as usize);
-        if self.streams.len() >= limit || self.queued > self.queue_max {
+        // Only complete responses pile up with each new stream. Long ones wait for capacity, whatever they queue.
+        let is_backed_up = self.queued > self.queue_max as usize && self.ended >= HTTP_UNSENT_RESPONSES;
+        if self.streams.len() >= limit || is_backed_up {
             return Err(Fault::stream(id, ErrorCode::REFUSED_STREAM));
         }
         let content_length = self.headers.content_length();

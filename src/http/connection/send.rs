@@ -51,6 +51,7 @@ impl Connection {
             return Err(SendError::OutOfOrder("header sent twice"));
         }
         found.local = if end { Local::Ended } else { Local::Open };
+        self.ended += u32::from(end);
         let start = self.begin_headers(stream.id(), end);
         self.encoder.encode_response(status, fields, &mut self.output);
         self.finish_headers(start);
@@ -131,6 +132,7 @@ impl Connection {
         self.check_open(stream)?;
         let found = self.streams.get_mut(stream).ok_or(SendError::Gone)?;
         found.local = Local::Ended;
+        self.ended += 1;
         if found.has_pending() {
             let own = |field: &Field<'_>| OwnedField {
                 name: field.name.into(),
@@ -340,6 +342,7 @@ impl Connection {
         if matches!(tail, Tail::EndStream) {
             stream.local = Local::Ended;
             stream.tail = tail;
+            self.ended += 1;
         }
         self.make_ready(key);
     }

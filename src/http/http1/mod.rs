@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::limits::{HTTP_OUTPUT_BYTES, HTTP_STALL_SECONDS, HTTP1_HEAD_BYTES, HTTP1_HEAD_SECONDS};
+use crate::limits::{
+    HTTP_OUTPUT_BYTES, HTTP_STALL_SECONDS, HTTP1_HEAD_BYTES, HTTP1_HEAD_SECONDS, HTTP1_PIPELINE_PAUSE,
+};
 use body::{Body, BodyError, Piece};
 pub use request::Request;
 use request::{HeadError, parse_head};
@@ -52,6 +54,17 @@ enum Response {
     Done,
 }
 
+/// What happens to bytes that arrive behind a request whose response is not complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pipeline {
+    /// Reading pauses behind the first of them.
+    Paused,
+    /// The response takes long, and only reading shows whether the client is still there.
+    Buffered,
+    /// They were too many. The connection closes after the response, and the client has to send them again.
+    Discarded,
+}
+
 /// One HTTP/1.1 connection.
 #[derive(Debug)]
 pub struct Connection {
@@ -69,6 +82,9 @@ pub struct Connection {
     keep_alive: bool,
     /// Another protocol is spoken: nothing that comes is looked at here.
     is_switched: bool,
+    pipeline: Pipeline,
+    /// Bytes of the chunk begun by [`Connection::begin_chunk`] that are still to come.
+    chunk_left: usize,
     closed: bool,
     output: Vec<u8>,
     now: Duration,
@@ -89,6 +105,8 @@ impl Connection {
             is_old: false,
             keep_alive: true,
             is_switched: false,
+            pipeline: Pipeline::Paused,
+            chunk_left: 0,
             closed: false,
             output: Vec::new(),
             now,
@@ -105,13 +123,27 @@ impl Connection {
     /// Takes bytes from the peer.
     pub fn receive(&mut self, bytes: &[u8], now: Duration) {
         self.now = now;
-        if self.closed {
+        if self.closed || self.pipeline == Pipeline::Discarded {
             return;
         }
         if self.input.is_empty() {
             self.head_since = now;
         }
         self.input.extend_from_slice(bytes);
+        self.bound_pipeline();
+    }
+
+    fn bound_pipeline(&mut self) {
+        if self.pipeline == Pipeline::Buffered && self.input.len() > HTTP1_HEAD_BYTES {
+            (self.pipeline, self.keep_alive) = (Pipeline::Discarded, false);
+            self.input = BytesMut::new();
+        }
+    }
+
+    /// Whether reading is paused until the current response is complete.
+    fn is_paused(&self) -> bool {
+        let is_waiting = self.body.is_none() && self.response != Response::Idle;
+        is_waiting && !self.input.is_empty() && self.pipeline == Pipeline::Paused
     }
 
     /// The next event. `None` when more bytes are wanted, or the response to the last request.
@@ -296,13 +328,31 @@ impl Connection {
         if part.is_empty() || self.is_head {
             return Ok(());
         }
-        if chunked {
-            let size = format!("{:x}\r\n", part.len());
-            self.output().extend_from_slice(size.as_bytes());
+        if !chunked {
+            self.output().extend_from_slice(part);
+            return Ok(());
         }
+        if self.chunk_left == 0 {
+            self.begin_chunk(part.len())?;
+        }
+        let left = self.chunk_left.checked_sub(part.len());
+        self.chunk_left = left.expect("parts are no longer than their chunk");
         self.output().extend_from_slice(part);
-        if chunked {
+        if self.chunk_left == 0 {
             self.output.extend_from_slice(b"\r\n");
+        }
+        Ok(())
+    }
+
+    /// Makes one chunk of the next parts, which must have `length` bytes in all. Otherwise each part is a chunk.
+    pub fn begin_chunk(&mut self, length: usize) -> Result<(), ResponseError> {
+        let Response::Streaming { chunked } = self.response else {
+            return Err(ResponseError::NotStreaming);
+        };
+        if chunked && length > 0 && !self.is_head {
+            assert_eq!(self.chunk_left, 0, "a chunk begins inside another");
+            self.chunk_left = length;
+            self.output().extend_from_slice(format!("{length:x}\r\n").as_bytes());
         }
         Ok(())
     }
@@ -339,6 +389,7 @@ impl Connection {
             Response::Idle
         };
         self.head_since = self.now;
+        self.pipeline = Pipeline::Paused;
         if !self.keep_alive {
             self.end();
         }
@@ -382,8 +433,10 @@ impl Connection {
 
     /// Whether the driver should read from the socket.
     pub fn wants_read(&self) -> bool {
-        let enough = self.body.is_none() && self.response != Response::Idle && !self.input.is_empty();
-        !self.closed && !enough && self.input.len() <= HTTP1_HEAD_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
+        !self.closed
+            && !self.is_paused()
+            && self.input.len() <= HTTP1_HEAD_BYTES
+            && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
     /// Whether the connection is over: the driver sends what output is left and closes the socket.
@@ -414,6 +467,10 @@ impl Connection {
         let is_unread = !self.output.is_empty() && now >= self.output_since + Duration::from_secs(HTTP_STALL_SECONDS);
         if is_slow || is_unread {
             self.end();
+        }
+        if self.is_paused() && !self.is_switched && now >= self.head_since + HTTP1_PIPELINE_PAUSE {
+            self.pipeline = Pipeline::Buffered;
+            self.bound_pipeline();
         }
     }
 }

@@ -279,3 +279,35 @@ proptest! {
         prop_assert_eq!(body, b"abcdefgh");
     }
 }
+
+#[test]
+fn parts_of_a_chunk_share_its_framing() {
+    let mut connection = connection();
+    events(&mut connection, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    connection.start_response(200, &[]).unwrap();
+    output(&mut connection);
+    connection.begin_chunk(5).unwrap();
+    for part in ["ab", "cde", "f"] {
+        connection.send_part(part.as_bytes()).unwrap();
+    }
+    assert_eq!(output(&mut connection), "5\r\nabcde\r\n1\r\nf\r\n");
+}
+
+#[test]
+fn reading_resumes_behind_a_slow_request_and_keeps_a_bounded_pipeline() {
+    let request = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+    for overflows in [false, true] {
+        let mut connection = connection();
+        events(&mut connection, &request.repeat(2));
+        assert!(!connection.wants_read());
+        connection.on_timer(NOW + HTTP1_PIPELINE_PAUSE);
+        if overflows {
+            assert_eq!(events(&mut connection, &vec![b'x'; HTTP1_HEAD_BYTES]), []);
+        }
+        assert!(connection.wants_read());
+        connection.respond(200, &[], b"").unwrap();
+        assert_eq!(output(&mut connection).contains("Connection: close"), overflows);
+        assert_eq!(connection.is_closed(), overflows);
+        assert_eq!(events(&mut connection, b"").len(), if overflows { 0 } else { 2 });
+    }
+}

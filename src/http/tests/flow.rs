@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::client::Client;
 use crate::http::frame::{flag, kind, setting};
 use crate::http::{CloseReason, Config, ErrorCode, Event, Field, StreamKey};
-use crate::limits::{HTTP_CONNECTION_QUEUE_BYTES, HTTP_OUTPUT_BYTES, HTTP_STREAM_QUEUE_BYTES};
+use crate::limits::{HTTP_CONNECTION_QUEUE_BYTES, HTTP_OUTPUT_BYTES, HTTP_STREAM_QUEUE_BYTES, HTTP_UNSENT_RESPONSES};
 
 fn respond(client: &mut Client, id: u32) -> StreamKey {
     let stream = client.open(id, true);
@@ -258,7 +258,24 @@ fn all_queues_together_are_bounded() {
         .server
         .send_data(streams[7], bulk(HTTP_CONNECTION_QUEUE_BYTES), false)
         .unwrap();
-    client.post(101, true).assert_reset(101, ErrorCode::REFUSED_STREAM);
+}
+
+#[test]
+fn new_streams_are_refused_only_behind_many_unsent_responses() {
+    let mut client = Client::new();
+    client.settings(&[(setting::INITIAL_WINDOW_SIZE, 0)]);
+    let long = respond(&mut client, 1);
+    let queued = bulk(2 * HTTP_CONNECTION_QUEUE_BYTES);
+    client.server.send_data(long, queued, false).unwrap();
+    let short = (0..HTTP_UNSENT_RESPONSES).map(|number| {
+        let stream = respond(&mut client, 2 * number + 3);
+        client.server.send_data(stream, bulk(10), true).unwrap();
+        stream
+    });
+    let short: Vec<_> = short.collect();
+    client.post(1001, true).assert_reset(1001, ErrorCode::REFUSED_STREAM);
+    client.server.reset(short[0], ErrorCode::CANCEL);
+    respond(&mut client, 1003);
 }
 
 #[test]
