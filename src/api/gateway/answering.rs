@@ -1,16 +1,28 @@
 //! The way of a call's answer to a client of plain HTTP: a short one is sent whole, of a long one each part once the
 //! client has taken enough of those before. Of a stream each message is a line, `{"result":…}`, sent at once, and so is
 //! what it ends with if that is an error.
+//!
+//! Over HTTP/1.1 each line is one chunk, because some clients parse each chunk by itself. A chunk begins with its
+//! length, so a long message is buffered, within the memory for long reads. One that does not fit there is sent in
+//! several chunks.
 
 use super::{JSON, answered, described, http_status, refusal};
 use crate::api::core::ApiCore;
+use crate::api::memory::{Grant, Grown};
 use crate::api::response::{Readers, Response, respond, start};
 use crate::grpc::{Code, Status};
 use crate::http::http1::ResponseError;
-use crate::limits::API_PART_BYTES;
-use crate::net::{Answer, Connections, Exchange, LocalCall, Reserved};
+use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
+use crate::net::{Answer, Connections, Exchange, LocalCall};
 use crate::proto::json::Writer;
 use crate::proto::schema::Schema;
+use crate::reactor::serve;
+use bytes::Bytes;
+use std::time::Instant;
+
+/// What surrounds a message of a stream.
+const LINE_START: &str = "{\"result\":";
+const LINE_END: &str = "}\n";
 
 /// Why an answer ends before it is whole.
 pub(super) enum Broken {
@@ -50,23 +62,24 @@ pub(super) trait Outlet {
         mut left: usize,
     ) -> Result<(), Broken> {
         let mut writer = Writer::new(schema, self.out());
-        // What is held of a record that is not whole counts as if it were queued.
-        let mut _unfinished: Option<Reserved> = None;
         let mut is_on_its_way = false;
         while left > 0 {
-            let Answer::Part(part) = call.next().await else {
-                self.out().clear();
-                return Err(match is_on_its_way {
-                    true => Broken::Cut,
-                    false => cut_off().into(),
-                });
+            let part = match next_part(call).await {
+                Ok(part) => part,
+                Err(status) => {
+                    self.out().clear();
+                    return Err(if is_on_its_way { Broken::Cut } else { status.into() });
+                }
             };
             left = left.saturating_sub(part.len());
-            writer.take(&part, self.out());
-            _unfinished = Some(self.connections().with(|_, net| net.promise(writer.unfinished())));
-            if self.out().len() >= API_PART_BYTES {
-                self.send_part().await?;
-                is_on_its_way = true;
+            // While the client is waited for, the part counts as if it were still queued.
+            let _held = self.connections().with(|_, net| net.promise(part.len()));
+            for piece in part.chunks(API_PART_BYTES) {
+                writer.take(piece, self.out());
+                if self.out().len() >= API_PART_BYTES {
+                    self.send_part().await?;
+                    is_on_its_way = true;
+                }
             }
         }
         match writer.end(self.out()) {
@@ -106,26 +119,81 @@ impl Answering {
         messages: Vec<Vec<u8>>,
         schema: &'static Schema,
     ) -> Result<(), Broken> {
-        for message in messages {
-            call.send(message.into(), !self.is_stream).await;
-        }
-        if self.is_stream {
-            call.half_close();
-        }
+        let mut messages = messages.into_iter().map(Bytes::from).peekable();
+        let mut is_sending = self.is_stream;
         loop {
-            match call.next().await {
-                Answer::Message(length) if self.is_stream => {
-                    self.out.push_str("{\"result\":");
-                    self.write(&mut call, schema, length).await?;
-                    self.out.push_str("}\n");
-                    self.send_part().await?;
-                }
+            // A call takes no more requests while its responses pile up, so both directions have to make progress.
+            while messages
+                .next_if(|message| call.try_send(message, !self.is_stream))
+                .is_some()
+            {}
+            if messages.peek().is_none() && std::mem::take(&mut is_sending) {
+                call.half_close();
+            }
+            let Some(answer) = call.try_next() else {
+                call.changed().await;
+                continue;
+            };
+            match answer {
+                Answer::Message(length) if self.is_stream => self.send_line(&mut call, schema, length).await?,
                 Answer::Message(length) => self.write(&mut call, schema, length).await?,
                 Answer::Part(_) => return Err(cut_off().into()),
                 Answer::End(status) if status == Status::OK => return Ok(()),
                 Answer::End(status) => return Err(status.into()),
             }
         }
+    }
+
+    /// Sends a message of a stream.
+    async fn send_line(
+        &mut self,
+        call: &mut LocalCall<ApiCore>,
+        schema: &'static Schema,
+        length: usize,
+    ) -> Result<(), Broken> {
+        let mut grant = self.connections.with(|core, _| core.settings.read_memory.grant());
+        let is_long = length > API_PART_BYTES;
+        if is_long && !(self.exchange.is_http1() && reserve(&mut grant, length).await) {
+            self.out.push_str(LINE_START);
+            self.write(call, schema, length).await?;
+            self.out.push_str(LINE_END);
+            return self.send_part().await;
+        }
+        let mut message = Vec::with_capacity(length);
+        while message.len() < length {
+            message.extend_from_slice(&next_part(call).await?);
+        }
+        if is_long {
+            let mut total = 0;
+            let count = async |text: &str| {
+                total += text.len();
+                serve::yield_now().await;
+                Ok(())
+            };
+            write_line(schema, &message, count).await?;
+            self.begin()?;
+            self.connections
+                .with(|_, net| net.begin_response_chunk(self.exchange, total))?;
+        }
+        // Nothing fails inside the chunk but the connection.
+        write_line(schema, &message, async |text| self.send(text).await).await
+    }
+
+    fn begin(&mut self) -> Result<(), ResponseError> {
+        if std::mem::replace(&mut self.has_begun, true) {
+            return Ok(());
+        }
+        let response = answered(String::new());
+        self.connections
+            .with(|_, net| start(net, self.exchange, &self.readers, &response))
+    }
+
+    async fn send(&mut self, text: &str) -> Result<(), Broken> {
+        self.begin()?;
+        self.connections
+            .with(|_, net| net.send_response_part(self.exchange, text.as_bytes()))?;
+        drained(&self.connections, self.exchange).await;
+        Ok(())
     }
 
     /// Sends the rest, or what went wrong.
@@ -164,16 +232,49 @@ impl Outlet for Answering {
 
     async fn send_part(&mut self) -> Result<(), Broken> {
         let out = std::mem::take(&mut self.out);
-        let (exchange, readers) = (self.exchange, &self.readers);
-        let begins = !std::mem::replace(&mut self.has_begun, true);
-        self.connections.with(|_, net| {
-            if begins {
-                start(net, exchange, readers, &answered(String::new()))?;
-            }
-            net.send_response_part(exchange, out.as_bytes())
-        })?;
-        drained(&self.connections, exchange).await;
-        Ok(())
+        self.send(&out).await
+    }
+}
+
+/// Hands a message's line to `take`, in one piece unless the message is longer than `API_PART_BYTES`.
+async fn write_line(
+    schema: &'static Schema,
+    message: &[u8],
+    mut take: impl AsyncFnMut(&str) -> Result<(), Broken>,
+) -> Result<(), Broken> {
+    let mut text = String::from(LINE_START);
+    let mut writer = Writer::new(schema, &mut text);
+    for (number, piece) in message.chunks(API_PART_BYTES).enumerate() {
+        if number > 0 {
+            take(&text).await?;
+            text.clear();
+        }
+        writer.take(piece, &mut text);
+    }
+    if !writer.end(&mut text) {
+        return Err(Broken::Cut);
+    }
+    text.push_str(LINE_END);
+    take(&text).await
+}
+
+/// Waits a while for memory to buffer a message. Whether there is some.
+async fn reserve(grant: &mut Grant, bytes: usize) -> bool {
+    let deadline = Instant::now() + JSON_BUFFER_WAIT;
+    loop {
+        match grant.grow(bytes) {
+            Grown::NotYet if Instant::now() < deadline => serve::sleep(API_MEMORY_POLL).await,
+            grown => return grown == Grown::Yes,
+        }
+    }
+}
+
+/// The next part of the message in progress, or why there is none.
+async fn next_part(call: &mut LocalCall<ApiCore>) -> Result<Bytes, Status> {
+    match call.next().await {
+        Answer::Part(part) => Ok(part),
+        Answer::End(status) if status != Status::OK => Err(status),
+        Answer::End(_) | Answer::Message(_) => Err(cut_off()),
     }
 }
 

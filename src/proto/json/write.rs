@@ -6,10 +6,14 @@ use base64::Engine;
 use std::fmt::Write;
 
 /// Writes a message while its bytes come, which are a server's own: its fields in order, a list's values together, and
-/// no zeros.
+/// no zeros. It holds no field of type message or bytes whole, so a message may have any size.
 pub struct Writer {
-    fields: Fields,
-    /// The beginning of a field that is not whole.
+    root: Fields,
+    /// Nested messages that are not complete, outermost first, with the bytes that are left of each.
+    nested: Vec<(Fields, usize)>,
+    /// What is left of a field of type bytes that is not complete.
+    bytes_left: usize,
+    /// Input that could not be written yet.
     rest: Vec<u8>,
 }
 
@@ -17,33 +21,79 @@ impl Writer {
     /// Begins a message.
     pub fn new(schema: &'static Schema, out: &mut String) -> Writer {
         Writer {
-            fields: Fields::begin(schema, out),
+            root: Fields::begin(schema, out),
+            nested: Vec::new(),
+            bytes_left: 0,
             rest: Vec::new(),
         }
     }
 
-    /// Takes the next bytes, and writes what is whole by now.
+    /// Takes the next bytes, and writes as much of them as it can.
     pub fn take(&mut self, part: &[u8], out: &mut String) {
         if self.rest.is_empty() {
-            let rest = self.fields.write(part, out);
-            self.rest.extend_from_slice(rest);
+            self.rest = self.write(part, out).to_vec();
             return;
         }
-        self.rest.extend_from_slice(part);
-        let left = self.fields.write(&self.rest, out).len();
-        self.rest.drain(..self.rest.len() - left);
+        let mut wire = std::mem::take(&mut self.rest);
+        wire.extend_from_slice(part);
+        self.rest = self.write(&wire, out).to_vec();
     }
 
-    /// Bytes held of a field that is not whole.
-    pub fn unfinished(&self) -> usize {
-        self.rest.len()
+    /// Returns what cannot be written yet.
+    fn write<'w>(&mut self, mut wire: &'w [u8], out: &mut String) -> &'w [u8] {
+        loop {
+            if self.bytes_left > wire.len() {
+                // Base64 continues without padding only behind groups of three.
+                let (groups, rest) = wire.split_at(wire.len() / 3 * 3);
+                BASE64.encode_string(groups, out);
+                self.bytes_left -= groups.len();
+                return rest;
+            }
+            if self.bytes_left > 0 {
+                let (last, rest) = wire.split_at(std::mem::take(&mut self.bytes_left));
+                BASE64.encode_string(last, out);
+                out.push('"');
+                wire = rest;
+            }
+            let mut unbounded = usize::MAX;
+            let (fields, left) = match self.nested.last_mut() {
+                Some((fields, left)) => (fields, left),
+                None => (&mut self.root, &mut unbounded),
+            };
+            let own = &wire[..wire.len().min(*left)];
+            let written = own.len() - fields.write(own, out).len();
+            (wire, *left) = (&wire[written..], *left - written);
+            if *left == 0 {
+                self.nested.pop().into_iter().for_each(|(fields, _)| fields.end(out));
+                continue;
+            }
+            let Some((number, length, content)) = split_head(wire) else {
+                return wire;
+            };
+            let size = length.saturating_add(wire.len() - content.len());
+            let Some((field, form)) = fields.find(number).filter(|_| size <= *left) else {
+                return wire;
+            };
+            if field.child().is_none() && !matches!(form.kind, Kind::Bytes) {
+                return wire;
+            }
+            fields.begin_value(number, form, out);
+            (wire, *left) = (content, *left - size);
+            match field.child() {
+                Some(child) => self.nested.push((Fields::begin(child, out), length)),
+                None => {
+                    out.push('"');
+                    self.bytes_left = length;
+                }
+            }
+        }
     }
 
     /// Ends the message. Whether it was one.
     #[must_use]
     pub fn end(self, out: &mut String) -> bool {
-        self.fields.end(out);
-        self.rest.is_empty()
+        self.root.end(out);
+        self.rest.is_empty() && self.nested.is_empty() && self.bytes_left == 0
     }
 }
 
@@ -69,23 +119,10 @@ impl Fields {
     fn write<'w>(&mut self, mut wire: &'w [u8], out: &mut String) -> &'w [u8] {
         while let Some((number, value, rest)) = split_field(wire) {
             wire = rest;
-            let mut forms = self.schema.forms();
-            let Some((field, form)) = forms.find(|(field, _)| field.number() == number) else {
+            let Some((field, form)) = self.find(number) else {
                 continue;
             };
-            if self.last != Some(number) {
-                self.end_list(out);
-                if self.last.replace(number).is_some() {
-                    out.push(',');
-                }
-                let _ = write!(out, "\"{}\":", form.name);
-                if form.is_list {
-                    out.push('[');
-                    self.is_in_list = true;
-                }
-            } else {
-                out.push(',');
-            }
+            self.begin_value(number, form, out);
             match value {
                 Value::Bytes(packed) if !matches!(form.kind, Kind::String | Kind::Bytes | Kind::Message) => {
                     write_packed(form, packed, out);
@@ -94,6 +131,27 @@ impl Fields {
             }
         }
         wire
+    }
+
+    fn find(&self, number: u32) -> Option<(&'static Field, &'static Form)> {
+        self.schema.forms().find(|(field, _)| field.number() == number)
+    }
+
+    /// Writes what precedes a value of this field.
+    fn begin_value(&mut self, number: u32, form: &Form, out: &mut String) {
+        if self.last != Some(number) {
+            self.end_list(out);
+            if self.last.replace(number).is_some() {
+                out.push(',');
+            }
+            let _ = write!(out, "\"{}\":", form.name);
+            if form.is_list {
+                out.push('[');
+                self.is_in_list = true;
+            }
+        } else {
+            out.push(',');
+        }
     }
 
     fn end_list(&mut self, out: &mut String) {
@@ -127,6 +185,13 @@ fn split_field(wire: &[u8]) -> Option<(u32, Value<'_>, &[u8])> {
         }
         _ => None,
     }
+}
+
+/// Number and length of a length-delimited field, and what there is of its content.
+fn split_head(wire: &[u8]) -> Option<(u32, usize, &[u8])> {
+    let (key, rest) = split_varint(wire).filter(|(key, _)| key & 7 == 2)?;
+    let (length, content) = split_varint(rest)?;
+    Some((u32::try_from(key >> 3).ok()?, usize::try_from(length).ok()?, content))
 }
 
 fn split_varint(wire: &[u8]) -> Option<(u64, &[u8])> {
