@@ -85,18 +85,18 @@ pub fn index_row(row: &Row) -> KeyValueView<'_> {
 }
 
 /// Tag of `RangeResponse.kvs`.
-const KVS: u8 = 0x12;
+pub const KVS: u8 = 0x12;
 /// Tag of `RangeResponse.more`.
 const MORE: u8 = 0x18;
 /// Tag of `RangeResponse.count`.
 const COUNT: u8 = 0x20;
 
 /// Tag of `TxnResponse.succeeded`.
-const SUCCEEDED: u8 = 0x10;
+pub const SUCCEEDED: u8 = 0x10;
 /// Tag of `TxnResponse.responses`.
-const RESPONSES: u8 = 0x1a;
+pub const RESPONSES: u8 = 0x1a;
 /// Tag of `ResponseOp.response_put`.
-const RESPONSE_PUT: u8 = 0x12;
+pub const RESPONSE_PUT: u8 = 0x12;
 
 /// The end of a `RangeResponse` whose count is one.
 const ONE_COUNTED: [u8; 2] = [COUNT, 1];
@@ -116,9 +116,20 @@ pub fn put_kv(out: &mut Vec<u8>, row: &[u8]) {
 
 /// Appends a row of `length` bytes to a `RangeResponse`; `write` appends it.
 pub fn put_kv_by(out: &mut Vec<u8>, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
-    out.push(KVS);
-    put_varint(out, length as u64);
+    put_field_head(out, KVS, length);
     write(out);
+}
+
+/// Appends tag and length of a length-delimited field.
+pub fn put_field_head(out: &mut Vec<u8>, tag: u8, length: usize) {
+    out.push(tag);
+    put_varint(out, length as u64);
+}
+
+/// Appends a length-delimited field.
+pub fn put_field(out: &mut Vec<u8>, tag: u8, content: &[u8]) {
+    put_field_head(out, tag, content.len());
+    out.extend_from_slice(content);
 }
 
 /// Bytes of a `RangeResponse` behind its header that shows one row of `length` bytes and counts it.

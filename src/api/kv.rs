@@ -5,7 +5,7 @@ use super::core::{ApiCore, Caller, Context, Proposal, Read, WriteRequest};
 use super::error;
 use super::read::buffered::{self, Shown};
 use super::read::cached::answer_range;
-use super::read::point;
+use super::read::{point, written};
 use crate::grpc::Status;
 use crate::log_core::questions::Applied;
 use crate::net::Net;
@@ -74,7 +74,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
     let index = core.index.clone();
     let pinned = index.pin();
     let most = core.settings.read_memory.max();
-    if buffered::rows_bytes(&request, &pinned, pinned.view()) > most {
+    if written::held_bytes(&request, &pinned, pinned.view().revision, most) > most {
         return Err(error::too_much_memory(most));
     }
     drop(pinned);

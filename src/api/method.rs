@@ -166,6 +166,15 @@ impl Method {
         )
     }
 
+    /// Whether it changes state and is answered by a task with a response that can be long.
+    pub fn has_long_write_response(self) -> bool {
+        use Method::{Alarm, Campaign, Lock, MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
+        matches!(
+            self,
+            Alarm | Campaign | Lock | MemberAdd | MemberPromote | MemberRemove | MemberUpdate
+        )
+    }
+
     /// Whether the caller sends one message and is answered by one.
     pub fn is_unary(self) -> bool {
         !self.streams_responses()

@@ -19,13 +19,34 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The lowest main revision at which its ranges will be run on the index; `None` when it names all its records.
+    /// See [`Answer::reads_at`].
     pub fn reads_at(&self) -> Option<i64> {
-        match self.answer.as_ref().ok()? {
+        self.answer.as_ref().ok()?.reads_at()
+    }
+}
+
+impl Answer {
+    /// The lowest main revision whose records the response returns; `None` when it returns none.
+    pub fn reads_at(&self) -> Option<i64> {
+        match self {
             Answer::Range(range) => range.reads_at(),
+            Answer::Put(put) => put.reads_at(),
+            Answer::Delete(delete) => delete.reads_at(),
             Answer::Txn(txn) => txn.reads_at(),
             _ => None,
         }
+    }
+}
+
+impl PutOutcome {
+    fn reads_at(&self) -> Option<i64> {
+        self.previous.map(|_| self.revision - 1)
+    }
+}
+
+impl DeleteOutcome {
+    fn reads_at(&self) -> Option<i64> {
+        self.previous.first().map(|_| self.revision - 1)
     }
 }
 
@@ -34,7 +55,9 @@ impl TxnOutcome {
         let of_operation = |operation: &OperationOutcome| match operation {
             OperationOutcome::Range(range) => range.reads_at(),
             OperationOutcome::Txn(nested) => nested.reads_at(),
-            _ => None,
+            OperationOutcome::Put(put) => put.reads_at(),
+            OperationOutcome::Delete(delete) => delete.reads_at(),
+            OperationOutcome::Empty => None,
         };
         self.operations.iter().filter_map(of_operation).min()
     }
@@ -44,7 +67,9 @@ impl RangeOutcome {
     fn reads_at(&self) -> Option<i64> {
         match self {
             RangeOutcome::Later { at_main, .. } => Some(*at_main),
-            RangeOutcome::Found(_) | RangeOutcome::Skipped => None,
+            // Later writes of the transaction may have replaced its rows.
+            RangeOutcome::Found(run) => Some(run.at_main() - 1),
+            RangeOutcome::Skipped => None,
         }
     }
 }

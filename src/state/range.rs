@@ -259,6 +259,11 @@ impl RangeRun {
         usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0)
     }
 
+    /// The revision of the response's header.
+    pub fn header_revision(&self) -> i64 {
+        self.result.revision
+    }
+
     /// The revision that is read at.
     pub fn at_main(&self) -> i64 {
         self.at_main

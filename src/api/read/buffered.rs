@@ -2,7 +2,7 @@
 //!
 //! Small ones are made in the call's own turn, or as soon as a few pages have come from the disk. For larger ones a
 //! task among the long reads takes hold of the memory first: of the records it fetches, and of twice the answer, which
-//! is a message and its bytes for a moment.
+//! is a message and its bytes for a moment. Larger responses to writes are streamed instead, see `written`.
 
 use crate::api::answer::{self, Runs, encode};
 use crate::api::core::{ApiCore, Caller, Context, Decided, Ended, Pace, Wanted, WriteRequest};
@@ -10,10 +10,10 @@ use crate::api::error;
 use crate::api::memory::Grant;
 use crate::api::read::cached::{finish_cached, is_quick};
 use crate::api::read::sliced;
+use crate::api::read::written::{Response, failure_after_apply};
 use crate::api::records::{Cached, PageReads, Records};
 use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
-use crate::log_core::messages::Dropped;
 use crate::mvcc::index::{KeyReader, Pinned};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::revision::Revision;
@@ -23,17 +23,17 @@ use crate::pages::{PageAddress, RecordId};
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use crate::reactor::serve;
 use crate::state::compare::Comparing;
-use crate::state::outcome::Answer;
+use crate::state::outcome::{Answer, OperationOutcome, RangeOutcome, TxnOutcome};
 use crate::state::plan;
-use crate::state::range::{RangeRows, RangeRun, Readable, Row};
+use crate::state::range::{RangeRows, RangeRun, Readable};
 use bytes::Bytes;
 
 /// What is missing to make an answer.
 pub(in crate::api) enum Lacking {
     /// Records that are not in memory.
     Records(Vec<Revision>),
-    /// Leave to make so many bytes.
-    Memory(usize),
+    /// It is too large to be made whole.
+    Room,
 }
 
 pub(in crate::api) fn read_txn(
@@ -67,11 +67,18 @@ fn answer_txn(
             return core.answer_bytes(net, caller, &bytes);
         }
         Err(Cached::Lacks(address, id)) if loads > 0 && is_quick(&address) && core.store.has(view) => {
-            after_load(core, caller, view, (address, id), move |core, net, _| {
-                if let Err(status) = answer_txn(core, net, caller, request, loads - 1) {
-                    core.fail(net, caller, &status);
-                }
-            });
+            after_load(
+                core,
+                caller,
+                view,
+                (address, id),
+                |_, ended| ended,
+                move |core, net, _| {
+                    if let Err(status) = answer_txn(core, net, caller, request, loads - 1) {
+                        core.fail(net, caller, &status);
+                    }
+                },
+            );
             return Ok(());
         }
         _ => {}
@@ -94,12 +101,15 @@ fn after_load(
     caller: Caller,
     view: &View,
     (address, id): (PageAddress, RecordId),
+    failure: fn(&Context, Ended) -> Ended,
     go_on: impl FnOnce(&mut ApiCore, &mut Net, &View) + 'static,
 ) {
     let view = view.clone();
     core.spawn_task(caller, Pace::Short, None, move |cx| async move {
-        cx.pages.load_ahead(&view, &address, id).await?;
-        cx.check_open()?;
+        let loaded = cx.pages.load_ahead(&view, &address, id).await.map_err(Ended::from);
+        loaded
+            .and_then(|()| cx.check_open())
+            .map_err(|ended| failure(&cx, ended))?;
         cx.connections.with(|core, net| go_on(core, net, &view));
         Err(Ended::HandedOver)
     });
@@ -142,78 +152,85 @@ fn show_within(
         // What it shows was in a store that was replaced since: the answer comes too late.
         return core.fail(net, caller, &error::timed_out());
     }
-    let identity = core.settings.identity;
-    let index = core.index.clone();
-    let mut records = Records::resident(view);
-    let encode = |records: &Records<'_>| {
-        let pinned = index.pin();
-        encode_write(&pinned, &shown, identity, view, records, API_PART_BYTES)
-    };
-    let encoded = match encode(&records) {
-        Err(Lacking::Records(missing)) => match records.take_cached(&core.pages, &missing, API_PART_BYTES) {
-            Cached::All => encode(&records),
-            Cached::Lacks(address, id) if loads > 0 && is_quick(&address) && missing.len() <= API_DIRECT_ROWS => {
-                return after_load(core, caller, view, (address, id), move |core, net, view| {
-                    show_within(core, net, caller, shown, view, hold, loads - 1);
-                });
-            }
-            _ => Err(Lacking::Records(missing)),
-        },
-        encoded => encoded,
-    };
-    if let Ok(bytes) = encoded
-        && !waits_for_memory(net, caller, &bytes, loads)
+    let encoded = encode_small_write(core, &shown, view);
+    if let Ok(bytes) = &encoded
+        && bytes.len() <= API_PART_BYTES
+        && caller.has_memory(net, bytes.len())
     {
-        let sent = core.answer_bytes(net, caller, &bytes);
-        return core.fail_if(net, caller, sent.map_err(of_applied_write));
+        return core.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
     }
-    // What its ranges read was kept by the answer's own hold (rule 13), and is from now on as that of other
-    // reads. What else it names is in the view.
-    let view = view.clone();
-    let reads_at = hold.as_ref().map(Hold::at_main);
+    if core.connections().is_none() {
+        // No task starts during shutdown.
+        return core.fail(net, caller, &error::timed_out());
+    }
+    if let Err(Cached::Lacks(address, id)) = encoded
+        && loads > 0
+        && is_quick(&address)
+    {
+        let retry = move |core: &mut ApiCore, net: &mut Net, view: &View| {
+            show_within(core, net, caller, shown, view, hold, loads - 1);
+        };
+        return after_load(core, caller, view, (address, id), failure_after_apply, retry);
+    }
+    // Its records were kept by the answer's own hold (rule 13), and are from now on kept as those of other reads.
+    let reads_at = shown.answer.reads_at();
     reads_at.into_iter().for_each(|at_main| core.begin_reading(at_main));
     drop(hold);
     // A compaction that came before may be waiting for it already.
     core.hurry_reads();
-    core.spawn_task(caller, Pace::Long, reads_at, move |task| async move {
-        let mut grant = task.grant();
-        let bytes = match make_shown(&task, view, &shown, identity, &mut grant).await {
-            Err(Ended::Failed(status)) => return Err(of_applied_write(status).into()),
-            made => made?,
-        };
-        drop(shown);
-        task.send_whole(bytes).await
+    let response = Response::new(&shown.payload, shown.answer, core.settings.identity, view.term);
+    core.spawn_task(caller, Pace::Long, reads_at, move |cx| async move {
+        response
+            .send(&cx)
+            .await
+            .map_err(|ended| failure_after_apply(&cx, ended))
     });
 }
 
-/// "Too many requests" tells a client that its write had no effect, so one that was applied times out instead.
-fn of_applied_write(status: Status) -> Status {
-    match status == error::dropped(Dropped::TooManyRequests) {
-        true => error::timed_out(),
-        false => status,
+/// The response to a write, or the page that it lacks; [`Cached::No`] when it is too large to be made in this turn.
+fn encode_small_write(core: &ApiCore, shown: &Shown, view: &View) -> Result<Bytes, Cached> {
+    let pinned = core.index.pin();
+    let rows = match (&shown.answer, &shown.payload) {
+        (Answer::Delete(delete), _) => delete.previous.len() as u64,
+        (Answer::Txn(txn), WriteRequest::Txn(request)) => rows_at_most(request, txn, &pinned),
+        _ => 1,
+    };
+    if rows > API_SLICE_ROWS as u64 {
+        return Err(Cached::No);
+    }
+    let mut records = Records::resident(view);
+    let encode = |records: &Records<'_>| encode_write(&pinned, shown, core.settings.identity, view, records);
+    let missing = match encode(&records) {
+        Ok(bytes) => return Ok(bytes),
+        Err(Lacking::Room) => return Err(Cached::No),
+        Err(Lacking::Records(missing)) => missing,
+    };
+    match records.take_cached(&core.pages, &missing, API_PART_BYTES) {
+        Cached::All => encode(&records).map_err(|_| Cached::No),
+        lacks @ Cached::Lacks(..) if missing.len() <= API_DIRECT_ROWS => Err(lacks),
+        _ => Err(Cached::No),
     }
 }
 
-async fn make_shown(
-    cx: &Context,
-    view: View,
-    shown: &Shown,
-    identity: answer::Identity,
-    grant: &mut Grant,
-) -> Result<Bytes, Ended> {
-    let mut records = Records::resident(&view);
-    let mut bytes_max = API_PART_BYTES;
-    loop {
-        let encoded = encode_write(&cx.index.pin(), shown, identity, &view, &records, bytes_max);
-        match encoded {
-            Ok(bytes) => return Ok(bytes),
-            Err(Lacking::Records(missing)) => cx.fetch(&view, &mut records, missing, grant).await?,
-            Err(Lacking::Memory(bytes)) => {
-                cx.grow(grant, 2 * bytes).await?;
-                bytes_max = bytes;
-            }
+/// At most how many records the response to an applied transaction returns or sorts.
+fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyReader) -> u64 {
+    let branch = if txn.succeeded {
+        &request.success
+    } else {
+        &request.failure
+    };
+    let rows = |(operation, outcome): (&RequestOp, &OperationOutcome)| match (outcome, &operation.request) {
+        (OperationOutcome::Range(RangeOutcome::Found(run)), _) => run.rows().len() as u64,
+        (OperationOutcome::Range(RangeOutcome::Later { at_main, .. }), Some(Request::RequestRange(range)))
+            if !range.range_end.is_empty() =>
+        {
+            RangeRun::rows_at_most(range, keys, *at_main)
         }
-    }
+        (OperationOutcome::Txn(nested), Some(Request::RequestTxn(request))) => rows_at_most(request, nested, keys),
+        (OperationOutcome::Delete(delete), _) => delete.previous.len() as u64,
+        _ => 1,
+    };
+    branch.iter().zip(&txn.operations).map(rows).sum()
 }
 
 async fn make_read(
@@ -331,41 +348,19 @@ fn lowest_revision(request: &TxnRequest, view: &View) -> i64 {
     lowest.max(view.compact_revision)
 }
 
-/// About what the rows of a transaction's ranges would take in memory, were it carried out on `view`. Both branches
-/// count.
-pub(in crate::api) fn rows_bytes(request: &TxnRequest, keys: &impl KeyReader, view: &View) -> usize {
-    let mut rows = 0u64;
-    let (mut outermost, mut transactions) = (Some(request), Vec::new());
-    while let Some(request) = outermost.take().or_else(|| transactions.pop()) {
-        for RequestOp { request } in request.success.iter().chain(&request.failure) {
-            match request {
-                Some(Request::RequestRange(range)) if !range.range_end.is_empty() => {
-                    rows += RangeRun::rows_at_most(range, keys, view.revision);
-                }
-                Some(Request::RequestTxn(nested)) => transactions.push(nested),
-                _ => {}
-            }
-        }
-    }
-    usize::try_from(rows)
-        .unwrap_or(usize::MAX)
-        .saturating_mul(size_of::<Row>())
-}
-
-/// The response to a write, or what is missing for it. At most `bytes_max` bytes of records are shown.
+/// The response to a write, or what is missing for it.
 fn encode_write(
     keys: &impl KeyReader,
     shown: &Shown,
     identity: answer::Identity,
     view: &View,
     records: &Records<'_>,
-    bytes_max: usize,
 ) -> Result<Bytes, Lacking> {
     let header = |revision| Some(identity.header(revision, view.term));
     let complete = "nothing is missing";
     let check = |missing: Vec<Revision>, bytes: &dyn Fn() -> usize| match missing.is_empty() {
         false => Err(Lacking::Records(missing)),
-        true if bytes() > bytes_max => Err(Lacking::Memory(bytes())),
+        true if bytes() > API_PART_BYTES => Err(Lacking::Room),
         true => Ok(()),
     };
     match (&shown.answer, &shown.payload) {

@@ -14,8 +14,10 @@ use std::collections::VecDeque;
 const ROW_LINES: usize = 6;
 
 /// Rows that were found and not shown yet.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Batch {
+    /// Tag of the response's field that the rows are elements of.
+    tag: u8,
     rows: VecDeque<Row>,
     /// Where the last one of the page store was.
     near: Near,
@@ -44,18 +46,33 @@ impl Found<'_> {
         }
     }
 
-    fn put(&self, part: &mut Vec<u8>) {
+    fn put(&self, tag: u8, part: &mut Vec<u8>) {
         match self {
-            Found::Recent(bytes) => answer::put_kv(part, bytes),
+            Found::Recent(bytes) => answer::put_field(part, tag, bytes),
             Found::Stored(record) => {
                 let fields = KeyValueView::of_stored(&record.view());
-                answer::put_kv_by(part, fields.encoded_length(), |out| fields.encode(out));
+                answer::put_field_head(part, tag, fields.encoded_length());
+                fields.encode(part);
             }
         }
     }
 }
 
 impl Batch {
+    /// An empty batch of rows for the field with this tag.
+    pub fn new(tag: u8) -> Batch {
+        Batch {
+            tag,
+            rows: VecDeque::new(),
+            near: Near::default(),
+        }
+    }
+
+    /// The tag of that field.
+    pub fn tag(&self) -> u8 {
+        self.tag
+    }
+
     /// Whether all of them have been shown.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
@@ -108,18 +125,18 @@ impl Batch {
             left = rest.unwrap_or(left);
             rest.is_some()
         };
-        let (rows, near) = (self.rows.iter().take(rows_max), &mut self.near);
+        let (rows, near, tag) = (self.rows.iter().take(rows_max), &mut self.near, self.tag);
         let put = if projection == Projection::Record {
             let found = rows.map_while(|row| find(view, cache, near, row).filter(|found| fits(found.length())));
             // All are found before the first is copied, so that the memory is asked for them together.
             let found: Vec<Found<'_>> = found.inspect(Found::prefetch).collect();
-            found.iter().for_each(|found| found.put(part));
+            found.iter().for_each(|found| found.put(tag, part));
             found.len()
         } else {
             let (records, mut buffer) = (Records::resident(view), Vec::new());
             let put = rows.map_while(|row| {
                 let row = row_bytes(row, projection, &records, &mut buffer).filter(|row| fits(row.len()))?;
-                answer::put_kv(part, row);
+                answer::put_field(part, tag, row);
                 Some(())
             });
             put.count()

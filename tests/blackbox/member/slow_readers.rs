@@ -4,9 +4,7 @@
 use crate::support::grpc::{Channel, Status, Stream};
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
-use futures::stream::{FuturesUnordered, StreamExt};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 const KEYS: usize = 200;
@@ -93,7 +91,6 @@ fn a_compaction_waits_for_no_client() {
     });
 }
 
-/// "Too many requests" would tell the client that its write had no effect.
 #[test]
 fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
     // Together more than the shares of answers and of long reads.
@@ -115,14 +112,14 @@ fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
                 .expect("a call");
             stream.send(&put).expect("a request");
             stream.finish_sending().expect("a request");
-            // Not for its answer: one that waits for memory begins only when earlier ones were given up.
+            // Not for its response, which may wait for memory.
             wait_for_version(&other, version).await;
             unread.push(stream);
         }
-        let begun = unread.iter_mut().map(Stream::next_piece);
-        let ended = FuturesUnordered::from_iter(begun).filter_map(async |piece| piece.err());
-        let status = pin!(ended).next().await.expect("memory for fewer than all answers");
-        assert_eq!(status.message, "etcdserver: request timed out");
+        let responses = unread.into_iter().map(|stream| rest((stream, 0)));
+        for (_, status) in futures::future::join_all(responses).await {
+            assert_eq!(status, Status::ok());
+        }
     });
 }
 

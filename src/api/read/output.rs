@@ -1,0 +1,139 @@
+//! Sends a message of known length in parts, each encoded only when the caller can take it and its memory is reserved.
+//!
+//! Once a compaction has waited long enough for the read, the rest of the message is read at once and buffered. If
+//! there is no memory for that, the read fails as if it had come after the compaction.
+
+use crate::api::answer;
+use crate::api::core::{Context, Ended};
+use crate::api::error;
+use crate::api::memory::{Grant, Grown};
+use crate::api::read::walk::{Walk, fill, row_length, with_row};
+use crate::limits::API_PART_BYTES;
+use crate::net::Reserved;
+use crate::reactor::serve;
+use crate::state::StateError;
+
+/// A message in progress.
+pub(super) struct Output<'a> {
+    cx: &'a Context,
+    part: Vec<u8>,
+    /// Bytes of the message that have not been sent, `part` included.
+    unsent: usize,
+    memory: Memory,
+}
+
+/// What accounts for `Output::part`.
+enum Memory {
+    None,
+    Part(Reserved),
+    /// The whole rest of the message.
+    Rest {
+        _grant: Grant,
+    },
+}
+
+impl Output<'_> {
+    /// Begins a message of `length` bytes.
+    pub fn begin(cx: &Context, length: usize) -> Result<Output<'_>, Ended> {
+        cx.send(|net, caller| caller.begin_message(net, length))?;
+        Ok(Output {
+            cx,
+            part: Vec::new(),
+            unsent: length,
+            memory: Memory::None,
+        })
+    }
+
+    /// Bytes that may be appended without waiting.
+    fn room(&self) -> usize {
+        match &self.memory {
+            Memory::None => 0,
+            Memory::Part(reserved) => reserved.bytes().saturating_sub(self.part.len()),
+            Memory::Rest { .. } => API_PART_BYTES,
+        }
+    }
+
+    /// Sends the part, and waits for room for the next one, of at least `bytes`.
+    async fn next_part(&mut self, bytes: usize) -> Result<(), Ended> {
+        if matches!(self.memory, Memory::Rest { .. }) {
+            return Ok(());
+        }
+        self.memory = Memory::None;
+        if !self.part.is_empty() {
+            let full = std::mem::take(&mut self.part);
+            self.unsent -= full.len();
+            self.cx.send(|net, caller| caller.send_part(net, full.into()))?;
+            serve::yield_now().await;
+        }
+        if let Some(reserved) = self.cx.reserve(bytes.max(API_PART_BYTES).min(self.unsent)).await? {
+            self.part.reserve(reserved.bytes());
+            self.memory = Memory::Part(reserved);
+            return Ok(());
+        }
+        let mut grant = self.cx.grant();
+        if grant.grow(self.unsent) != Grown::Yes {
+            return Err(error::status(&StateError::Compacted).into());
+        }
+        self.part.reserve_exact(self.unsent);
+        self.memory = Memory::Rest { _grant: grant };
+        Ok(())
+    }
+
+    /// Appends a few bytes.
+    pub async fn put(&mut self, bytes: &[u8]) -> Result<(), Ended> {
+        if bytes.len() > self.room() {
+            self.next_part(bytes.len()).await?;
+        }
+        self.part.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Appends the next `rows` rows of a walk.
+    pub async fn put_rows(&mut self, walk: &mut Walk, rows: usize) -> Result<(), Ended> {
+        let (cx, mut left) = (self.cx, rows);
+        let (mut buffer, mut view) = (Vec::new(), None);
+        while left > 0 {
+            if walk.batch.is_empty() {
+                view = None;
+            }
+            if !fill(cx, walk).await? {
+                tracing::error!(
+                    rows,
+                    "a range found fewer rows when it was walked again at the same revision"
+                );
+                return Err(error::expired().into());
+            }
+            let (seen, room) = (view.get_or_insert_with(|| cx.view()), self.room());
+            left -= (walk.batch).put(seen, &mut cx.pages.cache(), walk.projection, left, room, &mut self.part);
+            if left == 0 {
+                break;
+            }
+            // The next one has to be fetched, or does not fit.
+            let Some(row) = walk.batch.pop() else {
+                continue;
+            };
+            left -= 1;
+            let length = answer::kv_length(row_length(cx, seen, &row, walk.projection, &mut buffer).await?);
+            if length > self.room() {
+                // No view is held while the caller is waited for.
+                view = None;
+                walk.batch.release_pages();
+                self.next_part(length).await?;
+            }
+            let (seen, tag) = (view.get_or_insert_with(|| cx.view()), walk.batch.tag());
+            let put = |row: &[u8]| answer::put_field(&mut self.part, tag, row);
+            with_row(cx, seen, &row, walk.projection, &mut buffer, put).await?;
+        }
+        walk.batch.release_pages();
+        Ok(())
+    }
+
+    /// Appends the last few bytes and sends what is left.
+    pub async fn end(mut self, tail: &[u8]) -> Result<(), Ended> {
+        self.part.extend_from_slice(tail);
+        match self.memory {
+            Memory::Rest { .. } => self.cx.send_parts(&self.part).await,
+            _ => self.cx.send(|net, caller| caller.send_part(net, self.part.into())),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Orders rows by value while holding only two values at a time.
+//!
+//! A merge sort that reads a value for each comparison. Reads refuse values that do not fit in memory instead; this is
+//! for transactions that have already taken effect and must be answered.
+
+use crate::api::core::{Context, Ended};
+use crate::api::read::walk::with_row;
+use crate::limits::API_WALK_ROWS;
+use crate::mvcc::record::KeyValueView;
+use crate::reactor::serve;
+use crate::state::range::{Projection, Row};
+
+/// For each row, bytes that compare as its value does with the other rows' values.
+pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, Ended> {
+    let mut values = Values { cx, rows, reads: 0 };
+    let mut order: Vec<usize> = (0..rows.len()).collect();
+    let mut width = 1;
+    while width < order.len() {
+        let mut merged = Vec::with_capacity(order.len());
+        for pair in order.chunks(2 * width) {
+            let (left, right) = pair.split_at(width.min(pair.len()));
+            values.merge([left, right], &mut merged).await?;
+        }
+        (order, width) = (merged, 2 * width);
+    }
+    let (mut ranks, mut rank, mut last) = (vec![[0; 8]; rows.len()], 0u64, Vec::new());
+    for at in order {
+        let value = values.read(at).await?;
+        rank += u64::from(value != last);
+        (ranks[at], last) = (rank.to_be_bytes(), value);
+    }
+    Ok(ranks)
+}
+
+struct Values<'a> {
+    cx: &'a Context,
+    rows: &'a [Row],
+    reads: usize,
+}
+
+impl Values<'_> {
+    async fn read(&mut self, at: usize) -> Result<Vec<u8>, Ended> {
+        self.reads += 1;
+        if self.reads.is_multiple_of(API_WALK_ROWS) {
+            serve::yield_now().await;
+            self.cx.check_open()?;
+        }
+        let value = |record: &[u8]| KeyValueView::decode(record).map_or(Vec::new(), |fields| fields.value.to_vec());
+        let (view, row) = (self.cx.view(), &self.rows[at]);
+        with_row(self.cx, &view, row, Projection::Record, &mut Vec::new(), value).await
+    }
+
+    async fn merge(&mut self, mut runs: [&[usize]; 2], merged: &mut Vec<usize>) -> Result<(), Ended> {
+        let mut heads = [None, None];
+        while runs.iter().all(|run| !run.is_empty()) {
+            for (head, run) in heads.iter_mut().zip(runs) {
+                if head.is_none() {
+                    *head = Some(self.read(run[0]).await?);
+                }
+            }
+            let lower = usize::from(heads[1] < heads[0]);
+            merged.push(runs[lower][0]);
+            (runs[lower], heads[lower]) = (&runs[lower][1..], None);
+        }
+        merged.extend(runs.into_iter().flatten());
+        Ok(())
+    }
+}

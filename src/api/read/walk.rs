@@ -1,0 +1,226 @@
+//! Walks over the rows of a long response, a batch at a time: once to measure them, once to send them.
+
+use crate::api::answer::{self, row_bytes};
+use crate::api::core::{Context, Ended};
+use crate::api::memory::Grant;
+use crate::api::read::rows::Batch;
+use crate::api::records::Records;
+use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
+use crate::mvcc::revision::Revision;
+use crate::mvcc::view::View;
+use crate::reactor::serve;
+use crate::state::range::{Projection, RangeRows, RangeRun, Row};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+/// The rows of a range in the order in which they are shown. A clone goes on from the same place.
+#[derive(Clone)]
+pub(super) struct Walk {
+    source: Source,
+    pub projection: Projection,
+    pub batch: Batch,
+}
+
+#[derive(Clone)]
+enum Source {
+    /// The index, each time.
+    Index { run: Box<RangeRun>, done: bool },
+    /// All of them are here.
+    Held { held: Rc<Held>, next: usize },
+}
+
+/// Rows that were sorted. Those whose records tell the rest are kept as their revisions.
+struct Held {
+    rows: Vec<Row>,
+    revisions: Vec<Revision>,
+    more: bool,
+    count: i64,
+    _memory: Option<Grant>,
+}
+
+impl Held {
+    fn new(found: RangeRows, mut memory: Option<Grant>) -> Held {
+        let RangeRows { rows, more, count, .. } = found;
+        let by_record = found.projection != Projection::FromIndex;
+        let (rows, revisions): (Vec<Row>, Vec<Revision>) = match by_record {
+            true => (Vec::new(), rows.iter().map(|row| row.revision).collect()),
+            false => (rows, Vec::new()),
+        };
+        let bytes = rows.iter().map(row_size).sum::<usize>() + size_of_val(&revisions[..]);
+        if let Some(memory) = &mut memory {
+            memory.shrink(bytes);
+        }
+        Held {
+            rows,
+            revisions,
+            more,
+            count,
+            _memory: memory,
+        }
+    }
+
+    /// Some rows from number `at` on.
+    fn batch(&self, at: usize) -> VecDeque<Row> {
+        let named = |revision: &Revision| Row {
+            revision: *revision,
+            create_revision: 0,
+            version: 0,
+            key: None,
+        };
+        let rows = self.rows.iter().skip(at).take(API_WALK_ROWS).cloned();
+        let named = self.revisions.iter().skip(at).take(API_WALK_ROWS).map(named);
+        rows.chain(named).collect()
+    }
+}
+
+/// What a row takes in memory, its key included.
+pub(super) fn row_size(row: &Row) -> usize {
+    size_of::<Row>() + row.key.as_ref().map_or(0, |key| key.len())
+}
+
+/// A part of a walk that was measured.
+pub(super) struct Measured {
+    pub rows: usize,
+    /// Bytes of the rows in a `RangeResponse`.
+    pub length: usize,
+    /// What is told at the end of a range, more and count, if nothing follows.
+    pub end: Option<(bool, i64)>,
+}
+
+impl Walk {
+    /// The rows of a run that is in key order.
+    pub fn of_index(run: RangeRun) -> Walk {
+        Walk {
+            projection: run.projection(),
+            source: Source::Index {
+                run: Box::new(run),
+                done: false,
+            },
+            batch: Batch::new(answer::KVS),
+        }
+    }
+
+    /// Rows that were found and sorted. `memory` shrinks to what they take from now on.
+    pub fn of_rows(found: RangeRows, memory: Option<Grant>) -> Walk {
+        Walk::of_held(found.projection, answer::KVS, Held::new(found, memory))
+    }
+
+    /// Whole records, as elements of the field with this tag.
+    pub fn of_records(revisions: Vec<Revision>, tag: u8) -> Walk {
+        let held = Held {
+            rows: Vec::new(),
+            revisions,
+            more: false,
+            count: 0,
+            _memory: None,
+        };
+        Walk::of_held(Projection::Record, tag, held)
+    }
+
+    fn of_held(projection: Projection, tag: u8, held: Held) -> Walk {
+        let held = Rc::new(held);
+        Walk {
+            source: Source::Held { held, next: 0 },
+            projection,
+            batch: Batch::new(tag),
+        }
+    }
+
+    /// More and count, at the end of the walk.
+    fn summary(self) -> (bool, i64) {
+        match self.source {
+            Source::Index { run, .. } => {
+                let found = run.finish(|_| &[]);
+                (found.more, found.count)
+            }
+            Source::Held { held, .. } => (held.more, held.count),
+        }
+    }
+}
+
+/// Looks for more rows if none is left of the last batch, and yields then. Whether there is one.
+pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, Ended> {
+    while walk.batch.is_empty() {
+        match &mut walk.source {
+            Source::Index { done: true, .. } => return Ok(false),
+            Source::Index { run, done } => {
+                *done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
+                walk.batch.refill(run.take_rows().into());
+            }
+            Source::Held { held, next } => {
+                walk.batch.refill(held.batch(*next));
+                if walk.batch.is_empty() {
+                    return Ok(false);
+                }
+                *next += walk.batch.len();
+            }
+        }
+        serve::yield_now().await;
+        cx.check_open()?;
+    }
+    Ok(true)
+}
+
+/// Hands the encoded row to `take`, wherever it is.
+pub(super) async fn with_row<R>(
+    cx: &Context,
+    view: &View,
+    row: &Row,
+    projection: Projection,
+    buffer: &mut Vec<u8>,
+    take: impl FnOnce(&[u8]) -> R,
+) -> Result<R, Ended> {
+    let mut records = Records::resident(view);
+    if projection != Projection::FromIndex && records.bytes(row.revision).is_none() {
+        records.fetch(&cx.pages, vec![row.revision]).await?;
+    }
+    let bytes = row_bytes(row, projection, &records, buffer);
+    Ok(take(bytes.expect("fetched")))
+}
+
+/// The encoded length of a row, without reading its value.
+pub(super) async fn row_length(
+    cx: &Context,
+    view: &View,
+    row: &Row,
+    projection: Projection,
+    buffer: &mut Vec<u8>,
+) -> Result<usize, Ended> {
+    match row_bytes(row, projection, &Records::resident(view), buffer) {
+        Some(bytes) => Ok(bytes.len()),
+        None => {
+            let with_value = projection == Projection::Record;
+            Ok(cx.pages.record_length(view, row.revision, with_value).await?)
+        }
+    }
+}
+
+/// Walks to the end, or as far as a chunk goes: until it has `chunk_bytes` and enough rows, and another follows.
+pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<Measured, Ended> {
+    let (mut rows, mut length) = (0, 0);
+    let (mut view, mut buffer) = (None, Vec::new());
+    loop {
+        if walk.batch.is_empty() {
+            view = None;
+        }
+        if !fill(cx, &mut walk).await? {
+            let end = Some(walk.summary());
+            return Ok(Measured { rows, length, end });
+        }
+        if rows >= API_STREAM_ROWS_MIN && length >= chunk_bytes {
+            return Ok(Measured {
+                rows,
+                length,
+                end: None,
+            });
+        }
+        let view = view.get_or_insert_with(|| cx.view());
+        let at_once = walk.batch.next_length(view, &mut cx.pages.cache(), walk.projection);
+        let row = walk.batch.pop().expect("filled");
+        length += answer::kv_length(match at_once {
+            Some(length) => length,
+            None => row_length(cx, view, &row, walk.projection, &mut buffer).await?,
+        });
+        rows += 1;
+    }
+}
