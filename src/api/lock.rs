@@ -31,6 +31,7 @@ pub(super) async fn lock(cx: &Context, request: LockRequest) -> Result<LockRespo
     if own.kvs.is_empty() {
         return Err(refusal("mutex: session is expired"));
     }
+    queue.leave_if_canceled(&place).await?;
     let header = own.header;
     Ok(LockResponse { header, key })
 }

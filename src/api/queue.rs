@@ -71,8 +71,47 @@ impl<'a> Queue<'a> {
 
     /// Goes to the end of the queue, or back to the place that the lease has in it. The answer begins with the key if
     /// that was there, and ends with the queue's first one.
+    ///
+    /// A call that is canceled during the write deletes the key it created. A retry with the same lease may have found
+    /// that key meanwhile, so it writes the key once more, and the deletion applies to the first version only.
     pub async fn join(&self, lease: i64, value: Bytes) -> Result<(Place, TxnResponse), Status> {
         let lease = self.lease(lease).await?;
+        loop {
+            let before = self.cx.header().revision;
+            let (place, joined) = self.create_or_find(lease, value.clone()).await?;
+            if let Err(status) = self.check_caller() {
+                if joined.succeeded {
+                    self.undo(place.end_unless_rewritten()).await;
+                }
+                return Err(status);
+            }
+            if joined.succeeded || place.revision <= before {
+                return Ok((place, joined));
+            }
+            let adopted: TxnResponse = self.ask(Method::Txn, &place.put(value.clone())).await?;
+            if adopted.succeeded {
+                return Ok((place, joined));
+            }
+        }
+    }
+
+    fn check_caller(&self) -> Result<(), Status> {
+        match self.cx.connections.with(|_, net| self.cx.caller.is_abandoned(net)) {
+            true => Err(Status::new(Code::Canceled, "context canceled")),
+            false => Ok(()),
+        }
+    }
+
+    /// Leaves the queue if the caller has gone, and so would never learn that it is its turn.
+    pub async fn leave_if_canceled(&self, place: &Place) -> Result<(), Status> {
+        let checked = self.check_caller();
+        if checked.is_err() {
+            self.leave(place).await;
+        }
+        checked
+    }
+
+    async fn create_or_find(&self, lease: i64, value: Bytes) -> Result<(Place, TxnResponse), Status> {
         let sign = if lease < 0 { "-" } else { "" };
         let key = Bytes::from([&self.name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
         let first = || Request::RequestRange(self.first());
@@ -101,7 +140,7 @@ impl<'a> Queue<'a> {
 
     /// Waits until nobody in the queue is before a place, which is left if that fails: the caller may have gone.
     pub async fn wait(&self, place: &Place) -> Result<(), Status> {
-        let waited = self.wait_for_turn(place).await;
+        let waited = self.wait_for_turn(place).await.and_then(|()| self.check_caller());
         if waited.is_err() {
             self.leave(place).await;
         }
@@ -137,8 +176,12 @@ impl<'a> Queue<'a> {
 
     /// Leaves the queue, even if the caller has gone. If that fails the end of the lease does it.
     pub async fn leave(&self, place: &Place) {
+        self.undo(place.end()).await;
+    }
+
+    async fn undo(&self, txn: TxnRequest) {
         let request = InternalRaftRequest {
-            txn: Some(place.end()),
+            txn: Some(txn),
             ..Default::default()
         };
         if let Err(status) = self.cx.propose_for(&self.user, request).await {
@@ -199,6 +242,16 @@ impl Place {
             ..Default::default()
         };
         self.unless_lost(Request::RequestDeleteRange(delete))
+    }
+
+    fn end_unless_rewritten(&self) -> TxnRequest {
+        let mut end = self.end();
+        end.compare.push(Compare {
+            target: CompareTarget::Version as i32,
+            target_union: Some(TargetUnion::Version(1)),
+            ..is_created_at(&self.key, 0)
+        });
+        end
     }
 
     fn unless_lost(&self, request: Request) -> TxnRequest {

@@ -46,6 +46,11 @@ impl Caller {
         net.is_open(self.call)
     }
 
+    /// Whether a response would reach nobody: the call is over, or the HTTP client behind it has disconnected.
+    pub fn is_abandoned(self, net: &Net) -> bool {
+        net.is_abandoned(self.call)
+    }
+
     /// Whether the caller takes more now.
     pub fn has_room(self, net: &Net) -> bool {
         net.capacity(self.call) > 0

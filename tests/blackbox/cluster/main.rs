@@ -16,6 +16,7 @@ mod etcdctl;
 mod failures;
 mod five;
 mod life;
+mod locks;
 mod manual;
 mod members;
 mod peer_transport;

@@ -1,0 +1,80 @@
+//! Locks and campaigns that are canceled while their keys are being written. A paused follower holds up the write.
+
+use crate::support::cluster::{Cluster, PATIENCE};
+use crate::support::grpc::{Channel, Stream};
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb as pb;
+use ringd::proto::v3lockpb::{LockRequest, LockResponse};
+use std::time::{Duration, Instant};
+
+const LEASE: i64 = 7;
+
+/// Begins a call, and waits until the member has so many proposals pending. `CampaignRequest` has the same fields.
+async fn begin(server: &Server, channel: &Channel, (method, name): (&str, &str), pending: usize) -> Stream {
+    let mut call = channel.stream(method, &[]).await.expect("a call");
+    let request = LockRequest {
+        name: name.to_string().into(),
+        lease: LEASE,
+    };
+    call.send(&request).expect("a request");
+    let (deadline, line) = (
+        Instant::now() + PATIENCE,
+        format!("\netcd_server_proposals_pending {pending}\n"),
+    );
+    while !server.http_body("/metrics").expect("metrics").contains(&line) {
+        assert!(Instant::now() < deadline, "the key of {name} is not proposed");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    call
+}
+
+async fn keys(channel: &Channel) -> Vec<String> {
+    let all: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get_prefix("job")).await.expect("keys");
+    all.kvs.iter().map(|kv| kv.key.escape_ascii().to_string()).collect()
+}
+
+#[test]
+fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
+    let mut cluster = Cluster::unfounded(&[Program::Ringd; 2], &["--election-timeout=3000"]);
+    cluster.found();
+    cluster.wait();
+    block_on(async {
+        let leader = cluster.leader().await;
+        let (server, follower) = (&cluster.members[leader], &cluster.members[1 - leader]);
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 600 };
+        let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
+        let held = LockRequest {
+            name: "job-held".into(),
+            lease: LEASE,
+        };
+        let _: LockResponse = channel.call(etcd::LOCK, &held).await.expect("the lock");
+
+        follower.signal("STOP");
+        let canceled = [
+            (etcd::LOCK, "job-lock"),
+            (etcd::CAMPAIGN, "job-campaign"),
+            (etcd::LOCK, "job-held"),
+            (etcd::LOCK, "job-retried"),
+        ];
+        for (before, call) in canceled.into_iter().enumerate() {
+            begin(server, &channel, call, before + 1).await.cancel();
+        }
+        let mut retry = begin(server, &channel, (etcd::LOCK, "job-retried"), canceled.len() + 1).await;
+        // Longer than the server takes to cancel nested calls.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        follower.signal("CONT");
+
+        let locked: Option<LockResponse> = retry.next().await.expect("the retry gets the lock");
+        assert_eq!(locked.expect("a response").key, "job-retried/7");
+        let deadline = Instant::now() + PATIENCE;
+        while keys(&channel).await.len() > 2 {
+            assert!(Instant::now() < deadline, "{:?}", keys(&channel).await);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        // Every cleanup is in the log before this write.
+        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+        assert_eq!(keys(&channel).await, ["job-held/7", "job-retried/7"]);
+    });
+}
