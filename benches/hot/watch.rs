@@ -50,6 +50,14 @@ impl WatchSink for Sink {
         message.copy_to(&mut self.out);
         black_box(&self.out);
     }
+
+    fn begin(&mut self, _stream: StreamId, _length: usize) {
+        self.messages += 1;
+    }
+
+    fn send_part(&mut self, _stream: StreamId, part: bytes::Bytes) {
+        black_box(part);
+    }
 }
 
 struct Reader<'a>(&'a mut PageCache);
@@ -80,6 +88,7 @@ impl World {
             fragment_bytes: 2 << 20,
             progress_interval: Duration::from_secs(600),
             seed: 1,
+            key_bytes_max: usize::MAX,
         };
         World {
             window: WindowWriter::new(1),

@@ -218,15 +218,7 @@ fn missing(revision: Revision) -> String {
 
 /// The encoded length of a record if its value had this length.
 pub(super) fn encoded_length(head: &RecordHead<'_>, value_length: usize) -> usize {
-    let fields = KeyValueView {
-        key: head.key,
-        create_revision: head.create_revision,
-        mod_revision: head.id.main,
-        version: head.version,
-        value: &[],
-        lease: head.lease,
-    };
-    fields.encoded_length_with(value_length)
+    KeyValueView::of_head(head).encoded_length_with(value_length)
 }
 
 /// Records of one view, those that the window lacks fetched beforehand.

@@ -36,7 +36,7 @@ pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message
     let metrics = core.settings.metrics.core(core.number);
     let view = core.index.pin();
     core.watches.request(net, caller, request, view.view(), metrics);
-    if !caller.has_room(net) {
+    if !caller.has_room(net) || core.watches.is_busy(caller) {
         // Answers to requests come whether there is room or not, so no more of them are taken until there is.
         caller.set_paused(net, true);
         caller.await_room(net);
@@ -46,15 +46,19 @@ pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message
 
 /// There is room on a stream again.
 pub(super) fn writable(core: &mut ApiCore, net: &mut Net, caller: Caller) {
-    caller.set_paused(net, false);
+    caller.set_paused(net, core.watches.is_busy(caller));
     core.watches.writable(caller);
 }
 
 /// Advances the hub when that is due.
 pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
-    if !core.watches.take_due() {
-        return;
+    if core.watches.take_due() {
+        advance_hub(core, net);
     }
+    core.protect_streamed_revisions();
+}
+
+fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     let view = core.index.pin().view().clone();
     core.end_forbidden_watches(net, &view);
     core.watches.count_others(core.calls_of_turn());
@@ -66,6 +70,14 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
         {
             core.post(Request::Corrupt { description });
         }
+    }
+    for stream in &advance.aborted {
+        let Some(caller) = core.watches.caller(*stream) else {
+            continue;
+        };
+        tracing::warn!("reset a watch stream: a large revision was compacted or became unreadable while it was sent");
+        // Clients reconnect after this status, and resume behind the last revision that they received.
+        core.fail(net, caller, &error::expired());
     }
     if advance.more || !advance.missing.is_empty() {
         come_back(core, view, advance.missing);

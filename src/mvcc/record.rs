@@ -4,7 +4,7 @@
 //! (fields in number order, zero values left out), so that HashKV equals etcd's for equal history. A tombstone's
 //! stored value holds the key alone.
 
-use crate::pages::RecordView;
+use crate::pages::{RecordHead, RecordView};
 use crate::proto::wire::{put_varint, take_bytes, take_varint, varint_length};
 use bytes::BufMut;
 
@@ -35,6 +35,18 @@ impl<'a> KeyValueView<'a> {
             version: record.version,
             value: record.value,
             lease: record.lease,
+        }
+    }
+
+    /// The same without the value; see [`Self::encoded_length_with`].
+    pub fn of_head(head: &RecordHead<'a>) -> KeyValueView<'a> {
+        KeyValueView {
+            key: head.key,
+            create_revision: head.create_revision,
+            mod_revision: head.id.main,
+            version: head.version,
+            value: &[],
+            lease: head.lease,
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Budget {
     pub requests: usize,
     /// What long reads hold while they run, on all serve cores.
     pub reads: usize,
+    /// Long keys of watches, on all serve cores.
+    pub watch_keys: usize,
 }
 
 impl Budget {
@@ -55,9 +57,10 @@ impl Budget {
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
             index_max: share(7),
         };
-        // Three parts, and what the window and the changes can't use of their thirteen. Each core has a cache of its
-        // own, so without the quota many cores would hold the store many times.
-        let for_pages = share(16) - log_core.window - 2 * unstored as usize;
+        let watch_keys = share(1) / 2;
+        // Two and a half parts, and what the window and the changes can't use of their thirteen. Each core has a cache
+        // of its own, so without the quota many cores would hold the store many times.
+        let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
         let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
         Budget {
             total,
@@ -66,6 +69,7 @@ impl Budget {
             answers: share(2).max(message),
             requests: share(1).max(message),
             reads: share(4).max(message.saturating_mul(2)),
+            watch_keys,
         }
     }
 }
@@ -107,6 +111,7 @@ mod tests {
             budget.answers,
             budget.requests,
             budget.reads,
+            budget.watch_keys,
         ];
         shares.iter().sum::<usize>() as u64
     }
@@ -123,9 +128,9 @@ mod tests {
     #[test]
     fn page_caches_take_what_is_left_up_to_the_quota() {
         let mebibytes = |total, quota| Budget::shares(total, REQUEST, quota).page_caches >> 20;
-        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), 24);
+        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), 20);
         assert_eq!(mebibytes(12 << 30, Some(2 << 30)), 2048);
-        assert_eq!(mebibytes(12 << 30, Some(8 << 30)), 6144 - 96 - 512);
+        assert_eq!(mebibytes(12 << 30, Some(8 << 30)), 6144 - 192 - 96 - 512);
         assert_eq!(mebibytes(12 << 30, None), 1024);
     }
 

@@ -395,6 +395,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: Local, cor
         },
         // Reads may hold twice as much for a time.
         read_memory: ReadMemory::new(budget.reads / 2),
+        watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
         offers: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
         secured: listener_kinds(config).into_iter().map(|kind| kind.is_secured).collect(),
         browsers: config.browsers.clone(),

@@ -17,8 +17,10 @@ use crate::mvcc::view::View;
 use crate::mvcc::watch::{History, Hub, HubConfig, Message, StreamId, WatchSink};
 use crate::pages::{Corrupt, PageAddress, PageCache};
 use crate::proto::etcdserverpb::WatchResponse;
+use bytes::Bytes;
 use prost::Message as _;
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Clients, each with a stream.
@@ -55,9 +57,13 @@ impl History for Reads<'_> {
     }
 }
 
+/// Messages that come in parts: by stream, the length and what there is so far.
+type Partial = BTreeMap<StreamId, (usize, Vec<u8>)>;
+
 /// Where messages go.
 struct Sink<'a> {
     clients: &'a mut [Client],
+    partial: &'a mut Partial,
     canary: Canary,
     /// Whether the canary has done its harm.
     sung: &'a Cell<bool>,
@@ -70,17 +76,36 @@ impl WatchSink for Sink<'_> {
     }
 
     fn send(&mut self, stream: StreamId, message: Message<'_>) {
-        let bytes = message.to_parts().concat();
-        let mut response = WatchResponse::decode(&bytes[..]).expect("the hub encodes a WatchResponse");
+        self.deliver(stream, &message.to_parts().concat());
+    }
+
+    fn begin(&mut self, stream: StreamId, length: usize) {
+        let unfinished = self.partial.insert(stream, (length, Vec::new()));
+        assert!(unfinished.is_none(), "a message begins inside another");
+    }
+
+    fn send_part(&mut self, stream: StreamId, part: Bytes) {
+        let (length, mut bytes) = self.partial.remove(&stream).expect("a message was begun");
+        bytes.extend_from_slice(&part);
+        assert!(bytes.len() <= length, "a message is longer than announced");
+        if bytes.len() == length {
+            return self.deliver(stream, &bytes);
+        }
+        self.partial.insert(stream, (length, bytes));
+    }
+}
+
+impl Sink<'_> {
+    fn deliver(&mut self, stream: StreamId, bytes: &[u8]) {
+        assert!(!self.partial.contains_key(&stream), "a message is sent inside another");
+        let mut response = WatchResponse::decode(bytes).expect("the hub encodes a WatchResponse");
         self.break_promise(&mut response);
         let client = self.clients.iter_mut().find(|client| client.stream == stream);
         if let Some(client) = client {
             client.inbox.push_back(response);
         }
     }
-}
 
-impl Sink<'_> {
     fn break_promise(&self, response: &mut WatchResponse) {
         let is_progress = response.events.is_empty() && !response.created && !response.canceled;
         match self.canary {
@@ -111,6 +136,7 @@ pub struct Watchers {
     /// Turns in which the core has no time for watches.
     stalled: u64,
     clients: Vec<Client>,
+    partial: Partial,
     next_stream: StreamId,
     /// Messages taken.
     pub messages: u64,
@@ -127,6 +153,7 @@ fn new_hub(random: &mut Random, revision: i64) -> Hub {
         fragment_bytes: FRAGMENT_BYTES,
         progress_interval: Duration::from_secs(1 + random.below(20)),
         seed: random.bits(),
+        key_bytes_max: usize::MAX,
     };
     Hub::new(config, revision)
 }
@@ -140,6 +167,7 @@ impl Watchers {
             canary,
             sung: Cell::new(false),
             clients: clients.collect(),
+            partial: Partial::new(),
             hub: new_hub(&mut random, 1),
             random,
             profile,
@@ -174,6 +202,9 @@ impl Watchers {
     fn connect(&mut self, at: usize, view: &View, now: Duration) {
         self.next_stream += 1;
         self.hub.open(self.next_stream, now);
+        let clients = &self.clients;
+        let is_open = |stream: &StreamId| (0..CLIENTS).any(|other| other != at && clients[other].stream == *stream);
+        self.partial.retain(|stream, _| is_open(stream));
         for watch in self.clients[at].disconnected(self.next_stream) {
             self.ask(at, watch, view, now);
         }
@@ -200,6 +231,7 @@ impl Watchers {
         let stream = self.clients[at].stream;
         let mut sink = Sink {
             clients: &mut self.clients,
+            partial: &mut self.partial,
             canary: self.canary,
             sung: &self.sung,
         };
@@ -213,6 +245,7 @@ impl Watchers {
         let stream = client.stream;
         let mut sink = Sink {
             clients: &mut self.clients,
+            partial: &mut self.partial,
             canary: self.canary,
             sung: &self.sung,
         };
@@ -245,7 +278,7 @@ impl Watchers {
     fn act(&mut self, model: &Model, view: &View, now: Duration) {
         let at = self.random.below(CLIENTS as u64) as usize;
         let client = &self.clients[at];
-        if client.inbox.len() >= client.room {
+        if client.inbox.len() >= client.room || self.hub.is_busy(client.stream) {
             return;
         }
         match self.random.below(20) {
@@ -319,6 +352,7 @@ impl Watchers {
         };
         let mut sink = Sink {
             clients: &mut self.clients,
+            partial: &mut self.partial,
             canary: self.canary,
             sung: &self.sung,
         };
@@ -326,7 +360,13 @@ impl Watchers {
         if let Some(failure) = advance.failures.first() {
             return Err(format!("watches lost their history: {failure}"));
         }
-        let has_more = advance.more || !advance.missing.is_empty();
+        for stream in &advance.aborted {
+            self.hub.close(*stream);
+            if let Some(at) = self.clients.iter().position(|client| client.stream == *stream) {
+                self.connect(at, &view, now);
+            }
+        }
+        let has_more = advance.more || !advance.missing.is_empty() || !advance.aborted.is_empty();
         if !advance.missing.is_empty() {
             self.loading = Some((view, advance.missing));
         }

@@ -20,6 +20,7 @@ mod requests;
 mod slow;
 pub mod spans;
 pub mod store;
+mod watch_sink;
 mod watches;
 mod writes;
 
@@ -99,6 +100,8 @@ pub struct Settings {
     pub writes: MostWrites,
     /// What long reads of all cores may hold.
     pub read_memory: ReadMemory,
+    /// Memory for long keys of this core's watches, in bytes.
+    pub watch_key_bytes: usize,
     /// What plain HTTP offers on each listener, by its number.
     pub offers: Arc<[Offer]>,
     /// Whether a listener's URL asks for TLS, by its number.
@@ -295,6 +298,11 @@ impl ApiCore {
         let length = message.encoded_len();
         if length > API_PART_BYTES {
             let sent = self.answer_bytes(net, caller, &message.encode_to_vec());
+            // The write has taken effect, and "too many requests" would say that it has not.
+            let is_write = self
+                .state(caller)
+                .is_some_and(|state| state.method.has_long_write_response());
+            let sent = sent.map_err(|status| if is_write { super::error::timed_out() } else { status });
             return self.fail_if(net, caller, sent);
         }
         self.reply(net, caller, length, |out| message.encode_raw(out));

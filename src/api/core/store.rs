@@ -83,7 +83,7 @@ impl ApiCore {
             self.store = next;
             let services = self.services;
             services.store_replaced(self);
-            self.watches.published();
+            self.watches.store_replaced();
             self.end_old_reads();
         }
     }

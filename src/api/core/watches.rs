@@ -1,21 +1,22 @@
 //! The watches of one core: its hub, and the calls on which the hub's messages leave.
 
 use super::caller::Caller;
+use super::watch_sink::Sink;
 use super::{ApiCore, Settings};
 use crate::access::{AccessError, Permissions};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::records::PageReads;
 use crate::grpc::Status;
-use crate::limits::{API_PART_BYTES, GRPC_OVERHEAD_BYTES};
+use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::metrics::CoreMetrics;
 use crate::mvcc::index::Index;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::mvcc::watch::{Advance, Counters, CreateRequest, History, Hub, HubConfig, Message, StreamId, WatchSink};
+use crate::mvcc::watch::{Advance, Counters, CreateRequest, History, Hub, HubConfig, StreamId};
 use crate::net::Net;
 use crate::pages::{Corrupt, PageAddress, PageCache};
-use std::cell::{RefCell, RefMut};
+use std::cell::RefMut;
 use std::time::{Duration, Instant};
 
 /// See the module's description.
@@ -34,6 +35,10 @@ pub struct Watches {
     pub(in crate::api) has_task: bool,
     /// The revision of users and roles at which the watches are permitted; `None` while authentication is off.
     permitted_at: Option<u64>,
+    /// The main revision at which the hub is registered as a reader, while it streams oversized revisions.
+    reads_at: Option<i64>,
+    /// Since that registration no compaction removes what is visible from this main revision on.
+    protected_from: i64,
 }
 
 /// What a client asks of a stream.
@@ -46,52 +51,12 @@ pub enum Request<'a> {
     Progress,
 }
 
-/// Sends the hub's messages on their calls.
-struct Sink<'a> {
-    net: &'a mut Net,
-    callers: &'a [Option<Caller>],
-    /// Streams found without room.
-    blocked: RefCell<Vec<Caller>>,
-    metrics: &'a CoreMetrics,
-}
-
-impl Sink<'_> {
-    fn caller(&self, stream: StreamId) -> Option<Caller> {
-        *self.callers.get(stream as usize)?
-    }
-}
-
-impl WatchSink for Sink<'_> {
-    fn can_send(&self, stream: StreamId) -> bool {
-        let Some(caller) = self.caller(stream) else { return true };
-        let has_room = !caller.is_open(self.net) || caller.has_room(self.net);
-        if !has_room {
-            self.blocked.borrow_mut().push(caller);
-        }
-        has_room
-    }
-
-    fn send(&mut self, stream: StreamId, message: Message<'_>) {
-        let Some(caller) = self.caller(stream) else { return };
-        let length = message.length();
-        self.metrics.methods[Method::Watch as usize].sent.add(1);
-        self.metrics.sent_bytes.add(length as u64);
-        // A stream that is gone meanwhile is told by `cancelled`.
-        if length <= API_PART_BYTES {
-            let _ = caller.send_message(self.net, length, |out| message.copy_to(out));
-        } else if caller.begin_message(self.net, length).is_ok() {
-            for part in message.to_parts() {
-                let _ = caller.send_part(self.net, part);
-            }
-        }
-    }
-}
-
 /// What the hub reads beside the view.
 struct Reads<'a> {
     cache: RefMut<'a, PageCache>,
     index: &'a Index<View>,
     damaged: Vec<(PageAddress, Corrupt)>,
+    protected_from: i64,
 }
 
 impl History for Reads<'_> {
@@ -108,6 +73,10 @@ impl History for Reads<'_> {
         self.index.pin().view().compact_revision
     }
 
+    fn retained_revision(&self) -> i64 {
+        self.compact_revision().min(self.protected_from)
+    }
+
     fn revision_at(&self, key: &[u8], main: i64) -> Option<Revision> {
         self.index.pin().get(key, main).map(|meta| meta.revision)
     }
@@ -122,6 +91,7 @@ impl Watches {
             fragment_bytes: settings.max_request_bytes + GRPC_OVERHEAD_BYTES,
             progress_interval: settings.progress_interval,
             seed: settings.identity.member_id ^ number as u64,
+            key_bytes_max: settings.watch_key_bytes,
         };
         Watches {
             hub: Hub::new(config, revision),
@@ -132,6 +102,8 @@ impl Watches {
             damaged: Vec::new(),
             has_task: false,
             permitted_at: None,
+            reads_at: None,
+            protected_from: i64::MAX,
         }
     }
 
@@ -159,6 +131,22 @@ impl Watches {
     pub fn writable(&mut self, caller: Caller) {
         self.hub.writable(caller.tag);
         self.is_due = true;
+    }
+
+    /// Whether the stream is being sent an oversized revision, behind which responses to its requests would queue.
+    pub fn is_busy(&self, caller: Caller) -> bool {
+        self.hub.is_busy(caller.tag)
+    }
+
+    /// The call of a stream that is open.
+    pub fn caller(&self, stream: StreamId) -> Option<Caller> {
+        *self.callers.get(stream as usize)?
+    }
+
+    /// Another member's state has replaced the store; it was compacted without regard to this core's readers.
+    pub(super) fn store_replaced(&mut self) {
+        self.protected_from = i64::MAX;
+        self.published();
     }
 
     /// Before the hub is advanced: the core has answered so many calls in this turn.
@@ -193,12 +181,7 @@ impl Watches {
     pub fn request(&mut self, net: &mut Net, caller: Caller, request: Request<'_>, view: &View, metrics: &CoreMetrics) {
         let now = net.now();
         let (began, before) = (Instant::now(), self.hub.counters());
-        let mut sink = Sink {
-            net,
-            callers: &self.callers,
-            blocked: RefCell::default(),
-            metrics,
-        };
+        let mut sink = Sink::new(net, &self.callers, metrics);
         match request {
             Request::Create(create) => self.hub.create(caller.tag, create, view, now, &mut sink),
             Request::Cancel(id) => self.hub.cancel(caller.tag, id, view, &mut sink),
@@ -221,12 +204,7 @@ impl Watches {
         metrics: &CoreMetrics,
         reason: impl Fn(StreamId, &[u8], &[u8]) -> Option<String>,
     ) {
-        let mut sink = Sink {
-            net,
-            callers: &self.callers,
-            blocked: RefCell::default(),
-            metrics,
-        };
+        let mut sink = Sink::new(net, &self.callers, metrics);
         self.hub.end(reason, view, &mut sink);
     }
 
@@ -244,20 +222,13 @@ impl Watches {
             cache: pages.cache(),
             index,
             damaged: std::mem::take(&mut self.damaged),
+            protected_from: self.protected_from,
         };
         let (began, before) = (Instant::now(), self.hub.counters());
-        let mut sink = Sink {
-            net,
-            callers: &self.callers,
-            blocked: RefCell::default(),
-            metrics,
-        };
+        let mut sink = Sink::new(net, &self.callers, metrics);
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
-        let blocked = sink.blocked.into_inner();
+        sink.await_room();
         self.count_sends(metrics, before, began.elapsed());
-        for caller in blocked {
-            caller.await_room(net);
-        }
         self.paused = advance.more.then(Instant::now);
         advance
     }
@@ -298,6 +269,27 @@ impl Watches {
 }
 
 impl ApiCore {
+    /// Keeps compactions from removing the oversized revisions that are being streamed, as long as for other reads.
+    pub(in crate::api) fn protect_streamed_revisions(&mut self) {
+        let wanted = self.watches.hub.reads_at();
+        let wanted = wanted.map(|at_main| at_main.max(self.reading.overdue().get()));
+        let before = std::mem::replace(&mut self.watches.reads_at, wanted);
+        if before == wanted {
+            return;
+        }
+        wanted.into_iter().for_each(|at_main| self.begin_reading(at_main));
+        // A compaction that was published before the registration may have begun to remove.
+        let removed = self
+            .index
+            .pin()
+            .view()
+            .compact_revision
+            .min(self.watches.protected_from);
+        self.watches.protected_from = wanted.map_or(i64::MAX, |at_main| at_main.max(removed));
+        before.into_iter().for_each(|at_main| self.end_reading(at_main));
+        self.hurry_reads();
+    }
+
     /// Why a caller may not watch these keys, in the words of etcd's library; `None` if it may.
     pub(in crate::api) fn refuses_watch(&mut self, caller: Caller, key: &[u8], range_end: &[u8]) -> Option<String> {
         let index = self.index.clone();

@@ -8,19 +8,24 @@
 //!
 //! The batch holds copies, so no view is pinned between calls. Each record is encoded once, and a second time with its
 //! previous record if some watch wants that.
+//!
+//! A revision whose events do not fit is oversized. It gets a batch of its own, which holds no events and only notes
+//! where in the revision each watch's events are; `transfer` streams them from there.
 
+mod previous;
+
+use super::History;
 use super::change::{Body, Change, Previous};
 use super::message::put_event;
 use super::set::WatchSet;
 use super::watch::Watch;
-use super::{History, HistoryFailure};
 use crate::limits;
-use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::pages::{PageAddress, ReadFailure, RecordId, RecordScan, Scanned};
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 /// How much a batch holds and a call does. Tests have small ones.
@@ -30,6 +35,9 @@ pub(super) struct Bounds {
     pub events: usize,
     pub bytes: usize,
     pub revisions: usize,
+    pub oversized_bytes: usize,
+    pub oversized_events: usize,
+    pub transfer_records: usize,
     pub missing_pages: usize,
     pub work: usize,
     pub slice_bytes: usize,
@@ -42,11 +50,39 @@ impl Bounds {
         events: limits::WATCH_BATCH_EVENTS,
         bytes: limits::WATCH_BATCH_BYTES,
         revisions: limits::WATCH_BATCH_REVISIONS,
+        oversized_bytes: limits::WATCH_OVERSIZED_BYTES,
+        oversized_events: limits::WATCH_OVERSIZED_EVENTS,
+        transfer_records: limits::WATCH_TRANSFER_RECORDS,
         missing_pages: limits::WATCH_MISSING_PAGES,
         work: limits::WATCH_ADVANCE_WORK,
         slice_bytes: limits::WATCH_SLICE_BYTES,
         moves: limits::WATCH_MOVES,
     };
+
+    /// Whether another page may be loaded together with these.
+    pub fn may_load_more(&self, missing: &[PageAddress]) -> bool {
+        let bytes: usize = missing.iter().map(PageAddress::length).sum();
+        missing.len() < self.missing_pages && bytes < limits::WATCH_MISSING_BYTES
+    }
+
+    /// The pages to load for a scan that lacks `needed`: some of those ahead of it, and `needed` last, so that a small
+    /// cache still has it when the scan resumes.
+    pub fn pages_of_scan(
+        &self,
+        scan: &RecordScan,
+        view: &View,
+        history: &mut impl History,
+        needed: PageAddress,
+    ) -> Vec<PageAddress> {
+        let mut missing = Vec::new();
+        for ahead in scan.ahead(&view.pages, history.cache(), self.missing_pages, true) {
+            if ahead != needed && self.may_load_more(&missing) {
+                missing.push(ahead);
+            }
+        }
+        missing.push(needed);
+        missing
+    }
 }
 
 /// Where a batch stands.
@@ -70,6 +106,7 @@ pub(super) enum Progress {
 /// A record that somebody wants.
 struct Event {
     main: i64,
+    sub: u32,
     tombstone: bool,
     /// The element of `WatchResponse.events`, and the KeyValue in it.
     plain: Range<usize>,
@@ -106,6 +143,8 @@ pub(super) struct Send {
     pub last: i64,
     /// What the message's header says.
     pub revision: i64,
+    /// For an oversized revision, the sub revisions among which the watch's events are. There are no parts then.
+    pub oversized: Option<Range<u32>>,
     parts: Range<usize>,
 }
 
@@ -127,6 +166,12 @@ pub(super) struct Batch {
     matches: Vec<Match>,
     pending: Vec<(u32, Previous)>,
     bytes: BytesMut,
+    /// Estimate of what the previous records will add to `bytes`.
+    expected_bytes: usize,
+    /// Bytes in `bytes` of events that were cut off.
+    dead_bytes: usize,
+    /// In the batch of an oversized revision, which is `until`: the sub revisions that each watch needs.
+    oversized: Option<BTreeMap<u32, Range<u32>>>,
     scratch: Vec<u8>,
     sends: Vec<Send>,
     parts: Vec<Range<usize>>,
@@ -144,6 +189,11 @@ fn clear<T>(list: &mut Vec<T>) {
     if list.capacity() * size_of::<T>() > limits::WATCH_BATCH_BYTES {
         list.shrink_to(0);
     }
+}
+
+/// Notes that a watch needs the event at `sub`. They come in ascending order.
+fn note(needed: &mut BTreeMap<u32, Range<u32>>, watch: u32, sub: u32) {
+    needed.entry(watch).or_insert(sub..sub).end = sub + 1;
 }
 
 /// What a gathering batch looks through, and for whom.
@@ -175,6 +225,9 @@ impl Batch {
             matches: Vec::new(),
             pending: Vec::new(),
             bytes: BytesMut::new(),
+            expected_bytes: 0,
+            dead_bytes: 0,
+            oversized: None,
             scratch: Vec::new(),
             sends: Vec::new(),
             parts: Vec::new(),
@@ -235,6 +288,7 @@ impl Batch {
         self.next = Revision::new(first, 0);
         self.serial_limit = serial_limit;
         (self.records, self.revisions, self.sent) = (0, 0, 0);
+        (self.expected_bytes, self.dead_bytes, self.oversized) = (0, 0, None);
         clear(&mut self.events);
         clear(&mut self.matches);
         clear(&mut self.pending);
@@ -269,17 +323,7 @@ impl Batch {
 
     fn gather_window<H: History>(&mut self, search: &mut Search<'_, H>) {
         for record in search.view.window.scan(self.next) {
-            let change = Change {
-                revision: record.revision,
-                tombstone: record.tombstone,
-                key: record.key(),
-                // What the same transaction wrote before does not count: etcd looks at the revision before.
-                previous: match record.previous {
-                    Some(previous) if previous.main < record.revision.main => Previous::At(previous),
-                    _ => Previous::Searched,
-                },
-                body: Body::Encoded(record.event()),
-            };
+            let change = Change::of_window(&record);
             if self
                 .look(&change, search.set, search.watches, search.work, search.steps)
                 .is_break()
@@ -305,13 +349,7 @@ impl Batch {
                 reached_window = true;
                 return ControlFlow::Break(());
             }
-            let change = Change {
-                revision: Revision::new(record.id.main, record.id.sub),
-                tombstone: record.tombstone,
-                key: record.key,
-                previous: Previous::Searched,
-                body: Body::Fields(KeyValueView::of_event(&record)),
-            };
+            let change = Change::of_stored(&record);
             self.look(&change, search.set, search.watches, search.work, search.steps)
         });
         match result {
@@ -321,11 +359,12 @@ impl Batch {
                 if let Some(corrupt) = search.history.damage(&address) {
                     return Err(ReadFailure::Corrupt(corrupt));
                 }
-                let mut missing = scan.ahead(root, search.history.cache(), self.bounds.missing_pages, true);
-                // Last, so that a small cache still has it when it is asked again.
-                missing.retain(|ahead| *ahead != address);
-                missing.push(address);
-                return Ok(Some(missing));
+                return Ok(Some(self.bounds.pages_of_scan(
+                    &scan,
+                    search.view,
+                    search.history,
+                    address,
+                )));
             }
             Err(failure) => return Err(failure),
         }
@@ -359,7 +398,20 @@ impl Batch {
         *steps += self.find(change, set, watches) as u64;
         *work = work.saturating_sub(1 + self.matches.len() - matched);
         if self.matches.len() > matched {
-            self.add_event(change, matched);
+            if self.is_overfull(matched, set) {
+                if self.events[0].main < main {
+                    self.cut(main);
+                    return ControlFlow::Break(());
+                }
+                self.make_oversized(matched);
+            }
+            match &mut self.oversized {
+                None => self.add_event(change, matched),
+                Some(needed) => {
+                    let sub = change.revision.sub;
+                    self.matches.drain(..).for_each(|found| note(needed, found.watch, sub));
+                }
+            }
         }
         self.next = Revision::new(main, change.revision.sub + 1);
         ControlFlow::Continue(())
@@ -370,6 +422,38 @@ impl Batch {
             || self.revisions >= self.bounds.revisions
             || self.matches.len() >= self.bounds.events
             || self.bytes.len() >= self.bounds.bytes
+            || self.bytes.len() + self.expected_bytes >= self.bounds.oversized_bytes
+    }
+
+    /// Whether it takes no more events, not even to finish a revision. Many watches may have a few events each.
+    fn is_overfull(&self, matches: usize, set: &WatchSet) -> bool {
+        let matches_max = (set.members().len() * limits::WATCH_OVERSIZED_EVENTS_PER_WATCH).min(matches);
+        matches - matches_max > self.bounds.oversized_events || self.bytes.len() > self.bounds.oversized_bytes
+    }
+
+    /// Ends the batch in front of the main revision `next`, and drops what it has from there on.
+    fn cut(&mut self, next: i64) {
+        let kept = self.events.partition_point(|event| event.main < next);
+        let dropped = self.events.drain(kept..);
+        self.dead_bytes += dropped
+            .map(|event| event.plain.len() + event.with_previous.len())
+            .sum::<usize>();
+        self.matches.retain(|found| (found.event as usize) < kept);
+        self.pending.retain(|(event, _)| (*event as usize) < kept);
+        self.close(next);
+    }
+
+    /// Drops the events, which are all of one revision, and notes where those of the first `matches` were.
+    fn make_oversized(&mut self, matches: usize) {
+        let mut needed = BTreeMap::new();
+        for found in self.matches.drain(..matches) {
+            note(&mut needed, found.watch, self.events[found.event as usize].sub);
+        }
+        self.until = self.events[0].main;
+        self.oversized = Some(needed);
+        (self.bytes, self.dead_bytes) = (BytesMut::new(), 0);
+        clear(&mut self.events);
+        clear(&mut self.pending);
     }
 
     /// Ends the gathering in front of the main revision `next`.
@@ -417,109 +501,16 @@ impl Batch {
         let wants_previous = self.matches[matched..].iter().any(|found| found.with_previous);
         if wants_previous && !change.is_creation() {
             self.pending.push((self.events.len() as u32, change.previous));
+            self.expected_bytes += 2 * kv.len();
         }
         self.events.push(Event {
             main: change.revision.main,
+            sub: change.revision.sub,
             tombstone: change.tombstone,
             plain: start..self.bytes.len(),
             kv,
             with_previous: 0..0,
         });
-    }
-
-    /// Fetches the previous records that are wanted. A failure names the watches that cannot be served.
-    pub fn complete<H: History>(
-        &mut self,
-        view: &View,
-        history: &mut H,
-        missing: &mut Vec<PageAddress>,
-        failures: &mut Vec<(HistoryFailure, Vec<u32>)>,
-    ) -> Progress {
-        let mut waiting = Vec::new();
-        for (event, previous) in std::mem::take(&mut self.pending) {
-            if missing.len() >= self.bounds.missing_pages {
-                waiting.push((event, previous));
-                continue;
-            }
-            match self.fetch_previous(event as usize, previous, view, history) {
-                Ok(()) => {}
-                Err(HistoryFailure::Read(ReadFailure::Missing(address))) => {
-                    if !missing.contains(&address) {
-                        missing.push(address);
-                    }
-                    waiting.push((event, previous));
-                }
-                Err(HistoryFailure::Read(ReadFailure::Expired { .. })) => waiting.push((event, previous)),
-                Err(failure) => {
-                    let wanted = self
-                        .matches
-                        .iter()
-                        .filter(|found| found.event == event && found.with_previous);
-                    failures.push((failure, wanted.map(|found| found.watch).collect()));
-                }
-            }
-        }
-        self.pending = waiting;
-        if self.pending.is_empty() {
-            Progress::Done
-        } else {
-            Progress::Blocked
-        }
-    }
-
-    /// Encodes the event once more with its previous record. etcd leaves `prev_kv` out exactly when the revision before
-    /// the event is below the compact revision.
-    fn fetch_previous<H: History>(
-        &mut self,
-        event: usize,
-        previous: Previous,
-        view: &View,
-        history: &mut H,
-    ) -> Result<(), HistoryFailure> {
-        let before = self.events[event].main - 1;
-        // The window of a view holds what the view's own compact revision promises, so that nothing newer is asked for.
-        if before < view.compact_revision {
-            return Ok(());
-        }
-        let kv = self.events[event].kv.clone();
-        let revision = match previous {
-            Previous::At(revision) => revision,
-            Previous::Searched => {
-                let key = KeyValueView::decode(&self.bytes[kv.clone()]).map_or(&b""[..], |fields| fields.key);
-                match history.revision_at(key, before) {
-                    Some(revision) => revision,
-                    None => return Ok(()),
-                }
-            }
-        };
-        self.scratch.clear();
-        if let Some(record) = view.window.get(revision) {
-            if record.tombstone {
-                return Ok(());
-            }
-            self.scratch.extend_from_slice(record.stored());
-        } else {
-            let id = RecordId::new(revision.main, revision.sub);
-            let record = view.pages.record(history.cache(), id);
-            let record = record.map_err(|failure| match failure {
-                ReadFailure::Missing(address) => history.damage(&address).map_or(failure, ReadFailure::Corrupt),
-                failure => failure,
-            })?;
-            // Only what is still kept after the read counts.
-            match record {
-                _ if before < history.compact_revision() => return Ok(()),
-                None => return Err(HistoryFailure::Lost(revision)),
-                Some(record) if record.view().tombstone => return Ok(()),
-                Some(record) => KeyValueView::of_event(&record.view()).encode(&mut self.scratch),
-            }
-        }
-        let (tombstone, start) = (self.events[event].tombstone, self.bytes.len());
-        let previous = self.scratch.len();
-        self.scratch.extend_from_slice(&self.bytes[kv]);
-        let (previous, kv) = self.scratch.split_at(previous);
-        put_event(&mut self.bytes, tombstone, kv, Some(previous));
-        self.events[event].with_previous = start..self.bytes.len();
-        Ok(())
     }
 
     /// Makes the messages: one per watch and main revision whose header names that revision, or one per watch whose
@@ -543,10 +534,20 @@ impl Batch {
                     first,
                     last,
                     revision: together.unwrap_or(last),
+                    oversized: None,
                     parts: start..self.parts.len(),
                 });
             }
         }
+        let oversized = self.oversized.take().into_iter().flatten();
+        self.sends.extend(oversized.map(|(watch, subs)| Send {
+            watch,
+            first: self.until,
+            last: self.until,
+            revision: together.unwrap_or(self.until),
+            oversized: Some(subs),
+            parts: 0..0,
+        }));
         self.shared = std::mem::take(&mut self.bytes).freeze();
         self.stage = Stage::Sending;
     }

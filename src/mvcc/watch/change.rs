@@ -2,6 +2,8 @@
 
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::mvcc::window::RecordRef;
+use crate::pages::RecordView;
 
 /// Where the previous record of an event is.
 #[derive(Clone, Copy)]
@@ -26,7 +28,33 @@ pub(super) enum Body<'a> {
     Fields(KeyValueView<'a>),
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
+    #[inline]
+    pub fn of_window(record: &RecordRef<'a>) -> Change<'a> {
+        Change {
+            revision: record.revision,
+            tombstone: record.tombstone,
+            key: record.key(),
+            // What the same transaction wrote before does not count: etcd looks at the revision before.
+            previous: match record.previous {
+                Some(previous) if previous.main < record.revision.main => Previous::At(previous),
+                _ => Previous::Searched,
+            },
+            body: Body::Encoded(record.event()),
+        }
+    }
+
+    #[inline]
+    pub fn of_stored(record: &RecordView<'a>) -> Change<'a> {
+        Change {
+            revision: Revision::new(record.id.main, record.id.sub),
+            tombstone: record.tombstone,
+            key: record.key,
+            previous: Previous::Searched,
+            body: Body::Fields(KeyValueView::of_event(record)),
+        }
+    }
+
     /// Whether it is the first version of its key, which has no previous one.
     pub fn is_creation(&self) -> bool {
         let created = match &self.body {

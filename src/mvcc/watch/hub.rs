@@ -1,6 +1,8 @@
 //! The hub's state and the requests of clients; `advance` has what happens between them.
 
 pub(super) mod advance;
+mod outbox;
+mod progress;
 
 use super::WatchSink;
 use super::batch::{Batch, Bounds};
@@ -12,8 +14,9 @@ use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_
 use crate::mvcc::view::View;
 use bytes::Bytes;
 use hashbrown::HashMap;
+use outbox::Outbox;
 use slab::Slab;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The id in messages that are about no watch: refusals, and progress of a whole stream.
@@ -21,6 +24,7 @@ const NO_WATCH: i64 = -1;
 /// etcd's reason for a negative start revision.
 const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
+const NO_MEMORY: &str = "etcdserver: too many requests: the keys of watches exceed their share of --memory-budget";
 
 /// What a hub is told once.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +40,8 @@ pub struct HubConfig {
     pub progress_interval: Duration,
     /// Seed of that.
     pub seed: u64,
+    /// Memory for long keys of watches, in bytes. A watch that needs more is refused.
+    pub key_bytes_max: usize,
 }
 
 /// What a hub has done, for metrics and for tests of its cost.
@@ -97,6 +103,15 @@ pub struct Hub {
     pub(super) share: Share,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
     pub(super) asking: BTreeSet<StreamId>,
+    /// Streams on which to try the notifications that are due.
+    owing: BTreeSet<StreamId>,
+    outboxes: HashMap<StreamId, Outbox>,
+    /// Streams whose outboxes can continue, in turn.
+    runnable: VecDeque<StreamId>,
+    /// The revision of each outbox that still reads.
+    transferred: BTreeSet<(i64, StreamId)>,
+    /// Sum of `Span::charged_bytes` of all watches.
+    key_bytes: usize,
     pub(super) counters: Counters,
     /// Watches that get events.
     active: usize,
@@ -134,6 +149,11 @@ impl Hub {
             share: Share::default(),
             ticks: BTreeSet::new(),
             asking: BTreeSet::new(),
+            owing: BTreeSet::new(),
+            outboxes: HashMap::new(),
+            runnable: VecDeque::new(),
+            transferred: BTreeSet::new(),
+            key_bytes: 0,
             counters: Counters::default(),
             active: 0,
             lagging: 0,
@@ -204,13 +224,19 @@ impl Hub {
             return;
         };
         for watch in std::mem::take(&mut stream.watches).into_values() {
-            self.leave(watch);
-            self.watches.remove(watch as usize);
+            self.remove(watch);
         }
         if let Some(tick) = self.streams.remove(&id).and_then(|stream| stream.tick) {
             self.ticks.remove(&(tick, id));
         }
         self.asking.remove(&id);
+        self.owing.remove(&id);
+        self.remove_outbox(id);
+    }
+
+    fn remove(&mut self, number: u32) {
+        self.leave(number);
+        self.key_bytes -= self.watches.remove(number as usize).span.charged_bytes();
     }
 
     /// Answers a `WatchCreateRequest`. Events follow with the next `advance`. Requests of streams that are not open are
@@ -261,6 +287,10 @@ impl Hub {
             return Err(reason);
         }
         let span = span(request.key, request.range_end)?;
+        let key_bytes = self.key_bytes + span.charged_bytes();
+        if key_bytes > self.config.key_bytes_max {
+            return Err(NO_MEMORY);
+        }
         let stream = self.streams.get_mut(&id).expect("looked up by the caller");
         let watch_id = match request.watch_id {
             0 => stream.choose_id(),
@@ -282,6 +312,7 @@ impl Hub {
             quiet: true,
         }) as u32;
         self.next_serial += 1;
+        self.key_bytes = key_bytes;
         stream.watches.insert(watch_id, number);
         if begins <= view.revision {
             stream.told = stream.told.max(begins);
@@ -318,9 +349,9 @@ impl Hub {
             return;
         };
         stream.notified.remove(&number);
+        stream.owed.remove(&number);
         stream.future.remove(&(self.watches[number as usize].start, number));
-        self.leave(number);
-        self.watches.remove(number as usize);
+        self.remove(number);
         let canceled = Head {
             watch_id,
             canceled: true,
@@ -342,9 +373,15 @@ impl Hub {
 
     /// The stream has room for messages again.
     pub fn writable(&mut self, id: StreamId) {
+        if self.is_busy(id) {
+            return self.wake_outbox(id);
+        }
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        if !stream.owed.is_empty() {
+            self.owing.insert(id);
+        }
         for watch in std::mem::take(&mut stream.parked) {
             self.join_lagging(watch);
         }
@@ -497,6 +534,9 @@ impl Hub {
         self.counters.messages += 1;
         self.counters.events += events.len() as u64;
         self.counters.event_messages += u64::from(!events.is_empty());
+        if events.is_empty() && self.defer_response(stream) {
+            return;
+        }
         let message = Message {
             head: &self.head,
             batch,

@@ -61,10 +61,24 @@ fn put_integer(out: &mut Vec<u8>, tag: u8, value: u64) {
     }
 }
 
+/// Bytes of an `Event` whose `kv` and `prev_kv` have these lengths.
+fn body_length(tombstone: bool, kv: usize, previous: Option<usize>) -> usize {
+    let kind = if tombstone { 2 } else { 0 };
+    kind + field_length(kv) + previous.map_or(0, field_length)
+}
+
+fn field_length(length: usize) -> usize {
+    1 + varint_length(length as u64) + length
+}
+
+/// Bytes that [`put_event`] appends for records of these lengths.
+pub(super) fn event_length(tombstone: bool, kv: usize, previous: Option<usize>) -> usize {
+    field_length(body_length(tombstone, kv, previous))
+}
+
 /// Appends an event as an element of `WatchResponse.events`. Returns where its `kv` lies.
 pub(super) fn put_event(out: &mut BytesMut, tombstone: bool, kv: &[u8], previous: Option<&[u8]>) -> Range<usize> {
-    let field = |bytes: &[u8]| 1 + varint_length(bytes.len() as u64) + bytes.len();
-    let length = if tombstone { 2 } else { 0 } + field(kv) + previous.map_or(0, field);
+    let length = body_length(tombstone, kv.len(), previous.map(<[u8]>::len));
     out.reserve(length + 8);
     out.put_u8(EVENTS_TAG);
     put_varint(out, length as u64);

@@ -3,7 +3,8 @@
 //! A [`Hub`] takes requests and published views, and gives messages to a [`WatchSink`]. All watches that are in step
 //! share one cursor and one set that is searched by key, so a change costs by the watches that match it. A watch that
 //! starts in the past, or whose stream does not take a message, gets a cursor of its own; watches whose cursors meet
-//! share one again. A slow stream costs its cursors and never a queue.
+//! share one again. A slow stream costs its cursors and never a queue. A revision that is too large to hold is streamed
+//! from the history in parts, as the stream takes them.
 //!
 //! # Promises
 //!
@@ -32,6 +33,7 @@ mod interval_tree;
 mod message;
 mod set;
 mod share;
+mod transfer;
 #[expect(clippy::module_inception, reason = "a watch is what the file is about")]
 mod watch;
 
@@ -40,6 +42,7 @@ mod tests;
 
 use super::revision::Revision;
 use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
+use bytes::Bytes;
 pub use hub::{Counters, Hub, HubConfig};
 pub use message::Message;
 pub use watch::{CreateRequest, StreamId, WatchOptions};
@@ -53,6 +56,20 @@ pub trait WatchSink {
     /// Takes a message. Answers to requests come whether or not there is room, one per request: the owner takes no
     /// requests from a stream that has none.
     fn send(&mut self, stream: StreamId, message: Message<'_>);
+
+    /// Like `can_send`, for a progress message: it is so short that it need not wait for other streams' data.
+    fn can_send_progress(&self, stream: StreamId) -> bool {
+        self.can_send(stream)
+    }
+
+    /// Begins a message of `length` bytes that follows in parts. Nothing else is sent on the stream until it is whole.
+    fn begin(&mut self, stream: StreamId, length: usize);
+
+    /// Takes the next part of that message.
+    fn send_part(&mut self, stream: StreamId, part: Bytes);
+
+    /// The stream is no longer [busy](Hub::is_busy): its requests may be taken again.
+    fn resume(&mut self, _stream: StreamId) {}
 }
 
 /// What a hub reads beside the view.
@@ -66,8 +83,22 @@ pub trait History {
     /// The compact revision that is published now, which may be newer than the view.
     fn compact_revision(&self) -> i64;
 
+    /// The oldest main revision that can still be read: below the compact revision while the owner keeps a compaction
+    /// from removing what [`Hub::reads_at`] needs.
+    fn retained_revision(&self) -> i64 {
+        self.compact_revision()
+    }
+
     /// The newest revision of the key at or before the main revision `main`, if the key lives there: from the index.
     fn revision_at(&self, key: &[u8], main: i64) -> Option<Revision>;
+}
+
+/// Turns a missing page that is known to be corrupt into that failure.
+fn with_damage(history: &impl History, failure: ReadFailure) -> ReadFailure {
+    match failure {
+        ReadFailure::Missing(address) => history.damage(&address).map_or(failure, ReadFailure::Corrupt),
+        failure => failure,
+    }
 }
 
 /// What a call of [`Hub::advance`] left.
@@ -79,6 +110,9 @@ pub struct Advance {
     pub more: bool,
     /// Parts of the history that could not be read; the watches that needed them were canceled with this as the reason.
     pub failures: Vec<HistoryFailure>,
+    /// Streams on which a revision was begun and cannot be finished. The owner resets and closes them; their clients
+    /// resume behind the last whole revision.
+    pub aborted: Vec<StreamId>,
 }
 
 /// The history cannot be read.

@@ -1,6 +1,7 @@
 //! A set of watches, searched by the key of a change: exact keys by hash, ranges by the interval tree.
 
 use super::interval_tree::{End, IntervalTree};
+use crate::limits::WATCH_KEY_BYTES_FREE;
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +13,24 @@ pub(super) enum Span {
     Key(Arc<[u8]>),
     /// The keys from a start up to an end, itself excluded.
     Range(Arc<[u8]>, End),
+}
+
+impl Span {
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            Span::Key(own) => **own == *key,
+            Span::Range(start, end) => **start <= *key && end.as_deref().is_none_or(|end| key < end),
+        }
+    }
+
+    /// The bytes of its keys that count against the memory budget.
+    pub fn charged_bytes(&self) -> usize {
+        let bytes = match self {
+            Span::Key(key) => key.len(),
+            Span::Range(start, end) => start.len() + end.as_deref().map_or(0, <[u8]>::len),
+        };
+        bytes.saturating_sub(WATCH_KEY_BYTES_FREE)
+    }
 }
 
 /// Watches by what they look at. Watches are named by numbers of the hub's.

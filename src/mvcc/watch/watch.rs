@@ -24,6 +24,13 @@ pub struct WatchOptions {
     pub progress_notify: bool,
 }
 
+impl WatchOptions {
+    /// Whether events of this kind are filtered out.
+    pub(super) fn filters(self, tombstone: bool) -> bool {
+        if tombstone { self.no_delete } else { self.no_put }
+    }
+}
+
 /// A `WatchCreateRequest`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CreateRequest<'a> {
@@ -74,12 +81,7 @@ pub(super) enum Place {
 impl Watch {
     /// Whether a change of a key in its span is to be sent.
     pub fn wants(&self, main: i64, tombstone: bool) -> bool {
-        let filtered = if tombstone {
-            self.options.no_delete
-        } else {
-            self.options.no_put
-        };
-        main >= self.next && !filtered
+        main >= self.next && !self.options.filters(tombstone)
     }
 }
 
@@ -95,6 +97,8 @@ pub(super) struct Stream {
     pub parked: BTreeSet<u32>,
     /// Watches that want progress notifications.
     pub notified: BTreeSet<u32>,
+    /// Those of them whose notification is due and has not been sent.
+    pub owed: BTreeSet<u32>,
     /// Progress requests not answered yet.
     pub asked: u32,
     /// The store's revision when the first of them was looked at: events up to it go before the answer.

@@ -12,18 +12,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// What one call works with.
-struct Context<'a, H, S> {
-    view: &'a View,
-    history: &'a mut H,
-    sink: &'a mut S,
-    outcome: Advance,
+pub(super) struct Context<'a, H, S> {
+    pub view: &'a View,
+    pub history: &'a mut H,
+    pub sink: &'a mut S,
+    pub outcome: Advance,
     /// Bytes of events that may still be sent.
     bytes_left: usize,
 }
 
 impl<H: History, S> Context<'_, H, S> {
     /// The newest compact revision known.
-    fn compact_revision(&self) -> i64 {
+    pub fn compact_revision(&self) -> i64 {
         self.view.compact_revision.max(self.history.compact_revision())
     }
 }
@@ -50,6 +50,7 @@ impl Hub {
         self.share.count(in_step as usize);
         context.bytes_left = self.share.take().saturating_mul(self.bounds.slice_bytes);
         self.catch_up(is_idle, &mut context);
+        self.drain_outboxes(&mut context);
         self.tick(now, &mut context);
         self.answer_progress(&mut context);
         context.outcome
@@ -197,7 +198,7 @@ impl Hub {
             if watch.next >= compact {
                 continue;
             }
-            if context.sink.can_send(watch.stream) {
+            if self.can_send(watch.stream, context.sink) {
                 self.cancel_for(number, compact, "", context.view, context.sink);
             } else {
                 self.park(number, next);
@@ -393,11 +394,16 @@ impl Hub {
             if !self.is_member(send.watch, group, batch) {
                 continue;
             }
-            let watch = &mut self.watches[send.watch as usize];
-            if !context.sink.can_send(watch.stream) {
+            let stream = self.watches[send.watch as usize].stream;
+            let has_room = match send.oversized {
+                None => self.can_send(stream, context.sink),
+                Some(_) => self.can_defer(stream, send.first, context.sink),
+            };
+            if !has_room {
                 self.park(send.watch, send.first);
                 continue;
             }
+            let watch = &mut self.watches[send.watch as usize];
             watch.next = send.last + 1;
             watch.quiet = false;
             let head = Head {
@@ -405,9 +411,13 @@ impl Hub {
                 revision: send.revision,
                 ..Head::default()
             };
-            let (stream, fragment) = (watch.stream, watch.options.fragment);
+            let fragment = watch.options.fragment;
             if let Some(stream) = self.streams.get_mut(&stream) {
                 stream.told = stream.told.max(send.last);
+            }
+            if let Some(subs) = send.oversized {
+                self.defer(send.watch, send.first, subs, send.revision);
+                continue;
             }
             let events = batch.parts(&send);
             context.bytes_left = context.bytes_left.saturating_sub(events.iter().map(Range::len).sum());
@@ -459,88 +469,5 @@ impl Hub {
             };
             self.send_events(stream, head, view, bytes, piece, context.sink);
         }
-    }
-
-    /// Tells progress to the watches of the streams whose time has come.
-    fn tick<H, S: WatchSink>(&mut self, now: Duration, context: &mut Context<'_, H, S>) {
-        let sent = self.sent_in_step();
-        while let Some((due, id)) = self.ticks.first().copied().filter(|(due, _)| *due <= now) {
-            self.ticks.remove(&(due, id));
-            let stream = self.streams.get_mut(&id).expect("ticks are of open streams");
-            stream.tick = None;
-            if stream.notified.is_empty() {
-                continue;
-            }
-            let next = stream.next_tick(now);
-            stream.tick = Some(next);
-            self.ticks.insert((next, id));
-            for number in stream.notified.clone() {
-                let watch = &mut self.watches[number as usize];
-                let was_quiet = std::mem::replace(&mut watch.quiet, true);
-                // One that was made, or was sent an event, behind what all in step have been sent would go back.
-                let is_there = watch.start <= sent && watch.next <= sent + 1;
-                let is_in_step = watch.place == Place::Group(IN_STEP);
-                if was_quiet && is_there && is_in_step && context.sink.can_send(id) {
-                    self.counters.notifications += 1;
-                    self.send_progress(id, Some(number), sent, context.view, context.sink);
-                }
-            }
-        }
-    }
-
-    /// Answers the streams that asked for progress.
-    fn answer_progress<H, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
-        let in_step = self.sent_in_step();
-        for id in self.asking.clone() {
-            let stream = self.streams.get_mut(&id).expect("only open streams ask");
-            if in_step < *stream.due.get_or_insert(context.view.revision) {
-                continue;
-            }
-            let has_begun = stream.begin(in_step);
-            let Some(lowest) = self.sent_to_all(id).filter(|_| has_begun) else {
-                // No watch, or one that has not begun: etcd stays silent, too.
-                self.stop_asking(id);
-                continue;
-            };
-            // A watch that lags behind what the stream was told holds the answer back: to Kubernetes it would go back
-            // in time.
-            while self.streams[&id].is_asking_behind(lowest) && context.sink.can_send(id) {
-                self.send_progress(id, None, lowest, context.view, context.sink);
-                let stream = self.streams.get_mut(&id).expect("looked up before");
-                stream.asked -= 1;
-            }
-            if self.streams[&id].asked == 0 {
-                self.stop_asking(id);
-            }
-        }
-    }
-
-    fn stop_asking(&mut self, id: StreamId) {
-        let stream = self.streams.get_mut(&id).expect("only open streams ask");
-        (stream.asked, stream.due) = (0, None);
-        self.asking.remove(&id);
-    }
-
-    /// The revision up to which all watches in step have been sent everything.
-    fn sent_in_step(&self) -> i64 {
-        self.groups[IN_STEP].next - 1
-    }
-
-    /// The lowest revision up to which every watch of the stream has been sent everything; `None` when it has none.
-    /// Never above what the watches in step have been sent, even if those of the stream are all further.
-    fn sent_to_all(&self, id: StreamId) -> Option<i64> {
-        let stream = self.streams.get(&id)?;
-        let mut watches = stream.watches.values().map(|number| &self.watches[*number as usize]);
-        if !watches.any(|watch| watch.place != Place::Canceled) {
-            return None;
-        }
-        let lagging = stream.lagging.iter().map(|number| {
-            let watch = &self.watches[*number as usize];
-            match watch.place {
-                Place::Group(group) => self.groups[group].next.max(watch.next) - 1,
-                Place::Parked | Place::Canceled => watch.next - 1,
-            }
-        });
-        Some(lagging.fold(self.sent_in_step(), i64::min))
     }
 }

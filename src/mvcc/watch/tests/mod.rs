@@ -2,6 +2,7 @@
 
 mod checker;
 mod cost;
+mod oversized;
 mod progress;
 mod random;
 mod rules;
@@ -28,6 +29,7 @@ const CONFIG: HubConfig = HubConfig {
     fragment_bytes: 300,
     progress_interval: Duration::from_secs(600),
     seed: 1,
+    key_bytes_max: 10_000,
 };
 
 /// A change of one key in a transaction.
@@ -228,6 +230,7 @@ impl World {
         let outcome = hub.advance(&view, &mut reader, sink, now);
         assert!(outcome.failures.is_empty(), "{:?}", outcome.failures);
         self.load(&outcome.missing);
+        sink.aborted.extend(outcome.aborted);
         outcome.more || !outcome.missing.is_empty()
     }
 
@@ -265,6 +268,11 @@ fn fields(record: &NewRecord) -> KeyValueView<'_> {
 struct Sink {
     room: BTreeMap<StreamId, usize>,
     queues: BTreeMap<StreamId, VecDeque<WatchResponse>>,
+    /// Messages that come in parts: the length, and what there is so far.
+    partial: BTreeMap<StreamId, (usize, Vec<u8>)>,
+    /// Streams that have no room in the middle of a message.
+    stalling: Vec<StreamId>,
+    aborted: Vec<StreamId>,
 }
 
 impl Sink {
@@ -277,13 +285,31 @@ impl Sink {
 impl WatchSink for Sink {
     fn can_send(&self, stream: StreamId) -> bool {
         let used = self.queues.get(&stream).map_or(0, VecDeque::len);
-        used < self.room.get(&stream).copied().unwrap_or(usize::MAX)
+        let stalls = self.stalling.contains(&stream) && self.partial.contains_key(&stream);
+        !stalls && used < self.room.get(&stream).copied().unwrap_or(usize::MAX)
     }
 
     fn send(&mut self, stream: StreamId, message: Message<'_>) {
         let mut bytes = Vec::new();
         message.copy_to(&mut bytes);
         assert_eq!(message.to_parts().concat(), bytes);
+        self.begin(stream, bytes.len());
+        self.send_part(stream, bytes.into());
+    }
+
+    fn begin(&mut self, stream: StreamId, length: usize) {
+        let unfinished = self.partial.insert(stream, (length, Vec::new()));
+        assert!(unfinished.is_none(), "a message begins inside another");
+    }
+
+    fn send_part(&mut self, stream: StreamId, part: Bytes) {
+        let (length, mut bytes) = self.partial.remove(&stream).unwrap();
+        bytes.extend_from_slice(&part);
+        assert!(bytes.len() <= length);
+        if bytes.len() < length {
+            self.partial.insert(stream, (length, bytes));
+            return;
+        }
         let response = WatchResponse::decode(Bytes::from(bytes)).unwrap();
         self.queues.entry(stream).or_default().push_back(response);
     }
@@ -296,10 +322,23 @@ fn small_hub(revision: i64) -> Hub {
         events: 9,
         bytes: 500,
         revisions: 5,
+        oversized_bytes: usize::MAX,
+        oversized_events: usize::MAX,
+        transfer_records: 3,
         missing_pages: 2,
         work: 11,
         slice_bytes: 100,
         moves: 2,
+    };
+    Hub::with_bounds(CONFIG, revision, bounds)
+}
+
+/// The same, for which most revisions of several keys are oversized.
+fn streaming_hub(revision: i64) -> Hub {
+    let bounds = Bounds {
+        oversized_bytes: 70,
+        oversized_events: 4,
+        ..small_hub(revision).bounds
     };
     Hub::with_bounds(CONFIG, revision, bounds)
 }

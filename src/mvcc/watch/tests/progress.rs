@@ -246,3 +246,22 @@ fn a_notification_does_not_go_behind_the_creation() {
     let notified = sent.iter().map(|one| (one.watch_id, header(one)));
     assert_eq!(notified.collect::<Vec<_>>(), [(1, header(&created))]);
 }
+
+#[test]
+fn notification_without_room_is_sent_once_there_is_room() {
+    let mut setup = Setup::new();
+    let options = WatchOptions {
+        progress_notify: true,
+        ..WatchOptions::default()
+    };
+    setup.create(CreateRequest { options, ..key("a") });
+    let tick = setup.hub.next_tick().unwrap();
+    setup.sink.room.insert(1, 0);
+    assert_eq!(setup.settle_at(tick), []);
+    let revision = setup.world.write(&[put("b", "other")]);
+    setup.sink.room.clear();
+    setup.hub.writable(1);
+    assert_eq!(setup.settle_at(tick).iter().map(header).collect::<Vec<_>>(), [revision]);
+    setup.hub.writable(1);
+    assert_eq!(setup.settle_at(tick), []);
+}

@@ -32,6 +32,8 @@ enum Step {
     Read(StreamId, usize),
     /// How much room a stream has from now on.
     Room(StreamId, usize),
+    /// Whether a stream stalls in the middle of a message from now on.
+    Stall(StreamId, bool),
     Compact(i64),
     Checkpoint(i64),
     /// The window starts anew, as after an installed snapshot.
@@ -107,6 +109,13 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Settle),
         3 => stream.prop_map(Step::AskProgress),
         1 => (1u64..1000).prop_map(Step::Wait),
+    ]
+}
+
+fn step_with_stalls() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        12 => step(),
+        1 => (1..STREAMS, any::<bool>()).prop_map(|(stream, stalls)| Step::Stall(stream, stalls)),
     ]
 }
 
@@ -226,11 +235,11 @@ impl Run {
                 }
             }
             Step::Resume(stream, which) => self.resume(*stream, which),
-            Step::Reopen(stream) => {
-                self.hub.close(*stream);
-                self.sink.take(*stream);
-                self.checker.forget(*stream);
-                self.hub.open(*stream, self.now);
+            Step::Reopen(stream) => self.reopen(*stream),
+            Step::Stall(stream, stalls) => {
+                self.sink.stalling.retain(|other| other != stream);
+                self.sink.stalling.extend(stalls.then_some(*stream));
+                self.hub.writable(*stream);
             }
             Step::Read(stream, count) => self.read(*stream, *count)?,
             Step::Room(stream, room) => {
@@ -262,6 +271,26 @@ impl Run {
         Ok(())
     }
 
+    fn reopen(&mut self, stream: StreamId) {
+        self.hub.close(stream);
+        self.sink.take(stream);
+        self.sink.partial.remove(&stream);
+        self.checker.forget(stream);
+        self.hub.open(stream, self.now);
+    }
+
+    /// Checks what the aborted streams got until then, and opens them again.
+    fn reopen_aborted(&mut self) -> Result<(), String> {
+        for stream in std::mem::take(&mut self.sink.aborted) {
+            if self.world.compact_revision < 0 {
+                return Err(format!("stream {stream} was aborted without a compaction"));
+            }
+            self.read(stream, usize::MAX)?;
+            self.reopen(stream);
+        }
+        Ok(())
+    }
+
     fn resume(&mut self, stream: StreamId, which: &Index) {
         let Some(id) = self.pick(stream, which) else { return };
         let known = &self.checker.watches[&(stream, id)];
@@ -276,11 +305,13 @@ impl Run {
     /// All clients read everything; then each has all, and progress is the store's revision.
     fn finish(&mut self) -> Result<(), String> {
         self.sink.room.clear();
+        self.sink.stalling.clear();
         for stream in 0..STREAMS {
             self.hub.writable(stream);
             self.hub.request_progress(stream);
         }
         self.world.settle(&mut self.hub, &mut self.sink, self.now);
+        self.reopen_aborted()?;
         for stream in 0..STREAMS {
             self.read(stream, usize::MAX)?;
         }
@@ -315,11 +346,14 @@ impl Run {
     fn run(&mut self, steps: &[Step]) -> Result<(), String> {
         for step in steps {
             self.perform(step)?;
+            self.reopen_aborted()?;
             // A client that always reads is never told that it is too late, unless the store jumped.
             self.read(FAST, usize::MAX)?;
             let is_late = |known: &super::checker::Known| known.is_canceled && known.asked.start == 0;
             let mut fast = self.checker.watches.range((FAST, i64::MIN)..=(FAST, i64::MAX));
-            if !self.has_jumped && fast.any(|(_, known)| is_late(known)) {
+            // Nothing here keeps a compaction from removing a revision that is being streamed.
+            let streams = self.hub.bounds.oversized_bytes != usize::MAX;
+            if !self.has_jumped && !streams && fast.any(|(_, known)| is_late(known)) {
                 return Err("a watch in step was canceled".into());
             }
         }
@@ -333,6 +367,14 @@ proptest! {
     #[test]
     fn clients_get_what_they_are_promised(steps in prop::collection::vec(step(), 1..160)) {
         let mut run = Run::new(small_hub(1));
+        if let Err(reason) = run.run(&steps) {
+            panic!("{reason}");
+        }
+    }
+
+    #[test]
+    fn promises_hold_with_oversized_revisions(steps in prop::collection::vec(step_with_stalls(), 1..200)) {
+        let mut run = Run::new(streaming_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
         }

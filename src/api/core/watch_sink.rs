@@ -1,0 +1,94 @@
+//! The connection between a core's watch hub and its calls.
+
+use super::caller::Caller;
+use crate::api::method::Method;
+use crate::limits::{API_DIRECT_BYTES, API_PART_BYTES};
+use crate::metrics::CoreMetrics;
+use crate::mvcc::watch::{Message, StreamId, WatchSink};
+use crate::net::Net;
+use bytes::Bytes;
+use std::cell::RefCell;
+
+/// Sends the hub's messages on their calls.
+pub(super) struct Sink<'a> {
+    net: &'a mut Net,
+    callers: &'a [Option<Caller>],
+    /// Streams found without room.
+    blocked: RefCell<Vec<Caller>>,
+    metrics: &'a CoreMetrics,
+}
+
+impl<'a> Sink<'a> {
+    /// For the streams of `callers`, by their tags.
+    pub fn new(net: &'a mut Net, callers: &'a [Option<Caller>], metrics: &'a CoreMetrics) -> Sink<'a> {
+        Sink {
+            net,
+            callers,
+            blocked: RefCell::default(),
+            metrics,
+        }
+    }
+
+    /// Asks for a `writable` event on each stream that the hub waits for.
+    pub fn await_room(self) {
+        for caller in self.blocked.into_inner() {
+            caller.await_room(self.net);
+        }
+    }
+
+    fn count(&self, length: usize) {
+        self.metrics.methods[Method::Watch as usize].sent.add(1);
+        self.metrics.sent_bytes.add(length as u64);
+    }
+
+    fn caller(&self, stream: StreamId) -> Option<Caller> {
+        *self.callers.get(stream as usize)?
+    }
+}
+
+impl WatchSink for Sink<'_> {
+    fn can_send(&self, stream: StreamId) -> bool {
+        let Some(caller) = self.caller(stream) else { return true };
+        let has_room = !caller.is_open(self.net) || caller.has_room(self.net);
+        if !has_room {
+            self.blocked.borrow_mut().push(caller);
+        }
+        has_room
+    }
+
+    fn send(&mut self, stream: StreamId, message: Message<'_>) {
+        let Some(caller) = self.caller(stream) else { return };
+        let length = message.length();
+        self.count(length);
+        // A stream that is gone meanwhile is told by `cancelled`.
+        if length <= API_PART_BYTES {
+            let _ = caller.send_message(self.net, length, |out| message.copy_to(out));
+        } else if caller.begin_message(self.net, length).is_ok() {
+            for part in message.to_parts() {
+                let _ = caller.send_part(self.net, part);
+            }
+        }
+    }
+
+    fn can_send_progress(&self, stream: StreamId) -> bool {
+        // Bounded by the stream's own queue, so that long responses on its connection cannot starve it.
+        let is_short = |caller: Caller| self.net.queued(caller.call) < API_DIRECT_BYTES;
+        self.caller(stream).is_some_and(is_short) || self.can_send(stream)
+    }
+
+    fn begin(&mut self, stream: StreamId, length: usize) {
+        let Some(caller) = self.caller(stream) else { return };
+        self.count(length);
+        let _ = caller.begin_message(self.net, length);
+    }
+
+    fn send_part(&mut self, stream: StreamId, part: Bytes) {
+        let Some(caller) = self.caller(stream) else { return };
+        let _ = caller.send_part(self.net, part);
+    }
+
+    fn resume(&mut self, stream: StreamId) {
+        let caller = self.caller(stream);
+        self.blocked.get_mut().extend(caller);
+    }
+}

@@ -1,0 +1,111 @@
+//! The completing stage of a batch: the records that `prev_kv` asks for.
+
+use super::{Batch, Progress};
+use crate::mvcc::record::KeyValueView;
+use crate::mvcc::view::View;
+use crate::mvcc::watch::change::Previous;
+use crate::mvcc::watch::message::put_event;
+use crate::mvcc::watch::{History, HistoryFailure, with_damage};
+use crate::pages::{PageAddress, ReadFailure, RecordId};
+
+impl Batch {
+    /// Fetches the previous records that are wanted. A failure names the watches that cannot be served.
+    pub fn complete<H: History>(
+        &mut self,
+        view: &View,
+        history: &mut H,
+        missing: &mut Vec<PageAddress>,
+        failures: &mut Vec<(HistoryFailure, Vec<u32>)>,
+    ) -> Progress {
+        let mut pending = std::mem::take(&mut self.pending).into_iter();
+        while self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes
+            && self.bounds.may_load_more(missing)
+            && let Some((event, previous)) = pending.next()
+        {
+            match self.fetch_previous(event as usize, previous, view, history) {
+                Ok(()) => {}
+                Err(HistoryFailure::Read(ReadFailure::Missing(address))) => {
+                    if !missing.contains(&address) {
+                        missing.push(address);
+                    }
+                    self.pending.push((event, previous));
+                }
+                Err(HistoryFailure::Read(ReadFailure::Expired { .. })) => self.pending.push((event, previous)),
+                Err(failure) => {
+                    let wanted = self
+                        .matches
+                        .iter()
+                        .filter(|found| found.event == event && found.with_previous);
+                    failures.push((failure, wanted.map(|found| found.watch).collect()));
+                }
+            }
+        }
+        self.pending.extend(pending);
+        let Some((event, _)) = self.pending.first() else {
+            return Progress::Done;
+        };
+        if self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes {
+            return Progress::Blocked;
+        }
+        // Only the revisions that are complete stay, or else the first one.
+        let next = self.events[*event as usize].main.max(self.events[0].main + 1);
+        if self.events.last().is_some_and(|last| last.main >= next) {
+            self.cut(next);
+            return self.complete(view, history, missing, failures);
+        }
+        self.make_oversized(self.matches.len());
+        Progress::Done
+    }
+
+    /// Encodes the event once more with its previous record. etcd leaves `prev_kv` out exactly when the revision before
+    /// the event is below the compact revision.
+    fn fetch_previous<H: History>(
+        &mut self,
+        event: usize,
+        previous: Previous,
+        view: &View,
+        history: &mut H,
+    ) -> Result<(), HistoryFailure> {
+        let before = self.events[event].main - 1;
+        // The window of a view holds what the view's own compact revision promises, so that nothing newer is asked for.
+        if before < view.compact_revision {
+            return Ok(());
+        }
+        let kv = self.events[event].kv.clone();
+        let revision = match previous {
+            Previous::At(revision) => revision,
+            Previous::Searched => {
+                let key = KeyValueView::decode(&self.bytes[kv.clone()]).map_or(&b""[..], |fields| fields.key);
+                match history.revision_at(key, before) {
+                    Some(revision) => revision,
+                    None => return Ok(()),
+                }
+            }
+        };
+        self.scratch.clear();
+        if let Some(record) = view.window.get(revision) {
+            if record.tombstone {
+                return Ok(());
+            }
+            self.scratch.extend_from_slice(record.stored());
+        } else {
+            let id = RecordId::new(revision.main, revision.sub);
+            let record = view.pages.record(history.cache(), id);
+            let record = record.map_err(|failure| with_damage(history, failure))?;
+            // Only what is still kept after the read counts.
+            match record {
+                _ if before < history.compact_revision() => return Ok(()),
+                None => return Err(HistoryFailure::Lost(revision)),
+                Some(record) if record.view().tombstone => return Ok(()),
+                Some(record) => KeyValueView::of_event(&record.view()).encode(&mut self.scratch),
+            }
+        }
+        let (tombstone, start) = (self.events[event].tombstone, self.bytes.len());
+        let previous = self.scratch.len();
+        self.scratch.extend_from_slice(&self.bytes[kv]);
+        let (previous, kv) = self.scratch.split_at(previous);
+        put_event(&mut self.bytes, tombstone, kv, Some(previous));
+        self.events[event].with_previous = start..self.bytes.len();
+        Ok(())
+    }
+}

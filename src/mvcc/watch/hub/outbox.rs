@@ -1,0 +1,291 @@
+//! The queue of a stream that is being sent an oversized revision.
+//!
+//! Nothing can be sent in the middle of a message, so such a stream counts as having no room until its outbox is
+//! empty. Only two things queue behind the transfer: the same revision for the stream's other watches, and responses
+//! that must be sent regardless of room. An entry is a cursor or a short response, never events.
+
+use super::Hub;
+use super::advance::Context;
+use crate::mvcc::watch::message::{Head, Message};
+use crate::mvcc::watch::transfer::{Interrupted, Source, Step, Transfer};
+use crate::mvcc::watch::watch::{Place, StreamId};
+use crate::mvcc::watch::{History, HistoryFailure, WatchSink};
+use crate::pages::ReadFailure;
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// See the module's description.
+pub(in crate::mvcc::watch) struct Outbox {
+    /// The oversized revision.
+    main: i64,
+    queue: VecDeque<Entry>,
+    /// The transfer of the first entry.
+    transfer: Option<Transfer>,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// In the hub's round robin.
+    Runnable,
+    /// Waits for [`Hub::writable`].
+    Blocked,
+    /// A message could not be finished; waits for [`Hub::close`].
+    Aborted,
+}
+
+enum Entry {
+    /// An encoded response without events.
+    Response(Box<[u8]>),
+    Events(Deferred),
+}
+
+/// The events of one watch.
+#[derive(Clone)]
+struct Deferred {
+    watch: u32,
+    serial: u64,
+    /// The revision of the message's header.
+    revision: i64,
+    subs: Range<u32>,
+}
+
+/// How the turn of an outbox ended.
+enum Turn {
+    Drained,
+    NoRoom,
+    NoWork,
+    NeedsPages,
+    Aborted,
+}
+
+impl Hub {
+    /// Whether the stream is being sent an oversized revision. The owner takes no requests from it meanwhile.
+    pub fn is_busy(&self, id: StreamId) -> bool {
+        !self.outboxes.is_empty() && self.outboxes.contains_key(&id)
+    }
+
+    /// The oldest main revision at which transfers read. The owner should keep compactions from removing it for a
+    /// while, see [`History::retained_revision`].
+    pub fn reads_at(&self) -> Option<i64> {
+        self.transferred.first().map(|(main, _)| main - 1)
+    }
+
+    /// Whether a message can be sent on the stream now.
+    pub(super) fn can_send(&self, id: StreamId, sink: &impl WatchSink) -> bool {
+        !self.is_busy(id) && sink.can_send(id)
+    }
+
+    /// Whether events of the oversized revision `main` can be queued for the stream.
+    pub(super) fn can_defer(&self, id: StreamId, main: i64, sink: &impl WatchSink) -> bool {
+        match self.outboxes.get(&id) {
+            Some(outbox) => outbox.main == main,
+            None => sink.can_send(id),
+        }
+    }
+
+    /// Queues a watch's events among the sub revisions `subs` of `main`. From here on they count as sent.
+    pub(super) fn defer(&mut self, number: u32, main: i64, subs: Range<u32>, revision: i64) {
+        let watch = &self.watches[number as usize];
+        let outbox = self.outboxes.entry(watch.stream).or_insert_with(|| {
+            self.runnable.push_back(watch.stream);
+            self.transferred.insert((main, watch.stream));
+            Outbox {
+                main,
+                queue: VecDeque::new(),
+                transfer: None,
+                state: State::Runnable,
+            }
+        });
+        outbox.queue.push_back(Entry::Events(Deferred {
+            watch: number,
+            serial: watch.serial,
+            revision,
+            subs,
+        }));
+    }
+
+    /// Queues the response in `self.head` if the stream is busy. Returns whether it was.
+    pub(super) fn defer_response(&mut self, id: StreamId) -> bool {
+        let Some(outbox) = self.outboxes.get_mut(&id) else {
+            return false;
+        };
+        outbox.queue.push_back(Entry::Response(self.head[..].into()));
+        true
+    }
+
+    pub(super) fn wake_outbox(&mut self, id: StreamId) {
+        if let Some(outbox) = self.outboxes.get_mut(&id)
+            && outbox.state == State::Blocked
+        {
+            outbox.state = State::Runnable;
+            self.runnable.push_back(id);
+        }
+    }
+
+    pub(super) fn remove_outbox(&mut self, id: StreamId) {
+        if let Some(outbox) = self.outboxes.remove(&id) {
+            self.transferred.remove(&(outbox.main, id));
+            if outbox.state == State::Runnable {
+                self.runnable.retain(|other| *other != id);
+            }
+        }
+    }
+
+    /// Gives the outboxes their turns. One that needs pages keeps its turn, so that others do not evict those pages.
+    pub(super) fn drain_outboxes<H: History, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
+        let mut work = self.bounds.work;
+        while let Some(id) = self.runnable.pop_front() {
+            // Out of the table during its turn, so that the hub sends directly.
+            let mut outbox = self.outboxes.remove(&id).expect("runnable streams have outboxes");
+            let turn = self.drain(id, &mut outbox, &mut work, context);
+            match turn {
+                Turn::Drained => {
+                    self.transferred.remove(&(outbox.main, id));
+                    self.writable(id);
+                    context.sink.resume(id);
+                    context.outcome.more = true;
+                    continue;
+                }
+                Turn::NoRoom => outbox.state = State::Blocked,
+                Turn::NoWork => {
+                    self.runnable.push_back(id);
+                    context.outcome.more = true;
+                }
+                Turn::NeedsPages => self.runnable.push_front(id),
+                Turn::Aborted => {
+                    self.transferred.remove(&(outbox.main, id));
+                    (outbox.state, outbox.transfer) = (State::Aborted, None);
+                    context.outcome.aborted.push(id);
+                }
+            }
+            self.outboxes.insert(id, outbox);
+            if matches!(turn, Turn::NoWork | Turn::NeedsPages) {
+                return;
+            }
+        }
+    }
+
+    fn drain<H: History, S: WatchSink>(
+        &mut self,
+        id: StreamId,
+        outbox: &mut Outbox,
+        work: &mut usize,
+        context: &mut Context<'_, H, S>,
+    ) -> Turn {
+        while let Some(entry) = outbox.queue.front() {
+            if *work == 0 {
+                return Turn::NoWork;
+            }
+            *work -= 1;
+            match entry {
+                Entry::Response(head) => {
+                    let message = Message {
+                        head,
+                        batch: &Bytes::new(),
+                        events: &[],
+                    };
+                    context.sink.send(id, message);
+                }
+                Entry::Events(deferred) => {
+                    let deferred = deferred.clone();
+                    if let Some(turn) = self.transfer(id, outbox, &deferred, work, context) {
+                        return turn;
+                    }
+                    outbox.transfer = None;
+                }
+            }
+            outbox.queue.pop_front();
+        }
+        Turn::Drained
+    }
+
+    /// Continues the transfer of the first entry. `None` when the entry is done with.
+    fn transfer<H: History, S: WatchSink>(
+        &mut self,
+        id: StreamId,
+        outbox: &mut Outbox,
+        deferred: &Deferred,
+        work: &mut usize,
+        context: &mut Context<'_, H, S>,
+    ) -> Option<Turn> {
+        if !outbox.transfer.as_ref().is_some_and(Transfer::has_begun) {
+            let watch = self.watches.get(deferred.watch as usize);
+            let watch = watch.filter(|watch| watch.serial == deferred.serial && watch.place != Place::Canceled)?;
+            outbox.transfer.get_or_insert_with(|| {
+                let head = Head {
+                    watch_id: watch.id,
+                    revision: deferred.revision,
+                    ..Head::default()
+                };
+                let (head, events) = (self.full_head(head, context.view), (outbox.main, deferred.subs.clone()));
+                Transfer::new(
+                    watch,
+                    head,
+                    self.config.fragment_bytes,
+                    events,
+                    context.compact_revision(),
+                )
+            });
+        }
+        let transfer = outbox.transfer.as_mut()?;
+        while !transfer.is_done() {
+            if !context.sink.can_send(id) {
+                return Some(Turn::NoRoom);
+            }
+            let step = transfer.step(&mut Source {
+                view: context.view,
+                history: context.history,
+                bounds: self.bounds,
+                missing: &mut context.outcome.missing,
+                work,
+            });
+            match step {
+                Ok(Step::Measuring) => {}
+                Ok(Step::Blocked) => return Some(Turn::NeedsPages),
+                Ok(Step::Begin { length, events, head }) => {
+                    self.counters.messages += 1;
+                    self.counters.event_messages += 1;
+                    self.counters.events += events as u64;
+                    context.sink.begin(id, length);
+                    context.sink.send_part(id, head);
+                }
+                Ok(Step::Part(part)) if part.is_empty() => {}
+                Ok(Step::Part(part)) => context.sink.send_part(id, part),
+                // The next view has another root.
+                Err(Interrupted::Unreadable(HistoryFailure::Read(ReadFailure::Expired { .. }))) => {
+                    return Some(Turn::NoWork);
+                }
+                Err(reason) => return self.interrupt(deferred.watch, transfer.has_begun(), reason, context),
+            }
+            if *work == 0 && !transfer.is_done() {
+                return Some(Turn::NoWork);
+            }
+        }
+        None
+    }
+
+    /// Cancels the watch, or aborts its stream if the client has a part of the revision already.
+    fn interrupt<H: History, S: WatchSink>(
+        &mut self,
+        watch: u32,
+        has_begun: bool,
+        reason: Interrupted,
+        context: &mut Context<'_, H, S>,
+    ) -> Option<Turn> {
+        let (compact_revision, text) = match reason {
+            Interrupted::Compacted => (context.compact_revision(), String::new()),
+            Interrupted::Unreadable(failure) => {
+                let text = failure.to_string();
+                context.outcome.failures.push(failure);
+                (0, text)
+            }
+        };
+        if has_begun {
+            return Some(Turn::Aborted);
+        }
+        self.cancel_for(watch, compact_revision, &text, context.view, context.sink);
+        None
+    }
+}

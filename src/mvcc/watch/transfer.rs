@@ -1,0 +1,402 @@
+//! Streams one watch's events of an oversized revision, with constant memory.
+//!
+//! A gRPC message begins with its length, so the records are read twice: once to measure the message, and once to
+//! encode it, a part at a time as the stream takes it. A watch with `fragment` gets several messages that way. Nothing
+//! is pinned between two steps, so each step checks that no compaction has removed what it read.
+
+use super::batch::Bounds;
+use super::change::{Body, Change, Previous};
+use super::message::{Head, event_length, put_event};
+use super::set::Span;
+use super::watch::{Watch, WatchOptions};
+use super::{History, HistoryFailure, with_damage};
+use crate::limits::{WATCH_TRANSFER_BYTES_PER_WORK, WATCH_TRANSFER_PART_BYTES};
+use crate::mvcc::record::KeyValueView;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::view::View;
+use crate::pages::{Near, PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, Scanned};
+use bytes::{Bytes, BytesMut};
+use std::ops::{ControlFlow, Range};
+
+/// See the module's description.
+pub(super) struct Transfer {
+    span: Span,
+    options: WatchOptions,
+    head: Head<'static>,
+    /// Length from which a message is fragmented.
+    fragment_bytes: usize,
+    main: i64,
+    /// The sub revisions that are not sent yet. The last one is an event of the watch.
+    rest: Range<u32>,
+    with_previous: bool,
+    /// Whether the client has been sent any of the revision.
+    has_begun: bool,
+    phase: Phase,
+}
+
+enum Phase {
+    Measuring(Measured),
+    /// Sends the events in front of the sub revision `end`, of which `unsent` bytes are left.
+    Sending {
+        end: u32,
+        unsent: usize,
+    },
+}
+
+/// The events of a message, up to the sub revision `end`.
+#[derive(Clone, Copy, Default)]
+struct Measured {
+    end: u32,
+    events: usize,
+    bytes: usize,
+}
+
+/// The result of a step.
+pub(super) enum Step {
+    /// Nothing to send yet; step again.
+    Measuring,
+    /// Pages have to be loaded first.
+    Blocked,
+    /// A message of `length` bytes begins with `head`.
+    Begin { length: usize, events: usize, head: Bytes },
+    /// The next part of that message.
+    Part(Bytes),
+}
+
+/// Why a transfer cannot continue.
+pub(super) enum Interrupted {
+    Compacted,
+    Unreadable(HistoryFailure),
+}
+
+/// What a step reads from, and where it reports missing pages.
+pub(super) struct Source<'a, H> {
+    pub view: &'a View,
+    pub history: &'a mut H,
+    pub bounds: Bounds,
+    pub missing: &'a mut Vec<PageAddress>,
+    /// What is left of the call's work.
+    pub work: &'a mut usize,
+}
+
+/// The watch's events among a few consecutive records.
+struct Slice {
+    events: Vec<Event>,
+    /// Their encoded `KeyValue`s.
+    bytes: Vec<u8>,
+    /// The first sub revision that was not read.
+    end: u32,
+}
+
+struct Event {
+    sub: u32,
+    tombstone: bool,
+    kv: Range<usize>,
+    /// `None` if no `prev_kv` is sent with it.
+    previous: Option<Previous>,
+}
+
+impl Transfer {
+    /// For the events of `watch` among the sub revisions `subs` of `main`. As in etcd, they have no `prev_kv` if the
+    /// revision before is compacted.
+    pub fn new(
+        watch: &Watch,
+        head: Head<'static>,
+        fragment_bytes: usize,
+        (main, subs): (i64, Range<u32>),
+        compact_revision: i64,
+    ) -> Transfer {
+        Transfer {
+            span: watch.span.clone(),
+            options: watch.options,
+            head,
+            fragment_bytes,
+            main,
+            phase: Phase::measuring(subs.start),
+            rest: subs,
+            with_previous: watch.options.prev_kv && main > compact_revision,
+            has_begun: false,
+        }
+    }
+
+    pub fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// Does a bounded amount of work. The stream must have room for a part.
+    pub fn step<H: History>(&mut self, source: &mut Source<'_, H>) -> Result<Step, Interrupted> {
+        let step = match self.phase {
+            Phase::Measuring(measured) => self.measure(measured, source),
+            Phase::Sending { end, unsent } => self.encode(end, unsent, source),
+        };
+        // Checked after the read, because the index is pruned concurrently.
+        let retained = source.history.retained_revision();
+        let lacks_previous = self.with_previous && self.main <= retained;
+        let lacks_events = self.main < retained.min(source.view.window.first_main());
+        if lacks_events || (lacks_previous && self.has_begun) {
+            return Err(Interrupted::Compacted);
+        }
+        if lacks_previous {
+            self.with_previous = false;
+            self.phase = Phase::measuring(self.rest.start);
+            return Ok(Step::Measuring);
+        }
+        self.has_begun |= matches!(step, Ok(Step::Begin { .. }));
+        step.map_err(Interrupted::Unreadable)
+    }
+
+    fn measure<H: History>(
+        &mut self,
+        mut so_far: Measured,
+        source: &mut Source<'_, H>,
+    ) -> Result<Step, HistoryFailure> {
+        let Some(slice) = self.read(so_far.end..self.rest.end, source)? else {
+            return Ok(Step::Blocked);
+        };
+        let (whole_head, fragment_head) = (self.encode_head(false).len(), self.encode_head(true).len());
+        for (at, event) in slice.events.iter().enumerate() {
+            so_far.end = event.sub;
+            let previous = match self.previous_length(event, &slice, source) {
+                Err(HistoryFailure::Read(ReadFailure::Missing(needed))) => {
+                    self.phase = Phase::Measuring(so_far);
+                    self.prefetch(&slice, at, needed, source, Transfer::previous_length);
+                    return Ok(Step::Blocked);
+                }
+                length => length?,
+            };
+            let length = event_length(event.tombstone, event.kv.len(), previous);
+            // etcd fragments only a response that is too long as a whole, and then counts the flag in every piece.
+            let is_whole = !self.has_begun && event.sub + 1 == self.rest.end;
+            let head = if is_whole { whole_head } else { fragment_head };
+            if self.options.fragment && so_far.events > 0 && head + so_far.bytes + length >= self.fragment_bytes {
+                return Ok(self.begin(so_far));
+            }
+            so_far.events += 1;
+            so_far.bytes += length;
+        }
+        so_far.end = slice.end;
+        if so_far.end < self.rest.end {
+            self.phase = Phase::Measuring(so_far);
+            return Ok(Step::Measuring);
+        }
+        if slice.events.last().is_none_or(|last| last.sub + 1 != self.rest.end) {
+            return Err(HistoryFailure::Lost(Revision::new(self.main, self.rest.end - 1)));
+        }
+        Ok(self.begin(so_far))
+    }
+
+    fn begin(&mut self, Measured { end, events, bytes }: Measured) -> Step {
+        let head = self.encode_head(end < self.rest.end);
+        self.phase = Phase::Sending { end, unsent: bytes };
+        Step::Begin {
+            length: head.len() + bytes,
+            events,
+            head: head.into(),
+        }
+    }
+
+    fn encode_head(&self, fragment: bool) -> Vec<u8> {
+        let mut head = Vec::new();
+        Head { fragment, ..self.head }.encode(&mut head);
+        head
+    }
+
+    fn encode<H: History>(
+        &mut self,
+        end: u32,
+        unsent: usize,
+        source: &mut Source<'_, H>,
+    ) -> Result<Step, HistoryFailure> {
+        let Some(slice) = self.read(self.rest.start..end, source)? else {
+            return Ok(Step::Blocked);
+        };
+        let (mut part, mut next) = (BytesMut::new(), slice.end);
+        for (at, event) in slice.events.iter().enumerate() {
+            if part.len() >= WATCH_TRANSFER_PART_BYTES {
+                next = event.sub;
+                break;
+            }
+            let previous = match self.previous(event, &slice, source) {
+                Err(HistoryFailure::Read(ReadFailure::Missing(needed))) if at == 0 => {
+                    self.rest.start = event.sub;
+                    self.prefetch(&slice, at, needed, source, Transfer::previous);
+                    return Ok(Step::Blocked);
+                }
+                Err(HistoryFailure::Read(ReadFailure::Missing(_))) => {
+                    next = event.sub;
+                    break;
+                }
+                previous => previous?,
+            };
+            let kv = &slice.bytes[event.kv.clone()];
+            put_event(&mut part, event.tombstone, kv, previous.as_deref());
+        }
+        source.spend(part.len() / WATCH_TRANSFER_BYTES_PER_WORK);
+        // Anything but the measured length would break the framing of the stream.
+        let unsent = unsent.checked_sub(part.len()).filter(|left| *left == 0 || next < end);
+        let unsent = unsent.ok_or(HistoryFailure::Lost(Revision::new(self.main, self.rest.start)))?;
+        (self.rest.start, self.phase) = match unsent {
+            0 => (end, Phase::measuring(end)),
+            _ => (next, Phase::Sending { end, unsent }),
+        };
+        Ok(Step::Part(part.freeze()))
+    }
+
+    /// Reads the first few records of `subs`. `None` if pages have to be loaded first.
+    fn read<H: History>(&self, subs: Range<u32>, source: &mut Source<'_, H>) -> Result<Option<Slice>, ReadFailure> {
+        let (view, records_max) = (source.view, source.bounds.transfer_records);
+        let mut slice = Slice {
+            events: Vec::new(),
+            bytes: Vec::new(),
+            end: subs.start,
+        };
+        let mut is_over = false;
+        let mut visit = |change: Change<'_>| {
+            is_over = change.revision >= Revision::new(self.main, subs.end);
+            if is_over || slice.bytes.len() >= WATCH_TRANSFER_PART_BYTES {
+                return ControlFlow::Break(());
+            }
+            self.add(&change, &mut slice);
+            ControlFlow::Continue(())
+        };
+        if self.main >= view.window.first_main() {
+            let records = view.window.scan(Revision::new(self.main, subs.start));
+            let _ = (records.take(records_max)).try_for_each(|record| visit(Change::of_window(&record)));
+            is_over |= slice.end == subs.start;
+        } else {
+            let mut scan = RecordScan::new(RecordId::new(self.main, subs.start));
+            let visit = |record: crate::pages::RecordView<'_>| visit(Change::of_stored(&record));
+            let scanned = scan.step(&view.pages, source.history.cache(), records_max, visit);
+            match scanned.map_err(|failure| with_damage(source.history, failure)) {
+                Ok(scanned) => is_over |= scanned == Scanned::End,
+                Err(ReadFailure::Missing(needed)) if slice.end == subs.start => {
+                    let pages = source.bounds.pages_of_scan(&scan, view, source.history, needed);
+                    source.missing.extend(pages);
+                    return Ok(None);
+                }
+                Err(ReadFailure::Missing(_)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        source.spend(1 + (slice.end - subs.start) as usize + slice.bytes.len() / WATCH_TRANSFER_BYTES_PER_WORK);
+        if is_over {
+            slice.end = subs.end;
+        }
+        Ok(Some(slice))
+    }
+
+    fn add(&self, change: &Change<'_>, slice: &mut Slice) {
+        slice.end = change.revision.sub + 1;
+        if self.options.filters(change.tombstone) || !self.span.contains(change.key) {
+            return;
+        }
+        let start = slice.bytes.len();
+        match &change.body {
+            Body::Encoded(bytes) => slice.bytes.extend_from_slice(bytes),
+            Body::Fields(fields) => fields.encode(&mut slice.bytes),
+        }
+        slice.events.push(Event {
+            sub: change.revision.sub,
+            tombstone: change.tombstone,
+            kv: start..slice.bytes.len(),
+            previous: (self.with_previous && !change.is_creation()).then_some(change.previous),
+        });
+    }
+
+    /// The revision of an event's `prev_kv`.
+    fn locate(&self, event: &Event, slice: &Slice, history: &impl History) -> Option<Revision> {
+        match event.previous? {
+            Previous::At(revision) => Some(revision),
+            Previous::Searched => {
+                let key = KeyValueView::decode(&slice.bytes[event.kv.clone()])?.key;
+                history.revision_at(key, self.main - 1)
+            }
+        }
+    }
+
+    /// The encoded length of an event's `prev_kv`, without reading its value.
+    fn previous_length<H: History>(
+        &self,
+        event: &Event,
+        slice: &Slice,
+        source: &mut Source<'_, H>,
+    ) -> Result<Option<usize>, HistoryFailure> {
+        let Some(revision) = self.locate(event, slice, source.history) else {
+            return Ok(None);
+        };
+        if let Some(bytes) = source.view.window.event(revision) {
+            return Ok(Some(bytes.len()));
+        }
+        let id = RecordId::new(revision.main, revision.sub);
+        let of = |head: RecordHead<'_>| KeyValueView::of_head(&head).encoded_length_with(head.value_length);
+        let length = Near::default().head(&source.view.pages, source.history.cache(), id, of);
+        let length = length.map_err(|failure| with_damage(source.history, failure))?;
+        length.ok_or(HistoryFailure::Lost(revision)).map(Some)
+    }
+
+    /// An event's `prev_kv`, encoded.
+    fn previous<H: History>(
+        &self,
+        event: &Event,
+        slice: &Slice,
+        source: &mut Source<'_, H>,
+    ) -> Result<Option<Vec<u8>>, HistoryFailure> {
+        let Some(revision) = self.locate(event, slice, source.history) else {
+            return Ok(None);
+        };
+        if let Some(bytes) = source.view.window.event(revision) {
+            return Ok(Some(bytes.to_vec()));
+        }
+        let id = RecordId::new(revision.main, revision.sub);
+        let record = source.view.pages.record(source.history.cache(), id);
+        let record = record.map_err(|failure| with_damage(source.history, failure))?;
+        let record = record.ok_or(HistoryFailure::Lost(revision))?;
+        let fields = KeyValueView::of_event(&record.view());
+        let mut bytes = Vec::with_capacity(fields.encoded_length());
+        fields.encode(&mut bytes);
+        Ok(Some(bytes))
+    }
+
+    /// Asks for the page that event number `at` needs, and for those that `read` lacks for the next events.
+    fn prefetch<H: History, T>(
+        &self,
+        slice: &Slice,
+        at: usize,
+        needed: PageAddress,
+        source: &mut Source<'_, H>,
+        read: impl Fn(&Transfer, &Event, &Slice, &mut Source<'_, H>) -> Result<T, HistoryFailure>,
+    ) {
+        for event in slice.events[at + 1..].iter().take(source.bounds.missing_pages) {
+            if !source.bounds.may_load_more(source.missing) {
+                break;
+            }
+            if let Err(HistoryFailure::Read(ReadFailure::Missing(ahead))) = read(self, event, slice, source)
+                && ahead != needed
+                && !source.missing.contains(&ahead)
+            {
+                source.missing.push(ahead);
+            }
+        }
+        // Last, so that a small cache still has it at the next step.
+        source.missing.push(needed);
+    }
+}
+
+impl Phase {
+    fn measuring(from: u32) -> Phase {
+        Phase::Measuring(Measured {
+            end: from,
+            ..Measured::default()
+        })
+    }
+}
+
+impl<H> Source<'_, H> {
+    fn spend(&mut self, work: usize) {
+        *self.work = self.work.saturating_sub(work);
+    }
+}
