@@ -39,5 +39,6 @@ mod synced_writes;
 mod thread_limit;
 mod tls_exchange;
 mod tls_files;
+mod tls_handshakes;
 mod users;
 mod watches;
