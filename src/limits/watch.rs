@@ -12,9 +12,10 @@ pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// Encoded events, `prev_kv` included, above which a batch takes no further one. A revision that does not fit is
 /// oversized.
 pub const WATCH_OVERSIZED_BYTES: usize = 2 << 20;
-/// The same in events counted per watch, beyond a few for each watch of the group.
+/// The same in events counted per watch, beyond an allowance for each watch of the group.
 pub const WATCH_OVERSIZED_EVENTS: usize = 32_768;
-pub const WATCH_OVERSIZED_EVENTS_PER_WATCH: usize = 8;
+/// That allowance: a full transaction is still encoded once for any number of watches, at 28 bytes for each event.
+pub const WATCH_OVERSIZED_EVENTS_PER_WATCH: usize = 128;
 /// Records of an oversized revision that are read in one step.
 pub const WATCH_TRANSFER_RECORDS: usize = 256;
 /// Bytes from which a part of its message takes no further event.

@@ -37,6 +37,7 @@ pub(super) struct Bounds {
     pub revisions: usize,
     pub oversized_bytes: usize,
     pub oversized_events: usize,
+    pub oversized_events_per_watch: usize,
     pub transfer_records: usize,
     pub missing_pages: usize,
     pub work: usize,
@@ -52,6 +53,7 @@ impl Bounds {
         revisions: limits::WATCH_BATCH_REVISIONS,
         oversized_bytes: limits::WATCH_OVERSIZED_BYTES,
         oversized_events: limits::WATCH_OVERSIZED_EVENTS,
+        oversized_events_per_watch: limits::WATCH_OVERSIZED_EVENTS_PER_WATCH,
         transfer_records: limits::WATCH_TRANSFER_RECORDS,
         missing_pages: limits::WATCH_MISSING_PAGES,
         work: limits::WATCH_ADVANCE_WORK,
@@ -425,10 +427,10 @@ impl Batch {
             || self.bytes.len() + self.expected_bytes >= self.bounds.oversized_bytes
     }
 
-    /// Whether it takes no more events, not even to finish a revision. Many watches may have a few events each.
+    /// Whether it takes no more events, not even to finish a revision.
     fn is_overfull(&self, matches: usize, set: &WatchSet) -> bool {
-        let matches_max = (set.members().len() * limits::WATCH_OVERSIZED_EVENTS_PER_WATCH).min(matches);
-        matches - matches_max > self.bounds.oversized_events || self.bytes.len() > self.bounds.oversized_bytes
+        let beyond = matches.saturating_sub(set.members().len() * self.bounds.oversized_events_per_watch);
+        beyond > self.bounds.oversized_events || self.bytes.len() > self.bounds.oversized_bytes
     }
 
     /// Ends the batch in front of the main revision `next`, and drops what it has from there on.

@@ -324,6 +324,7 @@ fn small_hub(revision: i64) -> Hub {
         revisions: 5,
         oversized_bytes: usize::MAX,
         oversized_events: usize::MAX,
+        oversized_events_per_watch: 0,
         transfer_records: 3,
         missing_pages: 2,
         work: 11,
