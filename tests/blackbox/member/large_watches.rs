@@ -1,0 +1,222 @@
+//! Watches on large revisions, on long keys, and beside large responses on the same connection.
+
+use crate::large_writes::{assert_within_budget, delete_all, fill, key, start_small, value};
+use crate::support::grpc::{Channel, Stream};
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb as pb;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// HTTP/2's initial window: far less than the responses here.
+const WINDOW: u32 = 65_535;
+
+fn all_with_prev_kv() -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
+        key: "key/".into(),
+        range_end: etcd::prefix_end(b"key/").into(),
+        prev_kv: true,
+        ..Default::default()
+    }
+}
+
+async fn next(stream: &mut Stream) -> pb::WatchResponse {
+    let response = timeout(PATIENCE, stream.next()).await.expect("in time");
+    response.expect("no error").expect("a response")
+}
+
+async fn watch(channel: &Channel, request: pb::WatchCreateRequest) -> Stream {
+    let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a call");
+    stream.send(&etcd::create_watch(request)).expect("a request");
+    assert!(next(&mut stream).await.created);
+    stream
+}
+
+async fn delete(channel: &Channel) -> i64 {
+    let deleted = channel.call(etcd::DELETE_RANGE, &delete_all(false)).await;
+    let deleted: pb::DeleteRangeResponse = deleted.expect("a deletion");
+    deleted.header.expect("a header").revision
+}
+
+/// Receives the deletion of all keys. Returns the number of messages.
+async fn receive_deletion(stream: &mut Stream, keys: usize) -> usize {
+    let (mut number, mut messages) = (0, 0);
+    loop {
+        let response = next(stream).await;
+        messages += 1;
+        for event in response.events {
+            let previous = event.prev_kv.expect("prev_kv");
+            assert!(
+                event.r#type == 1 && event.kv.expect("a key").key == key(number),
+                "{number}"
+            );
+            assert!(
+                previous.key == key(number) && previous.value == value(number),
+                "{number}"
+            );
+            number += 1;
+        }
+        if !response.fragment {
+            assert_eq!(number, keys);
+            return messages;
+        }
+    }
+}
+
+#[test]
+fn deletion_larger_than_the_budget_reaches_prev_kv_watches() {
+    const KEYS: usize = 1000;
+    let server = start_small();
+    block_on(async {
+        let channel = fill(&server, KEYS).await;
+        let mut live = watch(&channel, all_with_prev_kv()).await;
+        let start_revision = delete(&channel).await;
+        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key(0), "")).await.expect("a put");
+        assert_eq!(receive_deletion(&mut live, KEYS).await, 1);
+        assert_eq!(next(&mut live).await.events.len(), 1);
+        live.send(&etcd::cancel_watch(0)).expect("a request");
+        assert!(next(&mut live).await.canceled);
+        let from_history = pb::WatchCreateRequest {
+            start_revision,
+            fragment: true,
+            filters: vec![pb::watch_create_request::FilterType::Noput as i32],
+            ..all_with_prev_kv()
+        };
+        assert!(receive_deletion(&mut watch(&channel, from_history).await, KEYS).await > 10);
+    });
+    assert_within_budget(&server);
+}
+
+#[test]
+fn deletion_of_many_watched_keys_stays_within_the_budget() {
+    const KEYS: usize = 1000;
+    let server = start_small();
+    block_on(async {
+        let channel = fill(&server, KEYS).await;
+        let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a call");
+        for number in 0..KEYS {
+            let request = pb::WatchCreateRequest {
+                key: key(number).into(),
+                prev_kv: true,
+                ..Default::default()
+            };
+            stream.send(&etcd::create_watch(request)).expect("a request");
+        }
+        for _ in 0..KEYS {
+            assert!(next(&mut stream).await.created);
+        }
+        delete(&channel).await;
+        let mut seen = std::collections::BTreeSet::new();
+        while seen.len() < KEYS {
+            let response = next(&mut stream).await;
+            let number = response.watch_id as usize;
+            assert!(response.events.len() == 1 && seen.insert(number));
+            assert!(response.events[0].prev_kv.as_ref().expect("prev_kv").value == value(number));
+        }
+    });
+    assert_within_budget(&server);
+}
+
+#[test]
+fn watches_on_long_keys_are_refused_beyond_their_share() {
+    let server = Server::start(Program::Ringd, &["--memory-budget=64MiB"]);
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a call");
+        let mut create = async |key: Vec<u8>| {
+            let request = pb::WatchCreateRequest {
+                key: key.into(),
+                ..Default::default()
+            };
+            stream.send(&etcd::create_watch(request)).expect("a request");
+            next(&mut stream).await
+        };
+        assert!(!create(value(0)).await.canceled);
+        for number in 0..1000 {
+            create(value(number)).await;
+        }
+        let refused = create(value(0)).await;
+        assert!(
+            refused.canceled && refused.cancel_reason.contains("--memory-budget"),
+            "{refused:?}"
+        );
+        assert!(!create(b"short".to_vec()).await.canceled);
+    });
+    assert_within_budget(&server);
+}
+
+#[test]
+fn puts_succeed_on_a_connection_that_receives_a_large_revision() {
+    const KEYS: usize = 200;
+    let server = Server::subject_of_fixed_size("256MiB", &["--unsafe-no-fsync"]);
+    block_on(async {
+        fill(&server, KEYS).await;
+        let channel = Channel::connect_with_windows(&server.address(), WINDOW, 16 * WINDOW).await;
+        let channel = channel.expect("a connection");
+        let mut stream = watch(&channel, all_with_prev_kv()).await;
+        delete(&channel).await;
+        stream.next_piece().await.expect("the revision has begun");
+        for _ in 0..20 {
+            let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+        }
+    });
+}
+
+#[test]
+fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() {
+    let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--unsafe-no-fsync"]);
+    block_on(async {
+        let channel = fill(&server, 200).await;
+        let slow = Channel::connect_with_windows(&server.address(), WINDOW, WINDOW).await;
+        let mut stream = watch(&slow.expect("a connection"), all_with_prev_kv()).await;
+        let revision = delete(&channel).await;
+        stream.next_piece().await.expect("the revision has begun");
+        let compaction = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
+        let began = std::time::Instant::now();
+        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        assert!(
+            began.elapsed() >= ringd::limits::COMPACTION_PATIENCE,
+            "no time to finish the message"
+        );
+        // The message cannot be finished, and must not look finished.
+        let end = async {
+            loop {
+                match stream.next_piece().await {
+                    Ok(piece) => assert!(piece.is_some(), "the stream ended with OK"),
+                    Err(status) => return status,
+                }
+            }
+        };
+        timeout(PATIENCE, end).await.expect("the stream is reset");
+    });
+}
+
+/// A notification that was dropped would come only with the next tick, and be of the revision of that time.
+#[test]
+fn progress_notification_is_not_dropped_while_the_connection_is_full() {
+    const INTERVAL: Duration = Duration::from_secs(2);
+    let server = Server::subject(&["--unsafe-no-fsync", "--watch-progress-notify-interval=2s"]);
+    block_on(async {
+        let other = fill(&server, 50).await;
+        let channel = Channel::connect_with_windows(&server.address(), WINDOW, WINDOW).await;
+        let channel = channel.expect("a connection");
+        let request = pb::WatchCreateRequest {
+            key: "quiet".into(),
+            progress_notify: true,
+            ..Default::default()
+        };
+        let mut stream = watch(&channel, request).await;
+        let revision = next(&mut stream).await.header.expect("a header").revision;
+        let mut range = channel.stream(etcd::RANGE, &[]).await.expect("a call");
+        range.send(&etcd::get_prefix("key/")).expect("a request");
+        range.finish_sending().expect("a request");
+        tokio::time::sleep(INTERVAL * 3 / 2).await;
+        let _: pb::PutResponse = other.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+        while range.next_piece().await.expect("a range").is_some() {}
+        assert_eq!(next(&mut stream).await.header.expect("a header").revision, revision);
+    });
+}
