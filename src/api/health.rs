@@ -23,6 +23,8 @@ pub(super) enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    /// ringd's own: listed only when it fails and not counted, so a healthy member's output stays etcd's.
+    ApplyProgress,
 }
 
 impl Kind {
@@ -34,7 +36,7 @@ impl Kind {
         }
     }
 
-    /// What it consists of.
+    /// etcd's checks of this kind.
     pub fn checks(self) -> &'static [Check] {
         match self {
             Kind::Live => &[Check::SerializableRead],
@@ -47,6 +49,12 @@ impl Kind {
         }
     }
 
+    /// etcd's checks and ringd's own.
+    pub fn all_checks(self) -> impl Iterator<Item = Check> {
+        let own = (self == Kind::Ready).then_some(Check::ApplyProgress);
+        self.checks().iter().copied().chain(own)
+    }
+
     /// What a path names: all checks of a kind, or one.
     pub fn of_path(path: &str) -> Option<(Kind, Option<Check>)> {
         for kind in [Kind::Live, Kind::Ready] {
@@ -57,8 +65,8 @@ impl Kind {
                 return Some((kind, None));
             }
             let name = rest.strip_prefix('/')?;
-            let check = kind.checks().iter().find(|check| check.name() == name)?;
-            return Some((kind, Some(*check)));
+            let check = kind.all_checks().find(|check| check.name() == name)?;
+            return Some((kind, Some(check)));
         }
         None
     }
@@ -83,6 +91,7 @@ impl Check {
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
+            Check::ApplyProgress => "apply_progress",
         }
     }
 
@@ -116,6 +125,7 @@ impl Check {
             {
                 Err("not supported for learner".to_string())
             }
+            Check::ApplyProgress => status.stall.clone().map_or(Ok(()), Err),
             _ => Ok(()),
         }
     }
@@ -160,6 +170,7 @@ pub(super) fn checked(
     for (check, result) in results {
         let name = check.name();
         match result {
+            Ok(()) if *check == Check::ApplyProgress => {}
             Ok(()) => reason.push_str(&format!("[+]{name} ok\n")),
             Err(failure) => reason.push_str(&format!("[-]{name} failed: {failure}\n")),
         }

@@ -221,7 +221,7 @@ fn check(
         _ => (*check, check.run(own, status)),
     });
     let results: Vec<_> = results.collect();
-    for (check, result) in &results {
+    for (check, result) in results.iter().filter(|(check, _)| kind.checks().contains(check)) {
         let metrics = core.metrics();
         metrics.count_check(health::check_number(kind, *check), result.is_ok());
         metrics.ranges.add(if check.reads() { HEALTH_RANGES } else { 0 });
@@ -273,7 +273,7 @@ fn route(offer: Offer, has_gateway: bool, request: &http1::Request) -> Route {
         _ => match Kind::of_path(&path) {
             Some((kind, None)) => {
                 let excluded = query.all("exclude");
-                let checks = kind.checks().iter().copied();
+                let checks = kind.all_checks();
                 let checks = checks.filter(|check| !excluded.iter().any(|name| name == check.name()));
                 let verbose = query.has("verbose");
                 Page::Checks {

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Writes that wait this long while apply makes no progress fail `/readyz`.
+pub const APPLY_STALL: Duration = Duration::from_secs(60);
+
 // Writes: `api::core::writes`.
 
 /// Writes of all serve cores that may be under way, above which connections with more than a few of them are not read

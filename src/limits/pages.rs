@@ -79,6 +79,12 @@ pub const THIN_GIVE_BACK_BYTES: usize = 16 << 20;
 pub const DELETE_PAGES: u32 = 4096;
 /// Pages kept free for the checkpoint and the compaction that run when the disk is full, unless options say otherwise.
 pub const RESERVE_PAGES: u32 = 2048;
+/// The most of the reserve that is for unstored writes.
+pub const RESERVE_WRITES_BYTES_MAX: u64 = 80 << 20;
+/// The most that is added to it for the tombstones of live keys, since deletions are accepted on a full disk.
+pub const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
+/// A key takes at least this much more in the index than its tombstone does in a leaf.
+pub const INDEX_OVER_TOMBSTONE_BYTES: usize = 48;
 /// Free pages beyond the reserve that are allocated ahead, so that a small checkpoint needs no growth.
 pub const HEADROOM_PAGES: u32 = 256;
 /// Pages moved towards the file's start by one checkpoint.
@@ -101,6 +107,9 @@ pub const BOOT_READ_BYTES: usize = 1 << 20;
 pub const BOOT_READS: usize = 64;
 /// The same when a member goes on with a state that it was sent. Its cluster works meanwhile, perhaps on the same disk.
 pub const BOOT_READS_BESIDE_OTHERS: usize = 2;
+/// Turns without any work after which startup sleeps between turns, and for how long: it is waiting for a retry timer.
+pub const BOOT_IDLE_TURNS: u32 = 16;
+pub const BOOT_IDLE_SLEEP: Duration = Duration::from_millis(10);
 /// Pages not wanted that a read at boot may carry along to join two that are.
 pub const BOOT_GAP_PAGES: u32 = 4;
 

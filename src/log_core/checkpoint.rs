@@ -5,6 +5,7 @@
 //! the log is released. A checkpoint that finds no room is given up and tried again; nothing is lost by that.
 
 use super::conf_state;
+use super::cut::Deletions;
 use super::fatal::Fatal;
 use super::memory::Memory;
 use super::options::Options;
@@ -15,20 +16,16 @@ use crate::consensus::node::Node;
 use crate::consensus::position::Position;
 use crate::consensus::replica::Replica;
 use crate::io::disk::{Completion, Disk};
+use crate::limits::pages::{INDEX_OVER_TOMBSTONE_BYTES, RESERVE_TOMBSTONES_BYTES_MAX};
 use crate::limits::{
     CHECKPOINT_FRUITLESS_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_QUOTA_PAUSE,
     CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX,
     PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
 };
-use crate::mvcc::revision::Revision;
-use crate::mvcc::window::WindowView;
-use crate::pages::{
-    self, Aborted, Commit, Cut, NewRecord, PageStore, Progress, RecordId, Root, StateFields, StoreFailure,
-};
+use crate::pages::{Aborted, Commit, PageStore, Progress, Root, StoreFailure};
 use crate::state::{Changes, State};
 use crate::wal::Ticket;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// What the member is short of.
@@ -75,6 +72,8 @@ pub struct Committed {
 struct Pending {
     changes: Changes,
     membership: Bytes,
+    /// What deleting all keys would add to the page file.
+    tombstone_bytes: usize,
     /// The commit index of the cut is durable with this ticket.
     ticket: Ticket,
 }
@@ -99,12 +98,7 @@ pub struct Checkpoints {
     shortens: bool,
     pending: Option<Pending>,
     running: Option<Position>,
-    /// Deletions that an earlier checkpoint had no time for, or did not make because it was given up.
-    remaining: Vec<RecordId>,
-    /// What the running checkpoint deletes, for one that comes after it if it is given up.
-    deleting: Vec<RecordId>,
-    /// What the running checkpoint writes although it was removed already: for the next one to delete.
-    outdated: Vec<RecordId>,
+    deletions: Deletions,
     /// A cut whose checkpoint was given up: it is part of the next one.
     given_up: Option<Changes>,
     last_at: Duration,
@@ -113,9 +107,16 @@ pub struct Checkpoints {
     retry_at: Duration,
     /// Checkpoints given up since the last that was not.
     failures: u32,
+    /// Why the last of those aborted, and whether it lacked space.
+    last_failure: Option<String>,
+    is_out_of_space: bool,
+    /// Whether apply continues past the limit for unstored changes.
+    may_overrun: bool,
+    /// Whether startup is still replaying the WAL.
+    pub(super) is_replaying: bool,
     /// What there was of the file and to be deleted when the last checkpoint began.
     extent: u64,
-    /// Checkpoints for want of room by the quota after which there was no less of that.
+    /// Consecutive checkpoints that were made to free space and freed none.
     fruitless: u32,
     /// A reader that keeps more than this of the file from reuse is ended, in bytes.
     pub(super) pin_bytes_max: u64,
@@ -126,7 +127,7 @@ impl Checkpoints {
     pub fn new(store: PageStore, options: &Options) -> Checkpoints {
         Checkpoints {
             store,
-            retention: Retention::new(options.catchup_entries),
+            retention: Retention::new(options.catchup_entries, options.memory.catchup_max()),
             memory: options.memory,
             dirty_bytes: 0,
             cut_bytes: 0,
@@ -137,14 +138,16 @@ impl Checkpoints {
             shortens: false,
             pending: None,
             running: None,
-            remaining: Vec::new(),
-            deleting: Vec::new(),
-            outdated: Vec::new(),
+            deletions: Deletions::default(),
             given_up: None,
             last_at: Duration::ZERO,
             committing_since: None,
             retry_at: Duration::ZERO,
             failures: 0,
+            last_failure: None,
+            is_out_of_space: false,
+            may_overrun: false,
+            is_replaying: false,
             extent: 0,
             fruitless: 0,
             pin_bytes_max: PIN_BYTES_MAX,
@@ -178,7 +181,39 @@ impl Checkpoints {
 
     /// Whether apply must wait for a checkpoint to take what it has made (rule 19).
     pub fn is_saturated(&self) -> bool {
+        self.is_over_limit() && !self.may_overrun
+    }
+
+    /// Whether unstored changes exceed their share of the memory budget.
+    pub fn is_over_limit(&self) -> bool {
         self.unstored_bytes() > self.memory.unstored_max
+    }
+
+    /// Whether the last checkpoint aborted for lack of space.
+    pub fn is_out_of_space(&self) -> bool {
+        self.is_out_of_space
+    }
+
+    /// Why the last checkpoint aborted, if it did.
+    pub fn last_failure(&self) -> Option<&str> {
+        self.last_failure.as_deref()
+    }
+
+    /// Decides whether apply waits for a checkpoint that fails. On a full disk it doesn't, or it would never reach the
+    /// deletion and the compaction that free space; nor at startup, which would never finish. Admission bounds a
+    /// single voter's log. Any other member applies a bounded amount, since the rest of its cluster may keep writing.
+    pub fn update_overrun(&mut self, node: &Node) {
+        let is_bounded = || {
+            let applied = node.entry_bytes() - node.unapplied_bytes();
+            node.is_sole_voter() || applied <= self.memory.full_disk_admission_max() + 2 * self.memory.pending_max
+        };
+        self.may_overrun = self.failures > 0 && (self.is_replaying || self.is_out_of_space && is_bounded());
+    }
+
+    /// Drops stored records from the window while unstored ones exceed their share, as after a mass deletion.
+    pub fn trim_window(&self, state: &mut State) {
+        let bytes_max = self.memory.window + self.memory.unstored_max as usize;
+        state.window_mut().trim(self.store.root().fields().revision, bytes_max);
     }
 
     /// Notes that entries wait for that.
@@ -233,7 +268,7 @@ impl Checkpoints {
         }
         match pressure {
             _ if !self.asked.is_empty() => return true,
-            Pressure::Disk if now >= self.last_at + CHECKPOINT_SPACE_RETRY => return true,
+            Pressure::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => return true,
             Pressure::Quota
                 if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
             {
@@ -244,19 +279,18 @@ impl Checkpoints {
         let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
         (!self.holds(state) || self.has_removed(state))
             && (self.dirty_bytes >= due_bytes
-                || self.remaining.len() >= CHECKPOINT_REMOVED_MAX
+                || self.deletions.queued() >= CHECKPOINT_REMOVED_MAX
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
     }
 
     /// Whether there will soon be more room by the quota, without anybody's doing.
     pub fn is_making_room(&self, state: &State) -> bool {
         let is_pending = |pending: &Pending| !pending.changes.removed.is_empty();
-        let is_removing = self.pending.as_ref().is_some_and(is_pending) || !self.deleting.is_empty();
-        self.fruitless < CHECKPOINT_FRUITLESS_MAX
-            && (is_removing || !self.outdated.is_empty() || self.has_garbage(state, 0))
+        let is_removing = self.pending.as_ref().is_some_and(is_pending) || self.deletions.is_in_flight();
+        self.fruitless < CHECKPOINT_FRUITLESS_MAX && (is_removing || self.has_garbage(state, 0))
     }
 
-    /// Time between checkpoints for want of room by the quota: longer and longer while they don't help, as when readers
+    /// Time between checkpoints that are made to free space: longer and longer while they don't help, as when readers
     /// hold what could go.
     fn quota_pause(&self) -> Duration {
         (CHECKPOINT_QUOTA_PAUSE * (1 << self.fruitless.min(16))).min(CHECKPOINT_INTERVAL)
@@ -264,7 +298,7 @@ impl Checkpoints {
 
     /// Whether records that a compaction removed are stored still.
     pub fn has_removed(&self, state: &State) -> bool {
-        !self.remaining.is_empty() || state.has_removed()
+        self.deletions.queued() > 0 || state.has_removed()
     }
 
     /// Whether a good part of what the quota counts may be of no use: records that compaction removed, pages that were
@@ -308,9 +342,11 @@ impl Checkpoints {
             changes.removed = earlier.removed;
             changes.removed.sort_unstable();
         }
+        let index = state.keys();
         self.pending = Some(Pending {
             changes,
             membership,
+            tombstone_bytes: index.bytes().saturating_sub(index.keys() * INDEX_OVER_TOMBSTONE_BYTES),
             ticket,
         });
     }
@@ -354,53 +390,22 @@ impl Checkpoints {
 
     fn begin(&mut self, pending: Pending, now: Duration, pressure: Pressure) {
         self.note_extent(pressure);
-        let Pending {
-            changes, membership, ..
-        } = pending;
-        let fields = StateFields {
-            revision: changes.revision,
-            compact_revision: changes.compact_revision,
-            applied_index: changes.applied_index,
-            term: changes.applied_term,
-            membership,
-        };
-        let stored_main = self.store.root().fields().revision;
-        let mut deletes = std::mem::take(&mut self.remaining);
-        let removed = changes.removed.iter().map(|(revision, _)| *revision);
-        // A record that is not stored yet is stored all the same, and deleted by the next checkpoint: deletions go by
-        // revision and this one may not make them all, and of a key whose tombstone is missing an older record, not yet
-        // deleted, would live again at the next start.
-        let (stored, outdated): (Vec<Revision>, Vec<Revision>) =
-            removed.partition(|revision| revision.main <= stored_main);
-        self.outdated = outdated.into_iter().map(record_id).collect();
-        deletes.extend(stored.into_iter().map(record_id));
-        deletes.sort_unstable();
-        deletes.dedup();
-        self.deleting.clone_from(&deletes);
-        let mut trees: BTreeMap<pages::TreeId, pages::TreeUpdates> = BTreeMap::new();
-        for update in &changes.updates {
-            let value = update.value.clone().map(Bytes::from);
-            trees.entry(update.tree).or_default().insert(update.key.clone(), value);
-        }
+        let (changes, stored_main) = (pending.changes, self.store.root().fields().revision);
+        // Either way may be the one that fits, so they take turns.
+        let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
+        let mut cut = self
+            .deletions
+            .cut(&changes, pending.membership, stored_main, omit_tombstones);
+        cut.urgent = pressure == Pressure::Disk;
+        cut.shortens = std::mem::take(&mut self.shortens);
+        cut.now_ms = now.as_millis() as u64;
         self.running = Some(Position {
             index: changes.applied_index,
             term: changes.applied_term,
         });
-        let records = new_records(changes.window.clone(), stored_main, changes.revision);
-        self.given_up = Some(Changes {
-            window: changes.window.clone(),
-            ..changes
-        });
-        let now_ms = now.as_millis() as u64;
-        let cut = Cut {
-            records: Box::new(records),
-            deletes,
-            trees,
-            fields,
-            urgent: pressure == Pressure::Disk,
-            shortens: std::mem::take(&mut self.shortens),
-            now_ms,
-        };
+        self.given_up = Some(changes);
+        self.store
+            .set_extra_reserve(pending.tombstone_bytes.min(RESERVE_TOMBSTONES_BYTES_MAX));
         if let Err(error) = self.store.begin(cut) {
             unreachable!("the state makes only cuts that the format holds: {error}");
         }
@@ -409,9 +414,9 @@ impl Checkpoints {
     /// Notes whether the checkpoint before this one helped: whether the file, what of it is in use, or what is to be
     /// deleted is less than before.
     fn note_extent(&mut self, pressure: Pressure) {
-        let extent = self.store.size() + self.store.size_in_use() + self.remaining.len() as u64;
+        let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
         self.fruitless = match pressure {
-            Pressure::Quota if extent >= self.extent => self.fruitless + 1,
+            Pressure::Quota | Pressure::Disk if extent >= self.extent => self.fruitless.saturating_add(1),
             _ => 0,
         };
         self.extent = extent;
@@ -422,11 +427,9 @@ impl Checkpoints {
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
         self.cut_bytes = 0;
         self.given_up = None;
-        self.remaining = commit.remaining_deletes;
-        self.remaining.append(&mut self.outdated);
-        self.deleting = Vec::new();
+        self.deletions.committed(commit.remaining_deletes);
         self.last_at = now;
-        self.failures = 0;
+        (self.failures, self.last_failure, self.is_out_of_space) = (0, None, false);
         self.expire_pins(now);
         let position = self.running.take().expect("a checkpoint was running");
         Event::Committed(Committed {
@@ -501,10 +504,11 @@ impl Checkpoints {
         self.dirty_bytes += std::mem::take(&mut self.cut_bytes);
         self.running = None;
         self.asked.append(&mut self.answering);
-        self.remaining = std::mem::take(&mut self.deleting);
-        self.outdated = Vec::new();
+        self.deletions.aborted();
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));
         self.failures += 1;
+        self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
+        self.is_out_of_space = matches!(reason, Aborted::DiskFull(_) | Aborted::Limit { .. });
         // What readers hold may be what is missing.
         self.expire_pins(now);
         match reason {
@@ -525,28 +529,4 @@ pub(super) fn log_warnings(store: &mut PageStore) {
     for warning in store.take_warnings() {
         tracing::warn!("{warning}");
     }
-}
-
-fn record_id(revision: Revision) -> RecordId {
-    RecordId {
-        main: revision.main,
-        sub: revision.sub,
-    }
-}
-
-/// The records that the store lacks, of an immutable view.
-fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> {
-    let records = window.map_from(Revision::new(stored_main + 1, 0), |record, block| {
-        let fields = record.fields();
-        NewRecord {
-            id: record_id(record.revision),
-            tombstone: record.tombstone,
-            key: block.slice_ref(fields.key),
-            create_revision: fields.create_revision,
-            version: fields.version,
-            lease: fields.lease,
-            value: block.slice_ref(fields.value),
-        }
-    });
-    records.take_while(move |record| record.id.main <= through_main)
 }

@@ -6,7 +6,7 @@
 use super::fatal::Fatal;
 use super::log_lost::Doubt;
 use crate::consensus::node::Node;
-use crate::limits::{RAFT_REFUSAL_REPORT, RAFT_UNAPPLIED_BYTES_MAX};
+use crate::limits::RAFT_REFUSAL_REPORT;
 use crate::peers::transport::gate::{self, RaftState, Refusal};
 use crate::state::members::Members;
 use raft::StateRole;
@@ -21,6 +21,7 @@ pub(super) struct Incoming {
     report_at: Duration,
     /// What some of them say of this member's log.
     doubt: Doubt,
+    unapplied_max: usize,
 }
 
 /// What the gate looks at.
@@ -74,17 +75,19 @@ pub(super) fn admit(message: &Message, node: &Node, members: &Members) -> Result
 
 impl Incoming {
     /// Nothing was heard yet.
-    pub fn new(tick: Duration) -> Incoming {
+    pub fn new(tick: Duration, unapplied_max: usize) -> Incoming {
         Incoming {
             refused: 0,
             report_at: Duration::ZERO,
             doubt: Doubt::new(tick),
+            unapplied_max,
         }
     }
 
     /// Gives a message to raft, if the gate lets it pass.
     pub fn step(&mut self, message: Message, node: &mut Node, members: &Members, now: Duration) {
-        let is_behind = node.unapplied_bytes() > RAFT_UNAPPLIED_BYTES_MAX && !node.is_leader();
+        // Uncommitted entries alone are no reason: a new leader commits them only with a later entry of its own.
+        let is_behind = node.unapplied_bytes() > self.unapplied_max && node.has_committed() && !node.is_leader();
         if is_behind && !message.entries.is_empty() {
             // The leader hears nothing of it and tries again, as after a loss.
             return;

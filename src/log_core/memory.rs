@@ -1,9 +1,16 @@
 //! What the log core may take of the member's memory, and takes.
 
+use crate::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES, RESERVE_WRITES_BYTES_MAX};
 use crate::limits::{
-    CHECKPOINT_DIRTY_BYTES, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
+    CHECKPOINT_DIRTY_BYTES, CHECKPOINT_QUOTA_MARGIN, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
+    RAFT_CATCHUP_BYTES_MAX, RAFT_UNAPPLIED_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use crate::pages::CacheUse;
+
+/// The memory budget is divided into this many parts.
+pub const BUDGET_PARTS: u64 = 32;
+/// The parts for the index and leases.
+pub const INDEX_PARTS: u64 = 7;
 
 /// The log core's part of `--memory-budget`, in bytes. The default is the most of everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +28,51 @@ pub struct Memory {
     pub cache: usize,
     /// Index and leases, above which writes that add to them are refused as by the quota.
     pub index_max: usize,
+}
+
+impl Memory {
+    /// Bytes of entries kept in memory after a checkpoint for lagging followers.
+    pub fn catchup_max(&self) -> usize {
+        (self.unstored_max as usize / 3).min(RAFT_CATCHUP_BYTES_MAX)
+    }
+
+    /// Bytes of unapplied entries above which a follower whose apply lags accepts no more.
+    pub fn unapplied_max(&self) -> usize {
+        (self.unstored_max as usize).min(RAFT_UNAPPLIED_BYTES_MAX)
+    }
+
+    /// Bytes of applied entries in memory above which, while checkpoints fail for lack of space, only compactions and
+    /// alarms are accepted.
+    pub fn full_disk_admission_max(&self) -> usize {
+        self.unstored_max as usize + self.catchup_max() + 2 * self.pending_max
+    }
+
+    /// Pages reserved for the writes that may be waiting for a checkpoint when the disk fills up. Padding can make them
+    /// up to twice as large in the page file.
+    pub fn reserve_pages(&self) -> u32 {
+        let bytes = (2 * (self.unstored_max + self.pending_max as u64)).min(RESERVE_WRITES_BYTES_MAX);
+        ((bytes / PAGE_BYTES as u64) as u32).max(RESERVE_PAGES)
+    }
+
+    /// Leaves in a batch when the index is rebuilt, so that all batches in flight fit the share of unstored changes,
+    /// which is unused at that time.
+    pub fn boot_leaves(&self, decoders: usize) -> usize {
+        (self.unstored_max as usize / (decoders + 3) / PAGE_BYTES).clamp(BOOT_LEAVES_MIN, BOOT_LEAVES)
+    }
+
+    /// The cause and the remedy, if an index of `index` bytes is why writes are refused.
+    pub fn index_overflow(&self, index: usize) -> Option<String> {
+        if index < self.index_max {
+            return None;
+        }
+        let with_margin = index as u64 * CHECKPOINT_QUOTA_MARGIN / (CHECKPOINT_QUOTA_MARGIN - 1);
+        let needed = (with_margin * BUDGET_PARTS / INDEX_PARTS).div_ceil(1 << 20);
+        Some(format!(
+            "the key index takes {index} bytes, but its share of --memory-budget is {}: puts and lease grants are \
+             refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact",
+            self.index_max
+        ))
+    }
 }
 
 impl Default for Memory {
@@ -43,6 +95,8 @@ pub struct MemoryUse {
     pub window: usize,
     /// Entries behind the page store.
     pub unstored: u64,
+    /// Payloads of the raft log in memory: unstored and unapplied entries, and those kept for lagging followers.
+    pub entries: usize,
     /// Proposals that are not applied yet.
     pub proposals: usize,
     /// Index and leases.
@@ -51,4 +105,11 @@ pub struct MemoryUse {
     pub cache: CacheUse,
     /// What each may take.
     pub limits: Memory,
+}
+
+impl MemoryUse {
+    /// Everything together. A leader counts its proposals twice, since they are entries too.
+    pub fn total(&self) -> usize {
+        self.window + self.entries + self.proposals + self.index + self.cache.bytes
+    }
 }

@@ -397,6 +397,8 @@ pub struct Status {
     pub compaction_age: Option<Duration>,
     /// Why writes are refused for want of room on a disk, while they are.
     pub shortage: Option<String>,
+    /// Why apply is stalled, if writes have waited for a minute without progress.
+    pub stall: Option<String>,
     /// What it takes of the memory budget.
     pub memory: MemoryUse,
     /// What was counted since the start.

@@ -11,7 +11,7 @@
 use crate::consensus::node::Node;
 use crate::consensus::replica::Replica;
 use crate::consensus::storage::Kept;
-use crate::limits::{RAFT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
+use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,14 +29,17 @@ pub(super) struct Retention {
     joining: BTreeMap<u64, Joining>,
     /// Entries that are kept anyway.
     entries: u64,
+    /// Bytes of them that stay in memory.
+    bytes_max: usize,
 }
 
 impl Retention {
     /// Keeps so many entries for members that lag a little.
-    pub fn new(entries: u64) -> Retention {
+    pub fn new(entries: u64, bytes_max: usize) -> Retention {
         Retention {
             joining: BTreeMap::new(),
             entries,
+            bytes_max,
         }
     }
 
@@ -82,7 +85,7 @@ impl Retention {
         let is_alone = replica.node_ref().is_alone();
         Kept {
             entries: if is_alone { 0 } else { self.entries },
-            bytes_max: RAFT_CATCHUP_BYTES_MAX,
+            bytes_max: self.bytes_max,
             on_disk_after: index
                 .saturating_sub(self.entries)
                 .min(cheaper)

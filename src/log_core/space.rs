@@ -2,12 +2,14 @@
 //! some.
 
 use super::checkpoint::{Checkpoints, Pressure};
+use super::memory::Memory;
 use super::options::Options;
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
-use crate::state::State;
+use crate::state::{State, depth};
 use crate::wal;
+use bytes::Bytes;
 use std::time::Duration;
 
 /// Whether there is room for a write.
@@ -24,8 +26,7 @@ pub(super) enum Room {
 /// What is known of the room that there is.
 pub(super) struct Space {
     quota_bytes: Option<u64>,
-    /// What index and leases may take in memory.
-    index_max: usize,
+    memory: Memory,
     /// How long an alarm that was proposed is waited for.
     alarm_timeout: Duration,
     /// Until when a NOSPACE alarm of this member that was proposed is waited for.
@@ -45,7 +46,7 @@ impl Space {
     pub fn new(options: &Options) -> Space {
         Space {
             quota_bytes: options.quota_bytes,
-            index_max: options.memory.index_max,
+            memory: options.memory,
             alarm_timeout: options.proposal_timeout(),
             alarm_proposed: None,
             was_used_up: false,
@@ -73,9 +74,9 @@ impl Space {
             if self.is_making_room(state, checkpoints) {
                 return Room::Refused;
             }
-            "the quota is used up; raising the NOSPACE alarm"
-        } else if index >= self.index_max {
-            "keys and leases take all that --memory-budget has for them; raising the NOSPACE alarm"
+            "the quota is used up".to_string()
+        } else if let Some(overflow) = self.memory.index_overflow(index) {
+            overflow
         } else {
             self.disarmed &= checkpoints.is_making_room(state);
             return Room::Enough;
@@ -86,8 +87,8 @@ impl Space {
             return Room::Refused;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
-        let (quota, index_max) = (self.quota_bytes, self.index_max);
-        tracing::warn!(quota, size, index, index_max, "{reason}");
+        let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
+        tracing::warn!(quota, size, index, index_max, "{reason}; raising the NOSPACE alarm");
         Room::UsedUp
     }
 
@@ -112,7 +113,7 @@ impl Space {
         let has_room = self
             .quota_bytes
             .is_none_or(|quota| size(state, checkpoints) < quota - quota / CHECKPOINT_QUOTA_MARGIN)
-            && index_bytes(state) < self.index_max - self.index_max / CHECKPOINT_QUOTA_MARGIN as usize;
+            && index_bytes(state) < self.memory.index_max - self.memory.index_max / CHECKPOINT_QUOTA_MARGIN as usize;
         if !has_room || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
             return None;
         }
@@ -205,6 +206,27 @@ pub(super) fn sizes(state: &State, checkpoints: &Checkpoints) -> (u64, u64) {
 /// What keys, their revisions and leases take in memory.
 pub(super) fn index_bytes(state: &State) -> usize {
     state.keys().bytes() + state.lessor().len() * LEASE_BYTES
+}
+
+/// Whether an entry is accepted however many others wait for space: operators need it to get out of a full disk.
+pub(super) fn is_remedy(payload: &Bytes) -> bool {
+    let mut request = InternalRaftRequest::default();
+    depth::decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())
+}
+
+/// Logs at startup what already refuses writes: stored alarms, and an index beyond its share of the memory budget.
+pub(super) fn log_obstacles(state: &State, memory: &Memory) {
+    for alarm in state.alarms().list(AlarmType::None as i32) {
+        let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);
+        tracing::warn!(
+            alarm = kind.as_str_name(),
+            from = format_args!("{:x}", alarm.member_id),
+            "alarm raised before this startup is still active; fix its cause, then run `etcdctl alarm disarm`"
+        );
+    }
+    if let Some(overflow) = memory.index_overflow(index_bytes(state)) {
+        tracing::warn!("{overflow}");
+    }
 }
 
 /// The request that raises an alarm for a member; 0 for nobody knows whom.

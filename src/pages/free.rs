@@ -50,7 +50,7 @@ pub(super) struct FreeSpace {
     pub file_pages: u32,
     /// Free pages that have no blocks, or may have none: writing there may need room on the disk.
     pub unbacked: RunSet,
-    /// Those of them whose blocks were given back to the file system.
+    /// Those of them that are known to have none.
     pub punched: RunSet,
     /// Pages that only an urgent checkpoint may use.
     pub reserve: u32,
@@ -84,6 +84,15 @@ impl FreeSpace {
     /// Free pages that surely have blocks.
     pub fn backed_pages(&self) -> u32 {
         self.available.pages() - self.unbacked.pages()
+    }
+
+    /// Free pages that a checkpoint can count on without growing the file.
+    pub fn usable_pages(&self) -> u32 {
+        if self.full {
+            self.backed_pages()
+        } else {
+            self.available.pages()
+        }
     }
 
     /// Takes free pages off the file's end.

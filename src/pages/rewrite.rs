@@ -69,8 +69,8 @@ struct Plan {
     moved: Option<ExtentRef>,
 }
 
-/// A leaf that is being merged with its changes. The merge needs one extent at a time, so it makes progress with a cache
-/// of any size.
+/// A leaf that is being merged with its changes. The merge needs one extent at a time, so it makes progress with a
+/// cache of any size.
 struct LeafMerge {
     block: Block,
     upper: Option<Vec<u8>>,

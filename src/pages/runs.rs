@@ -80,6 +80,19 @@ impl RunSet {
         length
     }
 
+    /// The highest run of pages below `end` that are in this set and not in `other`.
+    pub fn last_without(&self, other: &RunSet, mut end: u32) -> Option<Range<u32>> {
+        loop {
+            let (start, length) = self.run_before(end.checked_sub(1)?)?;
+            end = end.min(start + length);
+            match other.run_before(end - 1) {
+                Some((covered, length)) if covered + length >= end => end = covered,
+                Some((covered, length)) => return Some(start.max(covered + length)..end),
+                None => return Some(start..end),
+            }
+        }
+    }
+
     /// Adds pages that are not in the set.
     pub fn insert(&mut self, mut start: u32, mut length: u32) {
         assert!(
@@ -181,6 +194,23 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn last_without_finds_the_highest_run_of_the_difference(
+            pages in prop::collection::vec(0u8..4, 1..40),
+            end in 0u32..42,
+        ) {
+            let (mut set, mut other) = (RunSet::default(), RunSet::default());
+            for (page, bits) in (0..).zip(&pages) {
+                if bits & 1 != 0 { set.insert(page, 1); }
+                if bits & 2 != 0 { other.insert(page, 1); }
+            }
+            let is_wanted = |page: &u32| pages.get(*page as usize) == Some(&1);
+            let expected = (0..end).rfind(is_wanted).map(|last| {
+                (0..=last).rev().take_while(is_wanted).last().unwrap_or(last)..last + 1
+            });
+            prop_assert_eq!(set.last_without(&other, end), expected);
+        }
+
         #[test]
         fn behaves_as_a_set_of_pages(steps in prop::collection::vec((0u8..4, 0u32..120, 1u32..12), 1..60)) {
             let mut set = RunSet::default();

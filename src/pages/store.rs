@@ -3,6 +3,7 @@
 //! Owned by one thread. A checkpoint is begun with a [`Cut`] and then driven with [`PageStore::step`] and
 //! [`PageStore::completed`] (`checkpoint`); afterwards the store gives space back (`space`).
 
+mod blocking;
 pub(super) mod check;
 pub(super) mod checkpoint;
 pub(super) mod space;
@@ -116,6 +117,8 @@ pub struct PageStore {
     pub(super) dead: bool,
     pub(super) sizes: (u64, u64),
     pub(super) space_return_off: bool,
+    /// Whether the last checkpoint aborted.
+    pub(super) has_aborted: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -208,10 +211,8 @@ impl PageStore {
             dead: false,
             sizes: (0, 0),
             space_return_off: false,
-            warnings: note
-                .map(|note| format!("page file {}: {note}", path.display()))
-                .into_iter()
-                .collect(),
+            has_aborted: false,
+            warnings: Vec::from_iter(note.map(|note| format!("page file {}: {note}", path.display()))),
         };
         store.publish(0);
         store.note_sizes();
@@ -264,6 +265,13 @@ impl PageStore {
             false => space.available.pages().saturating_add(space.room()),
         };
         usable > space.reserve.saturating_add(CHUNK_PAGES)
+    }
+
+    /// Keeps `bytes` more in reserve than the options say, from the next checkpoint on. The store must be idle.
+    pub fn set_extra_reserve(&mut self, bytes: usize) {
+        assert!(self.is_idle(), "a running checkpoint owns the free space");
+        let pages = u32::try_from(bytes / PAGE_BYTES).unwrap_or(u32::MAX);
+        self.space.reserve = self.options.reserve_pages.saturating_add(pages);
     }
 
     /// Things worth logging since the last call, e.g. that the newer meta was a torn write.

@@ -5,7 +5,7 @@ use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, MEMORY_BUDGET_MIN, PAGE_CACHE_BYTES_MAX,
     PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
-use crate::log_core::memory::Memory;
+use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, Memory};
 use crate::reactor::cgroup;
 
 /// The shares of `--memory-budget`, in bytes. They add up to at most the budget, unless a share is raised to what the
@@ -43,8 +43,9 @@ impl Budget {
         beyond(config.memory_budget, memory_of_this_machine())
     }
 
-    fn shares(total: u64, max_request_bytes: usize, quota: Option<u64>) -> Budget {
-        let share = |parts: u64| usize::try_from(total / 32 * parts).unwrap_or(usize::MAX);
+    /// The shares of `total` bytes.
+    pub fn shares(total: u64, max_request_bytes: usize, quota: Option<u64>) -> Budget {
+        let share = |parts: u64| usize::try_from(total / BUDGET_PARTS * parts).unwrap_or(usize::MAX);
         let message = max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let unstored = (share(3) as u64).min(UNSTORED_BYTES_MAX);
         let log_core = Memory {
@@ -55,7 +56,7 @@ impl Budget {
             pending_max: share(1).max(message).min(PROPOSALS_PENDING_BYTES_MAX.max(message)),
             // Two of this size: one part.
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
-            index_max: share(7),
+            index_max: share(INDEX_PARTS),
         };
         let watch_keys = share(1) / 2;
         // Two and a half parts, and what the window and the changes can't use of their thirteen. Each core has a cache

@@ -61,7 +61,12 @@ fn paths_lead_where_they_do_in_etcd() {
         page("/readyz?verbose&exclude=linearizable_read&exclude=x"),
         checks(
             Kind::Ready,
-            &[Check::DataCorruption, Check::SerializableRead, Check::NonLearner],
+            &[
+                Check::DataCorruption,
+                Check::SerializableRead,
+                Check::NonLearner,
+                Check::ApplyProgress
+            ],
             true
         )
     );

@@ -28,6 +28,8 @@ pub(super) fn put(text: &mut Text, core: &ApiCore, status: Option<&Status>) {
     put_mailboxes(text, &activities.mailboxes);
     if let Some(status) = status {
         put_group_commits(text, status);
+        let help = "1 while writes have waited for a minute without apply making progress.";
+        text.single("ringd_apply_stalled", Gauge, help, f64::from(status.stall.is_some()));
     }
     let names = activities.serve.iter().map(|(name, _)| name.as_str());
     let cores: Vec<_> = names.zip(settings.metrics.cores()).collect();

@@ -14,10 +14,12 @@ use super::deciding_records::Loader;
 use super::fatal::Fatal;
 use super::member_attributes::MemberAttributes;
 use super::options::Options;
+use super::space;
 use crate::consensus::position::Position;
 use crate::consensus::replica::{Founder, Replica, ReplicaError, ReplicaOptions};
 use crate::io::damage::REMEDY;
 use crate::io::disk::{Disk, DiskError};
+use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
 use crate::mvcc::readers::Readers;
 use crate::pages::{self, PageStore, Root, StoreFailure};
 use crate::state::RestoreError;
@@ -73,6 +75,23 @@ impl Boot {
         self.replica.alone = false;
         self.founders.clear();
         self.pages.boot_reads = crate::limits::pages::BOOT_READS_BESIDE_OTHERS;
+    }
+}
+
+/// The time during startup, which blocks. Any function that returns the time is one.
+pub trait StartupClock {
+    /// The log core's time.
+    fn now(&self) -> Duration;
+
+    /// Blocks for this long.
+    fn sleep(&self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+}
+
+impl<F: Fn() -> Duration> StartupClock for F {
+    fn now(&self) -> Duration {
+        self()
     }
 }
 
@@ -140,7 +159,7 @@ pub enum BootError {
 
 /// Starts a log core. A sole voter leads when this returns, has applied an entry of its own term and has published
 /// itself; any other has applied what it knows to be committed, and does the rest as it goes on.
-pub fn start<D: Disk>(disk: &mut D, boot: Boot, now: impl Fn() -> Duration) -> Result<LogCore, BootError> {
+pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
     let store = open_pages(disk, &boot)?;
@@ -166,18 +185,20 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, now: impl Fn() -> Duration) -> R
             "cut the torn tail of the write-ahead log; nothing acknowledged was in it"
         );
     }
+    // On a full disk the WAL makes space for its next segment by removing those it no longer needs.
+    replica.wal().release_to(store.log_needed_after(), 0);
     let loader = Loader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
     let readers = boot.readers.clone();
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     let (began, restored) = (Instant::now(), core.state().applied_index());
-    settle(&mut core, disk, &now, |core| core.is_up_to_date())?;
+    settle(&mut core, disk, &clock, |core| core.is_up_to_date())?;
     core.introduce(MemberAttributes {
         name: boot.member.name.clone(),
         client_urls: boot.member.client_urls.clone(),
         cluster_version: boot.cluster_version.clone(),
     });
     if core.node().is_sole_voter() {
-        lead(&mut core, disk, &now)?;
+        lead(&mut core, disk, &clock)?;
     } else {
         core.begin_among_others(boot.ticks_ahead);
     }
@@ -187,8 +208,10 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, now: impl Fn() -> Duration) -> R
         to = core.state().applied_index(),
         leads = core.leads(),
         took = ?began.elapsed(),
+        peak_memory = core.startup_bytes(),
         "replayed the write-ahead log"
     );
+    space::log_obstacles(core.state(), &boot.options.memory);
     Ok(core)
 }
 
@@ -233,14 +256,14 @@ fn applied(root: &Root, path: &Path) -> Result<Applied, BootError> {
 }
 
 /// Wins the election of a sole voter, applies an entry of the new term and publishes the member.
-fn lead<D: Disk>(core: &mut LogCore, disk: &mut D, now: &impl Fn() -> Duration) -> Result<(), BootError> {
+fn lead<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl StartupClock) -> Result<(), BootError> {
     core.node()
         .campaign()
         .map_err(|error| BootError::Replica(error.into()))?;
-    settle(core, disk, now, |core| core.leads())?;
+    settle(core, disk, clock, |core| core.leads())?;
     let term = core.node().term();
-    settle(core, disk, now, |core| core.state().applied_term() == term)?;
-    settle(core, disk, now, |core| {
+    settle(core, disk, clock, |core| core.state().applied_term() == term)?;
+    settle(core, disk, clock, |core| {
         let last = core.last_index();
         core.is_published() && core.state().applied_index() == last && core.is_quiet()
     })?;
@@ -253,12 +276,13 @@ fn lead<D: Disk>(core: &mut LogCore, disk: &mut D, now: &impl Fn() -> Duration) 
 fn settle<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,
-    now: &impl Fn() -> Duration,
+    clock: &impl StartupClock,
     done: impl Fn(&mut LogCore) -> bool,
 ) -> Result<(), BootError> {
     let mut completions = Vec::new();
+    let mut idle_turns = 0;
     loop {
-        let busy = core.turn(disk, now())?;
+        let busy = core.startup_turn(disk, clock.now())?;
         if done(core) {
             return Ok(());
         }
@@ -266,6 +290,14 @@ fn settle<D: Disk>(
             disk.poll(&mut completions);
         } else {
             disk.wait(&mut completions);
+        }
+        idle_turns = if busy || !completions.is_empty() {
+            0
+        } else {
+            idle_turns + 1
+        };
+        if idle_turns > BOOT_IDLE_TURNS {
+            clock.sleep(BOOT_IDLE_SLEEP);
         }
         for completion in completions.drain(..) {
             core.completed(completion)?;

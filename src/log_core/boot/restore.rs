@@ -6,7 +6,7 @@
 
 use super::BootError;
 use crate::io::disk::Disk;
-use crate::limits::{LOG_CORE_CACHE_BYTES, RESTORE_KEY_BYTES, RESTORE_SLICE};
+use crate::limits::{RESTORE_KEY_BYTES, RESTORE_SLICE};
 use crate::mvcc::index::{self, RestoreBatch};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -62,7 +62,7 @@ fn restore_tree<D: Disk>(
         path: store.path().to_path_buf(),
         reason: failure.to_string(),
     };
-    let mut cache = PageCache::new(LOG_CORE_CACHE_BYTES);
+    let mut cache = PageCache::new(store.cache_use().capacity);
     let mut scan = TreeScan::new(tree, b"");
     loop {
         let mut failed = None;

@@ -22,6 +22,7 @@ impl LogCore {
         if !self.is_up_to_date() {
             self.answers.begin(now);
         }
+        self.checkpoints.update_overrun(self.replica.node_ref());
         let mut changed = false;
         let written = self.state.window().appended_bytes();
         for number in 0..APPLY_BATCH_ENTRIES {
@@ -58,6 +59,7 @@ impl LogCore {
         // A batch may end in the middle of an entry: then it is published, and answered, when that entry is done.
         if (changed || self.answers.has_outcomes()) && self.applier.is_idle() {
             self.replica.node().applied(self.state.applied_index());
+            self.checkpoints.trim_window(&mut self.state);
             self.publish();
             self.answers.give(&self.state, &mut self.replies, now);
         }

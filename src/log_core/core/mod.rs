@@ -35,6 +35,7 @@ use super::reads::Reads;
 use super::removal::Removal;
 use super::replies::{Replies, Waiter};
 use super::space::{self, Space};
+use super::stall::StallDetector;
 use super::standing::Standing;
 use super::views::Views;
 use crate::access::ROOT;
@@ -67,6 +68,9 @@ pub struct LogCore {
     checkpoints: Checkpoints,
     compaction: Compaction,
     space: Space,
+    stall: StallDetector,
+    /// The most accounted memory at any point of startup, in bytes.
+    startup_bytes: usize,
 
     // What serve cores see.
     views: Views,
@@ -102,6 +106,7 @@ impl LogCore {
         readers: Readers,
     ) -> LogCore {
         let member_id = replica.identity().member_id;
+        let startup_bytes = space::index_bytes(&state) + replica.recovery_bytes();
         state.accounts_mut().set_token_life(options.token_life);
         LogCore {
             clock: Clock::new(options.tick),
@@ -112,6 +117,8 @@ impl LogCore {
             checkpoints: Checkpoints::new(store, &options),
             compaction: Compaction::new(options.auto_compaction),
             space: Space::new(&options),
+            stall: StallDetector::default(),
+            startup_bytes,
             views: Views::new(readers),
             answers: Answers::default(),
             replies: Replies::default(),
@@ -122,7 +129,7 @@ impl LogCore {
             leases: Leases::default(),
             leadership: Leadership::new(&options, member_id),
             connected: Connected::default(),
-            incoming: Incoming::new(options.tick),
+            incoming: Incoming::new(options.tick, options.memory.unapplied_max()),
             outgoing: Outgoing::new(options.tick),
             introduction: Introduction::new(&options, member_id),
             installation: Installation::default(),
@@ -146,6 +153,15 @@ impl LogCore {
     /// Tells the transport who the others are.
     pub(super) fn tell_members(&mut self) {
         self.outgoing.tell_members(self.state.members(), self.member_id());
+    }
+
+    /// A turn during startup, where a checkpoint that fails does not hold up the replay of the WAL.
+    pub(super) fn startup_turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
+        self.checkpoints.is_replaying = true;
+        let busy = self.turn(disk, now);
+        self.checkpoints.is_replaying = false;
+        self.startup_bytes = self.startup_bytes.max(self.memory().total());
+        busy
     }
 
     /// Does what can be done now. True when there is more to do at once.
@@ -180,8 +196,11 @@ impl LogCore {
             self.give_up_forwarded(now);
             self.checkpoints.note_snapshots(self.replica.node_ref(), now);
             self.leadership.leave_if_stalled(&mut self.replica, now);
-            let is_full = self.space.are_pages_full() && self.checkpoints.is_saturated();
+            let is_full = self.space.are_pages_full() && self.checkpoints.is_over_limit();
             self.leadership.leave_if_full(is_full, self.replica.node(), now);
+            let is_applying = !self.is_up_to_date();
+            self.stall
+                .sample(is_applying, &self.state, &self.replica, &self.checkpoints, now);
         }
         while self.clock.ticks(now) {
             self.replica.node().tick();
@@ -281,7 +300,7 @@ impl LogCore {
                 let file = FileExtent {
                     size,
                     size_in_use,
-                    is_removing: self.checkpoints.has_removed(&self.state),
+                    is_removing: self.has_removed(),
                 };
                 for Waiter { core, token } in committed.waiters {
                     self.replies.send(core, Reply::Stored { token, file });
@@ -405,6 +424,16 @@ impl LogCore {
     /// The last entry of this member's log.
     pub fn last_index(&mut self) -> u64 {
         self.replica.node().last_index()
+    }
+
+    /// The most accounted memory at any point of startup, in bytes.
+    pub fn startup_bytes(&self) -> usize {
+        self.startup_bytes
+    }
+
+    /// Whether the page file still holds records that a compaction removed.
+    pub fn has_removed(&self) -> bool {
+        self.checkpoints.has_removed(&self.state)
     }
 
     /// How many proposals are under way.

@@ -78,7 +78,9 @@ impl LogCore {
             Some(Dropped::Stopping)
         } else if self.proposals.is_full(payload.len()) {
             Some(Dropped::TooManyRequests)
-        } else if quota_bytes > 0 && !self.has_room(quota_bytes, now) {
+        } else if quota_bytes > 0 && !self.has_room(quota_bytes, now)
+            || self.is_backlog_full() && !space::is_remedy(&payload)
+        {
             Some(Dropped::NoSpace)
         } else {
             None
@@ -87,6 +89,12 @@ impl LogCore {
             Some(reason) => self.replies.give_up(waiter, reason),
             None => self.proposals.add(waiter, id, payload, now),
         }
+    }
+
+    /// Whether the entries that can't be checkpointed on a full disk have used up their memory.
+    fn is_backlog_full(&self) -> bool {
+        self.checkpoints.is_out_of_space()
+            && self.replica.node_ref().entry_bytes() > self.checkpoints.memory().full_disk_admission_max()
     }
 
     /// Proposes a request of the member itself, for which nobody waits, through whoever leads.
@@ -221,17 +229,19 @@ impl LogCore {
             pending: self.pending(),
             compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
             shortage: self.space.shortage().cloned(),
+            stall: self.stall.cause().cloned(),
             memory: self.memory(),
             counters,
         }
     }
 
     /// What the shares of the memory budget hold that are the log core's.
-    fn memory(&self) -> MemoryUse {
+    pub fn memory(&self) -> MemoryUse {
         let store = self.checkpoints.store();
         MemoryUse {
             window: self.state.window().bytes(),
             unstored: self.checkpoints.unstored_bytes(),
+            entries: self.replica.node_ref().entry_bytes(),
             proposals: self.proposals.bytes(),
             index: space::index_bytes(&self.state),
             cache: store.cache_use() + self.loader.cache_use(),

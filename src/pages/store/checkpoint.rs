@@ -30,6 +30,8 @@ pub struct Cut {
     /// Records to be removed, ascending; one that is not there is passed over. They must stem from compactions at or
     /// below the cut's index. What is too much for one checkpoint comes back in the commit.
     pub deletes: Vec<RecordId>,
+    /// Whether all deletes must be made, however many pages that writes.
+    pub deletes_all: bool,
     /// Changes of the small trees.
     pub trees: BTreeMap<TreeId, TreeUpdates>,
     /// The state as of the cut.
@@ -49,6 +51,7 @@ impl Cut {
         Cut {
             records: Box::new(std::iter::empty()),
             deletes: Vec::new(),
+            deletes_all: false,
             trees: BTreeMap::new(),
             fields,
             urgent: false,
@@ -236,11 +239,18 @@ impl PageStore {
         assert!(self.is_idle(), "one checkpoint at a time");
         cut.check()?;
         let (live, cursor) = (self.live(), Cursor::default());
-        // An urgent one spends the reserve on what it is for.
-        let below = if cut.urgent {
+        // On a full disk, pages are moved only when nothing else needs the space.
+        let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
         } else {
             self.relocation_start(cut.shortens)
+        };
+        let delete_pages = match (cut.deletes_all, cut.urgent) {
+            (true, _) => u32::MAX,
+            (false, true) => (self.options.reserve_pages / 8)
+                .min(self.space.usable_pages() / 4)
+                .clamp(8, DELETE_PAGES),
+            (false, false) => DELETE_PAGES,
         };
         let journal = self.space.journal(cut.urgent, below);
         let mut out = Output::new(self.next_generation, std::mem::take(&mut self.space), journal);
@@ -248,11 +258,6 @@ impl PageStore {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
         }
         self.next_generation += 1;
-        let delete_pages = if cut.urgent {
-            DELETE_PAGES.min(self.options.reserve_pages / 8).max(8)
-        } else {
-            DELETE_PAGES
-        };
         let trees = self.root.inner.trees;
         let changes = Changes::records(cut.deletes, cut.records);
         self.activity = Activity::Checkpoint(Box::new(Checkpoint {
@@ -277,7 +282,7 @@ impl PageStore {
     /// From which page on pages are to be moved down, when much of what lies below the highest page in use is free. The
     /// reserve counts there like any other free page: it belongs behind what is in use. `shortens`: or when some is.
     fn relocation_start(&self, shortens: bool) -> Option<u32> {
-        if self.space_return_off || self.space.full {
+        if self.space_return_off {
             return None;
         }
         let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
@@ -288,7 +293,7 @@ impl PageStore {
             return None;
         }
         // What is moved takes room beyond the reserve until its old pages are free.
-        let spare = self.space.available.pages().saturating_sub(self.space.reserve);
+        let spare = self.space.usable_pages().saturating_sub(self.space.reserve);
         let (lowest_hole, _) = self.space.available.iter().next()?;
         // In a short file that is all there is behind the lowest hole.
         let start = (highest + 1)
@@ -520,6 +525,7 @@ impl PageStore {
             space.note_unbacked(start, length);
         }
         self.space = space;
+        self.has_aborted = true;
         self.note_sizes();
         self.begin_space_return(grown);
         Progress::Aborted(checkpoint.aborted.expect("called when aborted"))
@@ -541,6 +547,7 @@ impl PageStore {
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
         self.space = out.space;
+        self.has_aborted = false;
         self.space.pending.push(Batch {
             generation: out.generation,
             runs: out.freed,
@@ -557,44 +564,5 @@ impl PageStore {
             remaining_deletes,
             written_bytes,
         })
-    }
-
-    /// Finishes what follows a checkpoint, so that the next can begin. For boot, tests and tools.
-    pub fn settle(&mut self, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
-        assert!(
-            !matches!(self.activity, Activity::Checkpoint(_)),
-            "no checkpoint is running"
-        );
-        let mut completions = Vec::new();
-        while let Progress::Waiting | Progress::Busy = self.step(disk)? {
-            disk.wait(&mut completions);
-            for completion in completions.drain(..) {
-                self.completed(completion)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Runs a whole checkpoint with a disk on which nothing else is in flight. For boot, tests and tools.
-    pub fn run(&mut self, disk: &mut dyn Disk, cut: Cut) -> Result<Result<Commit, Aborted>, StoreFailure> {
-        if let Err(error) = self.begin(cut) {
-            panic!("a cut that the caller checked: {error}");
-        }
-        let mut answer = None;
-        let mut completions = Vec::new();
-        loop {
-            match self.step(disk)? {
-                Progress::Idle => return Ok(answer.expect("a checkpoint ends before the store is idle")),
-                Progress::Busy => {}
-                Progress::Committed(commit) => answer = Some(Ok(commit)),
-                Progress::Aborted(reason) => answer = Some(Err(reason)),
-                Progress::Waiting => {
-                    disk.wait(&mut completions);
-                    for completion in completions.drain(..) {
-                        self.completed(completion)?;
-                    }
-                }
-            }
-        }
     }
 }

@@ -29,6 +29,12 @@ enum Step {
         start: u32,
         length: u32,
     },
+    /// As `Back`, on a full disk, where it succeeds only for pages that have blocks already. Which pages have is not
+    /// stored, so this is how the reserve is found again after a restart.
+    Probe {
+        start: u32,
+        length: u32,
+    },
     /// The file grows by free pages.
     Allocate {
         pages: u32,
@@ -60,29 +66,68 @@ impl PageStore {
         });
     }
 
+    fn continue_space_return(&mut self, steps: VecDeque<Step>) {
+        self.activity = Activity::SpaceReturn(SpaceReturn {
+            reclaim: None,
+            steps,
+            running: None,
+        });
+    }
+
+    /// Pages with blocks that the reserve and the headroom lack.
+    fn missing_pages(&self) -> u32 {
+        (self.space.reserve + HEADROOM_PAGES).saturating_sub(self.space.backed_pages())
+    }
+
     fn plan(&mut self, steps: &mut VecDeque<Step>) {
+        if self.space.full {
+            return self.plan_on_full_disk(self.space.file_pages, steps);
+        }
+        if self.missing_pages() > HEADROOM_PAGES / 2 {
+            self.plan_allocation(steps);
+        } else {
+            self.plan_release(steps);
+        }
+    }
+
+    /// Probes the free pages below `end`, a piece at a time, until the reserve is complete. Then surplus space is
+    /// released, since the WAL may need it.
+    fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<Step>) {
+        if self.missing_pages() > 0
+            && let Some(pages) = self.space.unbacked.last_without(&self.space.punched, end)
+        {
+            let length = (pages.end - pages.start).min(PUNCH_MIN_PAGES);
+            let start = pages.end - length;
+            return steps.push_back(Step::Probe { start, length });
+        }
+        self.plan_release(steps);
+        self.plan_allocation(steps);
+    }
+
+    fn plan_allocation(&mut self, steps: &mut VecDeque<Step>) {
+        let (mut missing, before) = (self.missing_pages(), steps.len());
+        let space = &mut self.space;
+        for (start, length) in space.unbacked.iter().take(PUNCH_OPERATIONS) {
+            let length = length.min(missing);
+            if length > 0 {
+                steps.push_back(Step::Back { start, length });
+                missing -= length;
+            }
+        }
+        // When the disk was full, this also finds out whether it still is.
+        let pages = if steps.len() == before { missing.max(1) } else { missing };
+        let pages = pages.min(space.limit.saturating_sub(space.file_pages));
+        if pages > 0 {
+            steps.push_back(Step::Allocate { pages });
+        }
+        // At its limit, with blocks behind every page, the file does not depend on the disk's room.
+        space.full &= steps.len() > before;
+    }
+
+    fn plan_release(&mut self, steps: &mut VecDeque<Step>) {
         let space = &mut self.space;
         let wanted = space.reserve + HEADROOM_PAGES;
-        let mut missing = wanted.saturating_sub(space.backed_pages());
-        if missing > HEADROOM_PAGES / 2 || space.full {
-            for (start, length) in space.unbacked.iter().take(PUNCH_OPERATIONS) {
-                let length = length.min(missing);
-                if length > 0 {
-                    steps.push_back(Step::Back { start, length });
-                    missing -= length;
-                }
-            }
-            // When the disk was full, this also finds out whether it still is.
-            let pages = if steps.is_empty() { missing.max(1) } else { missing };
-            let pages = pages.min(space.limit.saturating_sub(space.file_pages));
-            if pages > 0 {
-                steps.push_back(Step::Allocate { pages });
-            }
-            // At its limit, with blocks behind every page, the file does not depend on the disk's room.
-            space.full &= !steps.is_empty();
-            return;
-        }
-        let spare = space.available.pages().saturating_sub(wanted);
+        let spare = space.usable_pages().saturating_sub(wanted);
         if let Some((start, length)) = space.available.last()
             && start + length == space.file_pages
             && length.min(spare) >= HEADROOM_PAGES / 2
@@ -96,20 +141,26 @@ impl PageStore {
         let mut backed = space.backed_pages().saturating_sub(wanted);
         let mut budget = PUNCH_PAGES;
         let before = steps.len();
-        for (start, length) in space.available.at_least(PUNCH_MIN_PAGES) {
-            if budget < PUNCH_MIN_PAGES || steps.len() - before == PUNCH_OPERATIONS {
-                break;
-            }
-            let pages = start..start + length.min(budget);
-            let with_blocks = length.min(budget) - space.unbacked.count_in(pages.clone());
-            let punched = space.punched.count_in(pages.clone());
-            if length.min(budget) - punched >= PUNCH_MIN_PAGES / 2 && with_blocks <= backed {
-                budget -= length.min(budget);
-                backed -= with_blocks;
-                steps.push_back(Step::Punch {
-                    start,
-                    length: pages.end - start,
-                });
+        for (first, run) in space.available.at_least(PUNCH_MIN_PAGES) {
+            let mut end = first + run;
+            while space.punched.count_in(first..end) < end - first
+                && let Some(pages) = space.available.last_without(&space.punched, end)
+            {
+                if budget < PUNCH_MIN_PAGES || steps.len() - before == PUNCH_OPERATIONS {
+                    return;
+                }
+                let start = pages.start;
+                let with_blocks = |length: u32| length - space.unbacked.count_in(start..start + length);
+                let mut length = (pages.end - start).min(budget);
+                if with_blocks(length) > backed {
+                    length = backed;
+                }
+                if length >= PUNCH_MIN_PAGES / 2 {
+                    budget -= length;
+                    backed -= with_blocks(length);
+                    steps.push_back(Step::Punch { start, length });
+                }
+                end = start;
             }
         }
     }
@@ -131,11 +182,7 @@ impl PageStore {
                 if !self.space_return_off {
                     self.plan(&mut steps);
                 }
-                self.activity = Activity::SpaceReturn(SpaceReturn {
-                    reclaim: None,
-                    steps,
-                    running: None,
-                });
+                self.continue_space_return(steps);
             }
             return Progress::Busy;
         }
@@ -151,7 +198,7 @@ impl PageStore {
                 file,
                 length: bytes(pages),
             },
-            Step::Back { start, length } => Operation::Allocate {
+            Step::Back { start, length } | Step::Probe { start, length } => Operation::Allocate {
                 file,
                 offset: bytes(start),
                 length: bytes(length),
@@ -187,6 +234,16 @@ impl PageStore {
                 self.space.punched.subtract(start..start + length);
                 self.space.full = false;
             }
+            (Step::Probe { start, length }, result) if result.as_ref().err().is_none_or(DiskError::is_no_space) => {
+                match result {
+                    Ok(_) => self.space.unbacked.subtract(start..start + length),
+                    Err(_) => self.space.punched.unite(start..start + length),
+                }
+                let mut steps = std::mem::take(&mut work.steps);
+                self.plan_on_full_disk(start, &mut steps);
+                self.continue_space_return(steps);
+            }
+            (Step::Probe { .. }, Ok(_)) => unreachable!("matched above"),
             (Step::Allocate { pages }, Ok(_)) => {
                 self.space.available.insert(self.space.file_pages, pages);
                 self.space.file_pages += pages;

@@ -66,11 +66,11 @@ impl Segment {
 
     /// The most memory that reading has taken so far, in bytes.
     pub fn peak_bytes(&self) -> usize {
-        self.bytes.capacity() + WAL_READ_BYTES
+        self.bytes.capacity() + self.buffer.as_ref().map_or(0, AlignedBuffer::capacity)
     }
 
-    /// The range of one read at `offset`. Short segments are read in several pieces too, so that the small ones of tests
-    /// and simulations exercise the window.
+    /// The range of one read at `offset`. Short segments are read in several pieces too, so that the small ones of
+    /// tests and simulations exercise the window.
     fn piece(&self, offset: u64) -> Range<u64> {
         let length = (self.length / 16).next_multiple_of(ALIGNMENT as u64);
         let length = length.clamp(ALIGNMENT as u64, WAL_READ_BYTES as u64);
@@ -134,8 +134,8 @@ impl Segment {
         Ok(())
     }
 
-    /// The repaired contents of `length` bytes at `offset`, both multiples of 4096: the file's bytes before `end`, where
-    /// the valid records end, and zeros from there on.
+    /// The repaired contents of `length` bytes at `offset`, both multiples of 4096: the file's bytes before `end`,
+    /// where the valid records end, and zeros from there on.
     pub fn repaired<D: Disk + ?Sized>(
         &self,
         disk: &mut D,

@@ -33,6 +33,7 @@ mod ringctl;
 mod settings;
 mod shutdown;
 mod slow_readers;
+mod small_budget;
 mod soak;
 mod spans;
 mod start_failures;

@@ -67,7 +67,10 @@ impl Chain {
             .with_protocol_versions(&[version])
             .expect("a version")
             .with_root_certificates(roots)
-            .with_client_auth_cert(chain.collect(), PrivatePkcs8KeyDer::from(self.key.serialize_der()).into());
+            .with_client_auth_cert(
+                chain.collect(),
+                PrivatePkcs8KeyDer::from(self.key.serialize_der()).into(),
+            );
         Arc::new(config.expect("a certificate and its key"))
     }
 }
@@ -78,7 +81,9 @@ struct Attempt(StreamOwned<ClientConnection, TcpStream>);
 impl Attempt {
     fn new(address: &str, client: &Arc<ClientConfig>) -> Attempt {
         let socket = TcpStream::connect(address).expect("a connection");
-        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("an option");
+        socket
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .expect("an option");
         let connection = ClientConnection::new(client.clone(), ServerName::try_from("localhost").expect("a name"));
         Attempt(StreamOwned::new(connection.expect("a TLS client"), socket))
     }
@@ -113,7 +118,10 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
     let authority = Authority::new("servers");
     let members = [0, 1, 2].map(|position| {
         let files = Files::of(&authority, &authority.certify("member"));
-        let server = Server::start(Program::Ringd, &words(&[files.for_clients(), files.for_peers()].concat()));
+        let server = Server::start(
+            Program::Ringd,
+            &words(&[files.for_clients(), files.for_peers()].concat()),
+        );
         (position, files, server)
     });
     let expiry = SystemTime::now() + Duration::from_secs(4);
@@ -137,7 +145,11 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
             }
         }
     }
-    sleep((expiry + Duration::from_secs(1)).duration_since(SystemTime::now()).unwrap_or_default());
+    sleep(
+        (expiry + Duration::from_secs(1))
+            .duration_since(SystemTime::now())
+            .unwrap_or_default(),
+    );
     for (case, address, client, delayed, rest) in sessions {
         assert_eq!(served(&address, &client).ok(), None, "{case}");
         assert_eq!(delayed.finish(&rest).ok(), None, "{case}, begun before the expiry");
@@ -147,7 +159,10 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
 #[test]
 fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
     let authority = Authority::new("authority");
-    let (files, revoked) = (Files::of(&authority, &authority.certify("member")), authority.certify("client"));
+    let (files, revoked) = (
+        Files::of(&authority, &authority.certify("member")),
+        authority.certify("client"),
+    );
     files.write("crl", authority.revoke([]).der());
     let mut flags = [files.for_clients(), files.for_peers()].concat();
     flags.extend(["client", "peer"].map(|side| format!("--{side}-crl-file={}", files.path("crl").display())));
@@ -180,12 +195,17 @@ fn common_name_in_any_string_type_is_a_user() {
     ];
     let chains = chains.map(|name| (Chain::new(name.clone(), [SystemTime::now() + HOUR; 3]), name));
     let files = Files::of(&authority, &authority.certify("member"));
-    files.write("ca.crt", chains.each_ref().map(|(chain, _)| chain.certificates[0].pem()).concat());
+    files.write(
+        "ca.crt",
+        chains.each_ref().map(|(chain, _)| chain.certificates[0].pem()).concat(),
+    );
     let server = Server::subject(&[&words(&files.for_clients())[..], &["--bcrypt-cost=4"]].concat());
     block_on(async {
         for (number, (chain, name)) in chains.iter().enumerate() {
             let client = chain.client(&authority, &TLS13);
-            let channel = Channel::connect_with_tls(&server.address(), &client).await.expect("a connection");
+            let channel = Channel::connect_with_tls(&server.address(), &client)
+                .await
+                .expect("a connection");
             if number == 0 {
                 users::enable(&channel).await;
             }
@@ -206,8 +226,14 @@ fn one_port_serves_http_and_https() {
     server.restart();
     let client = authority.client(Some(&authority.certify("client")));
     block_on(async {
-        for channel in [Channel::connect(&address).await, Channel::connect_with_tls(&address, &client).await] {
-            let put = channel.expect("a connection").call::<pb::PutResponse>(etcd::PUT, &etcd::put("a", "1")).await;
+        for channel in [
+            Channel::connect(&address).await,
+            Channel::connect_with_tls(&address, &client).await,
+        ] {
+            let put = channel
+                .expect("a connection")
+                .call::<pb::PutResponse>(etcd::PUT, &etcd::put("a", "1"))
+                .await;
             put.expect("a put");
         }
     });
@@ -215,7 +241,10 @@ fn one_port_serves_http_and_https() {
     assert_eq!(http::answer_to(&address, "GET", request).status, 200);
     // Each connection keeps the rules of its scheme: the whitelist without TLS, client certificates with it.
     assert_eq!(http::request(&address, "GET", "/version").status, 421);
-    assert_eq!(http::status_with_tls(&address, &client, "/version").expect("a response"), OK);
+    assert_eq!(
+        http::status_with_tls(&address, &client, "/version").expect("a response"),
+        OK
+    );
     assert!(served(&address, &authority.client(None)).is_err());
 }
 
@@ -223,7 +252,12 @@ fn one_port_serves_http_and_https() {
 fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_all() {
     let authority = Authority::new("authority");
     let files = Files::of(&authority, &authority.certify("member"));
-    let flags = [files.for_clients(), files.for_peers(), vec!["--peer-cert-allowed-cn=member".into()]].concat();
+    let flags = [
+        files.for_clients(),
+        files.for_peers(),
+        vec!["--peer-cert-allowed-cn=member".into()],
+    ]
+    .concat();
     let server = Server::start(Program::Ringd, &words(&flags));
     let (clients, peers) = (server.address(), server.peer_address());
     let intruder = authority.client(Some(&authority.certify("intruder")));
@@ -234,13 +268,22 @@ fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_al
         Attempt::new(&clients, &intruder).begin_hello();
         assert!(served(&peers, &intruder).is_err() && served(&clients, &stranger).is_err());
     }
-    let reasons = ["is not among the allowed ones", "certificate signed by unknown authority"];
+    let reasons = [
+        "is not among the allowed ones",
+        "certificate signed by unknown authority",
+    ];
     while !reasons.iter().all(|reason| server.log().contains(reason)) {
         assert!(began.elapsed() < Duration::from_secs(20), "{}", server.log());
         sleep(Duration::from_millis(20));
     }
     let log = server.log();
-    let lines: Vec<&str> = log.lines().filter(|line| line.contains("rejected connection")).collect();
+    let lines: Vec<&str> = log
+        .lines()
+        .filter(|line| line.contains("rejected connection"))
+        .collect();
     let windows = 1 + began.elapsed().as_secs() as usize / 10;
-    assert!(lines.len() <= reasons.len() * windows && log.contains("intruder"), "{lines:#?}");
+    assert!(
+        lines.len() <= reasons.len() * windows && log.contains("intruder"),
+        "{lines:#?}"
+    );
 }

@@ -1,6 +1,7 @@
 //! The log core on a disk in memory: proposals, restarts, checkpoints, compactions, leases.
 
 mod cluster;
+mod full_disk;
 mod leases;
 mod logged;
 mod memory;

@@ -28,7 +28,7 @@ fn small() -> Boot {
 }
 
 impl Bench<FaultyDisk> {
-    fn ask(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, Dropped> {
+    pub(super) fn ask(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, Dropped> {
         self.next_token += 1;
         let (asked, payload) = (self.next_token, request.encode_to_vec().into());
         let propose = Request::Propose {
@@ -96,13 +96,13 @@ impl Bench<FaultyDisk> {
         self.core.pages().root().generation() - before
     }
 
-    fn pass(&mut self, time: Duration) {
+    pub(super) fn pass(&mut self, time: Duration) {
         self.now += time;
         self.settle();
     }
 
     /// Lets time pass until a put is taken.
-    fn await_room(&mut self, key: usize) {
+    pub(super) fn await_room(&mut self, key: usize) {
         let until = self.now + SOON;
         while !self.try_put(key).is_ok_and(|outcome| outcome.answer.is_ok()) {
             let store = self.core.pages();
@@ -132,7 +132,7 @@ impl Bench<FaultyDisk> {
         assert!(matches!(outcome.answer, Ok(Answer::Delete(ref delete)) if delete.deleted == (to - from) as i64));
     }
 
-    fn compact(&mut self) -> Result<Outcome, Dropped> {
+    pub(super) fn compact(&mut self) -> Result<Outcome, Dropped> {
         let compaction = Some(CompactionRequest {
             revision: self.core.state().readable().revision,
             physical: false,

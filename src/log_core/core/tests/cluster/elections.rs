@@ -105,3 +105,27 @@ fn clocks_out_of_step_cost_no_election() {
         assert_eq!(cluster.up.get_mut(&next).unwrap().core.node().term(), term + 1);
     }
 }
+
+/// Entries of an earlier term commit only with one of the new leader's, which followers must accept however many
+/// uncommitted entries they hold.
+#[test]
+fn a_follower_over_its_unapplied_limit_accepts_the_entry_that_commits_its_log() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let leader = cluster.elect();
+    cluster.put(leader, "committed");
+    cluster.tick();
+    for bench in cluster.up.values_mut() {
+        bench.core.incoming = crate::log_core::incoming::Incoming::new(TICK, 1);
+    }
+    cluster.lost.push(MessageType::MsgAppendResponse);
+    cluster.begin_put(leader, "uncommitted");
+    cluster.settle();
+    cluster.stop(leader);
+    cluster.lost.clear();
+    cluster.wait("the entry is applied", |cluster| {
+        cluster
+            .up
+            .values()
+            .all(|bench| bench.revision_of("uncommitted").is_some())
+    });
+}

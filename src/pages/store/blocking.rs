@@ -1,0 +1,47 @@
+//! Drives the store to completion on a disk that nothing else uses: for startup, tests and tools.
+
+use crate::io::disk::Disk;
+use crate::pages::failure::{Aborted, StoreFailure};
+use crate::pages::store::checkpoint::{Commit, Cut, Progress};
+use crate::pages::store::{Activity, PageStore};
+
+impl PageStore {
+    /// Finishes what follows a checkpoint, so that the next can begin.
+    pub fn settle(&mut self, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
+        assert!(
+            !matches!(self.activity, Activity::Checkpoint(_)),
+            "no checkpoint is running"
+        );
+        let mut completions = Vec::new();
+        while let Progress::Waiting | Progress::Busy = self.step(disk)? {
+            disk.wait(&mut completions);
+            for completion in completions.drain(..) {
+                self.completed(completion)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a whole checkpoint with a disk on which nothing else is in flight.
+    pub fn run(&mut self, disk: &mut dyn Disk, cut: Cut) -> Result<Result<Commit, Aborted>, StoreFailure> {
+        if let Err(error) = self.begin(cut) {
+            panic!("a cut that the caller checked: {error}");
+        }
+        let mut answer = None;
+        let mut completions = Vec::new();
+        loop {
+            match self.step(disk)? {
+                Progress::Idle => return Ok(answer.expect("a checkpoint ends before the store is idle")),
+                Progress::Busy => {}
+                Progress::Committed(commit) => answer = Some(Ok(commit)),
+                Progress::Aborted(reason) => answer = Some(Err(reason)),
+                Progress::Waiting => {
+                    disk.wait(&mut completions);
+                    for completion in completions.drain(..) {
+                        self.completed(completion)?;
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Checkpoints, startup and the way out of a full disk with small memory budgets, and how a stall is reported.
+
+use crate::support::grpc::{Channel, Status};
+use crate::support::mount::Mount;
+use crate::support::pass_through::PassThrough;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd};
+use ringd::proto::etcdserverpb as pb;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+const TXN_OPERATIONS: usize = 128;
+/// Generous, for loaded machines.
+const EVENTUALLY: Duration = Duration::from_secs(120);
+
+async fn connect(server: &Server) -> Channel {
+    Channel::connect(&server.address()).await.expect("a connection")
+}
+
+/// Returns the revision.
+async fn put(channel: &Channel, key: &str, length: usize) -> Result<i64, Status> {
+    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, vec![7; length])).await?;
+    Ok(response.header.expect("a header").revision)
+}
+
+async fn put_all(channel: &Channel, keys: &[String], length: usize) -> Result<(), Status> {
+    for keys in keys.chunks(TXN_OPERATIONS) {
+        let put = |key| etcd::operation(pb::request_op::Request::RequestPut(etcd::put(key, vec![7; length])));
+        let txn = pb::TxnRequest {
+            success: keys.iter().map(put).collect(),
+            ..Default::default()
+        };
+        let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await?;
+    }
+    Ok(())
+}
+
+/// Compacts at the current revision, as `etcdctl compaction` does.
+async fn compact(channel: &Channel) {
+    let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("any")).await.expect("a read");
+    let compaction = pb::CompactionRequest {
+        revision: range.header.expect("a header").revision,
+        physical: false,
+    };
+    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+}
+
+async fn checkpoint(channel: &Channel) {
+    let defragmented = channel.call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}).await;
+    let _: pb::DefragmentResponse = defragmented.expect("a checkpoint");
+}
+
+async fn count(channel: &Channel, prefix: &str) -> i64 {
+    let request = pb::RangeRequest {
+        count_only: true,
+        ..etcd::get_prefix(prefix)
+    };
+    let range: pb::RangeResponse = channel.call(etcd::RANGE, &request).await.expect("a read");
+    range.count
+}
+
+fn eventually(what: &str, condition: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < EVENTUALLY, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+#[test]
+fn a_checkpoint_repacks_more_extents_than_its_cache_holds() {
+    let mut server = Server::subject_of_fixed_size("128MiB", &[]);
+    block_on(async {
+        let channel = connect(&server).await;
+        for key in (0..400).chain((0..400).step_by(2)) {
+            put(&channel, &format!("key/{key:03}"), 14_000).await.expect("a put");
+        }
+        checkpoint(&channel).await;
+        compact(&channel).await;
+        for key in 0..100 {
+            put(&channel, &format!("more/{key}"), 300_000).await.expect("a put");
+        }
+    });
+    assert!(server.stop().success());
+    server.restart();
+    block_on(async {
+        let channel = connect(&server).await;
+        let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("key/001")).await.expect("a read");
+        assert_eq!(range.kvs[0].value, vec![7; 14_000]);
+        assert_eq!(count(&channel, "key/").await + count(&channel, "more/").await, 500);
+    });
+}
+
+#[test]
+fn startup_takes_no_more_memory_than_serving_did() {
+    let mut server = Server::subject_of_fixed_size("64MiB", &[]);
+    block_on(async {
+        let channel = connect(&server).await;
+        for _ in 0..700 {
+            put(&channel, "key", 300_000).await.expect("a put");
+        }
+        compact(&channel).await;
+    });
+    let serving = server.usage().peak_resident_bytes;
+    assert!(server.stop().success());
+    server.restart();
+    let startup = server.usage().peak_resident_bytes;
+    assert!(startup <= serving, "startup took {startup} bytes, serving {serving}");
+}
+
+/// The deleted keys alternate with others in the history, and their tombstones exceed the share for unstored changes.
+/// All of it fits into one WAL segment, so no segment can be removed to make space.
+#[test]
+fn a_mass_deletion_and_a_compaction_get_a_restarted_member_out_of_a_full_disk() {
+    const DISK_BYTES: u64 = 512 << 20;
+    const KEYS: usize = 42_000;
+    let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };
+    let mut server = Server::start_in(&mount.path(), Program::Ringd, &["--memory-budget=160MiB"]);
+    let padding = "k".repeat(500);
+    let prefix = |number: usize| if number.is_multiple_of(10) { "kept" } else { "gone" };
+    let keys = (0..KEYS).map(|number| format!("{}/{number:06}/{padding}", prefix(number)));
+    block_on(async {
+        let channel = connect(&server).await;
+        put_all(&channel, &keys.collect::<Vec<_>>(), 700).await.expect("puts");
+        checkpoint(&channel).await;
+        let ballast = File::create(mount.path().join("ballast")).expect("a file");
+        let full = (0..DISK_BYTES >> 16).find_map(|at| ballast.write_all_at(&[1; 1 << 16], at << 16).err());
+        assert_eq!(full.and_then(|error| error.raw_os_error()), Some(libc::ENOSPC));
+        let delete = pb::DeleteRangeRequest {
+            range_end: etcd::prefix_end(b"gone/").into(),
+            ..etcd::delete("gone/")
+        };
+        let _: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &delete).await.expect("a deletion");
+        compact(&channel).await;
+    });
+    server.kill();
+    server.restart();
+    block_on(async {
+        let channel = connect(&server).await;
+        assert_eq!(count(&channel, "kept/").await, KEYS as i64 / 10);
+        assert_eq!(count(&channel, "gone/").await, 0);
+        // More than may wait for a checkpoint, so this needs the space that was freed.
+        let (began, mut written) = (Instant::now(), 0);
+        while written < 20 {
+            match put(&channel, &format!("new/{written}"), 1 << 20).await {
+                Ok(_) => written += 1,
+                Err(status) => {
+                    assert_eq!(status.message, NO_SPACE);
+                    assert!(began.elapsed() < EVENTUALLY, "still refused after {written} puts");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
+    const CAUSE: &str = "but its share of --memory-budget is 14680064";
+    let mut server = Server::subject_of_fixed_size("256MiB", &[]);
+    let keys: Vec<String> = (0..20_000).map(|number| format!("{number:0>800}")).collect();
+    block_on(async { put_all(&connect(&server).await, &keys, 1).await.expect("puts") });
+    let restart_with = |server: &mut Server, budget: &str| {
+        assert!(server.stop().success());
+        server.set_arguments(&[budget]);
+        server.spawn().expect("a process");
+        eventually("it is live", || {
+            server.http_body("/livez").is_ok_and(|body| body == "ok\n")
+        });
+    };
+    restart_with(&mut server, "--memory-budget=64MiB");
+    let log = server.log();
+    assert!(log.contains(CAUSE), "{log}");
+    let advised = log
+        .split("restart with ")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next());
+    block_on(async {
+        let channel = connect(&server).await;
+        let status: pb::StatusResponse = channel
+            .call(etcd::STATUS, &pb::StatusRequest {})
+            .await
+            .expect("a status");
+        assert!(status.errors.iter().any(|error| error.contains(CAUSE)), "{status:?}");
+        assert_eq!(put(&channel, "key", 1).await.expect_err("a refusal").message, NO_SPACE);
+    });
+    eventually("NOSPACE is raised", || {
+        server.http_body("/health").is_ok_and(|body| body.contains("NOSPACE"))
+    });
+    restart_with(&mut server, advised.expect("a budget"));
+    let log = server.log();
+    let stored = log
+        .lines()
+        .find(|line| line.contains("before this startup is still active"));
+    assert!(stored.is_some_and(|line| line.contains("NOSPACE")), "{log}");
+    block_on(async {
+        let channel = connect(&server).await;
+        let raised: pb::AlarmResponse = channel
+            .call(etcd::ALARM, &pb::AlarmRequest::default())
+            .await
+            .expect("alarms");
+        let disarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Deactivate as i32,
+            member_id: raised.alarms[0].member_id,
+            alarm: raised.alarms[0].alarm,
+        };
+        let _: pb::AlarmResponse = channel.call(etcd::ALARM, &disarm).await.expect("a disarm");
+        put(&channel, "key", 1).await.expect("the advised budget is enough");
+    });
+}
+
+#[test]
+fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
+    let Some(files) = PassThrough::mount() else { return };
+    let wal = format!("--wal-dir={}", files.path().join("wal").display());
+    let server = Server::start(Program::Ringd, &[&wal, "--wal-writer=threads"]);
+    let get = |path| server.http_body(path).expect("a response");
+    let healthy = get("/readyz?verbose");
+    assert!(!healthy.contains("apply_progress") && get("/metrics").contains("\nringd_apply_stalled 0\n"));
+    files.sync_for(Duration::from_secs(70));
+    let began = Instant::now();
+    block_on(async { put(&connect(&server).await, "key", 1).await.expect_err("a timeout") });
+    files.sync_for(Duration::ZERO);
+    eventually("/readyz fails", || get("/readyz") != "ok\n");
+    assert!(began.elapsed() >= Duration::from_secs(60));
+    let ready = server.http_get("/readyz").expect("a response");
+    assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
+    assert!(
+        ready.contains("[-]apply_progress failed: writes wait for a WAL write in"),
+        "{ready}"
+    );
+    assert!(get("/metrics").contains("\nringd_apply_stalled 1\n"));
+    assert_eq!(get("/livez") + &get("/readyz?exclude=apply_progress"), "ok\nok\n");
+    assert!(server.log().contains("apply is stalled"), "{}", server.log());
+    eventually("/readyz recovers", || get("/readyz?verbose") == healthy);
+    assert!(get("/metrics").contains("\nringd_apply_stalled 0\n"));
+}
