@@ -4,19 +4,29 @@
 //! Without more it runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` gives a number of seeds, or a
 //! range `from..to`; `RINGD_CLUSTER_SEED` repeats one; with `RINGD_CLUSTER_ALL` it goes on behind a failure.
 
-use ringd::sim::cluster::{Canary, Failure, Report, run};
+use ringd::sim::cluster::{Canary, Failure, Report, run, run_swarm};
 use ringd::sim::driver::{self, Program, Quick};
 use std::time::Duration;
 
 const PROGRAM: Program = Program {
     name: "RINGD_CLUSTER",
-    test: "--test cluster_simulation clusters_keep",
+    test: "--test cluster_simulation -- --exact clusters_keep_every_promise",
     quick: Quick {
         time: Duration::from_secs(25),
         seeds_min: 81,
         seeds_max: 300,
         // What few have: a snapshot that breaks off, and a full disk that refuses a request.
         first: &[91, 133],
+    },
+};
+const SWARM: Program = Program {
+    name: "RINGD_CLUSTER",
+    test: "--test cluster_simulation in_any_configuration",
+    quick: Quick {
+        time: Duration::from_secs(15),
+        seeds_min: 12,
+        seeds_max: 100,
+        first: &[],
     },
 };
 /// Seeds within which every canary has to be noticed.
@@ -63,6 +73,16 @@ fn clusters_keep_every_promise() {
         ("lives ended by disk errors", |report| report.disk_errors),
         ("full disks", |report| report.full_disks),
         ("requests refused for want of room", |report| report.refused),
+    ]);
+}
+
+#[test]
+fn clusters_keep_every_promise_in_any_configuration() {
+    SWARM.run(run_swarm).summarize(&[
+        ("writes acknowledged", |report| report.acknowledged),
+        ("crashes", |report| report.crashes),
+        ("checkpoints", |report| report.checkpoints),
+        ("entries read back from the WAL", |report| report.read_back),
     ]);
 }
 

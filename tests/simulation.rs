@@ -5,20 +5,30 @@
 //! `from..to`; `RINGD_SIM_SEED` repeats one.
 
 use ringd::sim::driver::{self, Program, Quick};
-use ringd::sim::{Canary, Failure, Report, run};
+use ringd::sim::{Canary, Failure, Report, run, run_swarm};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 const PROGRAM: Program = Program {
     name: "RINGD_SIM",
-    test: "--test simulation nothing_acknowledged",
+    test: "--test simulation small_files",
     quick: Quick {
         time: Duration::from_secs(20),
         seeds_min: 20,
         seeds_max: 1000,
         // The quota gets full in them, which it does in few.
         first: &[36, 63, 71],
+    },
+};
+const SWARM: Program = Program {
+    name: "RINGD_SIM",
+    test: "--test simulation in_any_configuration",
+    quick: Quick {
+        time: Duration::from_secs(20),
+        seeds_min: 24,
+        seeds_max: 200,
+        first: &[],
     },
 };
 /// Seeds within which every canary has to be noticed.
@@ -29,7 +39,7 @@ fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost() {
+fn nothing_acknowledged_is_lost_with_small_files() {
     PROGRAM.run(|seed| run(seed, Canary::None)).summarize(&[
         ("starts", |report| report.starts),
         ("interrupted starts", |report| report.interrupted_starts),
@@ -46,6 +56,19 @@ fn nothing_acknowledged_is_lost() {
         ("progress requests answered", |report| report.progresses),
         ("requests acknowledged", |report| report.acknowledged),
         ("checkpoints", |report| report.checkpoints),
+    ]);
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_in_any_configuration() {
+    SWARM.run(|seed| run_swarm(seed, Canary::None)).summarize(&[
+        ("starts", |report| report.starts),
+        ("requests acknowledged", |report| report.acknowledged),
+        ("NOSPACE alarms", |report| report.alarms),
+        ("turns with too much unstored", |report| report.saturated_turns),
+        ("disks that stayed full", |report| report.full_disks),
+        ("recoveries from a full disk", |report| report.full_disk_recoveries),
+        ("watch messages", |report| report.messages),
     ]);
 }
 
@@ -174,4 +197,16 @@ fn a_dropped_record_is_noticed() {
 #[test]
 fn a_stale_read_is_noticed() {
     notice(Canary::StaleRead);
+}
+
+#[test]
+fn a_checkpoint_that_hangs_fails_the_liveness_check() {
+    let run = |seed| run_swarm(seed, Canary::CheckpointHangs);
+    driver::notice("CheckpointHangs", 1..CANARY_SEEDS, &["liveness: "], run);
+}
+
+#[test]
+fn an_ignored_budget_fails_the_memory_check() {
+    let run = |seed| run_swarm(seed, Canary::BudgetIgnored);
+    driver::notice("BudgetIgnored", 1..CANARY_SEEDS, &["memory: "], run);
 }

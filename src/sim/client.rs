@@ -54,7 +54,7 @@ impl Watched {
         let key = |at: u64| format!("key{at:04}").into_bytes();
         let at = random.below(profile.keys);
         let (key, range_end) = match random.below(4) {
-            0 => (key(at), Vec::new()),
+            0 => (profile.key_at(at).into_bytes(), Vec::new()),
             1 => (key(at), key(at + 1 + random.below(profile.keys))),
             2 => (key(at), b"\0".to_vec()),
             _ => (b"\0".to_vec(), b"\0".to_vec()),

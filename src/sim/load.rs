@@ -8,6 +8,7 @@ use crate::proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
+use prost::Message;
 use std::ops::Range;
 
 /// A lease that outlives every run.
@@ -26,7 +27,31 @@ pub struct Profile {
     pub value_bytes_max: u64,
     /// In a hundred requests, how many compact.
     pub compactions: u64,
+    /// The large requests of a swarm run.
+    pub bulk: Option<Bulk>,
 }
+
+/// Long keys, large values, and requests that touch many keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Bulk {
+    /// The shortest value, in bytes.
+    pub value_bytes_min: u64,
+    /// The length of long keys.
+    pub key_bytes: u64,
+    /// One key in so many is long.
+    pub long_key_stride: u64,
+    /// The longest request.
+    pub request_bytes: u64,
+    /// In a hundred requests, how many put a run of keys.
+    pub sweeps: u64,
+    /// In a hundred requests, how many delete a large part of all keys.
+    pub mass_deletions: u64,
+    /// Once the history has this many bytes, requests are small.
+    pub bytes_max: u64,
+}
+
+/// etcd's default for `--max-txn-ops`.
+const TXN_OPERATIONS_MAX: u64 = 128;
 
 impl Profile {
     /// A profile drawn from a seed.
@@ -38,11 +63,62 @@ impl Profile {
             keys,
             value_bytes_max,
             compactions,
+            bulk: None,
         }
     }
 
     /// The next request on a store in about this state.
     pub fn draw_op(&self, random: &mut Random, model: &Model) -> Op {
+        let Some(bulk) = self.bulk else {
+            return self.draw_simple_op(random, model);
+        };
+        if model.bytes() >= bulk.bytes_max {
+            let small = Profile {
+                value_bytes_max: self.value_bytes_max.min(200),
+                bulk: None,
+                ..*self
+            };
+            return small.draw_simple_op(random, model);
+        }
+        loop {
+            let op = match random.below(100) {
+                _ if model.is_full() => self.draw_simple_op(random, model),
+                at if at < bulk.sweeps => self.sweep(random, bulk),
+                at if at < bulk.sweeps + bulk.mass_deletions => Op::Delete {
+                    key: format!("key{:04}", random.below(self.keys / 2)),
+                    end: Some("key9".to_string()),
+                },
+                _ => self.draw_simple_op(random, model),
+            };
+            if request(&op).encoded_len() as u64 <= bulk.request_bytes {
+                return op;
+            }
+        }
+    }
+
+    /// Puts consecutive keys, or every second one, which leaves shared extents half used.
+    fn sweep(&self, random: &mut Random, bulk: Bulk) -> Op {
+        let first = random.below(self.keys.min(4 * TXN_OPERATIONS_MAX)) / TXN_OPERATIONS_MAX * TXN_OPERATIONS_MAX;
+        let keys = (first..self.keys).step_by(1 + random.below(2) as usize);
+        let mut bytes = 0;
+        let puts = keys.take(TXN_OPERATIONS_MAX as usize).map(|at| Put {
+            key: self.key_at(at),
+            value: self.value(random),
+            lease: 0,
+        });
+        let fitting = puts.take_while(|put| {
+            bytes += (put.key.len() + put.value.len() + 32) as u64;
+            bytes <= bulk.request_bytes
+        });
+        Op::Txn {
+            key: "absent".to_string(),
+            condition: Condition::Version(0),
+            then: fitting.map(Op::Put).collect(),
+            otherwise: Vec::new(),
+        }
+    }
+
+    fn draw_simple_op(&self, random: &mut Random, model: &Model) -> Op {
         if model.is_full() && random.below(4) > 0 {
             return self.make_room(random, model);
         }
@@ -91,15 +167,29 @@ impl Profile {
     }
 
     fn key(&self, random: &mut Random) -> String {
-        format!("key{:04}", random.below(self.keys))
+        self.key_at(random.below(self.keys))
+    }
+
+    /// The key with this number. A long one sorts where its short form would.
+    pub fn key_at(&self, at: u64) -> String {
+        let mut key = format!("key{at:04}");
+        if let Some(bulk) = self.bulk.filter(|bulk| at.is_multiple_of(bulk.long_key_stride)) {
+            key += &"k".repeat((bulk.key_bytes as usize).saturating_sub(key.len()));
+        }
+        key
+    }
+
+    fn value(&self, random: &mut Random) -> Vec<u8> {
+        let least = self.bulk.map_or(0, |bulk| bulk.value_bytes_min);
+        let length = (least + random.below(self.value_bytes_max - least)) as usize;
+        // Not compressible to zeros, and different every time.
+        let mut value = random.bits().to_be_bytes().repeat(length.div_ceil(8));
+        value.truncate(length);
+        value
     }
 
     fn put(&self, random: &mut Random, leased: bool) -> Put {
-        let key = self.key(random);
-        let length = random.below(self.value_bytes_max) as usize;
-        // Not compressible to zeros, and different every time.
-        let word = random.bits().to_be_bytes();
-        let value = word.iter().copied().cycle().take(length).collect();
+        let (key, value) = (self.key(random), self.value(random));
         let lease = match random.below(8) {
             0 if leased => short_lease(random),
             1 if leased => 1 + random.below(6) as i64,
@@ -116,14 +206,14 @@ impl Profile {
             0 => lowest + random.below((newest - lowest + 1) as u64) as i64,
             _ => 0,
         };
-        let key = format!("key{at:04}");
+        let key = self.key_at(at);
         Op::Get { key, end, revision }
     }
 
     fn delete(&self, random: &mut Random) -> Op {
         let at = random.below(self.keys);
         let end = (random.below(3) == 0).then(|| format!("key{:04}", at + random.below(6)));
-        let key = format!("key{at:04}");
+        let key = self.key_at(at);
         Op::Delete { key, end }
     }
 

@@ -5,6 +5,9 @@
 //! that are interrupted. A naive [`model::Model`] of the requests acknowledged, and of those that may have been under
 //! way, says after every start and in between what has to be there. Everything is decided by a seed: the same seed is
 //! the same run, to the byte. A [`Canary`] breaks one promise, to show that the checks would notice.
+//!
+//! [`run`] uses small values and files, so that its seeds see many faults. With [`run_swarm`] a seed also draws the
+//! configuration and the sizes, and the memory and liveness checkers run.
 
 mod client;
 pub mod cluster;
@@ -12,12 +15,15 @@ pub mod driver;
 mod leases;
 pub mod load;
 pub mod member;
+mod memory;
 pub mod model;
 pub mod observe;
 mod reads;
 pub mod report;
 pub mod run;
+mod startup;
+pub mod swarm;
 mod watchers;
 
 pub use report::{Canary, Failure, Report};
-pub use run::run;
+pub use run::{run, run_swarm};

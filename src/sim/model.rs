@@ -68,7 +68,7 @@ pub struct Put {
 
 impl fmt::Debug for Put {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, length, lease) = (&self.key, self.value.len(), self.lease);
+        let (key, length, lease) = (&self.key[..self.key.len().min(16)], self.value.len(), self.lease);
         write!(formatter, "Put({key}, {length} bytes, lease {lease})")
     }
 }
@@ -150,6 +150,7 @@ pub struct Model {
     revision: i64,
     compact_revision: i64,
     is_full: bool,
+    bytes: u64,
 }
 
 impl Default for Model {
@@ -162,6 +163,7 @@ impl Default for Model {
             revision: 1,
             compact_revision: -1,
             is_full: false,
+            bytes: 0,
         }
     }
 }
@@ -180,6 +182,11 @@ impl Model {
     /// Whether the alarm of a full quota is raised.
     pub fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    /// Bytes of all keys and values in the history.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// All that ever happened, in order.
@@ -378,6 +385,7 @@ impl Model {
     }
 
     fn append(&mut self, record: Arc<Record>) {
+        self.bytes += (record.key.len() + record.value.len()) as u64;
         self.versions
             .entry(record.key.clone())
             .or_default()

@@ -31,6 +31,10 @@ pub enum Canary {
     DroppedRecord,
     /// A read sees the state before the last write.
     StaleRead,
+    /// The page store never hears of its completions.
+    CheckpointHangs,
+    /// The member has the largest memory budget instead of the drawn one.
+    BudgetIgnored,
 }
 
 /// A run that went wrong.
@@ -75,6 +79,12 @@ pub struct Report {
     pub acknowledged: u64,
     /// Checkpoints that the lives ended with.
     pub checkpoints: u64,
+    /// Disks that filled up and stayed full.
+    pub full_disks: u64,
+    /// Full disks on which writes resumed after a deletion and a compaction.
+    pub full_disk_recoveries: u64,
+    /// Turns in which apply waited for a checkpoint or overran its limit.
+    pub saturated_turns: u64,
     /// Checksum over everything that was observed: equal for equal runs.
     pub digest: u32,
 }

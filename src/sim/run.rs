@@ -1,20 +1,25 @@
 //! One run: lives of a member, each ended by a power cut, a kill, an I/O error or in order, judged at the next start.
 
+mod liveness;
 pub(super) mod serve;
 pub(super) mod settle;
 
 use super::leases::LeaseTimes;
 use super::load::{Profile, SHORT_LEASES};
 use super::member::{draw, page_file, page_options};
+use super::memory::MemoryChecker;
 use super::model::{Model, Op};
 use super::observe::{Observed, check_view, published};
 use super::reads::SlowReads;
 use super::report::{Canary, Failure, Report};
+use super::startup::SimulatedClock;
+use super::swarm::Swarm;
 use super::watchers::Watchers;
 use crate::io::faulty::{Fault, FaultyDisk};
 use crate::io::medium::Random;
 use crate::log_core::boot::{Boot, start};
 use crate::log_core::core::LogCore;
+use crate::log_core::memory::Memory;
 use crate::mvcc::view::View;
 use crate::pages::PageStore;
 use crate::state::lease::Renewer;
@@ -24,6 +29,10 @@ use std::time::Duration;
 
 /// Requests under way at once.
 const IN_FLIGHT_MAX: usize = 40;
+/// The most history that a swarm run writes in large requests.
+const SWARM_BYTES_MAX: u64 = 64 << 20;
+/// Checks that read everything become rarer as the history grows beyond this.
+const CHECKED_BYTES: u64 = 512 << 10;
 
 /// How a life goes on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,19 +68,45 @@ pub(super) struct Run {
     pub sung: bool,
     /// Whether I/O errors were injected that may end the life.
     pub errors_injected: bool,
+    /// The drawn configuration and its memory checker, in a swarm run.
+    pub swarm: Option<(Swarm, MemoryChecker)>,
+    /// Whether the disk stays full across restarts.
+    pub is_disk_stuck_full: bool,
     pub report: Report,
 }
 
-/// Runs a seed.
+/// Runs a seed with small values and files.
 pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
+    run_with(seed, canary, None)
+}
+
+/// Runs a seed with a configuration that it draws.
+pub fn run_swarm(seed: u64, canary: Canary) -> Result<Report, Failure> {
+    let swarm = Swarm::draw(seed, SWARM_BYTES_MAX);
+    run_with(seed, canary, Some(swarm)).map_err(|failure| Failure {
+        reason: format!("{}\n{swarm:?}", failure.reason),
+        ..failure
+    })
+}
+
+fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, Failure> {
     let mut random = Random::new(seed);
-    let profile = Profile::draw(&mut random);
+    let profile = swarm.map_or_else(|| Profile::draw(&mut random), |swarm| swarm.profile);
     let mut boot = draw(&mut random, profile.value_bytes_max);
+    if let Some(swarm) = &swarm {
+        swarm.configure(&mut boot);
+    }
     if !matches!(canary, Canary::None | Canary::QuotaIgnored) {
         boot.options.quota_bytes = None;
     }
+    if canary == Canary::BudgetIgnored {
+        boot.options.memory = Memory::default();
+    }
     let disk = FaultyDisk::new(random.bits());
-    let watchers = Watchers::new(canary, random.bits(), profile);
+    let mut watchers = Watchers::new(canary, random.bits(), profile);
+    if let Some(swarm) = &swarm {
+        watchers.set_cache_bytes(swarm.budget.page_caches);
+    }
     let reads = SlowReads::new(canary, random.bits(), boot.readers.clone());
     let mut run = Run {
         canary,
@@ -92,6 +127,8 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
         earlier: None,
         sung: false,
         errors_injected: false,
+        swarm: swarm.map(|swarm| (swarm, swarm.memory_checker())),
+        is_disk_stuck_full: false,
         report: Report::default(),
     };
     run.disk.set_syncs_lie(canary == Canary::SyncsLie);
@@ -113,7 +150,18 @@ impl Run {
             self.live(core)?;
         }
         let mut core = self.start()?;
-        self.settle(&mut core)
+        self.settle(&mut core)?;
+        if self.swarm.is_some() && self.one_in(2) {
+            core = self.check_full_disk_recovery(core)?;
+            self.settle(&mut core)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a check that reads everything is due; `times` is its period for a short history.
+    pub fn is_check_due(&mut self, times: u64) -> bool {
+        let growth = self.swarm.map_or(0, |_| self.model.bytes() / CHECKED_BYTES);
+        self.one_in(times * (1 + growth))
     }
 
     pub fn now(&self) -> Duration {
@@ -143,7 +191,7 @@ impl Run {
                 errno: libc::EIO,
             });
             let now = self.now();
-            let interrupted = start(&mut self.disk, self.boot.clone(), || now).is_err();
+            let interrupted = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now)).is_err();
             self.report.interrupted_starts += u64::from(interrupted);
             self.disk.clear_faults();
             self.crash();
@@ -161,10 +209,14 @@ impl Run {
         self.sung &= self.canary != Canary::EarlyExpiry;
         self.reads.forget();
         let now = self.now();
-        let mut core = start(&mut self.disk, self.boot.clone(), || now).map_err(|error| format!("start: {error}"))?;
+        let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))
+            .map_err(|error| format!("start: {error}"))?;
         let timeout = 10 + self.random.below(10) as usize;
         core.set_election_timeout(timeout);
         self.report.starts += 1;
+        if let Some((_, memory)) = &self.swarm {
+            memory.check_startup(&core)?;
+        }
         self.reconcile(&core)?;
         let known = SHORT_LEASES.filter(|id| self.model.leases().contains_key(id));
         self.leases.restarted(known, now);
@@ -176,7 +228,9 @@ impl Run {
     /// No faults, no limits, a fast disk.
     pub fn calm(&mut self) {
         self.disk.clear_faults();
-        self.disk.set_capacity(None);
+        if !self.is_disk_stuck_full {
+            self.disk.set_capacity(None);
+        }
         self.disk.set_delay_us(10..200);
         self.errors_injected = false;
     }
@@ -257,6 +311,7 @@ impl Run {
 
     /// One life, from after its start to its end.
     fn live(&mut self, mut core: LogCore) -> Result<(), String> {
+        self.disk.set_capacity(self.disk_bytes());
         let steps = 20 + self.random.below(400);
         for _ in 0..steps {
             if self.step(&mut core)? == Life::Ended {
@@ -274,10 +329,19 @@ impl Run {
         if let Some(violation) = self.disk.violations().first() {
             return Err(format!("a file was written on after an error: {violation:?}"));
         }
+        self.end_life(core);
+        Ok(())
+    }
+
+    fn end_life(&mut self, core: LogCore) {
         self.ending = self.leases.ending(self.now());
         drop(core);
         self.crash();
-        Ok(())
+    }
+
+    /// The size of the disk while faults are injected.
+    fn disk_bytes(&self) -> Option<u64> {
+        self.swarm.and_then(|(swarm, _)| swarm.disk_bytes)
     }
 
     fn step(&mut self, core: &mut LogCore) -> Result<Life, String> {
@@ -295,7 +359,7 @@ impl Run {
             }
         }
         let life = self.turn(core)?;
-        if life == Life::On && self.in_flight.is_empty() && !self.is_expiring() && self.one_in(20) {
+        if life == Life::On && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20) {
             self.check(core)?;
         }
         Ok(life)
@@ -311,14 +375,14 @@ impl Run {
         if self.canary != Canary::None {
             return;
         }
-        if self.boot.options.quota_bytes.is_some() {
-            // What is refused is refused for the quota.
+        if self.boot.options.quota_bytes.is_some() && self.swarm.is_none() {
+            // These runs are for the quota.
         } else if self.one_in(60) {
             let room = self.random.below(1 << 20);
             let capacity = self.disk.volume().allocated() + room;
             self.disk.set_capacity(Some(capacity));
         } else if self.one_in(20) {
-            self.disk.set_capacity(None);
+            self.disk.set_capacity(self.disk_bytes());
         }
         if !self.errors_injected && self.one_in(300) {
             self.errors_injected = true;

@@ -181,11 +181,16 @@ impl Watchers {
         }
     }
 
+    /// Gives the serve core a page cache of this size.
+    pub fn set_cache_bytes(&mut self, bytes: usize) {
+        self.cache = PageCache::new(bytes);
+    }
+
     /// The member was started: everybody comes back.
     pub fn restarted(&mut self, core: &LogCore, now: Duration) {
         let view = published(core);
         self.hub = new_hub(&mut self.random, view.revision);
-        self.cache = PageCache::new(LOG_CORE_CACHE_BYTES);
+        self.cache.clear();
         self.loading = None;
         for at in 0..self.clients.len() {
             self.connect(at, &view, now);
@@ -194,7 +199,7 @@ impl Watchers {
 
     /// Another member's state took the place of this one's. Nobody is told.
     pub fn follow_store(&mut self) {
-        self.cache = PageCache::new(LOG_CORE_CACHE_BYTES);
+        self.cache.clear();
         self.loading = None;
     }
 

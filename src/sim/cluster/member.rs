@@ -13,8 +13,11 @@ use crate::pages::Root;
 use crate::peers::messages::{FromPeers, Taken, ToPeers};
 use crate::sim::load::Profile;
 use crate::sim::member::{CLUSTER_ID, draw};
+use crate::sim::memory::MemoryChecker;
 use crate::sim::reads::SlowReads;
 use crate::sim::report;
+use crate::sim::startup::SimulatedClock;
+use crate::sim::swarm::Swarm;
 use crate::sim::watchers::Watchers;
 use crate::state::lease::Renewer;
 use crate::state::members::Member as Described;
@@ -67,6 +70,8 @@ pub struct Member {
     pub taken: Option<Result<Taken, String>>,
     /// Whether its disk was told to fail.
     pub is_disk_failing: bool,
+    /// In a swarm run.
+    pub memory: Option<MemoryChecker>,
 }
 
 /// What came of a turn.
@@ -120,6 +125,8 @@ pub struct Plan {
     pub pre_vote: bool,
     /// What the watches' checks are told to break.
     pub watch_canary: report::Canary,
+    /// The drawn configuration of a swarm run, which replaces the sizes above.
+    pub swarm: Option<Swarm>,
 }
 
 impl Member {
@@ -141,9 +148,12 @@ impl Member {
         }
         boot.options.catchup_entries = plan.catchup_entries;
         boot.options.strict_reconfiguration = plan.strict_reconfiguration;
-        boot.options.quota_bytes = None;
         boot.options.memory.checkpoint_at = plan.checkpoint_at;
         boot.options.memory.unstored_max = 8 * plan.checkpoint_at;
+        if let Some(swarm) = &plan.swarm {
+            swarm.configure(&mut boot);
+        }
+        boot.options.quota_bytes = None;
         let readers = boot.readers.clone();
         Member {
             id,
@@ -168,6 +178,7 @@ impl Member {
             is_receiving: false,
             taken: None,
             is_disk_failing: false,
+            memory: plan.swarm.as_ref().map(Swarm::memory_checker),
         }
     }
 
@@ -209,7 +220,7 @@ impl Member {
         self.disk.set_delay_us(10..200);
         self.boot.begin_again();
         let now = self.now(true_us);
-        let mut core = start(&mut self.disk, self.boot.clone(), || now)?;
+        let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))?;
         core.inherit(left);
         core.seed_election_timeouts(timeouts);
         self.wake_us = self.disk.now();
@@ -226,7 +237,7 @@ impl Member {
         // A start waits for the disk at every step: on a slow one it would outlast the run.
         self.disk.set_delay_us(10..200);
         self.boot.options.first_id = (self.id << 48) + (self.lives << 32);
-        start(&mut self.disk, self.boot.clone(), || Duration::ZERO)
+        start(&mut self.disk, self.boot.clone(), SimulatedClock::at(Duration::ZERO))
     }
 
     /// Starts it, and ends it before it has done anything, or before it is done with the start.

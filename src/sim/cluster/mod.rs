@@ -21,7 +21,7 @@ mod world;
 
 pub use super::report::Failure;
 use world::World;
-pub use world::run;
+pub use world::{run, run_swarm};
 
 /// A promise broken on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

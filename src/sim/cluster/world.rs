@@ -21,6 +21,7 @@ use crate::sim::load::Profile;
 use crate::sim::model::Op;
 use crate::sim::observe::check_behind;
 use crate::sim::report;
+use crate::sim::swarm::Swarm;
 use clients::Client;
 use nemesis::Nemesis;
 use prost::Message as _;
@@ -32,6 +33,8 @@ use std::collections::BTreeMap;
 const CLIENTS: u64 = 5;
 /// In how many turns of a log core its watches get one.
 const TURNS_PER_WATCH_TURN: u64 = 4;
+/// The most history that a swarm run writes in large requests.
+const SWARM_BYTES_MAX: u64 = 16 << 20;
 
 pub struct World {
     pub(super) canary: Canary,
@@ -63,9 +66,18 @@ pub struct World {
     pub(super) report: Report,
 }
 
-/// Runs a seed.
+/// Runs a seed with small values and files.
 pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
-    let mut world = World::new(seed, canary);
+    run_with(seed, canary, None)
+}
+
+/// Runs a seed with a memory budget and request sizes that it draws.
+pub fn run_swarm(seed: u64) -> Result<Report, Failure> {
+    run_with(seed, Canary::None, Some(Swarm::draw(seed, SWARM_BYTES_MAX)))
+}
+
+fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, Failure> {
+    let mut world = World::new(seed, canary, swarm);
     let result = world.live();
     let seconds = world.now_us as f64 / 1e6;
     result.map_err(|reason| Failure {
@@ -84,7 +96,7 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
 }
 
 impl World {
-    fn new(seed: u64, canary: Canary) -> World {
+    fn new(seed: u64, canary: Canary, swarm: Option<Swarm>) -> World {
         let mut random = Random::new(seed);
         let mut profile = Profile::draw(&mut random);
         profile.keys = profile.keys.min(30);
@@ -94,13 +106,14 @@ impl World {
             _ => report::Canary::None,
         };
         let plan = Plan {
-            profile,
+            profile: swarm.map_or(profile, |swarm| swarm.profile),
             catchup_entries: [5, 5, 50, 1_000_000][random.below(4) as usize],
             checkpoint_at: [2 << 10, 16 << 10, 256 << 10, 32 << 20][random.below(4) as usize],
             has_small_segments: seed.is_multiple_of(3),
             strict_reconfiguration: random.coin(),
             pre_vote: random.below(5) > 0,
             watch_canary,
+            swarm,
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Now and then a member decides alone until others join.
@@ -216,7 +229,9 @@ impl World {
         self.observe(id)?;
         let member = &self.members[&id];
         let core = member.core.as_ref().expect("it has started");
-        check_behind(core, &member.disk, self.ledger.model()).map_err(|reason| format!("member {id} starts: {reason}"))
+        let memory = member.memory.map_or(Ok(()), |memory| memory.check_startup(core));
+        let checked = memory.and_then(|()| check_behind(core, &member.disk, self.ledger.model()));
+        checked.map_err(|reason| format!("member {id} starts: {reason}"))
     }
 
     fn draw_interruption(&mut self) -> Interruption {
@@ -284,8 +299,13 @@ impl World {
 
     /// One turn of a member, and what it has to be.
     fn turn(&mut self, id: u64) -> Result<(), String> {
+        let voters = self.members.len();
         let member = self.members.get_mut(&id).expect("it has a turn");
         let turn = member.turn(self.now_us);
+        if let (Some(memory), Some(core)) = (&mut member.memory, &member.core) {
+            let checked = memory.check_serving(core, voters);
+            checked.map_err(|reason| format!("member {id}: {reason}"))?;
+        }
         self.observe(id)?;
         for reply in turn.replies {
             self.answered(id, reply)?;

@@ -5,6 +5,7 @@ use crate::log_core::core::LogCore;
 use crate::log_core::messages::{Dropped, Reply, Request};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::view::View;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest, LeaseRevokeRequest, RangeRequest};
 use crate::sim::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::sim::model::{Answer, Op};
@@ -20,7 +21,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Token of what nobody waits for.
-const NOBODY: u64 = 0;
+pub(super) const NOBODY: u64 = 0;
 
 /// A request under way, in the order of the log.
 pub(in crate::sim) struct Flight {
@@ -31,7 +32,7 @@ pub(in crate::sim) struct Flight {
     sent_at: Duration,
     /// Whether the data took up the quota when it was sent.
     is_above_quota: bool,
-    /// Whether its refusal would have the member raise the alarm.
+    /// Whether the member proposed something for it: if it is refused, the NOSPACE alarm.
     raises_alarm: bool,
 }
 
@@ -73,27 +74,45 @@ impl Run {
         let counts = op.takes_room() && self.canary != Canary::QuotaIgnored;
         let quota_bytes = if counts { payload.len() } else { 0 };
         let quota = self.boot.options.quota_bytes;
-        let is_raising = self.in_flight.iter().any(|flight| flight.op == Op::Alarm);
         let now = self.now();
         let answer = (self.canary == Canary::AnswerBeforePersist).then(|| self.model.apply(&op));
+        let is_above_quota = op.takes_room() && quota.is_some_and(|quota| core.pages().size() >= quota);
+        let (id, pending) = (token, core.pending());
+        let request = Request::Propose {
+            token,
+            id,
+            payload,
+            quota_bytes,
+        };
+        core.handle(0, request, now);
         self.in_flight.push_back(Flight {
             token,
-            is_above_quota: op.takes_room() && quota.is_some_and(|quota| core.pages().size() >= quota),
-            raises_alarm: quota.is_some() && !is_raising && !is_full(core) && !core.is_making_room(),
+            is_above_quota,
+            raises_alarm: core.pending() > pending,
             op,
             answer,
             sent_at: now,
         });
-        core.handle(
-            0,
-            Request::Propose {
-                token,
-                id: token,
-                payload,
-                quota_bytes,
-            },
-            now,
-        );
+    }
+
+    /// The member disarms its own alarm once there is space. That entry follows all requests in flight.
+    fn note_own_disarm(&mut self, core: &mut LogCore, last_index: u64) {
+        for index in last_index + 1..=core.last_index() {
+            let entry = core.node().entry(index).filter(|entry| entry.data.len() < 64);
+            let request = entry.and_then(|entry| InternalRaftRequest::decode(&entry.data[..]).ok());
+            // Only the member's own requests have a header here.
+            let alarm = request.and_then(|request| request.header.and(request.alarm));
+            if alarm.is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32) {
+                self.in_flight.push_back(Flight {
+                    token: NOBODY,
+                    op: Op::Disarm,
+                    answer: None,
+                    sent_at: self.now(),
+                    is_above_quota: false,
+                    raises_alarm: false,
+                });
+            }
+        }
     }
 
     /// Renews a lease, now and then.
@@ -155,10 +174,17 @@ impl Run {
         // Runs on other threads hold guards, too, and with them this one's old views and the pages of those.
         core.state().index().wait_for_guards();
         let now = self.now();
-        let busy = match core.turn(&mut self.disk, now) {
+        let last_index = core.last_index();
+        let turned = core.turn(&mut self.disk, now);
+        self.note_own_disarm(core, last_index);
+        let busy = match turned {
             Ok(busy) => busy,
             Err(error) => return self.ended(core, error.to_string()),
         };
+        if let Some((swarm, memory)) = &mut self.swarm {
+            memory.check_serving(core, 1)?;
+            self.report.saturated_turns += u64::from(core.memory().unstored > swarm.budget.log_core.unstored_max);
+        }
         let replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         for reply in replies {
             self.replied(reply)?;
@@ -167,6 +193,9 @@ impl Run {
         self.serve(core)?;
         let mut completions = Vec::new();
         self.disk.poll(&mut completions);
+        if self.canary == Canary::CheckpointHangs {
+            completions.retain(|completion| !core.pages().owns(completion.token));
+        }
         if completions.is_empty() && !busy {
             let deadline = core.deadline().as_micros() as u64;
             let next = self.disk.next_due().unwrap_or(deadline).min(deadline);
@@ -192,7 +221,7 @@ impl Run {
         if self.one_in(60) {
             self.reads.begin(core, &self.model);
         }
-        if self.one_in(40) {
+        if self.is_check_due(40) {
             self.read(core)?;
         }
         Ok(())
@@ -235,9 +264,8 @@ impl Run {
         let Some(at) = at.filter(|at| self.in_flight[*at].answer.is_none()) else {
             return Err(format!("request {token} was dropped after it was applied"));
         };
-        let is_raising = self.in_flight.iter().any(|flight| flight.op == Op::Alarm);
         let flight = &mut self.in_flight[at];
-        if reason == Dropped::NoSpace && flight.raises_alarm && !is_raising {
+        if reason == Dropped::NoSpace && flight.raises_alarm {
             flight.op = Op::Alarm;
             flight.token = NOBODY;
             self.report.alarms += 1;
@@ -331,9 +359,9 @@ impl Run {
 
     /// What the member itself put into the log: its alarm, and the ends of leases.
     fn own_entries(&mut self, core: &LogCore) -> Result<(), String> {
-        while is_full(core) && self.in_flight.front().is_some_and(|flight| flight.op == Op::Alarm) {
-            self.in_flight.pop_front();
-            self.model.apply(&Op::Alarm);
+        let is_applied = |flight: &mut Flight| flight.token == NOBODY && (flight.op == Op::Alarm) == is_full(core);
+        while let Some(flight) = self.in_flight.pop_front_if(is_applied) {
+            self.model.apply(&flight.op);
         }
         loop {
             let gone: Vec<i64> = SHORT_LEASES.filter(|id| self.is_gone(core, *id)).collect();

@@ -10,7 +10,7 @@ use crate::sim::run::{Life, Run};
 use std::time::Duration;
 
 /// Turns within which everything under way has to end once nothing fails any more.
-const SETTLE_TURNS: u32 = 200_000;
+const SETTLE_TURNS: u32 = 50_000;
 /// Turns within which a lease that is due has to go.
 const EXPIRY_TURNS: u32 = 2_000;
 /// Virtual time within which writes go on after a full disk has room again.
@@ -31,8 +31,11 @@ impl Run {
         if self.one_in(2) {
             self.let_leases_end(core)?;
         }
+        if self.swarm.is_some() {
+            self.check_background_jobs(core)?;
+        }
         self.make_room(core)?;
-        self.write_again(core)?;
+        self.write_again(core, ROOM_AGAIN)?;
         if self.canary != Canary::AnswerBeforePersist {
             let now = self.now();
             self.watchers.drain(core, &self.disk, &self.model, now)?;
@@ -45,7 +48,7 @@ impl Run {
     }
 
     /// Turns until nothing is under way.
-    fn rest(&mut self, core: &mut LogCore) -> Result<(), String> {
+    pub(super) fn rest(&mut self, core: &mut LogCore) -> Result<(), String> {
         let mut overdue = 0;
         for _ in 0..SETTLE_TURNS {
             if self.in_flight.is_empty() && !self.is_expiring() {
@@ -60,7 +63,10 @@ impl Run {
                 return Err(format!("lease {:?} outlives its time", self.leases.overdue(self.now())));
             }
         }
-        Err(format!("{} requests are never answered", self.in_flight.len()))
+        Err(format!(
+            "liveness: {} requests are never answered",
+            self.in_flight.len()
+        ))
     }
 
     /// Waits until all short leases are due; then they have to go.
@@ -81,7 +87,7 @@ impl Run {
     }
 
     /// Proposes a request and waits for its answer.
-    fn ask(&mut self, core: &mut LogCore, op: Op) -> Result<(), String> {
+    pub(super) fn ask(&mut self, core: &mut LogCore, op: Op) -> Result<(), String> {
         self.propose(core, op);
         self.rest(core)
     }
@@ -96,7 +102,7 @@ impl Run {
 
     /// The way out of a full quota, as etcd's operators know it: delete, compact, disarm.
     fn make_room(&mut self, core: &mut LogCore) -> Result<(), String> {
-        if self.boot.options.quota_bytes.is_none() {
+        if self.boot.options.quota_bytes.is_none() && self.swarm.is_none() {
             return Ok(());
         }
         for _ in 0..ROOM_ROUNDS {
@@ -133,9 +139,9 @@ impl Run {
     }
 
     /// Writes that lack of room held up go on by themselves.
-    fn write_again(&mut self, core: &mut LogCore) -> Result<(), String> {
+    pub(super) fn write_again(&mut self, core: &mut LogCore, within: Duration) -> Result<(), String> {
         let since = self.now();
-        while self.now() < since + ROOM_AGAIN {
+        while self.now() < since + within {
             let refused = self.report.refused;
             self.ask_for_room(core)?;
             if self.report.refused == refused {
@@ -146,7 +152,7 @@ impl Run {
                 self.turn(core)?;
             }
         }
-        Err("there is room again, but writes are still refused".to_string())
+        Err("liveness: there is space again, but writes are still refused".to_string())
     }
 
     /// An orderly end: everything is in the page store afterwards.

@@ -207,7 +207,7 @@ impl World {
             .random
             .coin()
             .then(|| format!("key{:04}", first + 1 + self.random.below(keys)));
-        let key = format!("key{first:04}");
+        let key = self.plan.profile.key_at(first);
         self.history.push(Operation {
             asked: Asked::Read { key, end },
             called,
