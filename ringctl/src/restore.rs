@@ -112,6 +112,7 @@ fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
     urls.dedup();
     let cluster = InitialCluster::parse(&arguments.initial_cluster, false)?;
     cluster.check(&arguments.name, &urls)?;
+    ringd::reactor::lookup::retry_unresolved(|resolve| cluster.check_addresses(&arguments.name, &urls, resolve))?;
     let founders = founders(&cluster.members, &arguments.initial_cluster_token);
     let own = founders.iter().find(|founder| founder.name == arguments.name);
     let id = own.expect("the check found it").id;

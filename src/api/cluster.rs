@@ -3,7 +3,7 @@
 use super::core::Context;
 use super::peers::forward::Forward;
 use super::peers::overseer::Overseer;
-use crate::config::values;
+use crate::config::urls::strict_url;
 use crate::grpc::{Code, Status};
 use crate::limits::MEMBER_ANSWER;
 use crate::log_core::messages::{MemberChange, MemberError, MoveError};
@@ -32,6 +32,7 @@ async fn answering(overseer: &Overseer) -> Vec<u64> {
                 line: "GET /version",
                 content_type: "",
                 body: &[],
+                token: None,
             };
             overseer.ask(&question).await.is_ok()
         });
@@ -55,11 +56,11 @@ fn messages_of(members: &[Member]) -> Vec<MemberMessage> {
     members.iter().map(message_of).collect()
 }
 
-/// Peer URLs in the order in which they are given. None, or one that is no URL, is refused: etcd takes those of an
-/// update, and its other members panic at them.
+/// The canonical texts of peer URLs. None, or one that is no URL, is refused: etcd takes those of an update, and its
+/// other members panic at them.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     let bad = || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
-    let urls = given.iter().map(|text| values::url(text).map(|url| url.text));
+    let urls = given.iter().map(|text| strict_url(text).map(|url| url.text));
     let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(|_| bad())?;
     if urls.is_empty() { Err(bad()) } else { Ok(urls) }
 }
@@ -87,13 +88,14 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     let question = questions::ChangeMembers { id, change, answering };
     let mut result = cx.ask(question.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
-        result = Forward::begin(&cx.connections)?.promote(&question, id).await?;
+        let token = cx.connections.with(|core, _| core.token_of(cx.caller));
+        result = Forward::begin(&cx.connections)?.promote(&question, id, token).await?;
     }
     result.map(|members| messages_of(&members)).map_err(refused)
 }
 
 pub(super) async fn add(cx: &Context, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
-    // etcd sorts those of a new member, and keeps those of an update as they come.
+    // etcd sorts and respells those of a new member, and keeps those of an update as they come.
     let mut peer_urls = peer_urls(&request.peer_ur_ls)?;
     peer_urls.sort();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -119,9 +121,10 @@ pub(super) async fn remove(cx: &Context, request: MemberRemoveRequest) -> Result
 }
 
 pub(super) async fn update(cx: &Context, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
+    peer_urls(&request.peer_ur_ls)?;
     let update = MemberChange::Update {
         id: request.id,
-        peer_urls: peer_urls(&request.peer_ur_ls)?,
+        peer_urls: request.peer_ur_ls,
     };
     let members = change(cx, update).await?;
     let header = header(cx);

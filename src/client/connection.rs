@@ -1,13 +1,12 @@
 //! Connections for what a start asks others before anything runs: blocking, and over in time.
 
 use crate::config::values::Place;
-use crate::reactor::lookup::{has_name, look_up};
+use crate::reactor::lookup;
+use crate::reactor::socket::connect_any;
 use crate::tls::Security;
 use rustls::{ClientConnection, StreamOwned};
-use socket2::{SockAddr, Socket, Type};
+use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};
-use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 /// A connection, with TLS on it or without. What is read and written on it fails once its time is over.
@@ -25,7 +24,7 @@ pub struct Channel {
 }
 
 impl Connection {
-    /// Connects to the first of a place's addresses that takes it, waiting at most `patience` for each. Its time is
+    /// Connects to the first of a place's addresses that takes it, waiting at most `patience` for that. Its time is
     /// over at `until`, also that for finding the addresses. With `security` TLS is spoken, and one of `protocols` on
     /// it.
     pub fn dial(
@@ -34,10 +33,7 @@ impl Connection {
         patience: Duration,
         until: Instant,
     ) -> io::Result<Connection> {
-        let addresses = match has_name(place) {
-            false => look_up(place)?,
-            true => look_up_until(place.clone(), until)?,
-        };
+        let addresses = lookup::wait(lookup::socket_addresses(place), until)?;
         let channel = Channel::to(&addresses, patience, until)?;
         let Some(security) = security else {
             return Ok(Connection::Plain(channel));
@@ -83,25 +79,9 @@ impl Write for Connection {
 impl Channel {
     /// To the first of these addresses that takes it.
     pub fn to(addresses: &[SockAddr], patience: Duration, until: Instant) -> io::Result<Channel> {
-        let mut last = io::Error::from(io::ErrorKind::NotFound);
-        for address in addresses {
-            let socket = Socket::new(address.domain(), Type::STREAM, None)?;
-            match socket.connect_timeout(address, patience.min(left(until)?)) {
-                Ok(()) => return Ok(Channel { socket, until }),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
+        let socket = connect_any(addresses, Instant::now() + patience.min(left(until)?))?;
+        Ok(Channel { socket, until })
     }
-}
-
-/// The system's call has no time-out: it is left to itself when the time is over.
-fn look_up_until(place: Place, until: Instant) -> io::Result<Vec<SockAddr>> {
-    let (sender, found) = mpsc::channel();
-    thread::Builder::new()
-        .name("look-up".to_string())
-        .spawn(move || sender.send(look_up(&place)))?;
-    found.recv_timeout(left(until)?).unwrap_or_else(|_| Err(too_late()))
 }
 
 fn left(until: Instant) -> io::Result<Duration> {
@@ -160,6 +140,19 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let host = "localhost".to_string();
         Connection::dial(&Place::Tcp { host, port }, (None, &[]), patience, until).unwrap();
+    }
+
+    #[test]
+    fn silent_address_does_not_hold_up_the_next() {
+        // The kernel drops SYNs for a listener whose queue is full.
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        socket2::SockRef::from(&silent).listen(0).unwrap();
+        let _queued = std::net::TcpStream::connect(silent.local_addr().unwrap()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addresses = [&silent, &listener].map(|listener| listener.local_addr().unwrap().into());
+        let long = Duration::from_secs(60);
+        let channel = Channel::to(&addresses, long, Instant::now() + long).unwrap();
+        assert_eq!(channel.socket.peer_addr().unwrap(), addresses[1]);
     }
 
     #[test]

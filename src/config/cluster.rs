@@ -3,7 +3,8 @@
 use super::ConfigError;
 use super::security::TlsSettings;
 use super::texts::Texts;
-use super::values::{self, Place, Url};
+use super::urls::{self, Place, Resolve, Url};
+use super::values;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -102,12 +103,15 @@ impl Discovery {
         if texts.get("initial-cluster-state") == "existing" && !has_log {
             return wrong("--discovery-endpoints must not be set when joining existing initial cluster");
         }
+        let tls = TlsSettings::for_discovery(texts)?;
+        let has_tls_flags = tls.own.is_some() || tls.authorities.is_some() || tls.trusts_servers;
+        let is_plain = super::boolean(texts, "discovery-insecure-transport")? && !has_tls_flags;
         Ok(Some(Discovery::Registry(Box::new(Registry {
             endpoints: endpoints
                 .iter()
-                .map(|endpoint| url(endpoint, super::boolean(texts, "discovery-insecure-transport")?))
+                .map(|endpoint| url(endpoint, is_plain))
                 .collect::<Result<_, _>>()?,
-            tls: TlsSettings::for_discovery(texts)?,
+            tls,
             token: token.to_string(),
             user: user(texts.get("discovery-user"), texts.get("discovery-password")),
             dial_timeout: super::duration(texts, "discovery-dial-timeout")?,
@@ -125,18 +129,23 @@ fn user(user: &str, password: &str) -> Option<(String, String)> {
     (!name.is_empty()).then(|| (name.to_string(), password.to_string()))
 }
 
-/// Where an endpoint is, which may come without a scheme.
+/// Reads an endpoint as etcd's client does: it may lack a scheme, and a path is ignored. `is_plain` decides about
+/// TLS where the scheme does not.
 fn url(endpoint: &str, is_plain: bool) -> Result<Url, ConfigError> {
-    let with_scheme = match endpoint.contains("://") {
-        true => endpoint.to_string(),
-        false if is_plain => format!("http://{endpoint}"),
-        false => format!("https://{endpoint}"),
+    let (text, place) = match endpoint.split_once("://") {
+        _ if urls::has_unix_scheme(endpoint) => {
+            let scheme = if is_plain { "unix:" } else { "unixs:" };
+            (endpoint.replacen("unix:", scheme, 1), Place::dialled(endpoint))
+        }
+        Some((scheme, rest)) => {
+            let text = format!("{scheme}://{}", rest.split('/').next().unwrap_or(rest));
+            (text.clone(), Place::dialled(&text))
+        }
+        None if is_plain => (format!("http://{endpoint}"), Place::from_address(endpoint)),
+        None => (format!("https://{endpoint}"), Place::from_address(endpoint)),
     };
-    let url = values::url(&with_scheme).and_then(|url| match url.place {
-        Place::Tcp { .. } => Ok(url),
-        Place::Unix(_) => Err(format!("{endpoint:?}: give the http URL of a discovery service")),
-    });
-    url.map_err(|problem| ConfigError::new(format!("--discovery-endpoints: {problem}")))
+    let place = place.map_err(|problem| ConfigError::new(format!("--discovery-endpoints: {problem}: {endpoint}")))?;
+    Ok(Url { text, place })
 }
 
 impl InitialCluster {
@@ -181,7 +190,7 @@ impl InitialCluster {
     }
 
     /// Whether it names this member, as what it advertises. Who joins is known by the URLs that the cluster has of it,
-    /// whatever it advertises.
+    /// whatever it advertises. Looks no name up: what depends on that is left to [`Self::check_addresses`].
     pub fn check(&self, name: &str, advertised: &[String]) -> Result<(), ConfigError> {
         let Some(named) = self.members.get(name) else {
             let names: Vec<_> = self.members.keys().map(String::as_str).collect();
@@ -198,14 +207,29 @@ impl InitialCluster {
                 advertised.join(",")
             )));
         }
-        if !self.exists && !values::are_of_one_member(named, advertised) {
-            return Err(ConfigError::new(format!(
-                "--initial-cluster has {name}={} but --initial-advertise-peer-urls={}; make them equal",
-                named.join(","),
-                advertised.join(",")
-            )));
+        let mut needs_lookup = false;
+        let compared = self.check_addresses(name, advertised, &mut |_, _| {
+            needs_lookup = true;
+            Vec::new()
+        });
+        if !needs_lookup {
+            compared?;
         }
         self.clone().with_urls_once().map(drop)
+    }
+
+    /// Whether the URLs of this member in a new cluster lead where its advertised URLs do.
+    pub fn check_addresses(&self, name: &str, advertised: &[String], resolve: Resolve<'_>) -> Result<(), ConfigError> {
+        let named = self.members.get(name).map_or(&[][..], Vec::as_slice);
+        if self.exists || urls::are_of_one_member(named, advertised, resolve) {
+            return Ok(());
+        }
+        Err(ConfigError::new(format!(
+            "--initial-cluster has {name}={} but --initial-advertise-peer-urls={}; make them equal, or have them \
+             resolve to the same addresses",
+            named.join(","),
+            advertised.join(",")
+        )))
     }
 
     /// What a person may not have meant: a name that stands there twice is one member, as in etcd.
@@ -247,6 +271,45 @@ pub(super) fn exists(texts: &Texts) -> Result<bool, ConfigError> {
         other => {
             let text = format!("--initial-cluster-state: {other:?} is none of new, existing");
             Err(ConfigError::new(text))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::parse::{Request, read};
+
+    #[test]
+    fn discovery_endpoints_are_read_as_by_etcds_client() {
+        for (endpoint, flag, address, is_secured) in [
+            ("a:1", "--name=a", "a:1", false),
+            ("a:http", "--discovery-cacert=ca", "a:80", true),
+            (
+                "[fe80::1%lo]:1",
+                "--discovery-insecure-transport=false",
+                "[fe80::1%lo]:1",
+                true,
+            ),
+            ("http://a:1/path", "--discovery-cacert=ca", "a:1", false),
+            ("HTTPS://a:1/", "--name=a", "a:1", true),
+            ("unix:a.sock", "--name=a", "a.sock", false),
+            (
+                "unix:///a.sock",
+                "--discovery-insecure-skip-tls-verify",
+                "/a.sock",
+                true,
+            ),
+        ] {
+            let endpoints = format!("--discovery-endpoints={endpoint}");
+            let Ok(Request::Start(texts)) = read([&*endpoints, "--discovery-token=t", flag], []) else {
+                panic!("{endpoint} {flag}");
+            };
+            let Ok(Some(Discovery::Registry(registry))) = Discovery::from_texts(&texts, false) else {
+                panic!("{endpoint}");
+            };
+            let url = &registry.endpoints[0];
+            assert_eq!((&*url.place.to_string(), url.is_secured()), (address, is_secured));
         }
     }
 }

@@ -27,11 +27,7 @@ impl DistributedTracing {
             return Ok(None);
         }
         let address = texts.get("distributed-tracing-address");
-        let url = match address.contains("://") {
-            true => address.to_string(),
-            false => format!("http://{address}"),
-        };
-        let collector = Place::dialled(&url).map_err(|problem| {
+        let collector = Place::from_grpc_target(address).map_err(|problem| {
             let text = format!("--distributed-tracing-address: {address:?}: {problem}; give the collector's host:port");
             ConfigError::new(text)
         })?;
@@ -75,7 +71,7 @@ mod tests {
         for flag in [
             rate,
             "--distributed-tracing-sampling-rate=-1",
-            "--distributed-tracing-address=collector",
+            "--distributed-tracing-address=collector:",
         ] {
             let error = tracing(&[enabled, flag]).unwrap_err();
             assert!(error.starts_with(flag.split('=').next().unwrap()), "{error}");

@@ -19,6 +19,7 @@ mod names;
 pub mod parse;
 pub mod security;
 pub mod texts;
+pub mod urls;
 pub mod values;
 mod wal_writer;
 mod yaml;

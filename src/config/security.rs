@@ -101,6 +101,8 @@ pub struct TlsSettings {
     pub protocol: Protocol,
     /// Whom servers' certificates have to name, if not the host that is connected to.
     pub server_name: Option<String>,
+    /// Whether the member starts even if the files can't be used, because none of its own URLs needs them.
+    pub is_optional: bool,
 }
 
 /// The flags of a side.
@@ -194,19 +196,29 @@ impl TlsSettings {
             generated: None,
             protocol,
             server_name: None,
+            is_optional: false,
         }
     }
 
-    /// What the flags say for one side. Where no URL asks for TLS they say nothing.
+    /// The settings of one side. Those for clients count only with a URL that asks for TLS. Those for peers always
+    /// count: another member may move to https at any time.
     pub(super) fn from_texts(texts: &Texts, side: Side) -> Result<TlsSettings, ConfigError> {
+        let plain = TlsSettings::plain(Protocol::from_texts(texts)?);
+        match side {
+            Side::Clients if !counts(texts, OF_CLIENTS.certificate) => Ok(plain),
+            Side::Peers if !counts(texts, OF_PEERS.certificate) => Ok(TlsSettings {
+                is_optional: true,
+                ..TlsSettings::from_flags(texts, side, plain.clone()).unwrap_or(plain)
+            }),
+            _ => TlsSettings::from_flags(texts, side, plain),
+        }
+    }
+
+    fn from_flags(texts: &Texts, side: Side, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
         let flags = match side {
             Side::Clients => OF_CLIENTS,
             Side::Peers => OF_PEERS,
         };
-        let settings = TlsSettings::plain(Protocol::from_texts(texts)?);
-        if !counts(texts, flags.certificate) {
-            return Ok(settings);
-        }
         let listened: Vec<Url> = flags.listened.iter().flat_map(|name| urls(texts, name)).collect();
         let own = pair(texts, flags.certificate, flags.key)?;
         let settings = TlsSettings {
@@ -256,6 +268,16 @@ pub(super) fn warnings(texts: &Texts) -> Vec<String> {
     let of_tls = texts.changed().filter(|flag| flag.handling == Handling::OfTls);
     let idle = of_tls.filter(|flag| !counts(texts, flag.name));
     let idle: Vec<String> = idle.map(|flag| format!("--{}", flag.name)).collect();
+    let (of_peers, idle): (Vec<String>, Vec<String>) = idle.into_iter().partition(|flag| flag.starts_with("--peer-"));
+    if !of_peers.is_empty() {
+        let plain = Protocol::from_texts(texts).map(TlsSettings::plain);
+        let settings = plain.and_then(|plain| TlsSettings::from_flags(texts, Side::Peers, plain));
+        let effect = match settings {
+            Ok(_) => "used only to dial members with https URLs".to_string(),
+            Err(problem) => format!("ignored ({problem})"),
+        };
+        warnings.push(format!("no peer listener uses TLS; {effect}: {}", of_peers.join(", ")));
+    }
     if !idle.is_empty() {
         warnings.push(format!(
             "without effect, as in etcd where no URL for it is https: {}",
@@ -300,7 +322,8 @@ pub(super) fn counts(texts: &Texts, name: &str) -> bool {
             .any(|url| url.is_secured())
     };
     let founders = ["initial-cluster", "discovery-srv"].map(|name| texts.get(name));
-    let peers = is_secured(&of_peers) || founders[0].contains("https://") || !founders[1].is_empty();
+    let mut named = founders[0].split(',').filter_map(|pair| pair.split_once('='));
+    let peers = is_secured(&of_peers) || named.any(|(_, url)| values::is_secured(url)) || !founders[1].is_empty();
     let clients = is_secured(OF_CLIENTS.listened);
     let is_shared = [
         "cipher-suites",
@@ -310,7 +333,7 @@ pub(super) fn counts(texts: &Texts, name: &str) -> bool {
     ]
     .contains(&name);
     match name.starts_with("peer-") {
-        _ if is_shared => peers || clients,
+        _ if is_shared => peers || clients || texts.changed().any(|flag| flag.name.starts_with("peer-")),
         true => peers,
         false => clients,
     }

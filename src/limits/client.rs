@@ -1,4 +1,4 @@
-//! Bounds of what a start asks others.
+//! Bounds of requests at startup, of name lookups and of dials.
 
 use std::time::Duration;
 
@@ -18,3 +18,27 @@ pub const DNS_JUMPS_MAX: usize = 128;
 pub const DISCOVERY_PAUSE_DOUBLINGS: u32 = 7;
 /// Pause between two looks for members that have still to come.
 pub const DISCOVERY_LOOK: Duration = Duration::from_millis(200);
+
+/// How long a member without data waits for the first usable response of the cluster that it joins; etcd's.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two rounds of the initial corruption check while members are unreachable.
+pub const INITIAL_CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+// Name lookups and dials.
+
+/// How long a dial or a certificate check waits for a lookup.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A lookup that has been silent for this long gets another one beside it.
+pub const LOOKUP_RESTART: Duration = Duration::from_secs(2);
+/// Threads that look up one name, and all threads of one pool.
+pub const LOOKUP_THREADS_PER_NAME: usize = 4;
+pub const LOOKUP_THREADS_MAX: usize = 128;
+/// Concurrent lookups for one certificate.
+pub const CERTIFICATE_LOOKUPS_MAX: usize = 32;
+/// How long startup retries the names in `--initial-cluster`, and how often; etcd's.
+pub const RESOLVE_PATIENCE: Duration = Duration::from_secs(30);
+pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+/// Addresses of one name that are dialled.
+pub const DIAL_ADDRESSES_MAX: usize = 64;
+/// How long one address may stay silent before the next is dialled too; Go's.
+pub const DIAL_STAGGER: Duration = Duration::from_millis(300);

@@ -81,9 +81,16 @@ impl Target {
     }
 }
 
+/// Flags that the thread reads before it sleeps.
+#[derive(Default)]
+struct Orders {
+    stop: AtomicBool,
+    accepts_clients: AtomicBool,
+}
+
 /// The accepting thread.
 pub struct Acceptor {
-    stop: Arc<AtomicBool>,
+    orders: Arc<Orders>,
     bell: Doorbell,
     thread: Option<thread::JoinHandle<()>>,
 }
@@ -91,17 +98,32 @@ pub struct Acceptor {
 impl Acceptor {
     /// Starts accepting from `listeners`. `bell` is the one the targets were made with.
     pub fn start(listeners: Vec<(ListenSocket, Goes)>, targets: Vec<Target>, bell: &Doorbell) -> io::Result<Acceptor> {
+        Acceptor::start_for_peers(listeners, targets, bell).inspect(Acceptor::open_to_clients)
+    }
+
+    /// As `start`, but only the listeners of [`Goes::ToFirst`] are served until [`Self::open_to_clients`].
+    pub fn start_for_peers(
+        listeners: Vec<(ListenSocket, Goes)>,
+        targets: Vec<Target>,
+        bell: &Doorbell,
+    ) -> io::Result<Acceptor> {
         assert!(!targets.is_empty(), "nobody to accept for");
-        let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, bell_of_thread) = (stop.clone(), bell.clone());
+        let orders = Arc::<Orders>::default();
+        let (orders_of_thread, bell_of_thread) = (orders.clone(), bell.clone());
         let thread = thread::Builder::new().name("accept".to_string()).spawn(move || {
-            accept_until(&stopped, &listeners, targets, &bell_of_thread);
+            accept_until(&orders_of_thread, &listeners, targets, &bell_of_thread);
         })?;
         Ok(Acceptor {
-            stop,
+            orders,
             bell: bell.clone(),
             thread: Some(thread),
         })
+    }
+
+    /// Accepts from all listeners from now on.
+    pub fn open_to_clients(&self) {
+        self.orders.accepts_clients.store(true, Ordering::Release);
+        self.bell.ring();
     }
 
     /// Stops accepting and closes the listeners; connections that wait in the kernel's queue are refused.
@@ -110,7 +132,7 @@ impl Acceptor {
     }
 
     fn end(&mut self) {
-        self.stop.store(true, Ordering::Release);
+        self.orders.stop.store(true, Ordering::Release);
         self.bell.ring();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -126,17 +148,19 @@ impl Drop for Acceptor {
     }
 }
 
-fn accept_until(stop: &AtomicBool, listeners: &[(ListenSocket, Goes)], mut targets: Vec<Target>, bell: &Doorbell) {
+fn accept_until(orders: &Orders, listeners: &[(ListenSocket, Goes)], mut targets: Vec<Target>, bell: &Doorbell) {
     let mut sampled = Instant::now();
     let mut warnings = Warnings::default();
-    while !stop.load(Ordering::Acquire) {
-        wait(listeners, bell, stop);
+    while !orders.stop.load(Ordering::Acquire) {
+        let accepts_clients = orders.accepts_clients.load(Ordering::Acquire);
+        wait(listeners, bell, orders, accepts_clients);
         if sampled.elapsed() >= limits::LOAD_SAMPLE {
             sample(&mut targets, sampled.elapsed());
             sampled = Instant::now();
         }
         for (index, (listener, goes)) in listeners.iter().enumerate() {
             let targets = match goes {
+                Goes::ToLeastLoaded if !accepts_clients => continue,
                 Goes::ToLeastLoaded => &mut targets[..],
                 Goes::ToFirst => &mut targets[..1],
             };
@@ -158,17 +182,19 @@ fn last_descriptor(goes: Goes, max: u64) -> u64 {
 }
 
 /// Sleeps until a listener has a connection or the bell rings.
-fn wait(listeners: &[(ListenSocket, Goes)], bell: &Doorbell, stop: &AtomicBool) {
+fn wait(listeners: &[(ListenSocket, Goes)], bell: &Doorbell, orders: &Orders, accepts_clients: bool) {
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
         revents: 0,
     };
-    let listeners = listeners.iter().map(|(listener, _)| listener);
-    let mut entries: Vec<_> = listeners.map(|listener| entry(listener.as_raw_fd())).collect();
+    let listeners = listeners
+        .iter()
+        .filter(|(_, goes)| accepts_clients || *goes == Goes::ToFirst);
+    let mut entries: Vec<_> = listeners.map(|(listener, _)| entry(listener.as_raw_fd())).collect();
     entries.push(entry(bell.as_raw_fd()));
     bell.about_to_sleep();
-    if !stop.load(Ordering::Acquire) {
+    if !orders.stop.load(Ordering::Acquire) && orders.accepts_clients.load(Ordering::Acquire) == accepts_clients {
         // SAFETY: the pointer and the length describe `entries`, which outlives the call.
         unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) };
     }

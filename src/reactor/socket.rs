@@ -1,4 +1,4 @@
-//! Listening sockets: binding as etcd does, and saying plainly why it did not work.
+//! Listening sockets, bound as etcd binds them, and blocking dials.
 
 use crate::limits;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 /// Where to listen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -180,6 +181,74 @@ fn bind_unix(path: &PathBuf) -> io::Result<Socket> {
         other => other?,
     }
     Ok(socket)
+}
+
+/// A non-blocking socket whose connection is in progress, or established.
+pub(super) fn start_connect(address: &SockAddr) -> io::Result<Socket> {
+    let socket = Socket::new(address.domain(), Type::STREAM.nonblocking(), None)?;
+    match socket.connect(address) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(socket),
+    }
+}
+
+/// The delay between two attempts that gives each of `count` addresses its turn within `timeout`.
+pub(super) fn stagger(timeout: Duration, count: usize) -> Duration {
+    limits::client::DIAL_STAGGER.min(timeout / count.max(1) as u32)
+}
+
+/// Connects to the first address that accepts, and returns a blocking socket. An address that stays silent does not
+/// hold up the next one. Blocks until `deadline` at the latest.
+pub fn connect_any(addresses: &[SockAddr], deadline: Instant) -> io::Result<Socket> {
+    let delay = stagger(deadline.saturating_duration_since(Instant::now()), addresses.len());
+    let (mut addresses, mut in_flight) = (addresses.iter(), Vec::<Socket>::new());
+    let (mut next, mut last) = (Instant::now(), io::Error::from(io::ErrorKind::NotFound));
+    while addresses.len() > 0 || !in_flight.is_empty() {
+        let now = Instant::now();
+        if now >= deadline {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out"));
+        }
+        if now >= next
+            && let Some(address) = addresses.next()
+        {
+            match start_connect(address) {
+                Ok(socket) => {
+                    in_flight.push(socket);
+                    next = now + delay;
+                }
+                Err(error) => last = error,
+            }
+            continue;
+        }
+        let until = if addresses.len() > 0 {
+            next.min(deadline)
+        } else {
+            deadline
+        };
+        let Some(at) = first_writable(&in_flight, until - now) else {
+            continue;
+        };
+        let socket = in_flight.remove(at);
+        match socket.take_error()? {
+            Some(error) => (last, next) = (error, now),
+            None => return socket.set_nonblocking(false).map(|()| socket),
+        }
+    }
+    Err(last)
+}
+
+/// Waits for a socket that is connected or has failed; `None` after the timeout or a signal.
+fn first_writable(sockets: &[Socket], timeout: Duration) -> Option<usize> {
+    let entry = |socket: &Socket| libc::pollfd {
+        fd: socket.as_raw_fd(),
+        events: libc::POLLOUT,
+        revents: 0,
+    };
+    let mut entries: Vec<_> = sockets.iter().map(entry).collect();
+    let milliseconds = i32::try_from(timeout.as_millis() + 1).unwrap_or(i32::MAX);
+    // SAFETY: the pointer and the length describe `entries`, which outlives the call.
+    unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, milliseconds) };
+    entries.iter().position(|entry| entry.revents != 0)
 }
 
 fn refusal(address: ListenAddress, source: io::Error) -> BindError {

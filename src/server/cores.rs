@@ -14,6 +14,7 @@ use crate::api::core::spans::Tracer;
 use crate::api::core::store::Store;
 use crate::api::memory::ReadMemory;
 use crate::api::peers::corruption::{self, Comparisons};
+use crate::api::peers::initial_check;
 use crate::api::signed_tokens::{self, KeyFiles};
 use crate::api::{self, ApiCore, MostWrites, PageReads, Settings};
 use crate::config::{Config, ETCD_VERSION};
@@ -27,6 +28,7 @@ use crate::log_core::boot::directory::PAGE_FILE;
 use crate::log_core::messages::{Reply, Request};
 use crate::mvcc::readers::Readers;
 use crate::peers::seat::{PeerSeat, Peers};
+use crate::peers::transport::Transport;
 use crate::peers::transport::identity::Local;
 use crate::reactor::Doorbell;
 use crate::reactor::accept::Target;
@@ -268,30 +270,34 @@ impl Seat {
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, seat)| {
             let peers = Peers::start(local, counters, seat, &self.page_file);
-            connections.with(|core, _| {
-                core.serve_peers(peers.transport().clone());
-                api::hash_compactions::begin(core);
-            });
+            connections.with(|core, _| api::hash_compactions::begin(core));
             serve::spawn(api::peers::versions::watch(connections.clone()));
-            compare(&connections, self.comparisons, self.compared);
+            compare(&connections, peers.transport().clone(), self.comparisons, self.compared);
             peers
         });
         take_replies(connections, self.replies, peers, waiter, &self.stop).await;
     }
 }
 
-/// Compares what the member holds with the others, once and again, as far as that is wanted.
+/// Compares what the member holds with the others, once and again, as far as that is wanted. Raft's paths
+/// are served only after the initial check has passed.
 fn compare(
     connections: &net::Connections<ApiCore>,
+    transport: Transport,
     comparisons: Comparisons,
     first: Option<(Vec<members::Member>, mpsc::Sender<End>)>,
 ) {
     if let Some((members, ends)) = first {
         let connections = connections.clone();
         serve::spawn(async move {
-            let result = corruption::compare_at_start(connections, members).await;
+            let result = initial_check::run(&connections, &members).await;
+            if result.is_ok() {
+                connections.with(|core, _| core.serve_peers(transport));
+            }
             let _ = ends.send(End::Compared(result));
         });
+    } else {
+        connections.with(|core, _| core.serve_peers(transport));
     }
     if let Some(interval) = comparisons.periodic {
         serve::spawn(corruption::watch(connections.clone(), interval));

@@ -2,20 +2,21 @@
 //! (`--discovery-srv`), or by a running etcd where the founders write themselves down (`--discovery-endpoints`, etcd's
 //! v3 discovery).
 
-use super::dns::{Place, Resolver};
 use crate::client::unary::{CallError, Patience, call};
 use crate::config::Config;
 use crate::config::cluster::{InitialCluster, Registry, ServiceRecords};
-use crate::config::values::{Url, addresses};
-use crate::limits::client::{DISCOVERY_LOOK, DISCOVERY_PAUSE_DOUBLINGS};
+use crate::config::urls::{self, Url};
+use crate::limits::client::{DISCOVERY_LOOK, DISCOVERY_PAUSE_DOUBLINGS, RESOLVE_PATIENCE};
 use crate::proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 use crate::proto::mvccpb::KeyValue;
+use crate::reactor::lookup;
+use crate::reactor::lookup::dns::{Place, Resolver};
 use crate::tls::Security;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The founders, as the DNS names them.
 ///
@@ -54,19 +55,27 @@ pub fn by_services(config: &Config, records: &ServiceRecords, resolver: &Resolve
 }
 
 fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<String>, String> {
-    let own: Vec<SocketAddr> = config
-        .advertise_peer_urls
-        .iter()
-        .flat_map(|url| addresses(url))
-        .collect();
+    let deadline = Instant::now() + RESOLVE_PATIENCE;
+    // Targets are absolute names: the search domains do not apply.
+    let start = |Place { host, port, .. }: &Place| match urls::literal_address(host, *port) {
+        Some(_) => lookup::addresses(host.clone(), *port),
+        None => lookup::addresses(format!("{host}."), *port),
+    };
+    let lookups: Vec<_> = places.iter().map(start).collect();
+    let own = config.advertise_peer_urls.iter();
+    let own = own.filter_map(|url| match urls::Place::dialled(url) {
+        Ok(urls::Place::Tcp { host, port }) => lookup::wait(lookup::addresses(host, port), deadline).ok(),
+        _ => None,
+    });
+    let own: Vec<SocketAddr> = own.flatten().collect();
     let mut numbers = 0..;
     let mut found = Vec::new();
-    for Place { host, port, .. } in places {
-        let Ok(mut resolved) = (host.as_str(), *port).to_socket_addrs() else {
+    for (Place { host, port, .. }, lookup) in places.iter().zip(lookups) {
+        let Ok(resolved) = lookup::wait(lookup, deadline) else {
             tracing::warn!(host, port, "a member that the DNS names has no address");
             continue;
         };
-        let is_own = resolved.any(|address| own.contains(&address));
+        let is_own = resolved.iter().any(|address| own.contains(address));
         let name = match is_own {
             true => config.name.clone(),
             false => numbers.next().unwrap_or(0u32).to_string(),
@@ -239,9 +248,9 @@ fn first(mut rows: Vec<KeyValue>, size: usize) -> Vec<(String, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::dns::tests::serve;
     use super::*;
     use crate::config::parse;
+    use crate::reactor::lookup::dns::tests::serve;
 
     fn config(arguments: &[&str]) -> Config {
         match parse::read(arguments.iter().map(|argument| argument.to_string()), []) {

@@ -9,7 +9,6 @@ pub mod budget;
 mod claim;
 mod cores;
 mod discovery;
-mod dns;
 mod early;
 mod log_file;
 mod log_outputs;
@@ -22,7 +21,7 @@ mod systemd;
 
 use crate::api::signed_tokens;
 use crate::config::cluster::has_log;
-use crate::config::{CLUSTER_VERSION, Config, ETCD_VERSION, IoDriver, WalWriter};
+use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriter};
 use crate::consensus::replica::ReplicaOptions;
 use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX, pages::RESERVE_PAGES};
 use crate::log_core::boot::{Boot, BootError};
@@ -99,6 +98,9 @@ pub enum ServerError {
         /// Who said so.
         url: String,
     },
+    /// The flags contradict each other, as name lookups have shown.
+    #[error(transparent)]
+    Flags(#[from] ConfigError),
     /// The cluster to join is not the one found.
     #[error("--initial-cluster-state=existing: {problem}")]
     Join {
@@ -139,7 +141,7 @@ pub enum ServerError {
 impl ServerError {
     /// Whether it is in what the flags say, and not in the state of machine, data or cluster.
     pub fn is_of_the_flags(&self) -> bool {
-        matches!(self, ServerError::Roles(_))
+        matches!(self, ServerError::Roles(_) | ServerError::Flags(_))
     }
 }
 
@@ -271,9 +273,13 @@ impl Server<'_> {
             Err(_) => return ending(self.ended.recv()),
         };
         let cores = Cores::start(&self, &log_bell, &readers, &member, compared)?;
+        // Members that start together compare with each other, so peers are served during the check.
+        let acceptor = Acceptor::start_for_peers(early.end(), cores.targets, &cores.acceptor_bell);
+        let acceptor = acceptor.map_err(system("start accepting"))?;
         if compares {
             let end = self.ended.recv();
             if !matches!(end, Ok(End::Compared(Ok(())))) {
+                acceptor.stop();
                 cores::end(&cores.stops, cores.serving);
                 drop(ports_sender);
                 let _ = log.join();
@@ -281,8 +287,7 @@ impl Server<'_> {
             }
         }
         let _ = ports_sender.send(cores.ports);
-        let acceptor =
-            Acceptor::start(early.end(), cores.targets, &cores.acceptor_bell).map_err(system("start accepting"))?;
+        acceptor.open_to_clients();
         let mut end = self.ended.recv();
         if matches!(end, Ok(End::Ready)) {
             say_ready(self.config, cores.serving.len());

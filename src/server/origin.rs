@@ -4,18 +4,22 @@
 //! they are: before it founds a cluster, whether they have done so with this member already; to join one, which of its
 //! members it is.
 
-use super::dns::Resolver;
 use super::{ServerError, discovery};
 use crate::client::get::get;
 use crate::config::Config;
 use crate::config::cluster::{Discovery, has_log};
-use crate::config::values::{Place, are_of_one_member, is_secured};
+use crate::config::urls::{Place, Resolve, are_of_one_member, is_secured};
 use crate::consensus::replica::Identity;
+use crate::limits::client::JOIN_TIMEOUT;
 use crate::limits::{PEER_ASK_BYTES, PEER_ASK_TIMEOUT};
+use crate::reactor::lookup::dns::Resolver;
+use crate::reactor::lookup::retry_unresolved;
 use crate::state::identity::{cluster_id, member_id};
 use crate::state::members::{Member, founders};
 use crate::state::version;
 use crate::tls::Security;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 /// Where a member comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +38,7 @@ struct Told {
 
 impl Origin {
     /// Finds out.
-    pub fn of(config: &Config, security: &Security) -> Result<Origin, ServerError> {
+    pub fn of(config: &Config, security: &Arc<Security>) -> Result<Origin, ServerError> {
         if has_log(&config.wal_directory) {
             return Ok(Origin::default());
         }
@@ -45,6 +49,10 @@ impl Origin {
         let config = &found;
         if config.initial_cluster.exists {
             return join(config, security);
+        }
+        if config.discovery.is_none() {
+            let (cluster, advertised) = (&config.initial_cluster, &config.advertise_peer_urls);
+            retry_unresolved(|resolve| cluster.check_addresses(&config.name, advertised, resolve))?;
         }
         let founders = founders(&config.initial_cluster.members, &config.cluster_token);
         let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
@@ -85,10 +93,10 @@ fn discovered(config: &Config, discovery: &Discovery) -> Result<Config, String> 
 }
 
 /// Refuses to found a cluster that was founded: this member has lost its data, and its id with it.
-fn was_founded(config: &Config, security: &Security, own: u64) -> Result<(), ServerError> {
-    for (url, told) in at_once(config.initial_cluster.others(&config.name), |url| ask(url, security)) {
+fn was_founded(config: &Config, security: &Arc<Security>, own: u64) -> Result<(), ServerError> {
+    for (url, told) in ask_others(config, security, PEER_ASK_TIMEOUT) {
         if let Ok(told) = told {
-            has_not_run(&told, url, own)?;
+            has_not_run(&told, &url, own)?;
         }
     }
     Ok(())
@@ -116,43 +124,41 @@ fn has_not_run(told: &Told, url: &str, own: u64) -> Result<(), ServerError> {
 
 /// The other members say which of the cluster's members this one is. Any of them may have fallen behind the others, and
 /// not know of it yet, so the first that does counts, and all are asked whether it has run.
-fn join(config: &Config, security: &Security) -> Result<Origin, ServerError> {
+fn join(config: &Config, security: &Arc<Security>) -> Result<Origin, ServerError> {
     let (mut answers, mut problems) = (Vec::new(), Vec::new());
-    for (url, told) in at_once(config.initial_cluster.others(&config.name), |url| ask(url, security)) {
+    for (url, told) in ask_others(config, security, JOIN_TIMEOUT) {
         match told {
             Ok(told) => answers.push((url, told)),
             Err(problem) => problems.push(format!("{url}: {problem}")),
         }
     }
-    let mut refusal = None;
-    let found = answers.iter().find_map(|(url, told)| {
-        let joined = joined(config, url, told).map_err(|refused| refusal.get_or_insert(refused));
-        Some((told, joined.ok()?))
-    });
-    if let Some((told, identity)) = found {
-        // Ids are random enough to be those of one cluster only.
+    let (told, identity) = retry_unresolved(|resolve| {
+        let mut refusal = None;
         for (url, told) in &answers {
-            has_not_run(told, url, identity.member_id)?;
+            match joined(config, url, told, resolve) {
+                Ok(identity) => return Ok((told, identity)),
+                Err(refused) => refusal = refusal.or(Some(refused)),
+            }
         }
-        is_compatible(told, security, identity)?;
-        return Ok(Origin {
-            identity: Some(identity),
-            founders: Vec::new(),
-        });
+        let problem = match problems.is_empty() {
+            true => "--initial-cluster names no other member to ask".to_string(),
+            false => format!("no member answered: {}", problems.join("; ")),
+        };
+        Err(refusal.unwrap_or(ServerError::Join { problem }))
+    })?;
+    // Ids are random enough to be those of one cluster only.
+    for (url, told) in &answers {
+        has_not_run(told, url, identity.member_id)?;
     }
-    if let Some(refused) = refusal {
-        return Err(refused);
-    }
-    let problem = if problems.is_empty() {
-        "--initial-cluster names no other member to ask".to_string()
-    } else {
-        format!("no member answered: {}", problems.join("; "))
-    };
-    Err(ServerError::Join { problem })
+    is_compatible(told, security, identity)?;
+    Ok(Origin {
+        identity: Some(identity),
+        founders: Vec::new(),
+    })
 }
 
 /// Finds this member among those of a cluster, by its peer URLs; the others have to be as the command line says.
-fn joined(config: &Config, url: &str, told: &Told) -> Result<Identity, ServerError> {
+fn joined(config: &Config, url: &str, told: &Told, resolve: Resolve<'_>) -> Result<Identity, ServerError> {
     let refused = |problem: String| ServerError::Join {
         problem: format!("{problem}, says {url}; give --initial-cluster as `etcdctl member add` printed it"),
     };
@@ -164,10 +170,15 @@ fn joined(config: &Config, url: &str, told: &Told) -> Result<Identity, ServerErr
             named.len()
         )));
     }
+    // Names are looked up only for members whose URLs are spelled differently: that of another may be gone.
+    let is_spelled = |member: &Member, urls: &[String]| are_of_one_member(&member.peer_urls, urls, &mut |_, _| vec![]);
+    let is_left = |member: &&Member| !named.values().any(|urls| is_spelled(member, urls));
     let mut own = None;
     for (name, urls) in named {
-        let mut members = told.members.iter();
-        let Some(member) = members.find(|member| are_of_one_member(&member.peer_urls, urls)) else {
+        let mut left = told.members.iter().filter(is_left);
+        let found = told.members.iter().find(|member| is_spelled(member, urls));
+        let Some(member) = found.or_else(|| left.find(|member| are_of_one_member(&member.peer_urls, urls, resolve)))
+        else {
             return Err(refused(format!(
                 "no member has the peer URLs that --initial-cluster gives {name}"
             )));
@@ -185,24 +196,29 @@ fn joined(config: &Config, url: &str, told: &Told) -> Result<Identity, ServerErr
 
 /// Refuses to join a cluster of a version that this member can't follow. Members that are down say nothing, and one
 /// that says something is enough.
-fn is_compatible(told: &Told, security: &Security, own: Identity) -> Result<(), ServerError> {
+fn is_compatible(told: &Told, security: &Arc<Security>, own: Identity) -> Result<(), ServerError> {
     #[derive(serde::Deserialize)]
     struct Version {
         etcdcluster: String,
     }
     let others = told.members.iter().filter(|member| member.id != own.member_id);
-    let said = at_once(others, |member| {
-        let version = first(&member.peer_urls, |url| {
-            let (_, body) = fetch(url, security, "version")?;
+    let security = security.clone();
+    let ask = move |urls: &Vec<String>| {
+        let began = Instant::now();
+        let version = first(urls, |url| {
+            let (_, body) = fetch(url, &security, "version", JOIN_TIMEOUT)?;
             serde_json::from_slice::<Version>(&body).map_err(|error| error.to_string())
         })?;
-        let is_downgrading = first(&member.peer_urls, |url| {
-            let (_, body) = fetch(url, security, "downgrade/enabled")?;
+        // This one needs a quorum, which may be waiting for this very member. A slow member gets more time.
+        let timeout = PEER_ASK_TIMEOUT + began.elapsed();
+        let is_downgrading = first(urls, |url| {
+            let (_, body) = fetch(url, &security, "downgrade/enabled", timeout)?;
             let text = String::from_utf8_lossy(&body);
             text.parse::<bool>().map_err(|error| error.to_string())
         });
         Some((version.etcdcluster, is_downgrading))
-    });
+    };
+    let said = at_once(others.map(|member| member.peer_urls.clone()), ask, Option::is_some);
     let (versions, is_downgrading): (Vec<_>, Vec<_>) = said.into_iter().filter_map(|(_, said)| said).unzip();
     // Any member's answer is as good as another's.
     let is_downgrading = is_downgrading.into_iter().flatten().next();
@@ -211,16 +227,47 @@ fn is_compatible(told: &Told, security: &Security, own: Identity) -> Result<(), 
     })
 }
 
-/// Asks all of them at the same time, for each may take as long as one may. The answers come in their order.
-fn at_once<A: Copy + Send, T: Send>(asked: impl Iterator<Item = A>, ask: impl Fn(A) -> T + Sync) -> Vec<(A, T)> {
-    let ask = &ask;
-    std::thread::scope(|scope| {
-        let asked: Vec<_> = asked.map(|one| (one, scope.spawn(move || ask(one)))).collect();
-        let answers = asked.into_iter();
-        answers
-            .map(|(one, answer)| (one, answer.join().expect("asking does not panic")))
-            .collect()
-    })
+/// Runs `ask` for all of them concurrently, and returns the results in their order. All get `PEER_ASK_TIMEOUT`; after
+/// that, the slow ones are left behind as soon as one result `is_enough`.
+fn at_once<A: Send + 'static, T: Send + 'static>(
+    asked: impl Iterator<Item = A>,
+    ask: impl Fn(&A) -> T + Clone + Send + 'static,
+    is_enough: impl Fn(&T) -> bool,
+) -> Vec<(A, T)> {
+    let (sender, results) = mpsc::channel();
+    for (number, one) in asked.enumerate() {
+        let (sender, ask) = (sender.clone(), ask.clone());
+        std::thread::spawn(move || {
+            let result = ask(&one);
+            let _ = sender.send((number, one, result));
+        });
+    }
+    drop(sender);
+    let (grace_end, mut found) = (Instant::now() + PEER_ASK_TIMEOUT, Vec::<(usize, A, T)>::new());
+    loop {
+        let next = match found.iter().any(|(_, _, result)| is_enough(result)) {
+            true => results
+                .recv_timeout(grace_end.saturating_duration_since(Instant::now()))
+                .ok(),
+            false => results.recv().ok(),
+        };
+        let Some(next) = next else { break };
+        found.push(next);
+    }
+    found.sort_by_key(|(number, ..)| *number);
+    found.into_iter().map(|(_, one, result)| (one, result)).collect()
+}
+
+/// Asks the other members of `--initial-cluster` who is in their cluster.
+fn ask_others(config: &Config, security: &Arc<Security>, timeout: Duration) -> Vec<(String, Result<Told, String>)> {
+    let (cluster, security) = (&config.initial_cluster, security.clone());
+    // A member that has not yet applied the addition of this one is no reason to stop waiting.
+    let is_current = |told: &Told| told.members.len() == cluster.members.len();
+    at_once(
+        cluster.others(&config.name).cloned(),
+        move |url: &String| ask(url, &security, timeout),
+        |told| told.as_ref().is_ok_and(is_current),
+    )
 }
 
 /// What the first URL that has an answer says.
@@ -235,18 +282,18 @@ fn first<T>(urls: &[String], ask: impl Fn(&str) -> Result<T, String>) -> Option<
 }
 
 /// Asks a member who is in its cluster.
-fn ask(url: &str, security: &Security) -> Result<Told, String> {
-    let (cluster_id, body) = fetch(url, security, "members")?;
+fn ask(url: &str, security: &Security, timeout: Duration) -> Result<Told, String> {
+    let (cluster_id, body) = fetch(url, security, "members", timeout)?;
     let cluster_id = cluster_id.ok_or("its answer does not name a cluster")?;
     let members = serde_json::from_slice(&body).map_err(|error| format!("its members are not etcd's JSON: {error}"))?;
     Ok(Told { cluster_id, members })
 }
 
 /// What a member has at a path, and the cluster that it names.
-fn fetch(url: &str, security: &Security, path: &str) -> Result<(Option<u64>, Vec<u8>), String> {
+fn fetch(url: &str, security: &Security, path: &str, timeout: Duration) -> Result<(Option<u64>, Vec<u8>), String> {
     let place = Place::dialled(url)?;
     let security = is_secured(url).then_some(security);
-    let answer = get(&place, security, &format!("/{path}"), PEER_ASK_TIMEOUT, PEER_ASK_BYTES);
+    let answer = get(&place, security, &format!("/{path}"), timeout, PEER_ASK_BYTES);
     let (head, body) = answer.map_err(|error| error.to_string())?;
     let id = head.get("x-etcd-cluster-id");
     Ok((id.and_then(|id| u64::from_str_radix(id, 16).ok()), body))

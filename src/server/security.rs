@@ -4,6 +4,7 @@ use super::ServerError;
 use super::claim::{Kind, listener_kinds};
 use crate::api::response::Offer;
 use crate::config::Config;
+use crate::config::security::TlsSettings;
 use crate::net::{Listener, Speaks};
 use crate::tls::{Acceptor, Security};
 use std::sync::Arc;
@@ -20,9 +21,16 @@ pub struct Securities {
 impl Securities {
     /// Reads the files that the flags name.
     pub fn open(config: &Config) -> Result<Securities, ServerError> {
+        let peers = Security::open(&config.peer_tls).or_else(|error| {
+            if !config.peer_tls.is_optional {
+                return Err(error);
+            }
+            tracing::warn!(%error, "failed to load the peer TLS files; members with https URLs may be unreachable");
+            Security::open(&TlsSettings::plain(config.peer_tls.protocol.clone()))
+        });
         Ok(Securities {
             clients: Security::open(&config.client_tls)?,
-            peers: Security::open(&config.peer_tls)?,
+            peers: peers?,
         })
     }
 

@@ -2,16 +2,7 @@
 
 use super::certificate::Certificate;
 use rustls::pki_types::CertificateDer;
-use std::io;
 use std::net::IpAddr;
-
-/// Who knows the names and addresses of hosts. Asking may take long.
-pub trait HostNames {
-    /// The names of an address.
-    fn names(&self, address: IpAddr) -> io::Result<Vec<String>>;
-    /// The addresses of a name.
-    fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>>;
-}
 
 /// Whether a certificate names a host, which may be an address.
 pub(super) fn is_named(certificate: &Certificate, host: &str) -> bool {
@@ -52,42 +43,50 @@ fn is_name(text: &str) -> bool {
     text.split('.').all(is_label)
 }
 
-/// Whether who connects from `address` may show this certificate: one that names addresses or hosts must name its own,
-/// by whatever name others know it.
-pub fn is_of_host(shown: &CertificateDer<'_>, address: IpAddr, known: &dyn HostNames) -> Result<(), String> {
-    let certificate = Certificate::parse(shown).map_err(|error| error.to_string())?;
-    let names = &certificate.names;
-    let address = address.to_canonical();
-    if names.hosts.is_empty() && names.addresses.is_empty() || names.addresses.contains(&address) {
-        return Ok(());
-    }
-    let (wildcards, hosts): (Vec<&String>, Vec<&String>) = names.hosts.iter().partition(|host| host.starts_with("*."));
-    let mut problem = String::new();
-    if !names.hosts.is_empty() {
-        match known.names(address) {
-            Ok(found) => {
-                let is_one = |name: &String| {
-                    let name = name.strip_suffix('.').unwrap_or(name);
-                    hosts.iter().any(|host| *host == name) || wildcards.iter().any(|host| name.ends_with(&host[1..]))
-                };
-                if found.iter().any(is_one) {
-                    return Ok(());
-                }
-            }
-            Err(error) => problem = format!(" ({error})"),
+/// The names of a client certificate that does not list the address it comes from. As in etcd, the certificate is
+/// accepted only if a lookup ties one of them to that address.
+pub struct UnverifiedHosts {
+    hosts: Vec<String>,
+    addresses: Vec<IpAddr>,
+}
+
+impl UnverifiedHosts {
+    /// `None` if the certificate lists `address`, or neither hosts nor addresses. An error if no lookup can help.
+    pub fn of(shown: &CertificateDer<'_>, address: IpAddr) -> Result<Option<UnverifiedHosts>, String> {
+        let certificate = Certificate::parse(shown).map_err(|error| error.to_string())?;
+        let (hosts, addresses) = (certificate.names.hosts.clone(), certificate.names.addresses.clone());
+        if hosts.is_empty() && addresses.is_empty() || addresses.iter().any(|named| named.to_canonical() == address) {
+            return Ok(None);
         }
-        for host in &hosts {
-            match known.addresses(host) {
-                Ok(found) if found.contains(&address) => return Ok(()),
-                Ok(_) => {}
-                Err(error) => problem = format!(" ({error})"),
-            }
+        let unverified = UnverifiedHosts { hosts, addresses };
+        match unverified.hosts.is_empty() {
+            true => Err(unverified.mismatch(address)),
+            false => Ok(Some(unverified)),
         }
     }
-    Err(format!(
-        "its certificate is of {:?} and {:?}, and none of these is {address}{problem}",
-        names.hosts, names.addresses
-    ))
+
+    /// The names that can be looked up: all but wildcards.
+    pub fn exact_names(&self) -> impl Iterator<Item = &str> {
+        self.hosts
+            .iter()
+            .map(String::as_str)
+            .filter(|host| !host.starts_with("*."))
+    }
+
+    /// Whether they cover a PTR name. Here etcd lets a wildcard stand for any number of labels.
+    pub fn cover(&self, name: &str) -> bool {
+        let name = name.strip_suffix('.').unwrap_or(name);
+        self.hosts.iter().any(|host| match host.starts_with("*.") {
+            true => name.ends_with(&host[1..]),
+            false => host == name,
+        })
+    }
+
+    /// The reason for the refusal.
+    pub fn mismatch(&self, address: IpAddr) -> String {
+        let UnverifiedHosts { hosts, addresses } = self;
+        format!("its certificate is of {hosts:?} and {addresses:?}, and none of these is {address}")
+    }
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ mod verifier;
 
 pub use certificate::common_name;
 pub use files::{File, TlsError};
-pub use hosts::{HostNames, is_of_host};
+pub use hosts::UnverifiedHosts;
 pub use kept::Kept;
 pub use material::Revocations;
 pub use rejection::handshake_error;

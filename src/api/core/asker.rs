@@ -146,9 +146,37 @@ impl ApiCore {
         caller: Caller,
         permissions: &'a Permissions,
     ) -> Result<Asker<'a>, AccessError> {
-        let Some(credentials) = self.calls.get(caller).map(|state| &state.credentials) else {
-            return Ok(permissions.nobody());
+        match self.calls.get(caller) {
+            Some(state) => self.identify(&state.credentials, permissions),
+            None => Ok(permissions.nobody()),
+        }
+    }
+
+    /// Requires the root role for a request that is not a call, by its token alone.
+    pub(in crate::api) fn require_root(&self, token: Option<&[u8]>) -> Result<(), Status> {
+        let pinned = self.index.pin();
+        let Some(permissions) = &pinned.view().permissions else {
+            return Ok(());
         };
+        let credentials = Credentials {
+            token: token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token).into()),
+            ..Default::default()
+        };
+        let asker = self.identify(&credentials, permissions).map_err(error::access)?;
+        asker.may_administer().map_err(error::access)
+    }
+
+    /// The token of a call, to be forwarded to the leader.
+    pub(in crate::api) fn token_of(&self, caller: Caller) -> Option<String> {
+        let token = self.calls.get(caller)?.credentials.token.as_ref()?;
+        String::from_utf8(token.to_vec()).ok()
+    }
+
+    fn identify<'a>(
+        &'a self,
+        credentials: &'a Credentials,
+        permissions: &'a Permissions,
+    ) -> Result<Asker<'a>, AccessError> {
         let at = (permissions.revision(), self.now_s);
         if let Some(Known { name, user, .. }) = credentials.known.get().filter(|known| known.at == at) {
             return Ok(permissions.user_with(name, user));

@@ -1,8 +1,9 @@
 //! Whether all members hold the same: comparisons of the hashes of their histories (etcd's `etcdserver/corrupt.go`).
 //!
-//! Three of them, all asked for by flags: before a member with data serves anything, which then ends; by the leader in
-//! intervals; by the leader of what compactions hashed on their way, which are at the same revision everywhere. The
-//! leader raises CORRUPT for who differs, or for member 0 where there is no majority to tell who that is.
+//! Three of them, all asked for by flags: before a member with data serves anything, which is `initial_check`; by
+//! the leader in intervals; by the leader of what compactions hashed on their way, which are at the same revision
+//! everywhere. The leader raises CORRUPT for who differs, or for member 0 where there is no majority to tell who that
+//! is.
 
 use crate::api::core::ApiCore;
 use crate::api::peers::hashes::{self, COMPACTED, FUTURE, Unhashed};
@@ -28,19 +29,19 @@ pub struct Comparisons {
 
 /// What another member said of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-struct Told {
+pub(super) struct Told {
     #[serde(default)]
-    header: ToldHeader,
+    pub header: ToldHeader,
     #[serde(default)]
-    hash: u32,
+    pub hash: u32,
     #[serde(default)]
-    compact_revision: i64,
+    pub compact_revision: i64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-struct ToldHeader {
+pub(super) struct ToldHeader {
     #[serde(default)]
-    revision: i64,
+    pub revision: i64,
 }
 
 /// Another member, and what it said or why it said nothing.
@@ -55,6 +56,19 @@ async fn ask_all(overseer: &Overseer, members: &[Member], revision: i64) -> Vec<
 }
 
 async fn ask(overseer: &Overseer, member: &Member, revision: i64) -> Result<Told, String> {
+    request_hash(overseer, member, revision).await.inspect_err(|error| {
+        let peer = format!("{:x}", member.id);
+        tracing::warn!(
+            "remote-peer-id" = peer,
+            "requested-revision" = revision,
+            error,
+            "failed hash kv request"
+        );
+    })
+}
+
+/// Requests a member's hash up to a revision, 0 for its newest, from one URL after the other.
+pub(super) async fn request_hash(overseer: &Overseer, member: &Member, revision: i64) -> Result<Told, String> {
     let body = format!(r#"{{"revision":{revision}}}"#);
     let mut last = String::new();
     for url in &member.peer_urls {
@@ -63,6 +77,7 @@ async fn ask(overseer: &Overseer, member: &Member, revision: i64) -> Result<Told
             line: "GET /members/hashkv",
             content_type: "application/json",
             body: body.as_bytes(),
+            token: None,
         };
         last = match overseer.ask(&question).await {
             Ok(answer) if answer.status == 200 => match serde_json::from_slice(&answer.body) {
@@ -72,71 +87,11 @@ async fn ask(overseer: &Overseer, member: &Member, revision: i64) -> Result<Told
             Ok(answer) => String::from_utf8_lossy(&answer.body).trim().to_string(),
             Err(problem) => problem,
         };
-        tracing::warn!(
-            url,
-            "requested-revision" = revision,
-            error = last,
-            "failed hash kv request"
-        );
+        if [FUTURE, COMPACTED].contains(&last.as_str()) {
+            break;
+        }
     }
     Err(last)
-}
-
-/// Compares this member's history with that of all others that answer, before anything is served. The error is etcd's.
-pub async fn compare_at_start(connections: Connections<ApiCore>, members: Vec<Member>) -> Result<(), String> {
-    let overseer = Overseer::new(&connections);
-    let id = format!("{:x}", overseer.member_id);
-    tracing::info!("local-member-id" = id, timeout = ?overseer.timeout, "starting initial corruption check");
-    let Ok((own, _)) = hashes::hash_at(&connections, 0).await else {
-        return Err(format!("{id} failed to fetch hash"));
-    };
-    let answers = ask_all(&overseer, &members, own.revision).await;
-    if answers.iter().any(|(peer, answer)| differs(&own, *peer, answer)) {
-        return Err(format!("{id} found data inconsistency with peers"));
-    }
-    tracing::info!(
-        "local-member-id" = id,
-        "initial corruption checking passed; no corruption"
-    );
-    Ok(())
-}
-
-/// Whether another member has another history up to the same revision behind the same compaction.
-fn differs(own: &KvHash, peer: u64, answer: &Result<Told, String>) -> bool {
-    let peer = format!("{peer:x}");
-    match answer {
-        Ok(told) if told.hash == own.hash => false,
-        Ok(told) => {
-            let is_comparable = told.compact_revision == own.compact_revision;
-            let what = if is_comparable {
-                "found different hash values from remote peer"
-            } else {
-                "found different compact revision values from remote peer"
-            };
-            tracing::warn!(
-                "remote-peer-id" = peer,
-                "local-member-revision" = own.revision,
-                "local-member-compact-revision" = own.compact_revision,
-                "local-member-hash" = own.hash,
-                "remote-peer-revision" = told.header.revision,
-                "remote-peer-compact-revision" = told.compact_revision,
-                "remote-peer-hash" = told.hash,
-                "{what}"
-            );
-            is_comparable
-        }
-        Err(problem) => {
-            if problem == FUTURE {
-                tracing::warn!("remote-peer-id" = peer, "cannot fetch hash from slow remote peer");
-            } else if problem == COMPACTED {
-                tracing::warn!(
-                    "remote-peer-id" = peer,
-                    "cannot fetch hash from remote peer; local member is behind"
-                );
-            }
-            false
-        }
-    }
 }
 
 /// Compares in intervals, as the leader, as long as the core serves.
@@ -320,16 +275,6 @@ mod tests {
             hash,
             compact_revision,
         }
-    }
-
-    #[test]
-    fn who_differs_at_the_start_is_found() {
-        let own = hash(5, 2, 9);
-        assert!(!differs(&own, 1, &Ok(told(5, 1, 9))));
-        assert!(differs(&own, 1, &Ok(told(6, 2, 9))));
-        // Behind another compaction nothing can be said.
-        assert!(!differs(&own, 1, &Ok(told(6, 3, 9))));
-        assert!(!differs(&own, 1, &Err(FUTURE.to_string())));
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub(in crate::api) struct Forward {
     connections: Connections<ApiCore>,
     asker: Asker,
     until: Instant,
+    /// The client's token, where the leader checks it.
+    token: Option<String>,
     _slot: Slot,
 }
 
@@ -41,6 +43,7 @@ impl Forward {
             connections: connections.clone(),
             asker: core.asker.clone(),
             until: Instant::now() + core.settings.request_timeout,
+            token: None,
             _slot: slot.ok_or_else(|| error::dropped(Dropped::TooManyRequests))?,
         })
     }
@@ -92,6 +95,7 @@ impl Forward {
                     line,
                     content_type: "application/protobuf",
                     body,
+                    token: self.token.as_deref(),
                 };
                 match self.asker.ask(&question, self.left()).await {
                     Ok(answer) => {
@@ -158,8 +162,14 @@ impl Forward {
             .await
     }
 
-    /// Has the leader promote a learner.
-    pub async fn promote(&self, change: &questions::ChangeMembers, id: u64) -> Result<Promoted, Status> {
+    /// Has the leader promote a learner. The leader checks the client's token itself.
+    pub async fn promote(
+        mut self,
+        change: &questions::ChangeMembers,
+        id: u64,
+        token: Option<String>,
+    ) -> Result<Promoted, Status> {
+        self.token = token;
         let read = |answer: PeerAnswer| {
             let text = String::from_utf8_lossy(&answer.body);
             match answer.status {

@@ -3,6 +3,7 @@
 
 use crate::api::core::{ApiCore, ask};
 use crate::api::error;
+use crate::api::peers::forward::Forward;
 use crate::api::peers::hashes;
 use crate::api::peers::pages;
 use crate::api::response::{Response, respond, respond_protobuf};
@@ -12,6 +13,7 @@ use crate::limits::transport::LEASE_QUESTION_BYTES_MAX;
 use crate::log_core::messages::{MemberChange, MemberError};
 use crate::log_core::questions;
 use crate::net::{Connections, Exchange, Net};
+use crate::peers::transport::Transport;
 use crate::proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
@@ -94,6 +96,11 @@ pub(in crate::api) fn take(
     }
     let cluster_id = core.settings.identity.cluster_id;
     let respond_text = move |net: &mut Net, response| respond(net, exchange, &None, &response);
+    if Transport::serves(request.path()) {
+        // Otherwise the transport would have taken the connection over.
+        respond_text(net, Response::error(503, "the initial corruption check is in progress"));
+        return true;
+    }
     let about = match read(request, body) {
         None => return false,
         Some(Ok(about)) => about,
@@ -114,11 +121,13 @@ pub(in crate::api) fn take(
         respond_text(net, unanswered(about, cluster_id, &error::stopped()));
         return true;
     };
+    let token = request.get("authorization").filter(|token| !token.is_empty());
+    let token = token.map(|token| String::from_utf8_lossy(token).into_owned());
     serve::spawn(async move {
         let answer = match about {
             About::Renewal(id) => renew(&connections, id).await,
             About::TimeToLive(id, keys) => time_to_live(&connections, id, keys).await,
-            About::Promotion(id) => promote(&connections, cluster_id, id).await,
+            About::Promotion(id) => promote(&connections, cluster_id, id, token).await,
         };
         let answer = answer.unwrap_or_else(|status| Answer::Text(unanswered(about, cluster_id, &status)));
         connections.with(|_, net| match answer {
@@ -149,13 +158,28 @@ async fn time_to_live(connections: &Connections<ApiCore>, id: i64, keys: bool) -
     })
 }
 
-async fn promote(connections: &Connections<ApiCore>, cluster_id: u64, member: u64) -> Result<Answer, Status> {
+async fn promote(
+    connections: &Connections<ApiCore>,
+    cluster_id: u64,
+    member: u64,
+    token: Option<String>,
+) -> Result<Answer, Status> {
+    // A peer's certificate is not a user's: as in etcd, only the token counts.
+    let permitted = connections.with(|core, _| core.require_root(token.as_deref().map(str::as_bytes)));
+    permitted.inspect_err(|refusal| {
+        let error = &*refusal.message;
+        tracing::warn!("member-id" = format!("{member:x}"), error, "failed to promote a member");
+    })?;
     let change = questions::ChangeMembers {
         id: connections.with(|core, _| core.request_id()),
         change: MemberChange::Promote(member),
         answering: None,
     };
-    let response = promoted(cluster_id, ask(connections, change).await?);
+    let mut result = ask(connections, change.clone()).await?;
+    if result == Err(MemberError::NotLeader) {
+        result = Forward::begin(connections)?.promote(&change, member, token).await?;
+    }
+    let response = promoted(cluster_id, result);
     if response.status == 200 {
         return Ok(Answer::Text(response));
     }

@@ -3,6 +3,7 @@
 pub mod corruption;
 pub(super) mod forward;
 pub(super) mod hashes;
+pub mod initial_check;
 pub(super) mod leader_requests;
 pub(super) mod overseer;
 pub(super) mod pages;

@@ -102,6 +102,7 @@ async fn ask(overseer: &Overseer, member: &Member) -> Option<String> {
             line: "GET /version",
             content_type: "application/json",
             body: &[],
+            token: None,
         };
         let answer = overseer.ask(&question).await.ok().filter(|answer| answer.status == 200);
         let told = answer.and_then(|answer| serde_json::from_slice::<Told>(&answer.body).ok());

@@ -14,6 +14,8 @@ mod executor;
 mod files;
 mod notify;
 mod operations;
+mod peer_address;
+mod race;
 mod secured;
 mod session;
 mod sockets;

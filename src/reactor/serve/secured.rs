@@ -1,12 +1,12 @@
 //! Handshakes of TLS on connected sockets, and the end of those whose certificates were revoked.
 //! What handshakes compute takes as long as many requests, so it happens aside.
 
+use super::peer_address;
 use super::session::Session;
 use super::stream::Stream;
 use super::waits::{run_blocking, run_handshake};
 use crate::limits::tls::REVOCATIONS_PAUSE;
-use crate::reactor::lookup::KnownHosts;
-use crate::tls::{Acceptor, Revocations, Security, handshake_error, is_of_host, is_partial_hello, mask_invalid_sni};
+use crate::tls::{Acceptor, Revocations, Security, handshake_error, is_partial_hello, mask_invalid_sni};
 use bytes::{Buf, Bytes};
 use rustls::{CertificateError, Connection};
 use std::io::{self, ErrorKind};
@@ -31,8 +31,7 @@ pub async fn accept_secured(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Res
     if let Some(address) = stream.peer_address().filter(|_| acceptor.checks_address)
         && let Some(shown) = stream.certificates().first().cloned()
     {
-        let checked = run_blocking(move || is_of_host(&shown, address.ip(), &KnownHosts)).await;
-        checked.map_err(io::Error::other)?;
+        peer_address::verify(&shown, address.ip()).await?;
     }
     // The handshake has used the CRL of its beginning, and the check of open connections may be over by now.
     if acceptor.security.can_revoke() {

@@ -1,15 +1,17 @@
 //! A connected socket on a serve core, with TLS on it or without: one task reads, one writes.
 
+use super::race::first_ok;
 use super::session::Session;
 use super::sockets::{peek_from, receive_from, send_to};
 use super::timeout;
-use super::waits::{ready, run_blocking};
+use super::waits::ready;
 use crate::config::values::Place;
 use crate::limits::{self, tls::RECORD_BYTES_MAX};
-use crate::reactor::lookup::{has_name, look_up};
+use crate::reactor::lookup;
+use crate::reactor::socket::{stagger, start_connect};
 use bytes::{Bytes, BytesMut};
 use rustls::pki_types::CertificateDer;
-use socket2::{SockRef, Socket, Type};
+use socket2::{SockAddr, SockRef};
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::net::{Shutdown, SocketAddr};
@@ -58,27 +60,20 @@ impl Stream {
         session.unwrap_or_default()
     }
 
-    /// Connects to the first address of `place`, waiting at most `bound` once that is known. Name servers are asked
-    /// aside, without blocking the core.
+    /// Connects to the first address of `place` that accepts, waiting at most `bound` once the addresses are known. An
+    /// address that stays silent does not hold up the next one.
     pub async fn connect(place: &Place, bound: Duration) -> io::Result<Stream> {
-        let addresses = match has_name(place) {
-            false => look_up(place),
-            true => {
-                let place = place.clone();
-                run_blocking(move || look_up(&place)).await
-            }
-        }?;
-        let address = &addresses[0];
-        let socket = Socket::new(address.domain(), Type::STREAM.nonblocking(), None)?;
-        match socket.connect(address) {
-            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
-            _ => {}
-        }
-        let stream = Stream::from_socket(socket.into());
-        match timeout(bound, ready(&stream.socket, libc::POLLOUT)).await {
-            Some(connected) => connected?,
-            None => return Err(io::ErrorKind::TimedOut.into()),
-        }
+        let addresses = timeout(limits::client::LOOKUP_TIMEOUT, lookup::socket_addresses(place)).await;
+        let addresses = addresses.ok_or_else(lookup::timed_out)??;
+        let attempts = addresses.iter().map(Stream::connect_to);
+        let connected = first_ok(attempts, stagger(bound, addresses.len()), addresses.len());
+        let connected = timeout(bound, connected).await.ok_or(io::ErrorKind::TimedOut)?;
+        connected.map_err(|errors| errors.into_iter().next().unwrap_or(io::ErrorKind::NotFound.into()))
+    }
+
+    async fn connect_to(address: &SockAddr) -> io::Result<Stream> {
+        let stream = Stream::from_socket(start_connect(address)?.into());
+        ready(&stream.socket, libc::POLLOUT).await?;
         match SockRef::from(&*stream.socket).take_error()? {
             Some(error) => Err(error),
             None => Ok(stream),

@@ -142,6 +142,41 @@ fn a_member_that_differs_does_not_start() {
     block_on(write(&cluster, 0, "key", "value")).expect("the others go on");
 }
 
+#[test]
+fn members_that_start_together_compare_with_each_other() {
+    // The longer election timeout gives the check more time on a loaded machine.
+    let flags = ["--feature-gates=InitialCorruptCheck=true", "--election-timeout=1500"];
+    let mut cluster = prepared(&[RINGD; 3], &flags);
+    diverge(&mut cluster, 0);
+    // The member that differs is behind the others.
+    block_on(write(&cluster, 0, "later", "value")).expect("a write");
+    block_on(cluster.settle());
+    for member in [0, 1] {
+        cluster.members[member].kill();
+    }
+    crate::names::spawn_all(&mut cluster);
+    let problem = cluster.members[2].wait_until_healthy().expect_err("it must not serve");
+    assert!(problem.contains("exit status: 1"), "{problem}");
+    assert!(cluster.members[2].log().contains("found data inconsistency with peers"));
+    cluster.wait();
+    block_on(write(&cluster, 0, "key", "value")).expect("the others go on");
+}
+
+#[test]
+fn initial_check_without_peers_does_not_claim_to_have_passed() {
+    let mut cluster = prepared(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]);
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    let member = &mut cluster.members[0];
+    member.set_overrides(&["--log-level=info".to_string()]);
+    member.spawn().expect("a process");
+    crate::names::eventually("the check is over", || member.http_get("/version").is_ok());
+    let log = member.log();
+    assert!(
+        log.contains("check skipped") && !log.contains("checking passed"),
+        "{log}"
+    );
+}
+
 /// The leader, of ringd or etcd, finds the member that differs, and nobody else.
 fn the_leader_finds_who_differs(leader: usize, flags: &[&str], act: impl Fn(&Cluster)) {
     let mut cluster = prepared(&[RINGD, Program::Reference, RINGD], flags);

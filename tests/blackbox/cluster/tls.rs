@@ -1,10 +1,16 @@
 //! Members that show each other certificates: ringd and etcd beside each other, and each in the other's place.
 
+use ringd::proto::etcdserverpb as pb;
+
+use crate::names::{set_peer_urls, spawn_all};
 use crate::support::{
+    block_on,
     certificates::{Authority, Files, words},
     cluster::Cluster,
+    etcd::{LEASE_TIME_TO_LIVE, MEMBER_UPDATE},
+    grpc::Channel,
     http::status_with_tls,
-    server::Program,
+    server::{Program, Server},
 };
 use crate::versions::{LOOSE, expect_keys, replace, write};
 
@@ -55,4 +61,51 @@ fn members_with_certificates_replace_each_other() {
         assert!(!is_answered(None), "{who} answers who shows nothing");
         assert!(!is_answered(Some(&stranger)), "{who} answers a stranger");
     }
+}
+
+#[test]
+fn members_move_from_http_to_https_one_by_one() {
+    let authority = Authority::new("peers");
+    let files = Files::of(&authority, &authority.certify("member"));
+    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &words(&files.for_peers()));
+    set_peer_urls(&mut cluster, &[("http://127.0.0.1:PORT", "http://127.0.0.1:PORT"); 3]);
+    spawn_all(&mut cluster);
+    cluster.wait();
+    let mut keys = Vec::new();
+    for moved in 0..3 {
+        block_on(async {
+            let channel = Channel::connect(&cluster.members[moved].address())
+                .await
+                .expect("a connection");
+            let update = pb::MemberUpdateRequest {
+                id: cluster.id(moved).await,
+                peer_ur_ls: vec![cluster.members[moved].peer_url()],
+            };
+            let _: pb::MemberUpdateResponse = channel.call(MEMBER_UPDATE, &update).await.expect("an update");
+            cluster.members[moved].stop();
+            cluster.members[moved].set_overrides(&[]);
+            cluster.members[moved].restart();
+            cluster.lead(moved).await;
+            // For this a follower has to dial the leader.
+            for member in &cluster.members {
+                let channel = Channel::connect(&member.address()).await.expect("a connection");
+                let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
+                let lease = channel.call(LEASE_TIME_TO_LIVE, &request).await;
+                assert_eq!(lease.map(|lease: pb::LeaseTimeToLiveResponse| lease.ttl), Ok(-1));
+            }
+        });
+        write_everywhere(&cluster, &mut keys);
+    }
+}
+
+#[test]
+fn missing_peer_files_do_not_stop_a_member_without_https_urls() {
+    let mut cluster = Cluster::unfounded(
+        &[Program::Ringd],
+        &["--peer-cert-file=/absent", "--peer-key-file=/absent"],
+    );
+    set_peer_urls(&mut cluster, &[("http://127.0.0.1:PORT", "http://127.0.0.1:PORT")]);
+    let member: &mut Server = &mut cluster.members[0];
+    member.restart();
+    assert!(member.log().contains("failed to load the peer TLS files"));
 }

@@ -109,6 +109,8 @@ fn ringd_path() -> PathBuf {
 pub struct Server {
     program: Program,
     arguments: Vec<String>,
+    /// Flags that come last, and so replace the usual ones.
+    overrides: Vec<String>,
     directory: TempDir,
     client_port: Port,
     peer_port: Port,
@@ -141,6 +143,7 @@ impl Server {
         Self {
             program,
             arguments: arguments.iter().map(|argument| argument.to_string()).collect(),
+            overrides: Vec::new(),
             directory: tempfile::Builder::new()
                 .prefix("ringd-test-")
                 .tempdir_in(parent)
@@ -173,6 +176,11 @@ impl Server {
     /// Flags that it gets from its next start on, beside the usual ones.
     pub fn set_arguments(&mut self, arguments: &[&str]) {
         self.arguments = arguments.iter().map(|argument| argument.to_string()).collect();
+    }
+
+    /// Flags that replace the usual ones from its next start on.
+    pub fn set_overrides(&mut self, flags: &[String]) {
+        self.overrides = flags.to_vec();
     }
 
     /// The name it has in its cluster.
@@ -301,6 +309,7 @@ impl Server {
                 .args((!part.members.is_empty()).then(|| format!("--initial-cluster={}", part.members)))
                 .args(part.joins.then_some("--initial-cluster-state=existing")),
         };
+        command.args(&self.overrides);
         command
     }
 

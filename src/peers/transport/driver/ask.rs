@@ -22,6 +22,8 @@ pub struct Question<'a> {
     pub content_type: &'a str,
     /// Its body.
     pub body: &'a [u8],
+    /// The token of the client on whose behalf it is asked.
+    pub token: Option<&'a str>,
 }
 
 /// What a peer answered.
@@ -151,10 +153,11 @@ impl Asker {
     }
 
     async fn ask_over(&self, mut exchange: Exchange, question: &Question<'_>) -> Result<PeerAnswer, DialError> {
-        let fields = [
+        let mut fields = vec![
             ("Content-Type", question.content_type.to_string()),
             ("Content-Length", question.body.len().to_string()),
         ];
+        fields.extend(question.token.map(|token| ("Authorization", token.to_string())));
         exchange.send_head(question.line, &self.shared.local, &fields).await?;
         exchange.send(question.body).await?;
         let head = exchange.head(limits::CONNECTION_SILENCE).await?;

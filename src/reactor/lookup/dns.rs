@@ -1,15 +1,18 @@
-//! SRV records of the DNS (RFC 1035, RFC 2782), asked for once at a start, blocking.
+//! A blocking DNS client for SRV and PTR records (RFC 1035, RFC 2782).
 //!
-//! Names that are told are resolved by the system; only for this type it has no call. What servers answer is read
-//! within bounds and believed no further.
+//! The C library resolves names to addresses. It has no call for SRV records, and returns only one PTR record.
+//! Responses are untrusted input, read within bounds.
 
-use crate::client::connection::Channel;
+use crate::config::urls::literal_address;
 use crate::limits::client::{DNS_ATTEMPTS, DNS_JUMPS_MAX, DNS_MESSAGE_BYTES_MAX, DNS_TIMEOUT};
+use crate::reactor::socket::connect_any;
+use socket2::Socket;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// The type and class asked for.
+/// Record types, and their class.
+const PTR: u16 = 12;
 const SRV: u16 = 33;
 const INTERNET: u16 = 1;
 /// Bits of the second 16 of a message.
@@ -20,7 +23,7 @@ const CODE: u16 = 0x000f;
 /// Bytes before the question.
 const HEADER: usize = 12;
 
-/// Where a service is.
+/// The target of an SRV record, or of a PTR record, whose numbers are 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     priority: u16,
@@ -37,6 +40,11 @@ pub struct Resolver {
     /// Domains that short names may lie in, and how many dots a name has that is looked for as it stands first.
     search: Vec<String>,
     dots: usize,
+    /// How long one server may take, and how often all are tried.
+    timeout: Duration,
+    attempts: u32,
+    /// Whether UDP is not to be used.
+    is_tcp_only: bool,
 }
 
 impl Resolver {
@@ -47,42 +55,59 @@ impl Resolver {
 
     /// As resolv.conf(5) has it.
     fn of(configuration: &str) -> Resolver {
-        let (mut servers, mut search, mut dots) = (Vec::new(), Vec::new(), 1);
+        let mut resolver = Resolver::with(Vec::new());
         for line in configuration.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => {
-                    let server = words.next().and_then(|server| server.parse::<IpAddr>().ok());
-                    servers.extend(server.map(|server| SocketAddr::new(server, 53)));
+                    let server = words.next().and_then(|server| literal_address(server, 53)?.ok());
+                    resolver.servers.extend(server);
                 }
                 // The last one counts.
-                Some("search" | "domain") => search = words.map(str::to_string).collect(),
-                Some("options") => {
-                    let mut said = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
-                    dots = said.next_back().unwrap_or(dots);
-                }
+                Some("search" | "domain") => resolver.search = words.map(str::to_string).collect(),
+                Some("options") => words.for_each(|option| resolver.set_option(option)),
                 _ => {}
             }
         }
-        if servers.is_empty() {
-            servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 53));
+        if resolver.servers.is_empty() {
+            resolver.servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 53));
         }
-        Resolver { servers, search, dots }
+        resolver
     }
 
-    /// These.
-    #[cfg(test)]
+    /// The bounds are those of resolv.conf(5).
+    fn set_option(&mut self, option: &str) {
+        let (name, value) = option.split_once(':').unwrap_or((option, ""));
+        match (name, value.parse::<u32>()) {
+            ("ndots", Ok(dots)) => self.dots = dots as usize,
+            ("timeout", Ok(seconds)) => self.timeout = Duration::from_secs(seconds.clamp(1, 30).into()),
+            ("attempts", Ok(attempts)) => self.attempts = attempts.clamp(1, 5),
+            ("use-vc", _) => self.is_tcp_only = true,
+            _ => {}
+        }
+    }
+
+    /// These servers, with default options.
     pub fn with(servers: Vec<SocketAddr>) -> Resolver {
         Resolver {
             servers,
             search: Vec::new(),
             dots: 1,
+            timeout: DNS_TIMEOUT,
+            attempts: DNS_ATTEMPTS,
+            is_tcp_only: false,
         }
+    }
+
+    /// The names in all PTR records of an address. None is an error.
+    pub(super) fn names_of(&self, address: IpAddr) -> Result<Vec<String>, String> {
+        let found = self.records(&reverse_name(address), PTR)?;
+        Ok(found.into_iter().map(|record| record.host).collect())
     }
 
     /// Where a service is, the places that go first at the beginning. None is an error.
     pub fn places(&self, name: &str) -> Result<Vec<Place>, String> {
-        let found = self.names(name).into_iter().map(|name| self.places_of(&name));
+        let found = self.names(name).into_iter().map(|name| self.records(&name, SRV));
         let mut problem = String::new();
         for places in found {
             match places {
@@ -104,11 +129,11 @@ impl Resolver {
         names
     }
 
-    fn places_of(&self, name: &str) -> Result<Vec<Place>, String> {
+    fn records(&self, name: &str, kind: u16) -> Result<Vec<Place>, String> {
         let mut last = String::new();
-        for _ in 0..DNS_ATTEMPTS {
+        for _ in 0..self.attempts {
             for server in &self.servers {
-                match ask(*server, name) {
+                match self.ask(*server, name, kind) {
                     Ok(Answer::Places(places)) if !places.is_empty() => return Ok(places),
                     Ok(Answer::Places(_) | Answer::Code(3)) => return Err(format!("lookup {name}: no such host")),
                     Ok(Answer::Code(code)) => last = format!("lookup {name} on {server}: it answers with error {code}"),
@@ -118,6 +143,29 @@ impl Resolver {
             }
         }
         Err(last)
+    }
+
+    fn ask(&self, server: SocketAddr, name: &str, kind: u16) -> io::Result<Answer> {
+        let id = rand::random();
+        let question = question(id, name, kind).ok_or_else(|| io::Error::other("not a valid DNS name"))?;
+        if !self.is_tcp_only {
+            match over_udp(server, &question, Instant::now() + self.timeout)? {
+                Answer::Truncated => {}
+                answer => return Ok(answer),
+            }
+        }
+        over_tcp(server, &question, Instant::now() + self.timeout)
+    }
+}
+
+/// The name under which the PTR records of an address are found.
+fn reverse_name(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => format!("{}.in-addr.arpa", Ipv4Addr::from_bits(address.to_bits().swap_bytes())),
+        IpAddr::V6(address) => {
+            let nibbles = (0..32).map(|at| format!("{:x}.", (address.to_bits() >> (4 * at)) & 15));
+            nibbles.collect::<String>() + "ip6.arpa"
+        }
     }
 }
 
@@ -129,48 +177,61 @@ enum Answer {
     Code(u16),
 }
 
-fn ask(server: SocketAddr, name: &str) -> io::Result<Answer> {
-    let id = rand::random();
-    let question = question(id, name).ok_or_else(|| io::Error::other("that is no name of the DNS"))?;
-    match over_udp(server, &question, id)? {
-        Answer::Truncated => over_tcp(server, &question, id),
-        answer => Ok(answer),
+fn time_left(deadline: Instant) -> io::Result<Option<Duration>> {
+    let left = deadline.saturating_duration_since(Instant::now());
+    if left.is_zero() {
+        Err(io::ErrorKind::TimedOut.into())
+    } else {
+        Ok(Some(left))
     }
 }
 
-fn over_udp(server: SocketAddr, question: &[u8], id: u16) -> io::Result<Answer> {
+fn over_udp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Result<Answer> {
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = UdpSocket::bind(any)?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(DNS_TIMEOUT))?;
     socket.send(question)?;
     let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
-    let until = Instant::now() + DNS_TIMEOUT;
-    while Instant::now() < until {
-        let length = socket.recv(&mut buffer)?;
+    loop {
+        socket.set_read_timeout(time_left(deadline)?)?;
+        let length = match socket.recv(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+            received => received?,
+        };
         // What is not the answer to this question is somebody else's.
-        if let Some(answer) = read(&buffer[..length], id) {
+        if let Some(answer) = read(&buffer[..length], question) {
             return Ok(answer);
         }
     }
-    Err(io::ErrorKind::TimedOut.into())
 }
 
-fn over_tcp(server: SocketAddr, question: &[u8], id: u16) -> io::Result<Answer> {
-    let mut stream = Channel::to(&[server.into()], DNS_TIMEOUT, Instant::now() + 2 * DNS_TIMEOUT)?;
+fn over_tcp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Result<Answer> {
+    let mut socket = connect_any(&[server.into()], deadline)?;
     let length = (question.len() as u16).to_be_bytes();
-    stream.write_all(&[&length, question].concat())?;
+    // This much always fits the send buffer.
+    socket.write_all(&[&length, question].concat())?;
     let mut length = [0; 2];
-    stream.read_exact(&mut length)?;
+    fill(&mut socket, &mut length, deadline)?;
     let mut message = vec![0; usize::from(u16::from_be_bytes(length))];
-    stream.read_exact(&mut message)?;
-    read(&message, id).ok_or_else(|| io::Error::other("its answer can't be read"))
+    fill(&mut socket, &mut message, deadline)?;
+    read(&message, question).ok_or_else(|| io::Error::other("its answer can't be read"))
 }
 
-fn question(id: u16, name: &str) -> Option<Vec<u8>> {
+fn fill(socket: &mut Socket, mut buffer: &mut [u8], deadline: Instant) -> io::Result<()> {
+    while !buffer.is_empty() {
+        socket.set_read_timeout(time_left(deadline)?)?;
+        match socket.read(buffer)? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            length => buffer = &mut buffer[length..],
+        }
+    }
+    Ok(())
+}
+
+fn question(id: u16, name: &str, kind: u16) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     for number in [id, RECURSION_DESIRED, 1, 0, 0, 0] {
         out.extend_from_slice(&number.to_be_bytes());
@@ -183,17 +244,17 @@ fn question(id: u16, name: &str) -> Option<Vec<u8>> {
         out.extend_from_slice(label.as_bytes());
     }
     out.push(0);
-    for number in [SRV, INTERNET] {
+    for number in [kind, INTERNET] {
         out.extend_from_slice(&number.to_be_bytes());
     }
     (out.len() < 300).then_some(out)
 }
 
 /// Reads an answer; `None` if it is none to this question.
-fn read(message: &[u8], id: u16) -> Option<Answer> {
+fn read(message: &[u8], question: &[u8]) -> Option<Answer> {
     let number = |at: usize| Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]));
     let flags = number(2)?;
-    if number(0)? != id || flags & RESPONSE == 0 {
+    if message[..2] != question[..2] || flags & RESPONSE == 0 {
         return None;
     }
     if flags & CODE != 0 {
@@ -202,15 +263,24 @@ fn read(message: &[u8], id: u16) -> Option<Answer> {
     if flags & TRUNCATED != 0 {
         return Some(Answer::Truncated);
     }
-    let mut at = HEADER;
-    for _ in 0..number(4)? {
-        at = name(message, at)?.1 + 4;
+    // PTR records decide about access, so the response has to repeat the question, not just its ID.
+    let mut at = question.len();
+    if number(4)? != 1 || !message.get(HEADER..at)?.eq_ignore_ascii_case(&question[HEADER..]) {
+        return None;
     }
+    let wanted = number(at - 4)?;
     let mut places = Vec::new();
     for _ in 0..number(6)? {
         at = name(message, at)?.1;
         let (kind, data) = (number(at)?, at + 10);
-        if kind == SRV {
+        if kind == wanted && kind == PTR {
+            places.push(Place {
+                priority: 0,
+                weight: 0,
+                port: 0,
+                host: name(message, data)?.0,
+            });
+        } else if kind == wanted {
             places.push(Place {
                 priority: number(data)?,
                 weight: number(data + 2)?,
@@ -248,7 +318,7 @@ fn name(message: &[u8], mut at: usize) -> Option<(String, usize)> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// An answer that names these places of `name`, each as priority, weight, port and host.
@@ -371,18 +441,27 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn reverse_names_list_the_address_backwards() {
+        assert_eq!(reverse_name("10.1.2.3".parse().unwrap()), "3.2.1.10.in-addr.arpa");
+        let expected = format!("b.1.{}d.f.ip6.arpa", "0.".repeat(28));
+        assert_eq!(reverse_name("fd00::1b".parse().unwrap()), expected);
+    }
+
+    #[test]
     fn damaged_answers_end() {
-        let question = question(7, "a.example").unwrap();
+        let question = question(7, "a.example", SRV).unwrap();
         let whole = answer(&question, &[(0, 0, 7, "b.example")], 0);
-        assert!(matches!(read(&whole, 7), Some(Answer::Places(_))));
+        assert!(matches!(read(&whole, &question), Some(Answer::Places(_))));
         for length in 0..whole.len() {
-            assert!(!matches!(read(&whole[..length], 7), Some(Answer::Places(places)) if !places.is_empty()));
+            assert!(!matches!(read(&whole[..length], &question), Some(Answer::Places(places)) if !places.is_empty()));
         }
         let mut looping = whole.clone();
         // The answer's name points at itself.
         let at = question.len();
         looping[at..at + 2].copy_from_slice(&[192, at as u8]);
-        assert_eq!(read(&looping, 7), None);
-        assert_eq!(read(&whole, 8), None);
+        assert_eq!(read(&looping, &question), None);
+        for (id, name, kind) in [(8, "a.example", SRV), (7, "b.example", SRV), (7, "a.example", PTR)] {
+            assert_eq!(read(&whole, &super::question(id, name, kind).unwrap()), None);
+        }
     }
 }

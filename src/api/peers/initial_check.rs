@@ -1,0 +1,194 @@
+//! `InitialCorruptCheck`: a member with data compares its history with the others' before it serves.
+//!
+//! Unlike etcd's, a member serves its hash during its own check, so members that start together compare with each
+//! other. Then the healthy ones see the mismatch too, and must not all exit: a member that agrees with a quorum goes
+//! on.
+
+use super::corruption::{Told, request_hash};
+use super::hashes::{COMPACTED, FUTURE, hash_at};
+use super::overseer::Overseer;
+use crate::api::core::ApiCore;
+use crate::consensus::node::quorum;
+use crate::limits::client::INITIAL_CHECK_PAUSE;
+use crate::mvcc::compactions::KvHash;
+use crate::net::Connections;
+use crate::reactor::serve;
+use crate::state::members::Member;
+use std::time::Instant;
+
+/// The result of the comparison with one peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Outcome {
+    Equal,
+    Different,
+    /// It has responded, but the two have no range of revisions in common.
+    Incomparable,
+    /// With the error.
+    Unreachable(String),
+}
+
+/// The outcomes for all peers.
+struct Tally<'a>(&'a [Outcome]);
+
+impl Tally<'_> {
+    fn count(&self, outcome: &Outcome) -> usize {
+        self.0.iter().filter(|found| *found == outcome).count()
+    }
+
+    fn is_quorum(&self, peers: usize) -> bool {
+        peers + 1 >= quorum(self.0.len() + 1)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.count(&Outcome::Different) > 0 && !self.is_quorum(self.count(&Outcome::Equal))
+    }
+
+    /// Whether to wait for unreachable peers: they may overturn a mismatch, or there is no quorum without them anyway.
+    fn needs_more(&self) -> bool {
+        let reached = self.0.iter().filter(|found| !matches!(found, Outcome::Unreachable(_)));
+        let reached = reached.count();
+        reached < self.0.len() && (self.has_failed() || !self.is_quorum(reached))
+    }
+}
+
+/// Runs the check. The error is etcd's.
+pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Result<(), String> {
+    let overseer = Overseer::new(connections);
+    let id = format!("{:x}", overseer.member_id);
+    tracing::info!("local-member-id" = id, timeout = ?overseer.timeout, "starting initial corruption check");
+    let Ok((own, _)) = hash_at(connections, 0).await else {
+        return Err(format!("{id} failed to fetch hash"));
+    };
+    let peers: Vec<&Member> = members
+        .iter()
+        .filter(|member| member.id != overseer.member_id)
+        .collect();
+    let mut outcomes = vec![Outcome::Unreachable(String::new()); peers.len()];
+    let deadline = Instant::now() + overseer.timeout;
+    loop {
+        let round = peers.iter().zip(outcomes).map(async |(peer, before)| match before {
+            Outcome::Unreachable(_) => compare(&overseer, &own, peer).await,
+            known => known,
+        });
+        outcomes = serve::join(round).await;
+        if !Tally(&outcomes).needs_more() || Instant::now() >= deadline || overseer.is_over() {
+            break;
+        }
+        serve::sleep(INITIAL_CHECK_PAUSE).await;
+    }
+    for (peer, outcome) in peers.iter().zip(&outcomes) {
+        if let Outcome::Unreachable(error) = outcome {
+            let peer = format!("{:x}", peer.id);
+            tracing::warn!("remote-peer-id" = peer, error, "failed hash kv request");
+        }
+    }
+    conclude(&id, &Tally(&outcomes))
+}
+
+fn conclude(id: &str, tally: &Tally<'_>) -> Result<(), String> {
+    let (equal, different) = (tally.count(&Outcome::Equal), tally.count(&Outcome::Different));
+    if tally.has_failed() {
+        return Err(format!("{id} found data inconsistency with peers"));
+    } else if different > 0 {
+        let what = "initial corruption check found peers that differ; continuing, as a quorum agrees with this member";
+        tracing::error!("local-member-id" = id, equal, different, "{what}");
+    } else if equal == 0 && !tally.0.is_empty() {
+        let what = "initial corruption check skipped: no peer returned a comparable hash";
+        tracing::warn!("local-member-id" = id, "{what}");
+    } else {
+        let what = "initial corruption checking passed; no corruption";
+        tracing::info!("local-member-id" = id, "number-of-peers-checked" = equal, "{what}");
+    }
+    Ok(())
+}
+
+async fn compare(overseer: &Overseer, own: &KvHash, peer: &Member) -> Outcome {
+    let mut own = *own;
+    let mut theirs = request_hash(overseer, peer, own.revision).await;
+    if theirs.as_ref().is_err_and(|error| error == FUTURE) {
+        // The peer is behind: compare what it has.
+        theirs = request_hash(overseer, peer, 0).await;
+        if let Ok(told) = &theirs {
+            match hash_at(&overseer.connections, told.header.revision).await {
+                Ok((earlier, _)) => own = earlier,
+                Err(_) => theirs = Err(FUTURE.to_string()),
+            }
+        }
+    }
+    let peer = format!("{:x}", peer.id);
+    let reason = match theirs {
+        Ok(told) => return compare_hashes(&own, &peer, &told),
+        Err(error) if error == FUTURE => "cannot fetch hash from slow remote peer",
+        Err(error) if error == COMPACTED => "cannot fetch hash from remote peer; local member is behind",
+        Err(error) => return Outcome::Unreachable(error),
+    };
+    tracing::warn!("remote-peer-id" = peer, "{reason}");
+    Outcome::Incomparable
+}
+
+/// Hashes up to the same revision can be compared if they begin at the same compaction.
+fn compare_hashes(own: &KvHash, peer: &str, told: &Told) -> Outcome {
+    if told.hash == own.hash {
+        return Outcome::Equal;
+    }
+    let (outcome, what) = match told.compact_revision == own.compact_revision {
+        true => (Outcome::Different, "found different hash values from remote peer"),
+        false => (
+            Outcome::Incomparable,
+            "found different compact revision values from remote peer",
+        ),
+    };
+    tracing::warn!(
+        "remote-peer-id" = peer,
+        "local-member-revision" = own.revision,
+        "local-member-compact-revision" = own.compact_revision,
+        "local-member-hash" = own.hash,
+        "remote-peer-revision" = told.header.revision,
+        "remote-peer-compact-revision" = told.compact_revision,
+        "remote-peer-hash" = told.hash,
+        "{what}"
+    );
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::{Different, Equal, Incomparable};
+    use super::*;
+
+    #[test]
+    fn hashes_differ_only_after_the_same_compaction() {
+        let own = KvHash {
+            hash: 5,
+            compact_revision: 2,
+            revision: 9,
+        };
+        for (hash, compact_revision, expected) in [(5, 1, Equal), (6, 2, Different), (6, 3, Incomparable)] {
+            let told = Told {
+                hash,
+                compact_revision,
+                ..Told::default()
+            };
+            assert_eq!(compare_hashes(&own, "1", &told), expected);
+        }
+    }
+
+    #[test]
+    fn mismatch_fails_the_check_unless_a_quorum_agrees() {
+        let down = || Outcome::Unreachable(String::new());
+        for (outcomes, has_failed, needs_more) in [
+            (vec![], false, false),
+            (vec![Different], true, false),
+            (vec![Equal, Different], false, false),
+            (vec![Incomparable, Different], true, false),
+            (vec![down(), Different], true, true),
+            (vec![down(), Equal], false, false),
+            (vec![down(), down()], false, true),
+            (vec![Equal, Different, Different, Different], true, false),
+        ] {
+            let tally = Tally(&outcomes);
+            let found = (tally.has_failed(), tally.needs_more());
+            assert_eq!(found, (has_failed, needs_more), "{outcomes:?}");
+        }
+    }
+}

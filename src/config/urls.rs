@@ -1,0 +1,299 @@
+//! URLs and `host:port` addresses, read as Go's `net/url` and `net` read them.
+//!
+//! Member IDs are hashes of URLs as Go prints them, and etcd members panic at a peer URL that Go refuses. So both the
+//! grammar and the canonical text have to be Go's.
+
+pub mod hosts_file;
+mod syntax;
+#[cfg(test)]
+mod tests;
+
+pub use syntax::literal_address;
+
+use hosts_file::HostsFile;
+use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use syntax::{Parsed, ip_and_zone, split_host_port};
+
+/// A URL that this server listens on or advertises.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Url {
+    /// The canonical text.
+    pub text: String,
+    /// The address to bind. An empty port is 0.
+    pub place: Place,
+}
+
+/// The address that a URL names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place {
+    /// A port of a host.
+    Tcp {
+        /// A name, an IP address without brackets and possibly with `%zone`, or empty for this machine.
+        host: String,
+        /// The TCP port.
+        port: u16,
+    },
+    /// A socket in the file system.
+    Unix(PathBuf),
+}
+
+impl Place {
+    /// The address to dial for a URL. The URL may come from a peer, and its host goes into request headers, so it is
+    /// validated. The error does not repeat the URL.
+    pub fn dialled(text: &str) -> Result<Place, &'static str> {
+        let text = text.trim();
+        let bare = text.strip_suffix('/').filter(|_| !has_unix_scheme(text));
+        let text = bare.unwrap_or(text);
+        let place = read(text, default_port(text)).map(|url| url.place);
+        match place.or_else(|problem| legacy_place(text).ok_or(problem))? {
+            Place::Unix(path) if path.as_os_str().is_empty() => Err("URL does not name a socket"),
+            place => Ok(place),
+        }
+    }
+
+    /// Reads an address as Go's `net.Dial` does: `host:port`, where the port may be the name of a service.
+    pub fn from_address(address: &str) -> Result<Place, &'static str> {
+        let (host, port) = split_host_port(address).ok_or("address does not have the form \"host:port\"")?;
+        if host.contains(|letter: char| letter.is_control() || " /@".contains(letter)) {
+            return Err("invalid character in host name");
+        }
+        let by_name = || service_port(&std::fs::read_to_string("/etc/services").unwrap_or_default(), port);
+        let port = port.parse().ok().or_else(by_name).ok_or("invalid port")?;
+        let host = host.to_string();
+        Ok(Place::Tcp { host, port })
+    }
+
+    /// Reads a gRPC target: `host:port`, `dns:///host:port`, `passthrough:///host:port` or a URL.
+    pub fn from_grpc_target(target: &str) -> Result<Place, &'static str> {
+        let mut resolvers = ["dns:///", "passthrough:///", "dns:"].into_iter();
+        let address = resolvers.find_map(|resolver| target.strip_prefix(resolver));
+        let address = address.unwrap_or(target).replacen("%25", "%", 1);
+        if has_unix_scheme(target) || address.contains("://") {
+            return Place::dialled(target);
+        }
+        if ip_and_zone(&address).is_some() {
+            return Ok(Place::Tcp {
+                host: address,
+                port: GRPC_DEFAULT_PORT,
+            });
+        }
+        match split_host_port(&address) {
+            None if !address.is_empty() => Place::from_address(&format!("{address}:{GRPC_DEFAULT_PORT}")),
+            _ => Place::from_address(&address),
+        }
+    }
+
+    /// The host that a server certificate has to name.
+    pub fn host(&self) -> &str {
+        match self {
+            Place::Tcp { host, .. } if host.contains(':') => host.split('%').next().unwrap_or(host),
+            Place::Tcp { host, .. } if !host.is_empty() => host,
+            _ => "localhost",
+        }
+    }
+
+    /// The value of a request's Host header. A zone means nothing to the other side.
+    pub fn authority(&self) -> String {
+        match self {
+            Place::Tcp { port, .. } => join_host_port(self.host(), *port),
+            Place::Unix(_) => "localhost".to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::Tcp { host, port } => formatter.write_str(&join_host_port(host, *port)),
+            Place::Unix(path) => write!(formatter, "{}", path.display()),
+        }
+    }
+}
+
+/// The port of a gRPC target that has none.
+const GRPC_DEFAULT_PORT: u16 = 443;
+
+fn join_host_port(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// Finds a TCP service in the text of services(5).
+fn service_port(services: &str, name: &str) -> Option<u16> {
+    // Go knows these without the file, which small container images lack.
+    let mut lines = services.lines().chain(["http 80/tcp", "https 443/tcp"]);
+    lines.find_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let (first, port) = (words.next()?, words.next()?.strip_suffix("/tcp")?);
+        let is_named = words.chain([first]).any(|word| word.eq_ignore_ascii_case(name));
+        port.parse().ok().filter(|_| is_named)
+    })
+}
+
+fn has_scheme(url: &str, schemes: [&str; 2]) -> bool {
+    let scheme = url.trim_start().split_once(':').map_or("", |(scheme, _)| scheme);
+    schemes.iter().any(|known| scheme.eq_ignore_ascii_case(known))
+}
+
+/// Whether a URL names a Unix socket.
+pub fn has_unix_scheme(url: &str) -> bool {
+    has_scheme(url, ["unix", "unixs"])
+}
+
+/// Whether a URL asks for TLS.
+pub fn is_secured(url: &str) -> bool {
+    has_scheme(url, ["https", "unixs"])
+}
+
+fn default_port(url: &str) -> u16 {
+    if is_secured(url) { 443 } else { 80 }
+}
+
+/// Reads a URL by the rules of etcd's `types.NewURLs`. `empty_port` stands for the port of `http://host:`.
+fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
+    if !has_unix_scheme(text) && !has_scheme(text, ["http", "https"]) {
+        return Err(match text.contains("://") {
+            true => "URL scheme must be http, https, unix, or unixs",
+            false => "URL has no scheme; write http://host:port",
+        });
+    }
+    let parsed = Parsed::new(text)?;
+    let place = if has_unix_scheme(text) {
+        Place::Unix(parsed.socket_path())
+    } else {
+        let host = String::from_utf8_lossy(&parsed.host);
+        let (host, port) = split_host_port(&host).ok_or("URL address does not have the form \"host:port\"")?;
+        if !parsed.path.is_empty() {
+            return Err("URL must not contain a path");
+        }
+        let port = match port {
+            "" => empty_port,
+            digits => digits.parse().map_err(|_| "URL has no valid port")?,
+        };
+        let host = host.to_string();
+        Place::Tcp { host, port }
+    };
+    let text = parsed.canonical;
+    Ok(Url { text, place })
+}
+
+/// Forms that Go refuses and earlier versions of ringd accepted, so that flags and data directories may hold them: an
+/// unescaped zone, missing or needless brackets, any character in the name of a socket.
+fn legacy_place(text: &str) -> Option<Place> {
+    let rest = text.split_once("://")?.1;
+    if has_unix_scheme(text) {
+        return (!rest.contains(['%', '?', '#'])).then(|| Place::Unix(rest.into()));
+    }
+    let (host, port) = rest.rsplit_once(':')?;
+    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host = bracketed.unwrap_or(host);
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || ".-_:%".contains(letter);
+    let is_host = ip_and_zone(host).is_some() || bracketed.is_some() && !host.contains([':', '%']);
+    let is_clean = host.chars().all(is_plain) && host.matches('%').count() <= 1;
+    let is_usable = has_scheme(text, ["http", "https"]) && is_host && is_clean;
+    let (host, port) = (host.to_string(), port.parse().ok()?);
+    is_usable.then_some(Place::Tcp { host, port })
+}
+
+/// Reads a URL that every etcd member can read too: for changes of the membership.
+pub fn strict_url(text: &str) -> Result<Url, String> {
+    let text = text.trim();
+    read(text, 0).map_err(|problem| format!("{problem}: {text}"))
+}
+
+/// Reads the URL of a flag: `http://host:port` or `unix://path`, or `https` or `unixs` for TLS.
+pub fn url(text: &str) -> Result<Url, String> {
+    strict_url(text).or_else(|problem| {
+        let legacy = legacy_place(text.trim()).zip(text.trim().split_once(':'));
+        let (place, (scheme, rest)) = legacy.ok_or(problem)?;
+        let text = format!("{}:{rest}", scheme.to_ascii_lowercase());
+        Ok(Url { text, place })
+    })
+}
+
+impl Url {
+    /// Whether it asks for TLS.
+    pub fn is_secured(&self) -> bool {
+        is_secured(&self.text)
+    }
+
+    /// Whether it can be bound: as in etcd, `localhost` is the only host name that can.
+    pub fn is_bindable(&self) -> bool {
+        match &self.place {
+            Place::Unix(path) => !path.as_os_str().is_empty(),
+            Place::Tcp { host, .. } => matches!(host.as_str(), "" | "localhost") || ip_and_zone(host).is_some(),
+        }
+    }
+}
+
+/// The address to bind for a host, IPv4 first.
+pub fn bind_address(host: &str, port: u16) -> Result<SocketAddr, String> {
+    if let Some(address) = literal_address(host, port) {
+        return address;
+    }
+    if host.is_empty() {
+        return Ok((Ipv4Addr::UNSPECIFIED, port).into());
+    }
+    if host != "localhost" {
+        return Err(format!("expected IP in URL for binding ({host}:{port})"));
+    }
+    let listed = HostsFile::of_system().addresses(host);
+    if let Some(address) = listed.into_iter().find(SocketAddr::is_ipv4) {
+        return Ok(SocketAddr::new(address.ip(), port));
+    }
+    let found = (host, port).to_socket_addrs();
+    let found = found.map_err(|error| format!("localhost: {error}"))?;
+    let first = found.min_by_key(SocketAddr::is_ipv6);
+    first.ok_or_else(|| "localhost has no address".to_string())
+}
+
+/// The addresses to dial for a host that is not a name; `None` for a name.
+pub fn literal_addresses(host: &str, port: u16) -> Option<Result<Vec<SocketAddr>, String>> {
+    // Both mean this machine, by whichever family it listens on.
+    if host.is_empty() || host.parse() == Ok(Ipv6Addr::UNSPECIFIED) {
+        let loopback = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+        return Some(Ok(loopback.into()));
+    }
+    Some(literal_address(host, port)?.map(|address| vec![address]))
+}
+
+/// Returns the addresses of a host name and a port; none if they are not known.
+pub type Resolve<'a> = &'a mut dyn FnMut(&str, u16) -> Vec<SocketAddr>;
+
+/// Whether two lists of URLs lead to the same member. `resolve` is called only where the texts do not decide.
+pub fn are_of_one_member(some: &[String], others: &[String], resolve: Resolve<'_>) -> bool {
+    let mut is_among = |url: &String, urls: &[String]| {
+        urls.iter().any(|other| is_same(url, other, &mut |_, _| Vec::new()))
+            || urls.iter().any(|other| is_same(url, other, resolve))
+    };
+    some.len() == others.len()
+        && some.iter().all(|url| is_among(url, others))
+        && others.iter().all(|url| is_among(url, some))
+}
+
+fn is_same(one: &str, other: &str, resolve: Resolve<'_>) -> bool {
+    let mut addresses = |host: &str, port| match literal_addresses(host, port) {
+        Some(literal) => literal.unwrap_or_default(),
+        None => resolve(host, port),
+    };
+    match (Place::dialled(one), Place::dialled(other)) {
+        (
+            Ok(Place::Tcp { host, port }),
+            Ok(Place::Tcp {
+                host: name,
+                port: number,
+            }),
+        ) if port == number => {
+            host.eq_ignore_ascii_case(&name) || {
+                let (these, those) = (addresses(&host, port), addresses(&name, port));
+                these.iter().any(|address| those.contains(address))
+            }
+        }
+        (Ok(one), Ok(other)) => one == other,
+        _ => one == other,
+    }
+}

@@ -1,0 +1,153 @@
+//! Runs blocking lookups, each on a thread of its own.
+//!
+//! `getaddrinfo` has no timeout and cannot be cancelled: a caller that times out leaves the thread behind. So callers
+//! of one key share lookups, and a name whose servers are silent holds a few threads and delays no other name. A lookup
+//! that has been silent for a while gets a second one beside it, since the servers may have recovered. The first answer
+//! goes to all who wait, so a resolver that is slower than their timeout still serves a caller that retries.
+//!
+//! The locks are taken once per new connection to a name, never for a request on an open one.
+
+use crate::limits::client::{LOOKUP_RESTART, LOOKUP_THREADS_MAX, LOOKUP_THREADS_PER_NAME};
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+/// The lookups of one kind that are in flight.
+pub(super) struct Pool<K, V> {
+    look_up: fn(&K) -> io::Result<V>,
+    in_flight: Mutex<BTreeMap<K, InFlight<V>>>,
+}
+
+/// The lookups of one key.
+struct InFlight<V> {
+    threads: usize,
+    /// The start of the newest one, while it runs.
+    newest: Option<Instant>,
+    waiters: Vec<Weak<Mutex<Slot<V>>>>,
+}
+
+struct Slot<V> {
+    result: Option<Result<V, String>>,
+    waker: Option<Waker>,
+}
+
+/// The result of a lookup, once it is there. May be dropped at any time.
+pub(super) struct Lookup<V>(Arc<Mutex<Slot<V>>>);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<K: Ord + Clone + Send, V: Clone + Send> Pool<K, V> {
+    pub const fn new(look_up: fn(&K) -> io::Result<V>) -> Pool<K, V> {
+        Pool {
+            look_up,
+            in_flight: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    /// Starts a lookup, or joins those of the same key.
+    pub fn start(&'static self, key: K) -> Lookup<V> {
+        let slot = Arc::new(Mutex::new(Slot {
+            result: None,
+            waker: None,
+        }));
+        let mut in_flight = lock(&self.in_flight);
+        let is_full = in_flight.values().map(|entry| entry.threads).sum::<usize>() >= LOOKUP_THREADS_MAX;
+        let entry = in_flight.entry(key.clone()).or_insert(InFlight {
+            threads: 0,
+            newest: None,
+            waiters: Vec::new(),
+        });
+        entry.waiters.retain(|waiter| waiter.strong_count() > 0);
+        entry.waiters.push(Arc::downgrade(&slot));
+        let is_due = entry.newest.is_none_or(|started| started.elapsed() >= LOOKUP_RESTART);
+        if is_due && !is_full && entry.threads < LOOKUP_THREADS_PER_NAME {
+            let (started, key) = (Instant::now(), key.clone());
+            let thread = std::thread::Builder::new().name("lookup".to_string());
+            if thread.spawn(move || self.run(&key, started)).is_ok() {
+                entry.threads += 1;
+                entry.newest = Some(started);
+            }
+        }
+        if entry.threads == 0 {
+            in_flight.remove(&key);
+            lock(&slot).result = Some(Err("too many name lookups are in flight".to_string()));
+        }
+        Lookup(slot)
+    }
+
+    fn run(&self, key: &K, started: Instant) {
+        let result = (self.look_up)(key).map_err(|error| error.to_string());
+        let mut in_flight = lock(&self.in_flight);
+        let Some(entry) = in_flight.get_mut(key) else { return };
+        entry.threads -= 1;
+        entry.newest.take_if(|newest| *newest == started);
+        if result.is_err() && entry.newest.is_some() {
+            // A newer lookup may still succeed.
+            return;
+        }
+        let waiters = std::mem::take(&mut entry.waiters);
+        if entry.threads == 0 {
+            in_flight.remove(key);
+        }
+        drop(in_flight);
+        for slot in waiters.iter().filter_map(Weak::upgrade) {
+            let mut slot = lock(&slot);
+            slot.result = Some(result.clone());
+            let waker = slot.waker.take();
+            drop(slot);
+            waker.into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl<V> Future for Lookup<V> {
+    type Output = io::Result<V>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<V>> {
+        let mut slot = lock(&self.0);
+        if let Some(result) = slot.result.take() {
+            return Poll::Ready(result.map_err(io::Error::other));
+        }
+        slot.waker = Some(context.waker().clone());
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::wait;
+    use super::*;
+    use std::sync::RwLock;
+    use std::time::Duration;
+
+    /// Lookups of all keys but 0 block while this is held.
+    static SILENT: RwLock<()> = RwLock::new(());
+    static POOL: Pool<usize, usize> = Pool::new(|key| {
+        if *key != 0 {
+            drop(SILENT.read());
+        }
+        Ok(*key)
+    });
+
+    #[test]
+    fn silent_lookups_are_shared_and_bounded_and_delay_no_other() {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let silence = SILENT.write().unwrap();
+        let shared: Vec<_> = (0..2 * LOOKUP_THREADS_MAX).map(|_| POOL.start(1)).collect();
+        assert_eq!(wait(POOL.start(0), deadline).unwrap(), 0);
+        let late = wait(POOL.start(1), Instant::now()).unwrap_err();
+        assert_eq!(late.kind(), io::ErrorKind::TimedOut);
+        (2..=LOOKUP_THREADS_MAX).for_each(|key| drop(POOL.start(key)));
+        let refused = wait(POOL.start(0), deadline).unwrap_err();
+        assert!(refused.to_string().contains("too many"), "{refused}");
+        drop(silence);
+        for lookup in shared {
+            assert_eq!(wait(lookup, deadline).unwrap(), 1);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Clusters whose peer URLs have host names: several addresses, silent name servers, names that appear late.
+
+pub mod resolver;
+
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use rcgen::KeyPair;
+
+use self::resolver::{Records, with_resolver};
+use crate::support::{
+    certificates::{Authority, Files, Identity, words},
+    cluster::{Cluster, PATIENCE},
+    http::status_with_tls,
+    server::{Program, Server},
+};
+use crate::versions::write;
+
+const LOOPBACK: Records = Records::Addresses(&["127.0.0.1"]);
+
+pub fn peer_port(member: &Server) -> String {
+    let address = member.peer_address();
+    address.rsplit(':').next().expect("a port").to_string()
+}
+
+/// Gives each member of a new cluster a listen URL and an advertised URL, in which `PORT` stands for its peer port.
+pub fn set_peer_urls(cluster: &mut Cluster, urls: &[(&str, &str)]) {
+    cluster.name_founders();
+    let members = cluster.members.iter().zip(urls);
+    let named =
+        members.map(|(member, (_, url))| format!("{}={url}", member.name()).replace("PORT", &peer_port(member)));
+    let initial_cluster = named.collect::<Vec<_>>().join(",");
+    for (member, (listened, advertised)) in cluster.members.iter_mut().zip(urls) {
+        let port = peer_port(member);
+        member.set_overrides(&[
+            format!("--listen-peer-urls={listened}").replace("PORT", &port),
+            format!("--initial-advertise-peer-urls={advertised}").replace("PORT", &port),
+            format!("--initial-cluster={initial_cluster}"),
+        ]);
+    }
+}
+
+pub fn spawn_all(cluster: &mut Cluster) {
+    for member in &mut cluster.members {
+        member.spawn().expect("a process");
+    }
+}
+
+pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn certify(authority: &Authority, hosts: &[&str]) -> Identity {
+    authority.certify_key("member", hosts, KeyPair::generate().expect("a key"))
+}
+
+/// Listens with a full queue, so that the kernel drops connection attempts.
+fn black_hole(address: &str) -> (TcpListener, TcpStream) {
+    let listener = TcpListener::bind(address).expect("a free port");
+    socket2::SockRef::from(&listener).listen(0).expect("a shorter queue");
+    (listener, TcpStream::connect(address).expect("room for one"))
+}
+
+/// Both members of a cluster have the same name: one that can be dialled would carry the traffic of both.
+#[test]
+fn every_address_of_a_name_is_dialled() {
+    with_resolver(|resolver| {
+        resolver.set_hosts("::1 localhost\n127.0.0.1 localhost\n127.0.0.9 hole.test\n127.0.0.1 hole.test dot.test\n");
+        resolver.set("dual.test", Records::Addresses(&["::1", "127.0.0.2", "127.0.0.1"]));
+        let mut holes = Vec::new();
+        let mut clusters = ["localhost", "dual.test", "hole.test", "DOT.test."].map(|host| {
+            // etcd spends its whole dial timeout on a silent first address.
+            let program = if host == "hole.test" {
+                Program::Ringd
+            } else {
+                Program::subject()
+            };
+            let mut cluster = Cluster::unfounded(&[program; 2], &[]);
+            let advertised = format!("http://{host}:PORT");
+            set_peer_urls(&mut cluster, &[("http://localhost:PORT", &*advertised); 2]);
+            let ports = cluster.members.iter().map(peer_port);
+            holes.extend(ports.map(|port| black_hole(&format!("127.0.0.9:{port}"))));
+            spawn_all(&mut cluster);
+            cluster
+        });
+        clusters.iter_mut().for_each(Cluster::wait);
+    });
+}
+
+/// The shared certificate names the dead member first, so checks of incoming connections meet the silent name too.
+#[test]
+fn silent_lookups_of_a_dead_member_do_not_keep_the_others_apart() {
+    with_resolver(|resolver| {
+        let hosts = ["three.test", "one.test", "two.test"];
+        hosts.iter().for_each(|host| resolver.set(host, LOOPBACK));
+        let authority = Authority::new("peers");
+        let files = Files::of(&authority, &certify(&authority, &hosts));
+        let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &words(&files.for_peers()));
+        let urls = [
+            "https://one.test:PORT",
+            "https://two.test:PORT",
+            "https://three.test:PORT",
+        ];
+        set_peer_urls(&mut cluster, &urls.map(|url| ("https://127.0.0.1:PORT", url)));
+        spawn_all(&mut cluster);
+        cluster.wait();
+        resolver.set("three.test", Records::Silent);
+        resolver.set("1.0.0.127.in-addr.arpa", Records::Silent);
+        cluster.members[2].kill();
+        cluster.members[1].kill();
+        cluster.members[1].restart();
+        write(&cluster, 1, "key");
+        // The lookups that hang do not hide that the name is back.
+        resolver.set("three.test", LOOPBACK);
+        cluster.members[2].spawn().expect("a process");
+        cluster.members[1].kill();
+        write(&cluster, 0, "key");
+    });
+}
+
+#[test]
+fn peer_certificate_may_match_any_name_of_its_address() {
+    with_resolver(|resolver| {
+        let authority = Authority::new("peers");
+        let files = Files::of(&authority, &authority.certify("member"));
+        let server = Server::subject(&words(&files.for_peers()));
+        let is_accepted = |host: &str| {
+            let client = authority.client(Some(&certify(&authority, &[host])));
+            status_with_tls(&server.peer_address(), &client, "/version").is_ok_and(|line| line == "HTTP/1.1 200 OK")
+        };
+        let pointers = Records::Pointers(&["pod.a.test", "pod.b.test", "pod.c.test"]);
+        resolver.set("1.0.0.127.in-addr.arpa", pointers);
+        resolver.set("here.test", Records::Addresses(&["127.0.0.2", "127.0.0.1"]));
+        resolver.set("elsewhere.test", Records::Addresses(&["127.0.0.2"]));
+        for host in ["*.a.test", "*.b.test", "pod.c.test", "here.test"] {
+            assert!(is_accepted(host), "{host}");
+        }
+        for host in ["*.d.test", "*.pod.b.test", "b.test", "elsewhere.test", "127.0.0.2"] {
+            assert!(!is_accepted(host), "{host}");
+        }
+        resolver.set_hosts("127.0.0.1 localhost\n127.0.0.1 pod pod.e.test\n127.0.0.2 pod.f.test\n");
+        // Go caches the file for five seconds.
+        eventually("an alias in the hosts file counts", || is_accepted("*.e.test"));
+        assert!(!is_accepted("*.f.test"));
+    });
+}
+
+#[test]
+fn own_name_in_the_initial_cluster_may_resolve_late() {
+    with_resolver(|resolver| {
+        let spawned = |host: &str| {
+            let mut server = Server::prepare(Program::subject(), &[]);
+            server.set_overrides(&[format!("--initial-cluster=default=http://{host}:2380")]);
+            server.spawn().expect("a process");
+            eventually("the name is looked up", || resolver.was_queried(host));
+            server
+        };
+        resolver.set("silent.test", Records::Silent);
+        let [mut late, mut wrong] = ["late.test", "wrong.test"].map(spawned);
+        resolver.set("late.test", LOOPBACK);
+        resolver.set("wrong.test", Records::Addresses(&["127.0.0.2"]));
+        late.wait_until_healthy().expect("it starts");
+        let problem = wrong.wait_until_healthy().expect_err("the name is another host's");
+        if Program::subject() == Program::Ringd {
+            assert!(problem.contains("exit status: 2"), "{problem}");
+            assert!(spawned("silent.test").stop().success(), "SIGTERM ends the wait");
+        }
+    });
+}
+
+/// The joining member is added by a name that has no address yet, and names itself by its address.
+#[test]
+fn join_waits_for_a_slow_member_and_a_late_name() {
+    with_resolver(|resolver| {
+        let mut cluster = Cluster::start(&[Program::subject()]);
+        let new = cluster.prepare(Program::subject(), "two");
+        let url = format!("--peer-urls=http://two.test:{}", peer_port(&cluster.members[new]));
+        let added = cluster.etcdctl(&[0], &["member", "add", "two", "--learner", &url]);
+        assert_eq!(added.code, Some(0), "{added:?}");
+        cluster.members[0].signal("STOP");
+        cluster.members[new].spawn().expect("a process");
+        std::thread::sleep(Duration::from_millis(3500));
+        cluster.members[0].signal("CONT");
+        let member = &mut cluster.members[new];
+        eventually("it misses the name", || {
+            assert!(member.is_running(), "{}", member.log());
+            member.log().contains("failed to resolve URL Host")
+        });
+        resolver.set("two.test", LOOPBACK);
+        eventually("it has joined", || {
+            let listed = cluster.etcdctl(&[0], &["member", "list"]);
+            listed.out.contains(", started, two,")
+        });
+    });
+}
