@@ -96,9 +96,14 @@ fn start_limited(server: &Server, log: &Path) -> Option<Limited> {
 }
 
 fn puts_succeed(parent: &Path, after_each: impl Fn()) {
-    let directory = tempfile::tempdir_in(parent).expect("a temporary directory");
-    let wal = format!("--wal-dir={}", directory.path().join("wal").display());
-    let server = Server::prepare(Program::Ringd, &["--wal-writer=ring-linked", "--io-driver=auto", &wal]);
+    let flags = ["--wal-writer=ring-linked", "--io-driver=auto"];
+    let mut server = Server::start_in(parent, Program::Ringd, &flags);
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let put = etcd::put("stored", b"before");
+        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+    });
+    assert!(server.stop().success());
     let log = server.data_directory().with_file_name("limited.log");
     let Some(limited) = start_limited(&server, &log) else {
         return;
@@ -110,6 +115,9 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
             after_each();
         }
+        // It is only in the page file, and the serve core's read may need a worker as well.
+        let stored: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("stored")).await.expect("a read");
+        assert_eq!(stored.kvs[0].value, "before");
         // Hashing a password needs a thread of the serve core's that is not started yet.
         let user = users::user("ann", "ann");
         let added = channel.call::<pb::AuthUserAddResponse>(etcd::USER_ADD, &user).await;
