@@ -7,6 +7,9 @@ use crate::proto::etcdserverpb::AlarmType;
 /// Why a check could not be made or failed.
 pub(super) type Failure<'a> = &'a str;
 
+/// etcd does not serve clients before it has published; ringd does, and reports this.
+const UNPUBLISHED: &str = "the member has not published its name and client URLs yet";
+
 /// What a set of checks is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -117,6 +120,7 @@ impl Check {
                 Err("alarm activated: CORRUPT".to_string())
             }
             Check::LinearizableRead if status.leader == 0 => Err("etcdserver: no leader".to_string()),
+            Check::LinearizableRead if !status.is_published => Err(UNPUBLISHED.to_string()),
             Check::NonLearner
                 if status
                     .members
@@ -133,8 +137,12 @@ impl Check {
 
 /// Why `/health` is false, if it is.
 pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) -> Option<String> {
-    for alarm in &status.alarms {
-        let alarm = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);
+    let raised = status
+        .alarms
+        .iter()
+        .map(|alarm| AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None));
+    // etcd refuses a write only after its alarm is applied; ringd refuses at once.
+    for alarm in raised.chain(status.is_over_quota.then_some(AlarmType::Nospace)) {
         if !excluded.iter().any(|name| name == alarm.as_str_name()) {
             return Some(match alarm {
                 AlarmType::Nospace | AlarmType::Corrupt => format!("ALARM {}", alarm.as_str_name()),
@@ -142,7 +150,11 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
             });
         }
     }
-    (!serializable && status.leader == 0).then(|| "RAFT NO LEADER".to_string())
+    match serializable {
+        false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
+        false if !status.is_published => Some(UNPUBLISHED.to_string()),
+        _ => None,
+    }
 }
 
 /// The answer of `/health`.

@@ -5,6 +5,7 @@
 //! 404. What needs the member's state is asked of the log core and answered when it has replied.
 
 use super::core::{ApiCore, ask, confirmed};
+use super::debug_vars;
 use super::error;
 use super::gateway;
 use super::health::{self, Check, Failure, Kind};
@@ -27,6 +28,8 @@ pub(super) enum Page {
     Metrics,
     /// `/version`.
     Version,
+    /// `/debug/vars`.
+    Variables,
     /// `/members`.
     Members,
     /// `/downgrade/enabled`.
@@ -56,7 +59,7 @@ impl Page {
             Page::Health { serializable, .. } => !serializable,
             Page::Checks { checks, .. } => checks.contains(&Check::LinearizableRead),
             Page::Downgrade => true,
-            Page::Metrics | Page::Version | Page::Members => false,
+            Page::Metrics | Page::Version | Page::Variables | Page::Members => false,
         }
     }
 }
@@ -181,6 +184,7 @@ impl Asked {
                 Response::new(200, METRICS, page)
             }
             (Page::Version, Ok(status)) => version(core, status),
+            (Page::Variables, status) => debug_vars::page(status.ok()),
             (Page::Members, Ok(status)) => pages::members(cluster_id, &status.members),
             (Page::Downgrade, status) => pages::downgrade(cluster_id, status),
             (Page::Version | Page::Members, Err(error)) => Response::error(503, &error.message),
@@ -262,6 +266,7 @@ fn route(offer: Offer, has_gateway: bool, request: &http1::Request) -> Route {
     let query = Query::parse(request.query());
     let page = match path.as_str() {
         "/version" if offer != Offer::Metrics => Page::Version,
+        "/debug/vars" if offer == Offer::Client => Page::Variables,
         "/members" if offer == Offer::Peer => Page::Members,
         "/downgrade/enabled" if offer == Offer::Peer => Page::Downgrade,
         _ if offer == Offer::Peer => return Route::Answer(Response::error(404, "404 page not found")),

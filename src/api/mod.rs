@@ -10,6 +10,7 @@ mod backup;
 mod cluster;
 mod compactions;
 pub mod core;
+mod debug_vars;
 mod downgrade;
 mod election;
 pub mod error;

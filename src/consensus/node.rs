@@ -9,6 +9,7 @@
 mod changes;
 mod elections;
 mod lagging;
+pub mod status;
 #[cfg(test)]
 mod tests;
 

@@ -6,6 +6,7 @@
 use super::counters::Counters;
 use super::memory::MemoryUse;
 use crate::access::AccessError;
+use crate::consensus::node::status::RaftStatus;
 use crate::mvcc::readers::Hold;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -399,6 +400,12 @@ pub struct Status {
     pub shortage: Option<String>,
     /// Why apply is stalled, if writes have waited for a minute without progress.
     pub stall: Option<String>,
+    /// Whether a write was refused for the quota while NOSPACE is not raised: not yet, or not any more.
+    pub is_over_quota: bool,
+    /// Whether the cluster has this member's name and client URLs.
+    pub is_published: bool,
+    /// Raft's own state.
+    pub raft: RaftStatus,
     /// What it takes of the memory budget.
     pub memory: MemoryUse,
     /// What was counted since the start.

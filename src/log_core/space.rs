@@ -35,6 +35,8 @@ pub(super) struct Space {
     was_used_up: bool,
     /// Whether NOSPACE was disarmed and room by the quota was on its way ever since.
     disarmed: bool,
+    /// Whether the quota has refused the latest write, since the last change of the alarm.
+    has_refused: bool,
     /// Whether the page store found no room at its last checkpoint.
     pages_are_full: bool,
     /// Why writes are refused for want of room on a disk, while they are.
@@ -51,6 +53,7 @@ impl Space {
             alarm_proposed: None,
             was_used_up: false,
             disarmed: false,
+            has_refused: false,
             pages_are_full: false,
             shortage: None,
         }
@@ -70,6 +73,7 @@ impl Space {
         }
         let (size, index) = (size(state, checkpoints), index_bytes(state));
         let over_quota = |quota: u64| size + quota_bytes as u64 >= quota;
+        self.has_refused = true;
         let reason = if self.quota_bytes.is_some_and(over_quota) {
             if self.is_making_room(state, checkpoints) {
                 return Room::Refused;
@@ -79,6 +83,7 @@ impl Space {
             overflow
         } else {
             self.disarmed &= checkpoints.is_making_room(state);
+            self.has_refused = false;
             return Room::Enough;
         };
         self.was_used_up = true;
@@ -96,6 +101,13 @@ impl Space {
     /// quota refuses until then raises no alarm, so that there is nothing to be disarmed twice.
     pub fn is_making_room(&self, state: &State, checkpoints: &Checkpoints) -> bool {
         self.disarmed && checkpoints.is_making_room(state)
+    }
+
+    /// Whether a write was refused and no alarm shows it: NOSPACE is still in flight, or is not raised because space is
+    /// being freed.
+    pub fn is_over_quota(&self, state: &State, checkpoints: &Checkpoints, now: Duration) -> bool {
+        let is_proposed = self.was_used_up && self.alarm_proposed.is_some_and(|until| until > now);
+        is_proposed || self.has_refused && self.is_making_room(state, checkpoints)
     }
 
     /// The request that takes this member's NOSPACE back once there is room again, and some to spare. One that somebody
@@ -128,6 +140,7 @@ impl Space {
         if request.alarm == AlarmType::Nospace as i32 {
             self.disarmed = request.action == AlarmAction::Deactivate as i32;
             self.was_used_up &= !self.disarmed;
+            self.has_refused = false;
         }
     }
 

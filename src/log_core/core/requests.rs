@@ -230,6 +230,9 @@ impl LogCore {
             compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
             shortage: self.space.shortage().cloned(),
             stall: self.stall.cause().cloned(),
+            is_over_quota: self.space.is_over_quota(&self.state, &self.checkpoints, now),
+            is_published: self.is_published(),
+            raft: node.status(),
             memory: self.memory(),
             counters,
         }

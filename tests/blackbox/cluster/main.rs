@@ -15,6 +15,7 @@ mod discovery;
 mod etcdctl;
 mod failures;
 mod five;
+mod health;
 mod life;
 mod locks;
 mod manual;

@@ -65,3 +65,29 @@ fn a_quota_is_filled_and_left_unattended() {
         }
     });
 }
+
+/// The health request follows the refusal on a connection that is open already, to overtake the alarm's WAL write.
+#[test]
+fn health_fails_as_soon_as_a_put_is_refused_for_space() {
+    use std::io::{Read, Write};
+    for _ in 0..5 {
+        let server = Server::subject(&["--quota-backend-bytes=1000000"]);
+        let mut health = std::net::TcpStream::connect(server.address()).expect("a connection");
+        block_on(async {
+            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let refused: Result<pb::PutResponse, _> = channel.call(PUT, &put("key", vec![7; 1_000_000])).await;
+            let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+            health.write_all(request).expect("a request");
+            let message = refused.expect_err("it exceeds the quota").message;
+            assert_eq!(message, "etcdserver: mvcc: database space exceeded");
+        });
+        let mut response = String::new();
+        health.read_to_string(&mut response).expect("a response");
+        assert!(
+            response.starts_with("HTTP/1.1 503") && response.contains("ALARM NOSPACE"),
+            "{response}"
+        );
+        let excluded = server.http_get("/health?exclude=NOSPACE").expect("a response");
+        assert!(excluded.starts_with("HTTP/1.1 200"), "{excluded}");
+    }
+}
