@@ -54,20 +54,31 @@ pub fn integer(text: &str) -> Result<i64, String> {
     number.ok_or_else(|| format!("{text:?} is not a whole number"))
 }
 
-/// Reads a size in bytes: a whole number, possibly with KiB, MiB, GiB or TiB (also k, M, G, T, all powers of 1024).
+/// Reads a size in bytes: a number, possibly with a fraction or an exponent, and a unit in any case. `Gi`, `GiB` and
+/// `G` are powers of 1024, `GB` is one of 1000.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size such as 536870912, 512MiB or 4GiB");
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().map_err(|_| wrong())?;
-    let shift = match text[digits..].trim() {
-        "" | "B" => 0,
-        "k" | "K" | "KiB" => 10,
-        "M" | "MiB" => 20,
-        "G" | "GiB" => 30,
-        "T" | "TiB" => 40,
-        _ => return Err(wrong()),
+    let wrong = || format!("{text:?} is not a size such as 536870912, 512MiB, 2Gi or 2GB");
+    let lower = text.trim().to_ascii_lowercase().replace('_', "");
+    let (number, unit) = lower.split_at(lower.trim_end_matches(char::is_alphabetic).len());
+    let factor = match unit.as_bytes() {
+        [] | [b'b'] => 1,
+        [prefix, rest @ ..] => {
+            let power = (1..).zip(b"kmgt").find(|(_, known)| *known == prefix);
+            let power = power.ok_or_else(wrong)?.0;
+            match rest {
+                b"" | b"i" | b"ib" => 1024u64.pow(power),
+                b"b" => 1000u64.pow(power),
+                _ => return Err(wrong()),
+            }
+        }
     };
-    number.checked_mul(1 << shift).ok_or_else(wrong)
+    if let Ok(whole) = number.trim().parse::<u64>() {
+        return whole.checked_mul(factor).ok_or_else(wrong);
+    }
+    let bytes = number.trim().parse::<f64>().map_err(|_| wrong())? * factor as f64;
+    // Less than a byte must not become 0, which means the default.
+    let is_valid = (1.0..u64::MAX as f64).contains(&bytes);
+    is_valid.then_some(bytes.round() as u64).ok_or_else(wrong)
 }
 
 /// How history is compacted without being asked.
@@ -164,7 +175,16 @@ mod tests {
     fn sizes() {
         assert_eq!(bytes("512MiB").unwrap(), 512 << 20);
         assert_eq!(bytes("7").unwrap(), 7);
-        assert!(bytes("x").is_err());
+        for text in ["2Gi", "2gi", "2 GiB", "2G", "2048m", "2_048Mi"] {
+            assert_eq!(bytes(text), Ok(2 << 30), "{text}");
+        }
+        for text in ["2GB", "2gb", "2000MB", "2e9", "2e+09", "0.002TB"] {
+            assert_eq!(bytes(text), Ok(2_000_000_000), "{text}");
+        }
+        assert_eq!(bytes("1.5Gi"), Ok(3 << 29));
+        for text in ["x", "", "Gi", "-1G", "2Gx", "0.1", "inf", "1e30", "2µ"] {
+            assert!(bytes(text).is_err(), "{text}");
+        }
         assert!(bytes("99999999999TiB").is_err());
     }
 

@@ -75,3 +75,12 @@ fn merge_keys_give_the_same_name_as_in_etcd_and_top_level_tls_keys_warn() {
         assert!(server.log().contains("client-cert-auth: etcd ignores this key"));
     }
 }
+
+#[test]
+fn memory_budget_takes_kubernetes_and_decimal_units() {
+    for (size, bytes) in [("2Gi", 2u64 << 30), ("2GB", 2_000_000_000)] {
+        let flags = ["--log-level=info", &format!("--memory-budget={size}")];
+        let log = Server::start(Program::Ringd, &flags).log();
+        assert!(log.contains(&format!("\"memory-budget\":{bytes},")), "{log}");
+    }
+}
