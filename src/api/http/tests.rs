@@ -154,6 +154,7 @@ fn status(alarms: &[AlarmType], leader: u64) -> MemberStatus {
     MemberStatus {
         leader,
         alarms: alarms.collect(),
+        is_published: true,
         ..Default::default()
     }
 }
@@ -182,6 +183,18 @@ fn health_names_what_is_wrong() {
     let response = health::response(Some("ALARM NOSPACE".to_string()));
     assert_eq!(response.status, 503);
     assert_eq!(response.body, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n");
+}
+
+#[test]
+fn unpublished_member_and_refused_write_fail_health_without_an_alarm() {
+    let mut status = status(&[], 7);
+    status.is_published = false;
+    assert!(health::problem(&status, &[], false).is_some());
+    assert_eq!(ready(Ok(&status), false).status, 503);
+    assert_eq!(health::problem(&status, &[], true), None, "liveness probes pass");
+    status.is_over_quota = true;
+    assert_eq!(health::problem(&status, &[], true).as_deref(), Some("ALARM NOSPACE"));
+    assert_eq!(health::problem(&status, &["NOSPACE".to_string()], true), None);
 }
 
 fn ready(status: Result<&MemberStatus, Failure>, verbose: bool) -> Response {
