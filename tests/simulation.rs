@@ -28,7 +28,8 @@ const SWARM: Program = Program {
         time: Duration::from_secs(20),
         seeds_min: 24,
         seeds_max: 200,
-        first: &[],
+        // In it the read-ahead of watches once evicted the pages that they were waiting for.
+        first: &[27],
     },
 };
 /// Seeds within which every canary has to be noticed.

@@ -36,8 +36,9 @@ pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
 pub const WATCH_MOVES: usize = 1024;
 /// Pages of the page store that a batch asks for at once.
 pub const WATCH_MISSING_PAGES: usize = 32;
-/// Bytes of those pages from which no further one is asked for.
+/// Bytes of those pages that are read ahead, and at most this fraction of the page cache.
 pub const WATCH_MISSING_BYTES: usize = 1 << 20;
+pub const WATCH_MISSING_CACHE_PART: usize = 4;
 /// Progress requests of one stream that wait for an answer; more are dropped, as etcd's full channel does.
 pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
 /// Shortest interval of progress notifications; a shorter one is raised to it, as in etcd.

@@ -23,7 +23,7 @@ use crate::api::signed_tokens;
 use crate::config::cluster::has_log;
 use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriter};
 use crate::consensus::replica::ReplicaOptions;
-use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX, pages::RESERVE_PAGES};
+use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
 use crate::log_core::boot::{Boot, BootError};
 use crate::log_core::core::{Fatal, Options};
 use crate::mvcc::readers::Readers;
@@ -386,6 +386,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
         client_urls: config.advertise_client_urls.clone(),
         ..Default::default()
     };
+    let decoders = (roles.cores() - 1).min(BOOT_DECODERS_MAX);
     let min_ttl_s = (3 * config.election_timeout / 2).as_secs_f64().ceil() as i64;
     Boot {
         data_directory: config.data_directory.clone(),
@@ -402,11 +403,12 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
         },
         pages: pages::Options {
             cache_bytes: budget.log_core.cache,
-            reserve_pages: reserve_pages(budget.log_core.checkpoint_at),
+            reserve_pages: budget.log_core.reserve_pages(),
+            boot_leaves: budget.log_core.boot_leaves(decoders),
             limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
             ..pages::Options::new(1000..1000 + crate::limits::pages::OPERATIONS as u64)
         },
-        decoders: (roles.cores() - 1).min(BOOT_DECODERS_MAX),
+        decoders,
         loader_tokens: 900..900 + LOADER_READS,
         options: Options {
             tick: config.heartbeat_interval,
@@ -456,13 +458,6 @@ fn writer(choice: WalWriter) -> Writer {
         WalWriter::RingHelper => Writer::Ring(WriteMethod::Thread),
         WalWriter::Threads => Writer::Threads,
     }
-}
-
-/// Pages kept for when the disk is full: room for what may wait for a checkpoint then, in full leaves and a spine.
-fn reserve_pages(checkpoint_at: u64) -> u32 {
-    let waiting = 2 * checkpoint_at;
-    let pages = (waiting + waiting / 4) / crate::limits::pages::PAGE_BYTES as u64;
-    u32::try_from(pages).unwrap_or(u32::MAX).max(RESERVE_PAGES)
 }
 
 /// The longest that the page file may get. The quota holds writes back long before; what else takes room are pages that

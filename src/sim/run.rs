@@ -105,7 +105,7 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
     let disk = FaultyDisk::new(random.bits());
     let mut watchers = Watchers::new(canary, random.bits(), profile);
     if let Some(swarm) = &swarm {
-        watchers.set_cache_bytes(swarm.budget.page_caches);
+        watchers.set_cache_bytes(swarm.budget.page_caches / swarm.serve_cores);
     }
     let reads = SlowReads::new(canary, random.bits(), boot.readers.clone());
     let mut run = Run {

@@ -42,6 +42,8 @@ pub struct Swarm {
     pub disk_bytes: Option<u64>,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
+    /// The serve cores that share the page caches. One of them is simulated.
+    pub serve_cores: usize,
 }
 
 fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
@@ -85,7 +87,7 @@ impl Swarm {
                 bytes_max,
             }),
         };
-        let least = (bytes_max / 4).max(4 * request_bytes);
+        let least = (bytes_max / 4).max(8 * request_bytes);
         let quota_bytes = (random.below(4) == 0).then(|| least + random.below(least));
         Swarm {
             budget: Budget::shares(total, request_bytes as usize, quota_bytes),
@@ -93,6 +95,7 @@ impl Swarm {
             quota_bytes,
             disk_bytes: (random.below(4) == 0).then(|| 32 * MIB + random.below(2 * bytes_max)),
             catchup_entries: pick(random, &[0, 200, 5000, 5000]),
+            serve_cores: pick(random, &[1, 1, 4, 64]),
         }
     }
 

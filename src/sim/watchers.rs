@@ -29,7 +29,7 @@ const CLIENTS: usize = 4;
 const WATCHES_MAX: usize = 5;
 /// Responses longer than this are sent in pieces.
 const FRAGMENT_BYTES: usize = 2_000;
-/// Rounds within which everybody is told everything once nothing new happens.
+/// Once nothing new happens, rounds within which the next message arrives until all have.
 const DRAIN_ROUNDS: u32 = 10_000;
 
 /// What the hub reads beside the view.
@@ -407,7 +407,8 @@ impl Watchers {
 
     /// Turns until nothing is on its way any more.
     fn rest(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
-        for _ in 0..DRAIN_ROUNDS {
+        let mut idle_rounds = 0;
+        while idle_rounds < DRAIN_ROUNDS {
             let view = published(core);
             self.load(disk)?;
             let has_more = self.advance(core, view.clone(), now)?;
@@ -415,10 +416,16 @@ impl Watchers {
             if !has_more && is_empty {
                 return Ok(());
             }
+            let has_events = |client: &Client| client.inbox.iter().any(|response| !response.events.is_empty());
+            idle_rounds = if self.clients.iter().any(has_events) {
+                0
+            } else {
+                idle_rounds + 1
+            };
             for at in 0..CLIENTS {
                 self.consume(at, u64::MAX, model, &view, now)?;
             }
         }
-        Err("watches do not come to rest".to_string())
+        Err("liveness: watches make no progress".to_string())
     }
 }

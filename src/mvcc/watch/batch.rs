@@ -61,10 +61,12 @@ impl Bounds {
         moves: limits::WATCH_MOVES,
     };
 
-    /// Whether another page may be loaded together with these.
-    pub fn may_load_more(&self, missing: &[PageAddress]) -> bool {
-        let bytes: usize = missing.iter().map(PageAddress::length).sum();
-        missing.len() < self.missing_pages && bytes < limits::WATCH_MISSING_BYTES
+    /// Whether `page` may be read ahead together with `missing`. Read-ahead stays within a fraction of the cache: more
+    /// could evict the pages that lead to the needed record, and then the same reads would repeat forever.
+    pub fn may_read_ahead(&self, page: &PageAddress, missing: &[PageAddress], history: &mut impl History) -> bool {
+        let bytes_max = history.cache().usage().capacity / limits::WATCH_MISSING_CACHE_PART;
+        let bytes: usize = missing.iter().chain([page]).map(PageAddress::length).sum();
+        missing.len() < self.missing_pages && bytes <= bytes_max.min(limits::WATCH_MISSING_BYTES)
     }
 
     /// The pages to load for a scan that lacks `needed`: some of those ahead of it, and `needed` last, so that a small
@@ -78,9 +80,13 @@ impl Bounds {
     ) -> Vec<PageAddress> {
         let mut missing = Vec::new();
         for ahead in scan.ahead(&view.pages, history.cache(), self.missing_pages, true) {
-            if ahead != needed && self.may_load_more(&missing) {
-                missing.push(ahead);
+            if ahead == needed {
+                continue;
             }
+            if !self.may_read_ahead(&ahead, &missing, history) {
+                break;
+            }
+            missing.push(ahead);
         }
         missing.push(needed);
         missing

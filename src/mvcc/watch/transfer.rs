@@ -371,13 +371,13 @@ impl Transfer {
         read: impl Fn(&Transfer, &Event, &Slice, &mut Source<'_, H>) -> Result<T, HistoryFailure>,
     ) {
         for event in slice.events[at + 1..].iter().take(source.bounds.missing_pages) {
-            if !source.bounds.may_load_more(source.missing) {
-                break;
-            }
             if let Err(HistoryFailure::Read(ReadFailure::Missing(ahead))) = read(self, event, slice, source)
                 && ahead != needed
                 && !source.missing.contains(&ahead)
             {
+                if !source.bounds.may_read_ahead(&ahead, source.missing, source.history) {
+                    break;
+                }
                 source.missing.push(ahead);
             }
         }

@@ -152,7 +152,15 @@ impl Run {
                 self.turn(core)?;
             }
         }
-        Err("liveness: there is space again, but writes are still refused".to_string())
+        let (pages, used) = (core.pages(), self.disk.volume().allocated());
+        Err(format!(
+            "liveness: there is space again, but writes are still refused; the disk holds {used} bytes, the page file \
+             {} of {} in use, has space: {}; {:?}",
+            pages.size_in_use(),
+            pages.size(),
+            pages.has_room(),
+            core.memory(),
+        ))
     }
 
     /// An orderly end: everything is in the page store afterwards.

@@ -19,16 +19,20 @@ impl Batch {
     ) -> Progress {
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         while self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes
-            && self.bounds.may_load_more(missing)
             && let Some((event, previous)) = pending.next()
         {
             match self.fetch_previous(event as usize, previous, view, history) {
                 Ok(()) => {}
                 Err(HistoryFailure::Read(ReadFailure::Missing(address))) => {
-                    if !missing.contains(&address) {
-                        missing.push(address);
-                    }
+                    let is_needed_now = self.pending.is_empty();
                     self.pending.push((event, previous));
+                    if missing.contains(&address) {
+                        continue;
+                    }
+                    if !is_needed_now && !self.bounds.may_read_ahead(&address, missing, history) {
+                        break;
+                    }
+                    missing.push(address);
                 }
                 Err(HistoryFailure::Read(ReadFailure::Expired { .. })) => self.pending.push((event, previous)),
                 Err(failure) => {
