@@ -333,7 +333,8 @@ impl Writer {
 
     /// Gives back at once what is not needed, for others have run out of space.
     pub fn make_room(&mut self) {
-        self.trim_to(1, self.released);
+        // Also when the next segment begins with the first needed entry: while writes are refused, none may follow it.
+        self.trim_to(1, self.released.saturating_add(1));
         self.housekeeping.hurry();
     }
 
