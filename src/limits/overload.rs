@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Writes that wait this long while apply makes no progress fail `/readyz`.
 pub const APPLY_STALL: Duration = Duration::from_secs(60);
+/// The quota cost of a put that is accepted without space, because a compaction needs its revision.
+pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 
 // Writes: `api::core::writes`.
 

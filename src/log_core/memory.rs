@@ -69,7 +69,8 @@ impl Memory {
         let needed = (with_margin * BUDGET_PARTS / INDEX_PARTS).div_ceil(1 << 20);
         Some(format!(
             "the key index takes {index} bytes, but its share of --memory-budget is {}: puts and lease grants are \
-             refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact",
+             refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact \
+             at a revision after the deletion",
             self.index_max
         ))
     }

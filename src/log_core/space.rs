@@ -4,10 +4,13 @@
 use super::checkpoint::{Checkpoints, Pressure};
 use super::memory::Memory;
 use super::options::Options;
+use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
+use crate::mvcc::index::NEWEST;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
-use crate::state::{State, depth};
+use crate::proto::interval::RangeEnd;
+use crate::state::{State, depth, quota};
 use crate::wal;
 use bytes::Bytes;
 use std::time::Duration;
@@ -68,7 +71,7 @@ impl Space {
         checkpoints: &Checkpoints,
         now: Duration,
     ) -> Room {
-        if log.no_space() || self.pages_are_full {
+        if (log.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
             return Room::Refused;
         }
         let (size, index) = (size(state, checkpoints), index_bytes(state));
@@ -79,7 +82,9 @@ impl Space {
                 return Room::Refused;
             }
             "the quota is used up".to_string()
-        } else if let Some(overflow) = self.memory.index_overflow(index) {
+        } else if let Some(overflow) = self.memory.index_overflow(index)
+            && !unblocks_compaction(quota_bytes, state)
+        {
             overflow
         } else {
             self.disarmed &= checkpoints.is_making_room(state);
@@ -219,6 +224,16 @@ pub(super) fn sizes(state: &State, checkpoints: &Checkpoints) -> (u64, u64) {
 /// What keys, their revisions and leases take in memory.
 pub(super) fn index_bytes(state: &State) -> usize {
     state.keys().bytes() + state.lessor().len() * LEASE_BYTES
+}
+
+/// Whether this is a small put into a store that holds only the tombstones of its compact revision. They go with the
+/// next compaction, which needs a later revision, and with no key left to delete only a put can make one.
+fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
+    let (readable, index) = (state.readable(), state.keys());
+    (quota::LEASE_BYTES + 1..=UNBLOCKING_PUT_BYTES_MAX).contains(&quota_bytes)
+        && readable.revision == readable.compact_revision
+        && index.keys() > 0
+        && index.count(b"", RangeEnd::from_request(b"\0"), NEWEST).0 == 0
 }
 
 /// Whether an entry is accepted however many others wait for space: operators need it to get out of a full disk.

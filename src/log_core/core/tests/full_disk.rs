@@ -122,3 +122,37 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
     (0..10).for_each(|_| bench.pass(Duration::from_secs(1)));
     assert_eq!((bench.core.stall.cause(), bench.core.pending()), (None, 0));
 }
+
+#[test]
+fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
+    let small_put = |bench: &mut Bench<FaultyDisk>| {
+        let put = Some(PutRequest {
+            key: "small".into(),
+            ..Default::default()
+        });
+        let request = InternalRaftRequest {
+            put,
+            ..Default::default()
+        };
+        let cost = crate::state::quota::entry_bytes(&request);
+        bench.ask(request, cost).is_ok_and(|outcome| outcome.answer.is_ok())
+    };
+    for is_disk_full in [false, true] {
+        let mut boot = tight();
+        if !is_disk_full {
+            boot.options.memory.index_max = 1 << 20;
+        }
+        let mut bench = stored().restart(boot);
+        if is_disk_full {
+            bench.disk.add_fault(page_file_fault(libc::ENOSPC));
+        }
+        bench.ask(delete("key".into(), "\0"), 0).unwrap().answer.unwrap();
+        bench.compact().unwrap().answer.unwrap();
+        assert_eq!(bench.core.state().keys().keys(), KEYS + 1);
+        assert_eq!(bench.core.space.are_pages_full(), is_disk_full);
+        assert!(small_put(&mut bench));
+        assert!(!small_put(&mut bench), "one revision is enough");
+        bench.compact().unwrap().answer.unwrap();
+        assert_eq!(bench.core.state().keys().keys(), 1);
+    }
+}
