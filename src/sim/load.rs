@@ -110,12 +110,7 @@ impl Profile {
             bytes += (put.key.len() + put.value.len() + 32) as u64;
             bytes <= bulk.request_bytes
         });
-        Op::Txn {
-            key: "absent".to_string(),
-            condition: Condition::Version(0),
-            then: fitting.map(Op::Put).collect(),
-            otherwise: Vec::new(),
-        }
+        Op::unconditional(fitting.map(Op::Put).collect())
     }
 
     fn draw_simple_op(&self, random: &mut Random, model: &Model) -> Op {

@@ -45,6 +45,16 @@ pub enum Op {
 }
 
 impl Op {
+    /// A transaction that always runs these operations.
+    pub fn unconditional(then: Vec<Op>) -> Op {
+        Op::Txn {
+            key: "absent".to_string(),
+            condition: Condition::Version(0),
+            then,
+            otherwise: Vec::new(),
+        }
+    }
+
     /// Whether the quota counts it and its alarm refuses it.
     pub fn takes_room(&self) -> bool {
         match self {

@@ -1,7 +1,7 @@
 //! The liveness checker: once faults stop, compactions and checkpoints finish in a bounded number of turns. And on a
 //! disk that stays full, deleting and compacting gets the member out. (`settle` covers writes, `startup` startup.)
 
-use crate::limits::pages::{HEADROOM_PAGES, PAGE_BYTES};
+use crate::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 use crate::log_core::core::LogCore;
 use crate::log_core::messages::Request;
 use crate::sim::model::{Op, Put};
@@ -14,12 +14,32 @@ const JOB_TURNS: u32 = 20_000;
 /// The puts that fill a disk.
 const FILL_BYTES: usize = 100 << 10;
 const FILL_PUTS_MAX: u64 = 100;
+/// Enough keys to fill a leaf.
+const FRAGMENTED_KEYS: usize = 256;
 
 impl Run {
     /// A compaction of everything is answered, and checkpoints then store the state and delete what it removed.
     pub(in crate::sim) fn check_background_jobs(&mut self, core: &mut LogCore) -> Result<(), String> {
         if self.one_in(2) {
+            if self.one_in(4) {
+                self.fragment_extents(core)?;
+            }
             self.compact_all(core)?;
+        }
+        self.await_checkpoints(core)
+    }
+
+    /// Stores a run of values that share extents and replaces every second one, so that a compaction leaves whole
+    /// leaves to repack. Random requests rarely line up like that.
+    fn fragment_extents(&mut self, core: &mut LogCore) -> Result<(), String> {
+        let length = 1 + self.random.below(EXTENT_TARGET_BYTES as u64) as usize;
+        let numbers: Vec<usize> = (0..FRAGMENTED_KEYS).chain((0..FRAGMENTED_KEYS).step_by(2)).collect();
+        for numbers in numbers.chunks(FILL_BYTES / EXTENT_TARGET_BYTES) {
+            let put = |number: &usize| {
+                let (key, value) = (format!("key6{number:03}"), vec![*number as u8 | 1; length]);
+                Op::Put(Put { key, value, lease: 0 })
+            };
+            self.ask(core, Op::unconditional(numbers.iter().map(put).collect()))?;
         }
         self.await_checkpoints(core)
     }
