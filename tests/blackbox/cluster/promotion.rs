@@ -9,7 +9,7 @@ use crate::support::{
     etcd::{AUTHENTICATE, MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, USER_ADD},
     grpc::Channel,
     http,
-    server::Program,
+    server::{Program, Server},
     users::{self, Client},
 };
 use crate::versions::LOOSE;
@@ -21,6 +21,12 @@ fn with_learner(voters: &[Program]) -> (Cluster, u64) {
     let mut cluster = Cluster::unfounded(voters, &FLAGS);
     cluster.found();
     cluster.wait();
+    // As with etcd, nobody can join before that.
+    eventually("the cluster version is decided", || {
+        let version = |member: &Server| member.http_body("/version");
+        let mut versions = cluster.members.iter().map(version);
+        versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
+    });
     let learner = cluster.prepare_with(Program::Ringd, "learner", &FLAGS);
     let id = block_on(async {
         cluster.lead(0).await;

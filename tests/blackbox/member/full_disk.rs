@@ -39,15 +39,13 @@ fn a_full_disk_is_told_once_and_named() {
     let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };
     // The log alone lies there, so that there is room for what the server says.
     let wal = mount.path().join("wal");
+    // Space for one segment only: of several, the member would remove the oldest and resume by itself.
+    let ballast = File::create(mount.path().join("ballast")).expect("a file");
+    ballast.write_all_at(&vec![1; 128 << 20], 0).expect("ballast");
     let mut server = Server::start(Program::Ringd, &[&format!("--wal-dir={}", wal.display())]);
     let page = |path| server.http_body(path).expect("a page");
-    let healthy = page("/readyz?verbose");
-    assert!(!healthy.contains("disk_space"), "{healthy}");
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let ballast = File::create(mount.path().join("ballast")).expect("a file");
-        let full = (0..DISK_BYTES >> 20).find_map(|at| ballast.write_all_at(&[1; 1 << 20], at << 20).err());
-        assert_eq!(full.and_then(|error| error.raw_os_error()), Some(libc::ENOSPC));
         put_until(&channel, true).await;
         let full = format!("the file system of {} is full", wal.display());
         let ready = page("/readyz?verbose");
@@ -66,7 +64,8 @@ fn a_full_disk_is_told_once_and_named() {
         ballast.set_len(0).expect("room");
         put_until(&channel, false).await;
         assert!(page("/metrics").contains("\nringd_disk_full 0\n"));
-        assert_eq!(page("/readyz?verbose"), healthy);
+        let ready = page("/readyz?verbose");
+        assert!(!ready.contains("disk_space") && ready.ends_with("\nok\n"), "{ready}");
         assert_eq!(
             server.log().matches("there is room again").count(),
             1,

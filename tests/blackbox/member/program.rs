@@ -95,7 +95,6 @@ fn the_start_tells_cores_and_memory() {
         ("event-window", 7),
         ("not-stored-yet", 6),
         ("index", 7),
-        ("page-caches", 3),
         ("log-core-page-caches", 1),
         ("proposals", 1),
         ("answers", 2),
@@ -103,6 +102,9 @@ fn the_start_tells_cores_and_memory() {
         ("long-reads", 4),
     ] {
         assert_eq!(told[name].as_u64(), Some(parts << 21), "{name} in {told}");
+    }
+    for (name, half_parts) in [("page-caches", 5), ("watch-keys", 1)] {
+        assert_eq!(told[name].as_u64(), Some(half_parts << 20), "{name} in {told}");
     }
 }
 

@@ -75,7 +75,9 @@ fn health_fails_as_soon_as_a_put_is_refused_for_space() {
         let mut health = std::net::TcpStream::connect(server.address()).expect("a connection");
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
-            let refused: Result<pb::PutResponse, _> = channel.call(PUT, &put("key", vec![7; 1_000_000])).await;
+            // With less stored, the member would disarm the alarm again at once.
+            let _: pb::PutResponse = channel.call(PUT, &put("key", vec![7; 900_000])).await.expect("a put");
+            let refused: Result<pb::PutResponse, _> = channel.call(PUT, &put("key", vec![7; 200_000])).await;
             let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
             health.write_all(request).expect("a request");
             let message = refused.expect_err("it exceeds the quota").message;
