@@ -401,13 +401,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
             wal,
             read_token: wal::TOKENS,
         },
-        pages: pages::Options {
-            cache_bytes: budget.log_core.cache,
-            reserve_pages: budget.log_core.reserve_pages(),
-            boot_leaves: budget.log_core.boot_leaves(decoders),
-            limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
-            ..pages::Options::new(1000..1000 + crate::limits::pages::OPERATIONS as u64)
-        },
+        pages: page_options(config, budget, decoders),
         decoders,
         loader_tokens: 900..900 + LOADER_READS,
         options: Options {
@@ -438,6 +432,16 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
         },
         cluster_version: CLUSTER_VERSION.to_string(),
         readers: readers.clone(),
+    }
+}
+
+fn page_options(config: &Config, budget: &Budget, decoders: usize) -> pages::Options {
+    pages::Options {
+        cache_bytes: budget.log_core.cache,
+        reserve_pages: budget.log_core.reserve_pages(),
+        boot_leaves: budget.log_core.boot_leaves(decoders),
+        limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
+        ..pages::Options::new(1000..1000 + crate::limits::pages::OPERATIONS as u64)
     }
 }
 
