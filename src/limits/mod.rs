@@ -253,6 +253,8 @@ const _: () = assert!(LEASE_EXPIRIES_PER_SECOND < LEASE_REVOKE_RATE_PER_SECOND);
 
 /// Bytes of records in one block of the event window; a larger record has a block of its own.
 pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
+/// Records that a block's table of heads holds at least.
+pub const WINDOW_BLOCK_RECORDS_MIN: usize = 512;
 /// Record length assumed before any was seen, when a block's table of heads is sized.
 pub const WINDOW_RECORD_BYTES_MIN: usize = 64;
 

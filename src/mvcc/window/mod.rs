@@ -13,7 +13,7 @@ mod block;
 
 use super::record::KeyValueView;
 use super::revision::Revision;
-use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_RECORD_BYTES_MIN};
+use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN};
 use crate::pages::prefetch::prefetch_all;
 use crate::proto::wire::varint_length;
 use block::{Block, BlockWriter};
@@ -284,7 +284,9 @@ impl WindowWriter {
     }
 
     fn start_block(&mut self, first: Revision, length: usize) {
-        let writer = BlockWriter::new(WINDOW_BLOCK_BYTES, length, self.average / 2);
+        // The average lags: sized by it alone, the blocks after large values would each take only a few small records.
+        let expected = (self.average / 2).min(WINDOW_BLOCK_BYTES / WINDOW_BLOCK_RECORDS_MIN);
+        let writer = BlockWriter::new(WINDOW_BLOCK_BYTES, length, expected);
         let block = Arc::new(writer.block(first));
         self.bytes += block.capacity();
         Arc::make_mut(&mut self.blocks).push((first, block));

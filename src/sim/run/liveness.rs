@@ -32,7 +32,7 @@ impl Run {
     /// Stores a run of values that share extents and replaces every second one, so that a compaction leaves whole
     /// leaves to repack. Random requests rarely line up like that.
     fn fragment_extents(&mut self, core: &mut LogCore) -> Result<(), String> {
-        let length = 1 + self.random.below(EXTENT_TARGET_BYTES as u64) as usize;
+        let length = EXTENT_TARGET_BYTES - self.random.below(PAGE_BYTES as u64) as usize;
         let numbers: Vec<usize> = (0..FRAGMENTED_KEYS).chain((0..FRAGMENTED_KEYS).step_by(2)).collect();
         for numbers in numbers.chunks(FILL_BYTES / EXTENT_TARGET_BYTES) {
             let put = |number: &usize| {
