@@ -5,6 +5,9 @@ use crate::limits::{MEMORY_BUDGET_MIN, WAL_BATCH_BYTES_MAX, WAL_READ_BYTES, WIND
 use crate::log_core::core::LogCore;
 use crate::server::budget::Budget;
 
+/// A window block with its table of heads, which for the shortest records is three times as large as the block.
+const BLOCK_BYTES_MAX: usize = 4 * WINDOW_BLOCK_BYTES;
+
 /// Follows one member across its restarts.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryChecker {
@@ -36,7 +39,7 @@ impl MemoryChecker {
         let unstored = shares.unstored_max as usize + request + self.index_peak;
         let pinned = CACHE_MIN_LARGE_EXTENTS * (request + EXTENT_PACK_BYTES) + CACHE_MIN_ENTRIES * EXTENT_PACK_BYTES;
         let followers = if voters > 1 { shares.unapplied_max() } else { 0 };
-        let window = shares.window + unstored + pending + 2 * WINDOW_BLOCK_BYTES;
+        let window = shares.window + unstored + pending + 2 * BLOCK_BYTES_MAX;
         let entries = shares.full_disk_admission_max() + pending + followers;
         within("the event window", used.window, window)?;
         within("raft entries", used.entries, entries)?;
