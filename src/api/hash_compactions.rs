@@ -14,14 +14,14 @@ use crate::mvcc::compactions::{Compaction, KvHash};
 use crate::mvcc::revision::Revision;
 use crate::pages::RecordId;
 use crate::reactor::serve;
-use crate::state::compaction_hash::{Compacted, CompactionHasher, StoredRecord};
+use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredRecord};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// What compactions leave, as a core reads it.
 struct Left<'a>(History<'a>);
 
-impl Compacted for Left<'_> {
+impl HashSource for Left<'_> {
     type Error = Ended;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), Ended> {

@@ -1,13 +1,13 @@
-//! CRC-32C of long texts of which only parts change: from the checksums of the parts and their lengths comes that of
-//! the whole, as in zlib's `crc32_combine`.
+//! Combinable CRC-32C: computes the checksum of a long byte sequence from the checksums and lengths of its parts, like
+//! zlib's `crc32_combine`, so that unchanged parts need not be read again.
 
 use crc32c::crc32c_append;
 
-/// CRC-32C's polynomial, the coefficient of x^0 in the highest bit, as of all here.
+/// The CRC-32C polynomial. Like all polynomials in this file, it has the coefficient of x^0 in the highest bit.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// By how much a checksum is multiplied when 2^n bytes follow, modulo the polynomial: x^(8 · 2^n).
-const BEHIND_BYTES: [u32; 64] = {
+/// Element n is x^(8 · 2^n) modulo the polynomial: the factor that shifts a checksum past 2^n appended bytes.
+const SHIFT_FACTORS: [u32; 64] = {
     let mut factors = [1 << (31 - 8); 64];
     let mut n = 1;
     while n < factors.len() {
@@ -29,7 +29,7 @@ const fn product(left: u32, mut right: u32) -> u32 {
     product
 }
 
-/// That of some bytes, and how many they are.
+/// The CRC-32C and the length of a byte sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Checksum {
     crc: u32,
@@ -42,22 +42,22 @@ impl Checksum {
         self.crc
     }
 
-    /// How many bytes it covers.
+    /// The length of the sequence.
     pub fn bytes(self) -> u64 {
         self.bytes
     }
 
-    /// These bytes come next.
+    /// Extends the sequence by `bytes`.
     pub fn push(&mut self, bytes: &[u8]) {
         self.crc = crc32c_append(self.crc, bytes);
         self.bytes += bytes.len() as u64;
     }
 
-    /// What `next` covers comes next.
+    /// Extends the sequence by the one that `next` covers.
     pub fn append(&mut self, next: Checksum) {
         let mut left = next.bytes;
         while left != 0 {
-            self.crc = product(BEHIND_BYTES[left.trailing_zeros() as usize], self.crc);
+            self.crc = product(SHIFT_FACTORS[left.trailing_zeros() as usize], self.crc);
             left &= left - 1;
         }
         self.crc ^= next.crc;
@@ -76,9 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_comes_from_its_parts() {
-        let text: Vec<u8> = (0..70_000u32).map(|at| (at.wrapping_mul(at) >> 5) as u8).collect();
-        for cuts in [
+    fn combined_checksum_equals_checksum_of_concatenation() {
+        let data: Vec<u8> = (0..70_000u32).map(|at| (at.wrapping_mul(at) >> 5) as u8).collect();
+        for splits in [
             [0, 0],
             [0, 1],
             [1, 2],
@@ -87,11 +87,11 @@ mod tests {
             [4096, 65_537],
             [70_000, 70_000],
         ] {
-            let mut whole = of(&text[..cuts[0]]);
-            whole.append(of(&text[cuts[0]..cuts[1]]));
-            whole.append(of(&text[cuts[1]..]));
-            assert_eq!(whole, of(&text), "cut at {cuts:?}");
-            assert_eq!(whole.crc(), crc32c::crc32c(&text));
+            let mut whole = of(&data[..splits[0]]);
+            whole.append(of(&data[splits[0]..splits[1]]));
+            whole.append(of(&data[splits[1]..]));
+            assert_eq!(whole, of(&data), "split at {splits:?}");
+            assert_eq!(whole.crc(), crc32c::crc32c(&data));
         }
     }
 }

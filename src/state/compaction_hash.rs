@@ -1,9 +1,10 @@
-//! What etcd hashes while it compacts (`scheduleCompaction` in its `kvstore_compaction.go`): every record since the
-//! compaction before, what is about to be removed included, behind all that this one keeps of what is older.
+//! The hash that etcd computes during a compaction (`scheduleCompaction` in its `kvstore_compaction.go`). It covers the
+//! records up to the previous compaction that this one keeps, followed by every record since the previous compaction,
+//! including those about to be removed.
 //!
-//! etcd reads its whole store for that. Here the older part is known as checksums of spans of revisions, which are put
-//! together. A compaction reads what came since the one before, and again the spans of which something goes; only the
-//! first one of a member's life reads everything.
+//! etcd reads its whole store for this. ringd caches the older part as checksums of spans of revisions and combines
+//! them. A compaction reads the records written since the previous one, and rereads the spans that lose a record. Only
+//! the first compaction after startup reads everything.
 
 use super::checksum::Checksum;
 use super::hash::KEY_BUCKET;
@@ -12,53 +13,51 @@ use crate::mvcc::compactions::KvHash;
 use crate::mvcc::revision::Revision;
 use std::ops::Range;
 
-/// A record as it is stored.
+/// A record in its stored encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredRecord<'a> {
-    /// Where it is.
     pub revision: Revision,
-    /// Whether it is a deletion.
+    /// Whether the record is a deletion.
     pub tombstone: bool,
-    /// Its key.
     pub key: &'a [u8],
-    /// Its bytes.
+    /// The encoded `mvccpb.KeyValue`.
     pub stored: &'a [u8],
 }
 
-/// A store from which nothing is removed that the last compaction that was hashed has left.
-pub trait Compacted {
-    /// Why it can't be read.
+/// The store to hash. It must still hold every record that the last hashed compaction kept.
+pub trait HashSource {
+    /// A read error.
     type Error;
 
-    /// Shows its records from a revision on, in their order, until `visit` returns false.
+    /// Visits the records in revision order, starting at `from`, until `visit` returns false.
     fn read(
         &self,
         from: Revision,
         visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool,
     ) -> impl Future<Output = Result<(), Self::Error>>;
 
-    /// The record that a read of this key at a main revision finds.
+    /// The revision of the record that a read of `key` at `at_main` returns.
     fn find(&self, key: &[u8], at_main: i64) -> Option<Revision>;
 
-    /// Lets others work.
+    /// Yields to other tasks.
     fn pause(&self) -> impl Future<Output = ()>;
 }
 
-/// What is known of the records that the last compaction has left.
+/// Computes compaction hashes incrementally, from cached checksums of the records that the last compaction kept.
 #[derive(Debug)]
 pub struct CompactionHasher {
-    /// Its revision, -1 before the first.
+    /// The revision of the last compaction, or -1 if there was none.
     through: i64,
     spans: Spans,
 }
 
 impl CompactionHasher {
-    /// Goes on from a compaction that is not to be hashed, -1 for none.
+    /// Starts after the compaction at `through` (-1 for none), which is not hashed.
     pub fn new(through: i64) -> CompactionHasher {
         CompactionHasher::with_spans(through, COMPACTION_SPAN_BYTES)
     }
 
-    /// With spans of about so many bytes.
+    /// Like `new`, with spans of about `span_bytes`.
     pub(super) fn with_spans(through: i64, span_bytes: u64) -> CompactionHasher {
         let mut spans = Spans::new(span_bytes);
         spans.list.push(Span {
@@ -69,13 +68,13 @@ impl CompactionHasher {
         CompactionHasher { through, spans }
     }
 
-    /// The last compaction.
+    /// The revision of the last compaction.
     pub fn through(&self) -> i64 {
         self.through
     }
 
-    /// What the next compaction hashes. Its removal must not have begun.
-    pub async fn hash<C: Compacted>(
+    /// Computes the hash of the next compaction, at `revision`. That compaction must not have removed any record yet.
+    pub async fn hash<C: HashSource>(
         mut self,
         store: &C,
         revision: i64,
@@ -83,19 +82,19 @@ impl CompactionHasher {
         let previous = self.through;
         let before = self.refresh(store, previous).await?;
         let (mut since, mut keeps_deletion) = (Checksum::default(), false);
-        let mut added = Spans::new(self.spans.bytes_each);
+        let mut added = Spans::new(self.spans.span_bytes);
         let new = first_of(previous + 1)..first_of(revision + 1);
         let is_kept = |record: &StoredRecord<'_>| {
             add(&mut since, record);
             if let Some(replaced) = store.find(record.key, previous) {
-                self.spans.touch(replaced);
+                self.spans.invalidate(replaced);
             }
             keeps_deletion |= record.tombstone && record.revision.main == revision;
             store.find(record.key, revision) == Some(record.revision)
         };
         added.read(store, new, is_kept).await?;
         let rest = self.refresh(store, revision).await?;
-        // etcd takes a compaction that keeps nothing for one that removes nothing.
+        // If a compaction keeps no record, etcd hashes as if it removed none.
         let keeps_nothing = rest.bytes() == 0 && added.is_empty() && !keeps_deletion;
         let mut hash = Checksum::default();
         hash.push(KEY_BUCKET);
@@ -111,10 +110,10 @@ impl CompactionHasher {
         Ok((self, hash))
     }
 
-    /// Reads the spans that have to be read, of which a compaction at `at_main` keeps something, and sums all up.
-    async fn refresh<C: Compacted>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
+    /// Recomputes the stale spans from the records that a compaction at `at_main` keeps, and combines all spans.
+    async fn refresh<C: HashSource>(&mut self, store: &C, at_main: i64) -> Result<Checksum, C::Error> {
         let end = first_of(self.through + 1);
-        let mut spans = Spans::new(self.spans.bytes_each);
+        let mut spans = Spans::new(self.spans.span_bytes);
         for (nth, span) in self.spans.list.iter().enumerate() {
             if span.is_stale {
                 let until = self.spans.list.get(nth + 1).map_or(end, |next| next.first);
@@ -134,61 +133,62 @@ impl CompactionHasher {
     }
 }
 
-/// The records from one revision to where the next span begins.
+/// The records from `first` up to the start of the next span.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     first: Revision,
-    /// Of those that are kept.
+    /// Checksum of the records that are kept.
     kept: Checksum,
-    /// Whether they have to be read, again or at all.
+    /// Whether `kept` is outdated or was never computed.
     is_stale: bool,
 }
 
-/// Spans in order, without gaps.
+/// Contiguous spans in revision order.
 #[derive(Debug)]
 struct Spans {
     list: Vec<Span>,
-    /// How much of what is kept a span has, about.
-    bytes_each: u64,
+    /// Approximate size of the kept records of one span.
+    span_bytes: u64,
 }
 
 impl Spans {
-    fn new(bytes_each: u64) -> Spans {
+    fn new(span_bytes: u64) -> Spans {
         let list = Vec::new();
-        Spans { list, bytes_each }
+        Spans { list, span_bytes }
     }
 
-    /// Whether nothing in them is kept.
+    /// Whether no span keeps a record.
     fn is_empty(&self) -> bool {
         self.list.iter().all(|span| span.kept.bytes() == 0)
     }
 
-    /// Something of the span with this record is not kept any more.
-    fn touch(&mut self, revision: Revision) {
-        let behind = self.list.partition_point(|span| span.first <= revision);
-        self.list[behind - 1].is_stale = true;
+    /// Marks the span that contains `revision` as stale, because that record is no longer kept.
+    fn invalidate(&mut self, revision: Revision) {
+        let after = self.list.partition_point(|span| span.first <= revision);
+        self.list[after - 1].is_stale = true;
     }
 
-    /// Adds a span behind the others; to the last one if both are short, so that their number follows what is kept.
+    /// Appends a span, merging it into the last one if both are small, so that the number of spans is proportional to
+    /// the kept bytes.
     fn push(&mut self, span: Span) {
         match self.list.last_mut() {
-            Some(last) if last.kept.bytes() + span.kept.bytes() <= self.bytes_each => last.kept.append(span.kept),
+            Some(last) if last.kept.bytes() + span.kept.bytes() <= self.span_bytes => last.kept.append(span.kept),
             _ => self.list.push(span),
         }
     }
 
-    /// Adds what follows these, in longer spans if there are too many.
+    /// Appends `next`, doubling the span size while there are too many spans.
     fn append(&mut self, next: Spans) {
         next.list.into_iter().for_each(|span| self.push(span));
         while self.list.len() > COMPACTION_SPANS_MAX {
-            self.bytes_each *= 2;
+            self.span_bytes *= 2;
             let spans = std::mem::take(&mut self.list);
             spans.into_iter().for_each(|span| self.push(span));
         }
     }
 
-    /// Adds what it reads. `is_kept` is asked of each record.
-    async fn read<C: Compacted>(
+    /// Reads `revisions` and appends them as spans. Calls `is_kept` once for each record.
+    async fn read<C: HashSource>(
         &mut self,
         store: &C,
         revisions: Range<Revision>,
@@ -201,7 +201,7 @@ impl Spans {
                 if record.revision >= revisions.end {
                     return false;
                 }
-                if read_bytes >= self.bytes_each {
+                if read_bytes >= self.span_bytes {
                     next = Some(record.revision);
                     return false;
                 }

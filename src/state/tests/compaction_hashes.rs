@@ -5,7 +5,7 @@ use crate::mvcc::compactions::KvHash;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::compaction_hash::{Compacted, CompactionHasher, StoredRecord};
+use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredRecord};
 use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, SeedableRng};
@@ -28,7 +28,7 @@ fn key_of(stored: &Bytes) -> Bytes {
     KeyValue::decode(stored.clone()).expect("a record").key
 }
 
-impl Compacted for Found<'_> {
+impl HashSource for Found<'_> {
     type Error = Infallible;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), Infallible> {
