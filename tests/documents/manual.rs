@@ -15,7 +15,7 @@ const ABOUT_FLAGS: &[&str] = &[
     "docs/compatibility.md",
     "docs/configuration.md",
     "docs/operations.md",
-    "docs/security.md",
+    "docs/tls.md",
     "docs/sizing.md",
 ];
 /// These others.
@@ -60,25 +60,19 @@ fn all_gates_are_listed_with_their_defaults() {
 fn limits_are_as_listed() {
     let rows = rows("docs/sizing.md");
     for (name, limit) in [
-        ("writes that wait", limits::PROPOSALS_PENDING_MAX),
-        ("writes of all clients under way", limits::overload::WRITES_MOST),
-        ("connections of a serve core", limits::CONNECTIONS_PER_CORE),
-        ("calls open on a connection", limits::HTTP_STREAMS),
-        ("metadata of a call", limits::HTTP_HEADER_LIST_BYTES / 1024),
+        ("pending proposals", limits::PROPOSALS_PENDING_MAX),
+        ("writes in flight, all clients", limits::overload::WRITES_MOST),
+        ("connections per serve core", limits::CONNECTIONS_PER_CORE),
+        ("concurrent streams per connection", limits::HTTP_STREAMS),
+        ("metadata per call", limits::HTTP_HEADER_LIST_BYTES / 1024),
+        ("pending keep-alives per stream", limits::API_KEEP_ALIVES),
+        ("requests waiting for the log core, per serve core", limits::API_WAITING),
         (
-            "keep-alives of a stream that wait for an answer",
-            limits::API_KEEP_ALIVES,
-        ),
-        (
-            "requests of a serve core that wait for the log core",
-            limits::API_WAITING,
-        ),
-        (
-            "a response that its client does not take",
+            "a response that the client does not read",
             limits::HTTP_STALL_SECONDS as usize,
         ),
-        ("a long read", limits::PIN_AGE_MAX.as_secs() as usize / 60),
-        ("open files", limits::DESCRIPTORS_KEPT as usize),
+        ("a long-running read", limits::PIN_AGE_MAX.as_secs() as usize / 60),
+        ("file descriptors", limits::DESCRIPTORS_KEPT as usize),
     ] {
         let row = rows.iter().find(|row| row[0] == name);
         let row = row.unwrap_or_else(|| panic!("no limit {name:?}"));

@@ -148,7 +148,7 @@ fn health_alarms_and_tracing() {
 #[test]
 fn settings_and_users() {
     carry_out("docs/configuration.md", &[], &[], &[PUT, KEPT], &["is healthy"]);
-    carry_out("docs/security.md", &[], &[], &[], &["is healthy", "\nok"]);
+    carry_out("docs/tls.md", &[], &[], &[], &["is healthy", "\nok"]);
     carry_out(
         "docs/users.md",
         &[],
