@@ -19,6 +19,50 @@ pub const HEIGHT_MAX: u8 = 12;
 /// Opaque bytes of conf state and membership within a meta page.
 pub const MEMBERSHIP_MAX_BYTES: usize = 4096;
 
+/// Longest compression dictionary, which is LZ4's window. Longer values are not sampled. Part of the file format.
+pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
+/// A dictionary of several samples drops its oldest bytes beyond this, so that the window still reaches all of it.
+pub const DICTIONARY_TARGET_BYTES: usize = 48 << 10;
+/// Total size of a store's dictionaries, which are all in memory; each counts at least the second size.
+pub const DICTIONARIES_BYTES_MAX: usize = 16 << 20;
+pub const DICTIONARY_MIN_CHARGE_BYTES: usize = 16 << 10;
+/// Key classes that the encoder tracks, and the longest key prefix that names one.
+pub const CLASSES_MAX: usize = 128;
+pub const CLASS_BYTES_MAX: usize = 255;
+/// Values that a candidate dictionary is tried on, and how much smaller they must get for it to be adopted.
+pub const TRIAL_VALUES: usize = 16;
+pub const TRIAL_GAIN_PERCENT: usize = 8;
+/// Values of a class before its first trial. The interval doubles after each trial, up to the maximum.
+pub const TRIAL_INTERVAL_MIN: usize = 4;
+pub const TRIAL_INTERVAL_MAX: usize = 64 << 10;
+/// After this many incompressible values in a row, a class tries to compress only one value per interval.
+pub const INCOMPRESSIBLE_RUN: u64 = 8;
+pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
+/// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
+pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
+/// A checkpoint with at least this many bytes of large values has them compressed on the compression thread.
+pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
+/// The compression thread yields its CPU, which it may share with a core, after this many bytes.
+pub const COMPRESS_YIELD_BYTES: usize = 512 << 10;
+/// Format-1 values that one checkpoint migrates, and the pause between two such checkpoints.
+pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
+pub const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
+/// A range of records to migrate ends at this size, or at this many consecutive records that need no migration.
+pub const MIGRATION_RANGE_BYTES: usize = 1 << 20;
+pub const MIGRATION_GAP_RECORDS: usize = 256;
+/// Bytes of values after which a step of a scan ends.
+pub const SCAN_STEP_BYTES: usize = 1 << 20;
+
+/// Slots of the resident set's table that are allocated together.
+pub const RESIDENT_SEGMENT_SLOTS: usize = 1024;
+/// Bytes removed from the resident set after which the epoch collector is run.
+pub const RESIDENT_FLUSH_BYTES: usize = 256 << 10;
+/// Bytes that one step of the preload plans, and its longest read.
+pub const PRELOAD_STEP_BYTES: usize = 2 << 20;
+pub const PRELOAD_READ_BYTES: usize = 512 << 10;
+/// Reads that the preload has in flight. They share the disk with the WAL.
+pub const PRELOAD_READS: usize = 4;
+
 /// Consecutive pages a checkpoint reserves at once and writes with one operation.
 pub const CHUNK_PAGES: u32 = 32;
 /// Bytes of a checkpoint that wait for the disk or are being written.

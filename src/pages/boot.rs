@@ -9,12 +9,14 @@ use super::cache::Block;
 use super::failure::StoreFailure;
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, ExtentRef, PageAddress, TreeId};
-use super::record::{Parsed, RecordHead, parse};
-use super::root::{Root, not_a_record};
+use super::record::{Parsed, RecordHead, not_a_record, parse};
+use super::migration::Migration;
+use super::root::Root;
 use super::store::{PageStore, read_outcome};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Completion, Disk, DiskError, Operation};
 use crate::limits::pages::{BOOT_GAP_PAGES, BOOT_READ_BYTES, PAGE_BYTES};
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 const RECORDS: u8 = TreeId::Records as u8;
@@ -31,12 +33,15 @@ pub struct BootScan {
     single: Option<PageAddress>,
     reading: Option<Reading>,
     spare: Spare,
+    migration: Migration,
 }
 
 /// Some leaves as they were read, in key order.
 pub struct LeafBatch {
     addresses: Vec<PageAddress>,
     pages: ReadPages,
+    /// The format-1 values that the last visit of its records found.
+    migration: Cell<Migration>,
 }
 
 /// What a decoded batch holds.
@@ -51,6 +56,7 @@ pub enum Decoded {
 impl LeafBatch {
     /// Verifies the leaves and visits their records in order.
     pub fn heads(&self, mut visit: impl FnMut(RecordHead<'_>)) -> Result<Decoded, Corrupt> {
+        let mut migration = Migration::default();
         for (index, address) in self.addresses.iter().enumerate() {
             let leaf = self.leaf(index, address)?;
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
@@ -58,9 +64,11 @@ impl LeafBatch {
                 if outside_extent(&entry, &parsed).is_some() {
                     return Ok(Decoded::KeysOutside);
                 }
+                migration.note(&parsed.head);
                 visit(parsed.head);
             }
         }
+        self.migration.set(migration);
         Ok(Decoded::Whole)
     }
 
@@ -92,6 +100,7 @@ impl BootScan {
                 bytes_max: 2 * store.options.boot_leaves * PAGE_BYTES,
                 ..Spare::default()
             },
+            migration: Migration::default(),
         };
         match (start.root, start.height) {
             (None, _) => {}
@@ -117,16 +126,18 @@ impl BootScan {
         };
         let (addresses, pages) = reading.finish()?;
         self.read_on(store, disk)?;
-        Ok(Some(LeafBatch { addresses, pages }))
+        Ok(Some(LeafBatch { addresses, pages, migration: Cell::default() }))
     }
 
-    /// Ends the scan before its end.
-    pub fn stop(mut self, store: &PageStore, disk: &mut dyn Disk) {
+    /// Ends the scan, at any point. Returns the format-1 values in the batches that were recycled.
+    pub fn stop(mut self, store: &PageStore, disk: &mut dyn Disk) -> Migration {
         self.await_reads(store, disk);
+        self.migration
     }
 
-    /// Takes back the memory of a batch that is done with.
+    /// Takes back the memory of a batch that has been visited. Batches come back in order.
     pub fn recycle(&mut self, batch: LeafBatch) {
+        self.migration.append(batch.migration.into_inner());
         for (buffer, _) in batch.pages.buffers {
             self.spare.put(buffer);
         }
@@ -143,10 +154,12 @@ impl BootScan {
     ) -> Result<(), E> {
         self.await_reads(store, disk);
         let mut last: Option<(u32, Block)> = None;
+        let mut migration = Migration::default();
         for (index, address) in batch.addresses.iter().enumerate() {
             let leaf = batch.leaf(index, address).map_err(|source| corrupt(store, source))?;
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| corrupt(store, not_a_record(address)))?;
+                migration.note(&parsed.head);
                 let (Some(extent), Some(outside)) = (outside_extent(&entry, &parsed), entry.outside) else {
                     visit(parsed.head)?;
                     continue;
@@ -159,6 +172,7 @@ impl BootScan {
                 last = Some((extent.page, block));
             }
         }
+        batch.migration.set(migration);
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 use super::free::LimitReached;
 use super::node::{self, CAPACITY, OUTSIDE_BYTES, Outside, SLOT_BYTES, decode_leaf_entry};
 use super::output::Output;
-use super::page::{EXTENT_REF_BYTES, ExtentRef, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
+use super::page::{EXTENT_REF_BYTES, ExtentRef, Kind, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
 use super::root::TreeRef;
 use crate::limits::pages::{EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES};
 
@@ -281,7 +281,7 @@ impl Builder {
         let (tree, generation) = (self.tree as u8, out.generation);
         let entries = pending.iter().take(count).map(|(_, bytes)| bytes);
         let (page, checksum) =
-            out.node(|page, bytes| node::build(bytes, (tree, level as u8), (page, generation), entries))?;
+            out.node(Kind::Node { tree, level: level as u8 }, |page, bytes| node::build(bytes, (tree, level as u8), (page, generation), entries))?;
         let node = NodeRef {
             page,
             highest: items.iter().map(|item| item.highest).fold(page, u32::max),

@@ -43,6 +43,17 @@ impl Block {
         Ok(Block(bytes.into()))
     }
 
+    /// Copies bytes that are being written, and pads them with zeros to `length`.
+    pub fn padded(bytes: &[u8], length: usize) -> Block {
+        if bytes.len() == length {
+            return Block(bytes.into());
+        }
+        let mut padded = Vec::with_capacity(length);
+        padded.extend_from_slice(bytes);
+        padded.resize(length, 0);
+        Block(padded.into())
+    }
+
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -120,6 +131,7 @@ pub struct PageCache {
     uses: u64,
     inserted: u64,
     misses: u64,
+    resident_hits: u64,
     hand: usize,
     map: FxHashMap<Key, Held>,
     entries: Vec<Entry>,
@@ -136,6 +148,7 @@ impl PageCache {
             uses: 0,
             inserted: 0,
             misses: 0,
+            resident_hits: 0,
             hand: 0,
             map: FxHashMap::default(),
             entries: Vec::new(),
@@ -149,7 +162,7 @@ impl PageCache {
         CacheUse {
             bytes: self.bytes,
             capacity: self.capacity,
-            hits: self.uses - self.inserted,
+            hits: self.uses - self.inserted + self.resident_hits,
             misses: self.misses,
         }
     }
@@ -157,6 +170,11 @@ impl PageCache {
     /// Whether so many bytes more would push nothing out.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.bytes + bytes <= self.capacity
+    }
+
+    /// Counts a page that this cache's reader found in the resident set.
+    pub(super) fn count_resident_hit(&mut self) {
+        self.resident_hits += 1;
     }
 
     /// Drops everything.

@@ -33,7 +33,9 @@ impl std::ops::Deref for Key {
 /// What happens to a key.
 pub(super) enum Change {
     Delete,
-    /// The head of its leaf entry, and what goes into an extent.
+    /// A new record.
+    Append(NewRecord),
+    /// An entry of a small tree: the head of its leaf entry, and what goes into an extent.
     Put {
         head: Vec<u8>,
         payload: Option<Bytes>,
@@ -141,8 +143,8 @@ impl Changes {
         }
     }
 
-    /// Takes the first change before `upper`; `None` is behind every key. `spare` is room for its head.
-    pub fn next_before(&mut self, upper: Option<&[u8]>, spare: Vec<u8>) -> Option<(Key, Change)> {
+    /// Takes the first change before `upper`; `None` is behind every key.
+    pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(Key, Change)> {
         if !self.touch(upper) {
             return None;
         }
@@ -166,8 +168,7 @@ impl Changes {
                 );
                 assert!(record.id.main >= 0, "a revision is not negative: {:?}", record.id);
                 *last = Some(record.id);
-                let (head, payload) = record.encode(spare);
-                Some((Key::Record(record.id.encode()), Change::Put { head, payload }))
+                Some((Key::Record(record.id.encode()), Change::Append(record)))
             }
             Changes::Tree { updates, .. } => updates.pop_first().map(put_or_delete),
         }

@@ -86,8 +86,8 @@ pub enum CutError {
         /// The key's length.
         length: usize,
     },
-    /// Updates are given for the tree of records.
-    #[error("records are changed through `records` and `deletes`, not as updates of a tree")]
+    /// Updates are given for the tree of records or of dictionaries.
+    #[error("records and dictionaries cannot be changed as updates of a tree")]
     Records,
     /// The membership bytes are too long.
     #[error("the membership has {length} bytes, at most {MEMBERSHIP_MAX_BYTES} are possible")]

@@ -1,6 +1,7 @@
 //! Entry points for fuzzers: arbitrary bytes as a file, as a page, as a free list. None may panic or take much memory.
 
 use super::boot::{BootScan, Decoded};
+use super::compression::Dictionaries;
 use super::failure::StoreFailure;
 use super::free::FreeSpace;
 use super::meta;
@@ -91,7 +92,7 @@ pub fn node(bytes: &[u8]) {
         if let Some(parsed) = parse(&entry)
             && entry.outside.is_none()
         {
-            parsed.view(&[]);
+            drop(parsed.decode(&[], &Dictionaries::default(), &address, &mut Vec::new()));
         }
     }
 }

@@ -15,8 +15,10 @@ const SECTORS: usize = PAGE_BYTES / SECTOR;
 const SECTOR_HEADER: usize = 16;
 const PAYLOAD: usize = SECTOR - SECTOR_HEADER;
 const MAGIC: &[u8; 8] = b"ringdpgs";
-/// The version of the file format.
-const FORMAT: u32 = 1;
+/// The format of a file that has never held a record with a value checksum or a compressed value.
+pub(super) const FORMAT_PLAIN: u32 = 1;
+/// The newest format.
+pub(super) const FORMAT_COMPRESSED: u32 = 2;
 /// No store makes so many commits, and counting on from here never overflows.
 const GENERATION_MAX: u64 = u64::MAX / 2;
 
@@ -34,6 +36,7 @@ pub fn is_page_file(start: &[u8]) -> bool {
 /// The content of a meta page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
+    pub format: u32,
     pub generation: u64,
     pub trees: [TreeRef; TREE_COUNT],
     pub fields: StateFields,
@@ -56,7 +59,7 @@ impl Meta {
     pub fn encode(&self, page: &mut [u8]) {
         let mut out = Vec::with_capacity(SECTORS * PAYLOAD);
         out.extend_from_slice(MAGIC);
-        out.extend_from_slice(&FORMAT.to_le_bytes());
+        out.extend_from_slice(&self.format.to_le_bytes());
         out.extend_from_slice(&(PAGE_BYTES as u32).to_le_bytes());
         out.extend_from_slice(&self.fields.revision.to_le_bytes());
         out.extend_from_slice(&self.fields.compact_revision.to_le_bytes());
@@ -94,8 +97,8 @@ impl Meta {
             return Err("it is not a ringd page file".into());
         }
         let format = take_u32(bytes).ok_or_else(short)?;
-        if format != FORMAT {
-            return Err(format!("it has format {format}, this program reads format {FORMAT}"));
+        if !(FORMAT_PLAIN..=FORMAT_COMPRESSED).contains(&format) {
+            return Err(format!("it has format {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_COMPRESSED}"));
         }
         let page_bytes = take_u32(bytes).ok_or_else(short)?;
         if page_bytes as usize != PAGE_BYTES {
@@ -103,10 +106,10 @@ impl Meta {
                 "its pages have {page_bytes} bytes, this program's {PAGE_BYTES}"
             ));
         }
-        Self::decode_body(generation, bytes).ok_or_else(|| "its content is not consistent".into())
+        Self::decode_body(format, generation, bytes).ok_or_else(|| "its content is not consistent".into())
     }
 
-    fn decode_body(generation: u64, bytes: &mut &[u8]) -> Option<Meta> {
+    fn decode_body(format: u32, generation: u64, bytes: &mut &[u8]) -> Option<Meta> {
         let revision = take_u64(bytes)? as i64;
         let compact_revision = take_u64(bytes)? as i64;
         let (applied_index, term) = (take_u64(bytes)?, take_u64(bytes)?);
@@ -148,6 +151,7 @@ impl Meta {
             membership,
         };
         Some(Meta {
+            format,
             generation,
             trees,
             fields,
@@ -350,6 +354,7 @@ mod tests {
             height: 2,
         };
         Meta {
+            format: FORMAT_COMPRESSED,
             generation,
             trees,
             fields: StateFields {

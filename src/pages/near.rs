@@ -3,8 +3,8 @@
 use super::cache::{Block, PageCache};
 use super::node::Node;
 use super::page::{PageAddress, ReadFailure, TreeId};
-use super::record::{Parsed, Record, RecordHead, RecordId, parse};
-use super::root::{Root, not_a_record};
+use super::record::{Parsed, Record, RecordHead, RecordId, not_a_record, parse};
+use super::root::Root;
 
 /// The pages that the last record was read from: the next one is looked for there first, without the way from the root.
 ///
@@ -28,7 +28,8 @@ impl Near {
             None => None,
             Some(outside) => Some(self.extent(root, cache, outside.extent.address())?),
         };
-        Ok(Some(Record { leaf, index, extent }))
+        let (_, address) = self.leaf.as_ref().expect("the record was found in it");
+        Ok(Some(Record::new((leaf, index), address, extent, &root.inner.dictionaries)?))
     }
 
     /// Shows the record's head: its value is not read.

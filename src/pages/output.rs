@@ -4,7 +4,10 @@
 //! with few operations.
 
 use super::free::{FreeSpace, Freed, Journal, LimitReached};
-use super::page::{ExtentRef, pages_for};
+use super::page::{ExtentRef, Kind, PageAddress, pages_for};
+use super::resident::ResidentSet;
+use super::compression::ValueWriter;
+use std::sync::Arc;
 use crate::io::buffer::AlignedBuffer;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, WRITE_BYTES};
 use std::collections::VecDeque;
@@ -28,6 +31,9 @@ pub(super) struct Output {
     pub generation: u64,
     pub space: FreeSpace,
     pub journal: Journal,
+    pub values: ValueWriter,
+    /// Gets a copy of every node and extent.
+    pub resident: Arc<ResidentSet>,
     /// Pages in use before and no longer.
     pub freed: Vec<Freed>,
     /// Pages written so far.
@@ -42,11 +48,13 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub fn new(generation: u64, space: FreeSpace, journal: Journal) -> Output {
+    pub fn new(generation: u64, space: FreeSpace, journal: Journal, values: ValueWriter, resident: Arc<ResidentSet>) -> Output {
         Output {
             generation,
             space,
             journal,
+            values,
+            resident,
             freed: Vec::new(),
             pages_written: 0,
             relocate_from: u32::MAX,
@@ -73,7 +81,7 @@ impl Output {
     }
 
     /// Lets `fill` write one page into a zeroed buffer, given its number; returns the number and what `fill` returned.
-    pub fn node(&mut self, fill: impl FnOnce(u32, &mut [u8]) -> u32) -> Result<(u32, u32), LimitReached> {
+    pub fn node(&mut self, kind: Kind, fill: impl FnOnce(u32, &mut [u8]) -> u32) -> Result<(u32, u32), LimitReached> {
         if self.nodes.as_ref().is_none_or(|chunk| chunk.used == chunk.length) {
             let full = self.nodes.take();
             self.finish_chunk(full);
@@ -82,6 +90,14 @@ impl Output {
         let chunk = self.nodes.as_mut().expect("just made");
         let (page, bytes) = chunk.next(1);
         let checksum = fill(page, bytes);
+        let address = PageAddress {
+            number: page,
+            pages: 1,
+            generation: self.generation,
+            checksum,
+            kind,
+        };
+        self.resident.insert(address, bytes);
         self.pages_written += 1;
         Ok((page, checksum))
     }
@@ -113,17 +129,21 @@ impl Output {
         let (page, buffer) = chunk.next(pages);
         buffer[..bytes.len()].copy_from_slice(bytes);
         let checksum = crc32c::crc32c(buffer);
-        Ok(ExtentRef {
+        let extent = ExtentRef {
             page,
             pages,
             generation: self.generation,
             checksum,
-        })
+        };
+        self.resident.insert(extent.address(), buffer);
+        Ok(extent)
     }
 
     fn long_extent(&mut self, bytes: &[u8], pages: u32) -> Result<ExtentRef, LimitReached> {
         let page = self.space.take(&mut self.journal, pages)?;
-        Ok(self.enqueue_extent(page, pages, bytes))
+        let extent = self.enqueue_extent(page, pages, bytes);
+        self.resident.insert(extent.address(), bytes);
+        Ok(extent)
     }
 
     /// Frees the old free list and writes the one of this commit; its extent and length in bytes. Nothing can be

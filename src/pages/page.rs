@@ -33,13 +33,15 @@ pub enum TreeId {
     Alarms = 5,
     /// Everything small that has no tree of its own.
     Meta = 6,
+    /// The store's own compression dictionaries.
+    Dictionaries = 7,
 }
 
 /// Trees a file has room for; part of the format.
 pub(super) const TREE_COUNT: usize = 8;
 
 impl TreeId {
-    /// All trees, in the order in which a checkpoint writes them.
+    /// The trees that hold the owner's state, in the order in which a checkpoint writes them.
     pub const ALL: [TreeId; 7] = [
         TreeId::Records,
         TreeId::Leases,

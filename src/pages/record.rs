@@ -4,9 +4,11 @@
 //! short and lies in an extent otherwise. A user key too long for a leaf lies in the extent too, in front of the value.
 
 use super::cache::Block;
-use super::codec::{put_varint, take, take_u8, take_u64, take_varint};
+use super::codec::{put_varint, take, take_u8, take_u32, take_u64, take_varint};
+use super::compression::{Dictionaries, EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
-use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES};
+use super::page::{Corrupt, PageAddress};
+use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, VALUE_MAX_BYTES};
 use bytes::Bytes;
 
 /// Bytes of an encoded `RecordId`.
@@ -15,7 +17,20 @@ const TOMBSTONE: u8 = 1;
 const LEASE: u8 = 2;
 const KEY_OUTSIDE: u8 = 4;
 const VALUE_OUTSIDE: u8 = 8;
-const FLAGS: u8 = TOMBSTONE | LEASE | KEY_OUTSIDE | VALUE_OUTSIDE;
+const CHECKSUM: u8 = 16;
+const COMPRESSED: u8 = 32;
+const FLAGS: u8 = TOMBSTONE | LEASE | KEY_OUTSIDE | VALUE_OUTSIDE | CHECKSUM | COMPRESSED;
+
+/// How a record stores its value. Checksums are of the original value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ValueForm {
+    /// As it is: small values, and all values in format 1.
+    Plain,
+    /// As it is, because it does not compress.
+    Checksummed { checksum: u32 },
+    /// As an LZ4 block.
+    Compressed { checksum: u32, dictionary: u32 },
+}
 
 /// The revision of a record: position in the history of the store. Ordered by `main`, then `sub`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -96,10 +111,11 @@ impl NewRecord {
         }
     }
 
-    /// The head of its leaf entry, and what goes into an extent. The head is written over `head`.
-    pub(super) fn encode(&self, mut head: Vec<u8>) -> (Vec<u8>, Option<Bytes>) {
+    /// Writes the head of its leaf entry over `head`, and returns the bytes that go into an extent. `stored` is the
+    /// value in the given form.
+    pub(super) fn encode(&self, form: ValueForm, stored: &Bytes, head: &mut Vec<u8>) -> Option<Bytes> {
         let key_outside = self.key.len() > KEY_MAX_BYTES;
-        let value_outside = key_outside || self.value.len() > INLINE_VALUE_MAX_BYTES;
+        let value_outside = key_outside || stored.len() > INLINE_VALUE_MAX_BYTES;
         head.clear();
         head.push(
             if self.tombstone { TOMBSTONE } else { 0 }
@@ -107,24 +123,44 @@ impl NewRecord {
                 | if key_outside { KEY_OUTSIDE } else { 0 }
                 | if value_outside { VALUE_OUTSIDE } else { 0 },
         );
-        put_varint(&mut head, self.create_revision as u64);
-        put_varint(&mut head, self.version as u64);
+        put_varint(head, self.create_revision as u64);
+        put_varint(head, self.version as u64);
         if self.lease != 0 {
             head.extend_from_slice(&self.lease.to_le_bytes());
         }
-        put_varint(&mut head, self.key.len() as u64);
+        if let ValueForm::Checksummed { checksum } | ValueForm::Compressed { checksum, .. } = form {
+            head[0] |= CHECKSUM;
+            head.extend_from_slice(&checksum.to_le_bytes());
+        }
+        if let ValueForm::Compressed { dictionary, .. } = form {
+            head[0] |= COMPRESSED;
+            put_varint(head, self.value.len() as u64);
+            put_varint(head, u64::from(dictionary));
+        }
+        put_varint(head, self.key.len() as u64);
         if key_outside {
-            let mut outside = Vec::with_capacity(self.key.len() + self.value.len());
-            outside.extend_from_slice(&self.key);
-            outside.extend_from_slice(&self.value);
-            return (head, Some(outside.into()));
+            return Some([&self.key[..], stored].concat().into());
         }
         head.extend_from_slice(&self.key);
         if value_outside {
-            return (head, Some(self.value.clone()));
+            return Some(stored.clone());
         }
-        head.extend_from_slice(&self.value);
-        (head, None)
+        head.extend_from_slice(stored);
+        None
+    }
+}
+
+impl From<RecordView<'_>> for NewRecord {
+    fn from(view: RecordView<'_>) -> NewRecord {
+        NewRecord {
+            id: view.id,
+            tombstone: view.tombstone,
+            key: Bytes::copy_from_slice(view.key),
+            create_revision: view.create_revision,
+            version: view.version,
+            lease: view.lease,
+            value: Bytes::copy_from_slice(view.value),
+        }
     }
 }
 
@@ -164,6 +200,8 @@ pub struct RecordHead<'a> {
     pub lease: i64,
     /// Length of the value in bytes.
     pub value_length: usize,
+    /// CRC-32C of the value, if the record stores it: a hash can then skip reading the value.
+    pub value_checksum: Option<u32>,
 }
 
 /// A leaf entry read as a record; parts in an extent are lengths only.
@@ -172,7 +210,9 @@ pub(super) struct Parsed<'a> {
     pub head: RecordHead<'a>,
     /// Length of the key at the front of the extent's bytes; 0 when it lies in the leaf.
     pub key_outside: usize,
-    /// The value when it lies in the leaf.
+    /// The dictionary of a compressed value; `None` if the value is not compressed.
+    pub dictionary: Option<u32>,
+    /// The stored value when it lies in the leaf.
     inline: &'a [u8],
 }
 
@@ -193,6 +233,15 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
     } else {
         take_u64(&mut head)? as i64
     };
+    let value_checksum = match flags & CHECKSUM {
+        0 => None,
+        _ => Some(take_u32(&mut head)?),
+    };
+    let compressed = match flags & COMPRESSED {
+        0 => None,
+        _ if value_checksum.is_none() => return None,
+        _ => Some((take_varint(&mut head)?, u32::try_from(take_varint(&mut head)?).ok()?)),
+    };
     let key_length = usize::try_from(take_varint(&mut head)?).ok()?;
     let key_outside = if flags & KEY_OUTSIDE == 0 { 0 } else { key_length };
     let key = if key_outside == 0 {
@@ -200,10 +249,17 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
     } else {
         &[]
     };
-    let value_length = match entry.outside {
+    let stored_length = match entry.outside {
         None => head.len(),
         Some(outside) if head.is_empty() => (outside.length as usize).checked_sub(key_outside)?,
         Some(_) => return None,
+    };
+    let value_length = match compressed {
+        None => stored_length,
+        // The bound keeps a corrupt length from causing a huge allocation.
+        Some((length, _)) => usize::try_from(length)
+            .ok()
+            .filter(|length| *length <= stored_length.saturating_mul(EXPANSION_MAX).min(VALUE_MAX_BYTES))?,
     };
     Some(Parsed {
         head: RecordHead {
@@ -214,15 +270,17 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
             version,
             lease,
             value_length,
+            value_checksum,
         },
         key_outside,
+        dictionary: compressed.map(|(_, dictionary)| dictionary),
         inline: head,
     })
 }
 
 impl<'a> Parsed<'a> {
-    /// The record, given its bytes of the extent (empty when it has none).
-    pub fn view(&self, outside: &'a [u8]) -> RecordView<'a> {
+    /// The record with its value as stored, given its bytes of the extent (empty when it has none).
+    pub fn stored_view(&self, outside: &'a [u8]) -> RecordView<'a> {
         let (key, value) = outside.split_at(self.key_outside);
         let head = self.head;
         RecordView {
@@ -234,6 +292,31 @@ impl<'a> Parsed<'a> {
             lease: head.lease,
             value: if outside.is_empty() { self.inline } else { value },
         }
+    }
+
+    /// The record with its original value. A compressed value is decoded into `buffer`; errors name `leaf`.
+    pub fn decode<'b>(
+        &self,
+        outside: &'a [u8],
+        dictionaries: &Dictionaries,
+        leaf: &PageAddress,
+        buffer: &'b mut Vec<u8>,
+    ) -> Result<RecordView<'b>, Corrupt>
+    where
+        'a: 'b,
+    {
+        let stored = self.stored_view(outside);
+        let Some(id) = self.dictionary else {
+            return Ok(stored);
+        };
+        let corrupt = |problem: String| leaf.corrupt(format!("the value of revision {} {problem}", stored.id.main));
+        let dictionary = dictionaries.content(id);
+        let dictionary = dictionary.ok_or_else(|| corrupt(format!("needs dictionary {id}, which does not exist")))?;
+        buffer.resize(self.head.value_length, 0);
+        if !decompress(stored.value, dictionary, buffer) {
+            return Err(corrupt(format!("is not an LZ4 block of {} bytes", buffer.len())));
+        }
+        Ok(RecordView { value: buffer, ..stored })
     }
 
     /// The record without its value, given its bytes of the extent.
@@ -248,21 +331,56 @@ impl<'a> Parsed<'a> {
 /// A stored record. Holds the pages it lies in, whatever the cache drops meanwhile.
 #[derive(Clone)]
 pub struct Record {
-    pub(super) leaf: Block,
-    pub(super) index: usize,
-    pub(super) extent: Option<Block>,
+    leaf: Block,
+    index: usize,
+    extent: Option<Block>,
+    /// The decoded value, if it is stored compressed.
+    value: Option<Vec<u8>>,
 }
 
 impl Record {
-    /// The fields.
-    pub fn view(&self) -> RecordView<'_> {
+    /// Entry `index` of the leaf at `address`, with its extent if it has one.
+    pub(super) fn new(
+        (leaf, index): (Block, usize),
+        address: &PageAddress,
+        extent: Option<Block>,
+        dictionaries: &Dictionaries,
+    ) -> Result<Record, Corrupt> {
+        let mut record = Record {
+            leaf,
+            index,
+            extent,
+            value: None,
+        };
+        let (parsed, outside) = record.parse().ok_or_else(|| not_a_record(address))?;
+        if parsed.dictionary.is_some() {
+            let mut value = Vec::new();
+            parsed.decode(outside, dictionaries, address, &mut value)?;
+            record.value = Some(value);
+        }
+        Ok(record)
+    }
+
+    fn parse(&self) -> Option<(Parsed<'_>, &[u8])> {
         let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
         let outside = match (&self.extent, entry.outside) {
             (Some(extent), Some(outside)) => extent.outside(&outside),
             _ => &[],
         };
-        parse(&entry).expect("checked when it was found").view(outside)
+        Some((parse(&entry)?, outside))
     }
+
+    /// The fields.
+    pub fn view(&self) -> RecordView<'_> {
+        let (parsed, outside) = self.parse().expect("checked when it was found");
+        let stored = parsed.stored_view(outside);
+        let value = self.value.as_deref().unwrap_or(stored.value);
+        RecordView { value, ..stored }
+    }
+}
+
+pub(super) fn not_a_record(address: &PageAddress) -> Corrupt {
+    address.corrupt("an entry is not a record")
 }
 
 impl std::fmt::Debug for Record {

@@ -7,12 +7,13 @@ use super::builder::Builder;
 use super::cache::{Block, PageCache};
 use super::changes::{Change, Changes};
 use super::free::LimitReached;
-use super::node::{Node, Outside};
+use super::migration::{Migration, is_unencoded};
+use super::node::{LeafEntry, Node, Outside};
 use super::output::Output;
 use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
-use super::record::RecordId;
+use super::record::{NewRecord, Parsed, RecordId, parse};
 use super::root::TreeRef;
-use crate::limits::pages::{APPEND_UNIT_RECORDS, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
+use crate::limits::pages::{APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
 
 /// Why a unit of work was not done.
 pub(super) enum Stop {
@@ -55,7 +56,7 @@ enum Fate {
     Keep,
     /// Nothing in it lives.
     Drop,
-    /// Little of it lives: its values go into new extents.
+    /// Little of it lives, or a value in it is migrated: its values go into new extents.
     Repack,
     /// It lies where the file is to become shorter.
     Move,
@@ -65,6 +66,7 @@ struct Plan {
     extent: ExtentRef,
     live_bytes: usize,
     live: usize,
+    migrates: bool,
     fate: Fate,
     moved: Option<ExtentRef>,
 }
@@ -83,16 +85,34 @@ struct LeafMerge {
 
 impl LeafMerge {
     /// The extent of the current plan, and those after it that will be repacked.
-    fn missing(&self, cache: &PageCache) -> Stop {
+    fn missing(&self, cache: &PageCache, out: &Output) -> Stop {
         let later = self.plans[self.plan + 1..].iter();
         let ahead = later
             .filter(|plan| plan.fate == Fate::Repack)
             .map(|plan| plan.extent.address())
             .take(READ_AHEAD / 2)
-            .filter(|address| !cache.contains(address));
+            .filter(|address| !is_loaded(address, cache, out));
         let needed = self.plans[self.plan].extent.address();
         Stop::Missing(std::iter::once(needed).chain(ahead).collect())
     }
+}
+
+/// The page from the resident set, or else from the checkpoint's cache.
+fn load(address: &PageAddress, cache: &mut PageCache, out: &Output) -> Option<Block> {
+    let resident = out.resident.get(address, &crossbeam_epoch::pin()).cloned();
+    resident.or_else(|| cache.get(address).cloned())
+}
+
+fn is_loaded(address: &PageAddress, cache: &PageCache, out: &Output) -> bool {
+    out.resident.contains(address) || cache.contains(address)
+}
+
+/// The record of a leaf entry, if this checkpoint migrates it.
+fn to_migrate<'a>(entry: &LeafEntry<'a>, migration: &Migration) -> Option<Parsed<'a>> {
+    if migration.is_empty() {
+        return None;
+    }
+    parse(entry).filter(|parsed| is_unencoded(&parsed.head) && migration.contains(parsed.head.id))
 }
 
 enum State {
@@ -110,6 +130,7 @@ enum State {
 pub(super) struct Rewriter {
     tree: TreeId,
     changes: Changes,
+    migration: Migration,
     frames: Vec<Frame>,
     builder: Builder,
     state: State,
@@ -120,12 +141,13 @@ pub(super) struct Rewriter {
 }
 
 impl Rewriter {
-    pub fn new(start: TreeRef, changes: Changes, delete_pages: u32) -> Rewriter {
+    pub fn new(start: TreeRef, changes: Changes, migration: Migration, delete_pages: u32) -> Rewriter {
         let tree = changes.tree();
         let (frames, builder, state) = (Vec::new(), Builder::new(tree), State::Start(start));
         Rewriter {
             tree,
             changes,
+            migration,
             frames,
             builder,
             state,
@@ -144,9 +166,10 @@ impl Rewriter {
         match &mut self.state {
             State::Start(start) => {
                 let start = *start;
+                let is_unchanged = !self.changes.touch(None) && self.migration.is_empty();
                 match start.root {
                     None => self.state = State::Tail { upper: None },
-                    Some(root) if !self.changes.touch(None) && !out.wants_move(root.highest) => return Ok(Some(start)),
+                    Some(root) if is_unchanged && !out.wants_move(root.highest) => return Ok(Some(start)),
                     Some(root) => self.descend(&root, start.height - 1, None, cache, out)?,
                 }
             }
@@ -173,7 +196,9 @@ impl Rewriter {
         }
         let level = frame.level - 1;
         let (key, child, upper) = frame.child(frame.next);
-        if !self.changes.touch(upper) && !out.wants_move(child.highest) && !self.builder.underfull(level) {
+        // The first separator is no lower bound.
+        let migrates = self.migration.overlaps(if frame.next == 0 { &[] } else { key }, upper);
+        if !self.changes.touch(upper) && !migrates && !out.wants_move(child.highest) && !self.builder.underfull(level) {
             self.builder.push_subtree(level, key, &child, out)?;
             frame.next += 1;
             return Ok(());
@@ -191,7 +216,7 @@ impl Rewriter {
         out: &mut Output,
     ) -> Result<(), Stop> {
         let address = child.address(self.tree as u8, level);
-        let Some(block) = cache.get(&address).cloned() else {
+        let Some(block) = load(&address, cache, out) else {
             return Err(Stop::Missing(self.ahead(address, cache, out)));
         };
         out.free(child.page, 1, child.generation);
@@ -233,8 +258,8 @@ impl Rewriter {
             }
             let (key, child, upper) = frame.child(index);
             let address = child.address(self.tree as u8, frame.level - 1);
-            let wanted = self.changes.touch_range(key, upper) || out.wants_move(child.highest);
-            if wanted && !cache.contains(&address) {
+            let wanted = self.changes.touch_range(key, upper) || self.migration.overlaps(key, upper) || out.wants_move(child.highest);
+            if wanted && !is_loaded(&address, cache, out) {
                 missing.push(address);
             }
         }
@@ -256,12 +281,14 @@ impl Rewriter {
                     extent,
                     live_bytes: 0,
                     live: 0,
+                    migrates: false,
                     fate: Fate::Keep,
                     moved: None,
                 });
             }
             if let Some(plan) = plans.last_mut().filter(|_| !self.changes.touch_key(entry.key)) {
                 plan.live += 1;
+                plan.migrates |= to_migrate(&entry, &self.migration).is_some();
                 plan.live_bytes += outside.length as usize;
             }
         }
@@ -270,7 +297,7 @@ impl Rewriter {
             let shared = self.tree == TreeId::Records && bytes <= EXTENT_PACK_BYTES;
             plan.fate = if plan.live == 0 {
                 Fate::Drop
-            } else if shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages {
+            } else if plan.migrates || shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages {
                 Fate::Repack
             } else if out.wants_move(plan.extent.last()) {
                 Fate::Move
@@ -281,14 +308,18 @@ impl Rewriter {
         plans
     }
 
-    /// Merges the leaf with its changes, until an extent is missing or one was moved.
+    /// Merges the leaf with its changes, until an extent is missing, one was moved, or enough was compressed.
     fn leaf(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<(), Stop> {
         let State::Leaf(leaf) = &mut self.state else {
             unreachable!("called in this state");
         };
         let block = leaf.block.clone();
         let node = Node::new(block.bytes());
+        let compressed_before = out.values.compressed_bytes;
         while leaf.next < node.count() {
+            if out.values.compressed_bytes - compressed_before >= COMPRESS_UNIT_BYTES {
+                return Ok(());
+            }
             let entry = node.leaf_entry(leaf.next);
             // Fetched first: taking the entry's changes can't be repeated.
             let mut values = None;
@@ -298,8 +329,8 @@ impl Rewriter {
                 }
                 let Plan { fate, moved, .. } = leaf.plans[leaf.plan];
                 if fate == Fate::Repack || fate == Fate::Move && moved.is_none() {
-                    let cached = cache.get(&outside.extent.address()).cloned();
-                    values = Some(cached.ok_or_else(|| leaf.missing(cache))?);
+                    let cached = load(&outside.extent.address(), cache, out);
+                    values = Some(cached.ok_or_else(|| leaf.missing(cache, out))?);
                 }
                 if let (Fate::Move, Some(values)) = (fate, &values) {
                     let moved = out.extent(values.bytes())?;
@@ -320,18 +351,13 @@ impl Rewriter {
                     self.builder.push_new(&key, &head, payload.as_deref(), out)?;
                 }
             }
-            match (entry.outside, values) {
-                _ if replaced => {}
-                (None, _) => self.builder.push_kept(entry.bytes, None, out)?,
-                (Some(outside), Some(values)) => {
-                    let value = values.outside(&outside);
-                    self.builder.push_new(entry.key, entry.head, Some(value), out)?;
-                }
-                (Some(outside), None) => {
-                    let extent = leaf.plans[leaf.plan].moved.unwrap_or(outside.extent);
-                    self.builder
-                        .push_kept(entry.bytes, Some(Outside { extent, ..outside }), out)?;
-                }
+            if !replaced {
+                let moved = entry.outside.and_then(|_| leaf.plans[leaf.plan].moved);
+                keep(&entry, values.as_ref(), moved, &self.migration, &mut self.builder, out)?;
+            } else if self.tree == TreeId::Records
+                && let Some(dictionary) = parse(&entry).and_then(|parsed| parsed.dictionary)
+            {
+                out.values.dictionaries.release(dictionary);
             }
         }
         for plan in leaf.plans.iter().filter(|plan| plan.fate != Fate::Keep) {
@@ -347,23 +373,52 @@ impl Rewriter {
         let State::Tail { upper } = &self.state else {
             unreachable!("called in this state");
         };
-        let mut spare = Vec::new();
+        let (mut head, compressed_before) = (Vec::new(), out.values.compressed_bytes);
         for _ in 0..APPEND_UNIT_RECORDS {
-            let Some((key, change)) = self.changes.next_before(upper.as_deref(), std::mem::take(&mut spare)) else {
+            let Some((key, change)) = self.changes.next_before(upper.as_deref()) else {
                 self.state = State::Walk;
                 return Ok(());
             };
-            if let Change::Put { head, payload } = change {
-                let long = payload
-                    .as_ref()
-                    .is_some_and(|payload| payload.len() > EXTENT_PACK_BYTES);
-                self.builder.push_new(&key, &head, payload.as_deref(), out)?;
-                if long {
-                    return Ok(());
+            let payload = match change {
+                Change::Delete => continue,
+                Change::Append(record) => out.values.encode(&record, &mut head),
+                Change::Put { head: value, payload } => {
+                    head = value;
+                    payload
                 }
-                spare = head;
+            };
+            self.builder.push_new(&key, &head, payload.as_deref(), out)?;
+            let is_long = payload.is_some_and(|payload| payload.len() > EXTENT_PACK_BYTES);
+            if is_long || out.values.compressed_bytes - compressed_before >= COMPRESS_UNIT_BYTES {
+                return Ok(());
             }
         }
         Ok(())
     }
+}
+
+/// Adds an entry of an old leaf to the new tree. `repacked` is its extent if that is dissolved, and `moved` the
+/// extent's new location if it has one.
+fn keep(
+    entry: &LeafEntry<'_>,
+    repacked: Option<&Block>,
+    moved: Option<ExtentRef>,
+    migration: &Migration,
+    builder: &mut Builder,
+    out: &mut Output,
+) -> Result<(), LimitReached> {
+    let Some(outside) = entry.outside else {
+        return builder.push_kept(entry.bytes, None, out);
+    };
+    let Some(extent) = repacked else {
+        let extent = moved.unwrap_or(outside.extent);
+        return builder.push_kept(entry.bytes, Some(Outside { extent, ..outside }), out);
+    };
+    let stored = extent.outside(&outside);
+    let Some(parsed) = to_migrate(entry, migration) else {
+        return builder.push_new(entry.key, entry.head, Some(stored), out);
+    };
+    let mut head = Vec::new();
+    let payload = out.values.compress(&NewRecord::from(parsed.stored_view(stored)), &mut head);
+    builder.push_new(entry.key, &head, payload.as_deref(), out)
 }

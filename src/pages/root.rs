@@ -9,8 +9,11 @@ pub(super) mod warm;
 
 use super::cache::{Block, PageCache};
 use super::node::Node;
-use super::page::{Corrupt, NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
-use super::record::{Record, RecordId, parse};
+use super::compression::Dictionaries;
+use super::page::{NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
+use super::record::{Record, RecordId};
+use super::resident::ResidentSet;
+use crossbeam_epoch::{self as epoch, Guard};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,6 +51,9 @@ pub(super) struct RootInner {
     pub bytes_in_use: u64,
     /// Set before pages of this state may be reused although it is still held.
     pub expired: AtomicBool,
+    pub dictionaries: Dictionaries,
+    /// Shared by all roots of the file.
+    pub resident: Arc<ResidentSet>,
 }
 
 /// One committed state.
@@ -92,7 +98,14 @@ pub(super) struct Found {
 }
 
 impl Root {
-    pub(super) fn new(generation: u64, trees: [TreeRef; TREE_COUNT], fields: StateFields, bytes_in_use: u64) -> Root {
+    pub(super) fn new(
+        generation: u64,
+        trees: [TreeRef; TREE_COUNT],
+        fields: StateFields,
+        bytes_in_use: u64,
+        dictionaries: Dictionaries,
+        resident: Arc<ResidentSet>,
+    ) -> Root {
         let expired = AtomicBool::new(false);
         Root {
             inner: Arc::new(RootInner {
@@ -101,13 +114,16 @@ impl Root {
                 fields,
                 bytes_in_use,
                 expired,
+                dictionaries,
+                resident,
             }),
         }
     }
 
-    /// A root of no file, with nothing in it: what a store that was just born has.
+    /// A root of no file, with nothing in it: the state of a new store.
     pub fn empty(fields: StateFields) -> Root {
-        Root::new(0, [TreeRef::default(); TREE_COUNT], fields, 0)
+        let (trees, resident) = ([TreeRef::default(); TREE_COUNT], Arc::new(ResidentSet::new(0)));
+        Root::new(0, trees, fields, 0, Dictionaries::default(), resident)
     }
 
     /// The number of its commit; rises with every checkpoint.
@@ -148,10 +164,10 @@ impl Root {
 
     /// The record of exactly this revision.
     pub fn record(&self, cache: &mut PageCache, id: RecordId) -> Result<Option<Record>, ReadFailure> {
-        let Some((leaf, index, extent)) = self.lookup(cache, TreeId::Records, &id.encode())? else {
-            return Ok(None);
-        };
-        Ok(Some(Record { leaf, index, extent }))
+        match self.descend(cache, TreeId::Records, &id.encode(), |_, _| ())? {
+            Some(leaf) => self.record_of_leaf(cache, &leaf, id),
+            None => Ok(None),
+        }
     }
 
     /// As [`Root::record`], without going the way to the leaf again that `leaves` knows.
@@ -164,20 +180,33 @@ impl Root {
         let Some(address) = leaves.of(id) else {
             return self.record(cache, id);
         };
-        let found = self.search(cache, TreeId::Records, address, &id.encode())?;
-        Ok(found.map(|(leaf, index, extent)| Record { leaf, index, extent }))
+        self.record_of_leaf(cache, address, id)
+    }
+
+    fn record_of_leaf(
+        &self,
+        cache: &mut PageCache,
+        address: &PageAddress,
+        id: RecordId,
+    ) -> Result<Option<Record>, ReadFailure> {
+        let Some((leaf, index, extent)) = self.search(cache, address, &id.encode())? else {
+            return Ok(None);
+        };
+        Ok(Some(Record::new((leaf, index), address, extent, &self.inner.dictionaries)?))
     }
 
     /// The leaf of a record, and neighbours that the cache lacks and one read of `count` pages brings, in the order of
     /// the file. Neighbours are fixed groups, so that random reads leave no short runs. None if the way is not cached.
     pub fn leaves_around(&self, cache: &PageCache, id: RecordId, count: usize) -> Vec<PageAddress> {
-        let Some((parent, index)) = self.parent_of(cache, &id.encode()) else {
+        let guard = &epoch::pin();
+        let Some((parent, index)) = self.parent_of(cache, &id.encode(), guard) else {
             return Vec::new();
         };
         let leaf = |index| parent.child(index).1.address(TreeId::Records as u8, 0);
         let comes_along = |other: &usize| {
             let is_in_line = leaf(*other).number as usize + index == leaf(index).number as usize + other;
-            other / count == index / count && is_in_line && !cache.contains_part(&leaf(*other))
+            let is_loaded = cache.contains_part(&leaf(*other)) || self.inner.resident.contains(&leaf(*other));
+            other / count == index / count && is_in_line && !is_loaded
         };
         let first = (0..index).rev().take_while(comes_along).last();
         let last = (index + 1..parent.count()).take_while(comes_along).last();
@@ -185,11 +214,13 @@ impl Root {
     }
 
     /// The node above the leaf of a record's key, and the leaf's place in it.
-    fn parent_of<'c>(&self, cache: &'c PageCache, key: &[u8]) -> Option<(Node<'c>, usize)> {
+    fn parent_of<'c>(&'c self, cache: &'c PageCache, key: &[u8], guard: &'c Guard) -> Option<(Node<'c>, usize)> {
         let start = self.inner.trees[TreeId::Records as usize];
         let (mut child, mut found) = (start.root?, None);
         for level in (1..start.height).rev() {
-            let node = Node::new(cache.peek(&child.address(TreeId::Records as u8, level))?.bytes());
+            let address = child.address(TreeId::Records as u8, level);
+            let block = self.inner.resident.get(&address, guard);
+            let node = Node::new(block.or_else(|| cache.peek(&address))?.bytes());
             let index = node.child_index(key);
             (child, found) = (node.child(index).1, Some((node, index)));
         }
@@ -211,7 +242,7 @@ impl Root {
         key: &[u8],
     ) -> Result<Option<(Block, usize, Option<Block>)>, ReadFailure> {
         match self.descend(cache, tree, key, |_, _| ())? {
-            Some(leaf) => self.search(cache, tree, &leaf, key),
+            Some(leaf) => self.search(cache, &leaf, key),
             None => Ok(None),
         }
     }
@@ -221,7 +252,6 @@ impl Root {
     fn search(
         &self,
         cache: &mut PageCache,
-        tree: TreeId,
         address: &PageAddress,
         key: &[u8],
     ) -> Result<Option<(Block, usize, Option<Block>)>, ReadFailure> {
@@ -229,9 +259,6 @@ impl Root {
             return Ok(None);
         };
         let entry = Node::new(leaf.bytes()).leaf_entry(index);
-        if tree == TreeId::Records && parse(&entry).is_none() {
-            return Err(not_a_record(address).into());
-        }
         let extent = match entry.outside {
             None => None,
             Some(outside) => Some(self.load(cache, &outside.extent.address())?),
@@ -246,20 +273,39 @@ impl Root {
         address: &PageAddress,
         key: &[u8],
     ) -> Result<Option<(Block, usize)>, ReadFailure> {
+        let guard = &epoch::pin();
+        if let Some(leaf) = self.inner.resident.get(address, guard) {
+            cache.count_resident_hit();
+            return Ok(Node::new(leaf.bytes()).position(key).map(|index| (leaf.clone(), index)));
+        }
         match cache.get_part(address, key) {
             // Only a whole leaf can say that the key is not stored.
-            None => self.look(cache, address).map(|_| None),
+            None => self.look(cache, address, guard).map(|_| None),
             found => Ok(found),
         }
     }
 
     /// The page from the cache, to be kept.
     pub(super) fn load(&self, cache: &mut PageCache, address: &PageAddress) -> Result<Block, ReadFailure> {
-        self.look(cache, address).cloned()
+        self.look(cache, address, &epoch::pin()).cloned()
     }
 
-    /// The page from the cache.
-    fn look<'c>(&self, cache: &'c mut PageCache, address: &PageAddress) -> Result<&'c Block, ReadFailure> {
+    /// Whether the page is resident or in the cache.
+    pub(super) fn is_loaded(&self, cache: &PageCache, address: &PageAddress) -> bool {
+        self.inner.resident.contains(address) || cache.contains(address)
+    }
+
+    /// The page from the resident set, or else from the cache.
+    fn look<'c>(
+        &'c self,
+        cache: &'c mut PageCache,
+        address: &PageAddress,
+        guard: &'c Guard,
+    ) -> Result<&'c Block, ReadFailure> {
+        if let Some(block) = self.inner.resident.get(address, guard) {
+            cache.count_resident_hit();
+            return Ok(block);
+        }
         match cache.get(address) {
             Some(block) => Ok(block),
             None if self.is_expired() => Err(self.expired()),
@@ -297,8 +343,9 @@ impl Root {
         let Some(mut child) = start.root else {
             return Ok(None);
         };
+        let guard = &epoch::pin();
         for level in (1..start.height).rev() {
-            let node = Node::new(self.look(cache, &child.address(tree as u8, level))?.bytes());
+            let node = Node::new(self.look(cache, &child.address(tree as u8, level), guard)?.bytes());
             let index = node.child_index(key);
             taken(node, index);
             child = node.child(index).1;
@@ -317,6 +364,3 @@ impl std::fmt::Debug for Root {
     }
 }
 
-pub(super) fn not_a_record(address: &PageAddress) -> Corrupt {
-    address.corrupt("an entry is not a record")
-}

@@ -7,8 +7,9 @@
 use super::cache::PageCache;
 use super::node::{Node, Outside};
 use super::page::{PageAddress, ReadFailure, TreeId};
-use super::record::{Parsed, RecordHead, RecordId, RecordView, parse};
-use super::root::{Root, not_a_record};
+use super::record::{Parsed, RecordHead, RecordId, RecordView, not_a_record, parse};
+use super::root::Root;
+use crate::limits::pages::SCAN_STEP_BYTES;
 use std::ops::ControlFlow;
 
 /// Why a step of a scan ended well.
@@ -37,7 +38,8 @@ impl RecordScan {
         self.next
     }
 
-    /// Visits up to `budget` records in order. After `Missing` the position is behind the last one visited.
+    /// Visits up to `budget` records in order. Large values end the step earlier. After `Missing` the
+    /// position is after the last record visited.
     pub fn step(
         &mut self,
         root: &Root,
@@ -45,13 +47,18 @@ impl RecordScan {
         budget: usize,
         mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()>,
     ) -> Result<Scanned, ReadFailure> {
-        self.walk(root, cache, budget, |parsed, outside, cache| match outside {
-            None => Ok(visit(parsed.view(&[]))),
-            Some(outside) => {
-                let extent = root.load(cache, &outside.extent.address())?;
-                Ok(visit(parsed.view(extent.outside(&outside))))
-            }
-        })
+        let visit = |head: RecordHead<'_>, value: Option<&[u8]>| {
+            visit(RecordView {
+                id: head.id,
+                tombstone: head.tombstone,
+                key: head.key,
+                create_revision: head.create_revision,
+                version: head.version,
+                lease: head.lease,
+                value: value.unwrap_or_default(),
+            })
+        };
+        self.step_with(root, cache, budget, |_| true, visit)
     }
 
     /// As `step`, without reading values.
@@ -62,14 +69,33 @@ impl RecordScan {
         budget: usize,
         mut visit: impl FnMut(RecordHead<'_>) -> ControlFlow<()>,
     ) -> Result<Scanned, ReadFailure> {
-        self.walk(root, cache, budget, |parsed, outside, cache| {
-            match outside.filter(|_| parsed.key_outside > 0) {
-                None => Ok(visit(parsed.head)),
-                Some(outside) => {
-                    let extent = root.load(cache, &outside.extent.address())?;
-                    Ok(visit(parsed.head_with(extent.outside(&outside))))
-                }
+        self.step_with(root, cache, budget, |_| false, |head, _| visit(head))
+    }
+
+    /// As `step`, but reads only the values that `needs_value` selects. The head that it gets lacks a long key.
+    pub fn step_with(
+        &mut self,
+        root: &Root,
+        cache: &mut PageCache,
+        budget: usize,
+        needs_value: impl Fn(&RecordHead<'_>) -> bool,
+        mut visit: impl FnMut(RecordHead<'_>, Option<&[u8]>) -> ControlFlow<()>,
+    ) -> Result<Scanned, ReadFailure> {
+        let (mut buffer, mut value_bytes) = (Vec::new(), 0);
+        self.walk(root, cache, budget, |parsed, outside, leaf, cache| {
+            let needs_value = needs_value(&parsed.head);
+            let outside = outside.filter(|_| needs_value || parsed.key_outside > 0);
+            let extent = outside.map(|outside| root.load(cache, &outside.extent.address()));
+            let extent = extent.transpose()?.zip(outside);
+            let bytes = extent.as_ref().map_or(&[][..], |(extent, outside)| extent.outside(outside));
+            let head = if parsed.key_outside > 0 { parsed.head_with(bytes) } else { parsed.head };
+            if !needs_value {
+                return Ok(visit(head, None));
             }
+            let record = parsed.decode(bytes, &root.inner.dictionaries, leaf, &mut buffer)?;
+            let flow = visit(head, Some(record.value));
+            value_bytes += record.value.len();
+            Ok(if value_bytes < SCAN_STEP_BYTES { flow } else { ControlFlow::Break(()) })
         })
     }
 
@@ -78,7 +104,7 @@ impl RecordScan {
         root: &Root,
         cache: &mut PageCache,
         budget: usize,
-        mut visit: impl FnMut(&Parsed<'_>, Option<Outside>, &mut PageCache) -> Result<ControlFlow<()>, ReadFailure>,
+        mut visit: impl FnMut(&Parsed<'_>, Option<Outside>, &PageAddress, &mut PageCache) -> Result<ControlFlow<()>, ReadFailure>,
     ) -> Result<Scanned, ReadFailure> {
         let mut left = budget;
         while left > 0 {
@@ -89,7 +115,7 @@ impl RecordScan {
             for index in found.index..node.count() {
                 let entry = node.leaf_entry(index);
                 let parsed = parse(&entry).ok_or_else(|| not_a_record(&found.address))?;
-                let flow = visit(&parsed, entry.outside, cache)?;
+                let flow = visit(&parsed, entry.outside, &found.address, cache)?;
                 self.next = parsed.head.id.next();
                 left -= 1;
                 if left == 0 || flow.is_break() {
@@ -117,14 +143,14 @@ impl RecordScan {
         };
         for level in (0..start.height).rev() {
             let address = child.address(TreeId::Records as u8, level);
-            let Some(block) = cache.get(&address).cloned() else {
+            let Ok(block) = root.load(cache, &address) else {
                 missing.push(address);
                 break;
             };
             let node = Node::new(block.bytes());
             if level == 0 {
                 if values {
-                    add_extents(&node, node.lower_bound(&key), cache, &mut missing);
+                    add_extents(root, &node, node.lower_bound(&key), cache, &mut missing);
                 }
                 break;
             }
@@ -135,12 +161,12 @@ impl RecordScan {
             }
             for place in index..node.count() {
                 let leaf = node.child(place).1.address(TreeId::Records as u8, 0);
-                match cache.get(&leaf).cloned() {
+                match root.load(cache, &leaf).ok() {
                     None => missing.push(leaf),
                     Some(block) if values => {
                         let leaf = Node::new(block.bytes());
                         let first = if place == index { leaf.lower_bound(&key) } else { 0 };
-                        add_extents(&leaf, first, cache, &mut missing);
+                        add_extents(root, &leaf, first, cache, &mut missing);
                     }
                     Some(_) => {}
                 }
@@ -156,10 +182,10 @@ impl RecordScan {
 }
 
 /// The extents of a leaf from an entry on that the cache lacks.
-fn add_extents(leaf: &Node<'_>, first: usize, cache: &PageCache, missing: &mut Vec<PageAddress>) {
+fn add_extents(root: &Root, leaf: &Node<'_>, first: usize, cache: &PageCache, missing: &mut Vec<PageAddress>) {
     for outside in (first..leaf.count()).filter_map(|index| leaf.leaf_entry(index).outside) {
         let address = outside.extent.address();
-        if missing.last() != Some(&address) && !cache.contains(&address) {
+        if missing.last() != Some(&address) && !root.is_loaded(cache, &address) {
             missing.push(address);
         }
     }

@@ -6,12 +6,16 @@
 mod blocking;
 pub(super) mod check;
 pub(super) mod checkpoint;
+mod dictionaries;
 pub(super) mod space;
 
 use super::cache::{CacheUse, PageCache};
+use super::changes::Records;
+use super::compression::{CompressionJob, Encoder};
+use super::resident::ResidentSet;
 use super::failure::StoreFailure;
 use super::free::FreeSpace;
-use super::meta::{self, Chosen, Meta};
+use super::meta::{self, Chosen, FORMAT_PLAIN, Meta};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, PageAddress, TREE_COUNT, checksum};
 use super::root::{Root, RootInner, StateFields, TreeRef};
 use crate::io::buffer::AlignedBuffer;
@@ -24,7 +28,7 @@ use checkpoint::Checkpoint;
 use space::SpaceReturn;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::sync::atomic::Ordering;
 
 /// How a store behaves.
@@ -42,6 +46,10 @@ pub struct Options {
     pub boot_reads: usize,
     /// Leaves in one batch of that scan.
     pub boot_leaves: usize,
+    /// Whether large values are written in format 2. Both formats are always read.
+    pub compression: bool,
+    /// Capacity of the resident set in bytes.
+    pub resident_bytes: usize,
 }
 
 impl Options {
@@ -54,6 +62,8 @@ impl Options {
             cache_bytes: WRITER_CACHE_BYTES,
             boot_reads: BOOT_READS,
             boot_leaves: BOOT_LEAVES,
+            compression: true,
+            resident_bytes: 0,
         }
     }
 }
@@ -106,6 +116,10 @@ pub struct PageStore {
     /// Taken over by a running checkpoint.
     pub(super) space: FreeSpace,
     pub(super) root: Root,
+    /// The format of the newest commit.
+    pub(super) format: u32,
+    /// `None` while compression is off, and while a job or a checkpoint has it.
+    pub(super) encoder: Option<Box<Encoder>>,
     pub(super) meta_slot: usize,
     /// The commit of the other meta page; 0 when it is not known to be whole.
     pub(super) older_generation: u64,
@@ -136,6 +150,7 @@ impl PageStore {
         let trees = [TreeRef::default(); TREE_COUNT];
         let fields = StateFields::default();
         let meta = Meta {
+            format: FORMAT_PLAIN,
             generation: 1,
             trees,
             fields,
@@ -187,8 +202,11 @@ impl PageStore {
         })?;
         space.reserve = options.reserve_pages;
         space.limit = u32::try_from(options.limit_bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX);
+        let dictionaries = dictionaries::read(disk, file, path, &meta)?;
         write_meta(disk, file, slot, page).map_err(fail)?;
-        let root = Root::new(meta.generation, meta.trees, meta.fields, space.used_bytes());
+        let encoder = options.compression.then(|| Box::new(Encoder::new(&dictionaries)));
+        let resident = Arc::new(ResidentSet::new(options.resident_bytes));
+        let root = Root::new(meta.generation, meta.trees, meta.fields, space.used_bytes(), dictionaries, resident);
         assert!(!options.tokens.is_empty(), "the store needs a token");
         let operations = OPERATIONS.min((options.tokens.end - options.tokens.start) as usize);
         let mut store = PageStore {
@@ -201,6 +219,8 @@ impl PageStore {
             in_flight_bytes: 0,
             space,
             root,
+            format: meta.format,
+            encoder,
             meta_slot: slot,
             older_generation: older.as_ref().map_or(0, |older| older.generation),
             older_applied_index: older.map_or(0, |older| older.fields.applied_index),
@@ -243,6 +263,28 @@ impl PageStore {
     /// What the page cache of checkpoints holds and did.
     pub fn cache_use(&self) -> CacheUse {
         self.cache.usage()
+    }
+
+    /// The size and capacity of the resident set.
+    pub fn resident_use(&self) -> CacheUse {
+        self.root.inner.resident.usage()
+    }
+
+    /// The format version of the newest commit.
+    pub fn format(&self) -> u32 {
+        self.format
+    }
+
+    /// Whether large values are written in format 2.
+    pub fn compresses(&self) -> bool {
+        self.options.compression
+    }
+
+    /// A job that compresses `records` ahead of the next checkpoint, whose cut must get the result. `None` while
+    /// compression is off or a checkpoint is running.
+    pub fn compression_job(&mut self, records: Records) -> Option<CompressionJob> {
+        let encoder = self.encoder.take()?;
+        Some(CompressionJob { encoder, records })
     }
 
     /// Bytes from the file's start to the end of its last page in use, without the reserve: what etcd calls the size of

@@ -9,7 +9,9 @@ use crate::pages::node::Node;
 use crate::pages::page::{PageAddress, TreeId};
 use crate::pages::prefetch::{TOGETHER, prefetch_all};
 use crate::pages::record::RecordId;
+use crate::pages::resident::ResidentSet;
 use crate::pages::root::Root;
+use crossbeam_epoch::{self as epoch, Guard};
 
 /// The count of a page's readers lies so far before it, and is written to.
 const COUNTS_BYTES: usize = 2 * size_of::<usize>();
@@ -40,6 +42,7 @@ impl Root {
         let start = self.inner.trees[usize::from(tree)];
         let mut found = Leaves::default();
         let Some(root) = start.root else { return found };
+        let (resident, guard) = (&*self.inner.resident, &epoch::pin());
         let ways = &mut found.0[..ids.len()];
         for (way, id) in ways.iter_mut().zip(ids) {
             *way = Some((*id, root.address(tree, start.height - 1)));
@@ -47,25 +50,30 @@ impl Root {
         for level in (1..start.height).rev() {
             // Nodes further up are few, and in the processor's cache.
             if level == 1 {
-                warm_nodes(cache, ways, level);
+                warm_nodes(resident, cache, ways, level, guard);
             }
             for way in ways.iter_mut() {
                 *way = way.and_then(|(id, address)| {
-                    let node = Node::new(cache.get(&address)?.bytes());
+                    let node = Node::new(self.look(cache, &address, guard).ok()?.bytes());
                     let (_, child) = node.child(node.child_index(&id.encode()));
                     Some((id, child.address(tree, level - 1)))
                 });
             }
         }
-        warm_nodes(cache, ways, 0);
+        warm_nodes(resident, cache, ways, 0, guard);
         found
     }
 }
 
 /// Asks for what searches in nodes of one level look at.
-fn warm_nodes(cache: &PageCache, ways: &[Option<(RecordId, PageAddress)>], level: u8) {
+fn warm_nodes(resident: &ResidentSet, cache: &PageCache, ways: &[Option<(RecordId, PageAddress)>], level: u8, guard: &Guard) {
     let (head_lines, entry_lines) = if level == 0 { LEAF_LINES } else { INNER_LINES };
-    let blocks = cache.peek_all(ways.iter().flatten().map(|(_, address)| address));
+    let addresses = ways.iter().flatten().map(|(_, address)| address);
+    resident.prefetch(addresses.clone(), guard);
+    let mut blocks = cache.peek_all(addresses.clone());
+    for (block, address) in blocks.iter_mut().zip(addresses) {
+        *block = resident.get(address, guard).or(*block);
+    }
     let pages = blocks.iter().zip(ways.iter().flatten());
     let pages = pages.filter_map(|(block, (id, _))| Some(((*block)?.bytes(), id)));
     let heads = pages.clone().map(|(page, _)| page.as_ptr().wrapping_sub(COUNTS_BYTES));

@@ -4,9 +4,11 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, Operation};
 use crate::pages::cache::Block;
 use crate::pages::failure::StoreFailure;
-use crate::pages::node::Node;
+use crate::pages::node::{LeafEntry, Node};
 use crate::pages::page::{Corrupt, ExtentRef, FIRST_DATA_PAGE, NodeRef, PageAddress, TreeId};
-use crate::pages::record::parse;
+use crate::pages::compression::NO_DICTIONARY;
+use crate::pages::record::{not_a_record, parse};
+use std::collections::BTreeMap;
 use crate::pages::runs::RunSet;
 use crate::pages::store::{PageStore, read_outcome};
 
@@ -19,7 +21,11 @@ pub struct Check {
     pub extents: u64,
     /// Records.
     pub records: u64,
-    /// Entries of the small trees.
+    /// Records whose values are compressed.
+    pub compressed: u64,
+    /// Compression dictionaries.
+    pub dictionaries: u64,
+    /// Entries of the owner's small trees.
     pub entries: u64,
     /// Pages that belong to nothing: neither in use nor free.
     pub lost_pages: u64,
@@ -30,6 +36,9 @@ struct Walk<'a> {
     store: &'a PageStore,
     seen: RunSet,
     report: Check,
+    /// Records by the dictionary that they use.
+    references: BTreeMap<u32, u64>,
+    value: Vec<u8>,
 }
 
 impl PageStore {
@@ -41,6 +50,8 @@ impl PageStore {
             store: self,
             seen: RunSet::default(),
             report: Check::default(),
+            references: BTreeMap::new(),
+            value: Vec::new(),
         };
         for (index, tree) in self.root.inner.trees.iter().enumerate() {
             let Some(root) = tree.root else {
@@ -48,6 +59,7 @@ impl PageStore {
             };
             walk.subtree(index as u8, tree.height - 1, &root, &[], None)?;
         }
+        walk.check_references()?;
         if let Some((extent, _)) = self.free_list {
             walk.mark(&extent.address())?;
         }
@@ -111,6 +123,36 @@ impl Walk<'_> {
         Block::verified(address, &buffer[..length]).map_err(|corrupt| self.failure(corrupt))
     }
 
+    /// A reference count that is too low would delete a dictionary that records still need.
+    fn check_references(&mut self) -> Result<(), StoreFailure> {
+        let tree = self.store.root.inner.trees[TreeId::Dictionaries as usize];
+        self.references.remove(&NO_DICTIONARY);
+        self.report.dictionaries = self.references.len() as u64;
+        match tree.root {
+            Some(root) if self.references != self.store.root.inner.dictionaries.references() => {
+                let address = root.address(TreeId::Dictionaries as u8, tree.height - 1);
+                Err(self.failure(address.corrupt("the dictionaries' reference counts differ from the records")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Decodes a record and compares its value with its checksum.
+    fn record(&mut self, entry: &LeafEntry<'_>, outside: &[u8], leaf: &PageAddress) -> Result<(), Corrupt> {
+        let parsed = parse(entry).ok_or_else(|| not_a_record(leaf))?;
+        let record = parsed.decode(outside, &self.store.root.inner.dictionaries, leaf, &mut self.value)?;
+        let is_wrong = |checksum| checksum != crc32c::crc32c(record.value) && !cfg!(fuzzing);
+        if parsed.head.value_checksum.is_some_and(is_wrong) {
+            return Err(leaf.corrupt(format!("the value of revision {} has a wrong checksum", record.id.main)));
+        }
+        self.report.records += 1;
+        if let Some(dictionary) = parsed.dictionary {
+            self.report.compressed += 1;
+            *self.references.entry(dictionary).or_default() += 1;
+        }
+        Ok(())
+    }
+
     /// Checks a subtree whose keys lie from `low` up to before `upper`; the highest page it leads to.
     fn subtree(
         &mut self,
@@ -124,26 +166,22 @@ impl Walk<'_> {
         let block = self.read(&address)?;
         self.report.nodes += 1;
         let (page, mut highest) = (Node::new(block.bytes()), node.page);
+        let mut extent: Option<(ExtentRef, Block)> = None;
         for index in 0..page.count() {
             let key = if level == 0 {
                 let entry = page.leaf_entry(index);
                 if let Some(outside) = entry.outside {
-                    let earlier = index.checked_sub(1).and_then(|index| page.leaf_entry(index).outside);
-                    let shared = (0..index).any(|index| {
-                        page.leaf_entry(index)
-                            .outside
-                            .is_some_and(|earlier| earlier.extent == outside.extent)
-                    });
-                    if !shared && earlier != Some(outside) {
-                        self.read(&outside.extent.address())?;
+                    if extent.as_ref().is_none_or(|(last, _)| *last != outside.extent) {
+                        extent = Some((outside.extent, self.read(&outside.extent.address())?));
                         self.report.extents += 1;
                     }
                     highest = highest.max(outside.extent.last());
                 }
                 if tree == TreeId::Records as u8 {
-                    parse(&entry).ok_or_else(|| self.failure(address.corrupt("an entry is not a record")))?;
-                    self.report.records += 1;
-                } else {
+                    let outside = entry.outside.zip(extent.as_ref());
+                    let outside = outside.map_or(&[][..], |(outside, (_, block))| block.outside(&outside));
+                    self.record(&entry, outside, &address).map_err(|corrupt| self.failure(corrupt))?;
+                } else if tree != TreeId::Dictionaries as u8 {
                     self.report.entries += 1;
                 }
                 entry.key

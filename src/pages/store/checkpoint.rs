@@ -14,7 +14,9 @@ use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
 use crate::pages::failure::{Aborted, CutError, StoreFailure};
 use crate::pages::free::{Batch, Cursor, FreeSpace};
-use crate::pages::meta::Meta;
+use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
+use crate::pages::migration::Migration;
+use crate::pages::compression::{CompressedValues, Dictionaries, ValueWriter};
 use crate::pages::output::Output;
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
@@ -27,6 +29,10 @@ use std::collections::BTreeMap;
 pub struct Cut {
     /// New records in ascending order, all above those the store holds.
     pub records: Records,
+    /// The result of [`PageStore::compression_job`], if one was taken. The checkpoint compresses all other values.
+    pub compressed: Option<CompressedValues>,
+    /// Stored records to rewrite in format 2.
+    pub migration: Migration,
     /// Records to be removed, ascending; one that is not there is passed over. They must stem from compactions at or
     /// below the cut's index. What is too much for one checkpoint comes back in the commit.
     pub deletes: Vec<RecordId>,
@@ -50,6 +56,8 @@ impl Cut {
     pub fn new(fields: StateFields, now_ms: u64) -> Cut {
         Cut {
             records: Box::new(std::iter::empty()),
+            compressed: None,
+            migration: Migration::default(),
             deletes: Vec::new(),
             deletes_all: false,
             trees: BTreeMap::new(),
@@ -67,7 +75,7 @@ impl Cut {
             });
         }
         for (&tree, updates) in &self.trees {
-            if tree == TreeId::Records {
+            if matches!(tree, TreeId::Records | TreeId::Dictionaries) {
                 return Err(CutError::Records);
             }
             if let Some(key) = updates.keys().find(|key| key.len() > KEY_MAX_BYTES) {
@@ -187,13 +195,17 @@ impl Checkpoint {
     }
 
     /// Does one unit of work on the trees.
-    fn unit(&mut self, cache: &mut PageCache) {
+    fn unit(&mut self, cache: &mut PageCache, stored: &Dictionaries) {
         let limit_bytes = u64::from(self.out.space.limit) * PAGE_BYTES as u64;
         match self.rewriter.advance(cache, &mut self.out) {
             Ok(None) => {}
             Ok(Some(root)) => {
                 self.remaining_deletes.append(&mut self.rewriter.remaining);
                 self.trees[self.rewriter.tree() as usize] = root;
+                if self.rewriter.tree() == TreeId::Records {
+                    let updates = self.out.values.dictionaries.finish(stored);
+                    self.updates.insert(TreeId::Dictionaries, updates);
+                }
                 match next_tree(&self.rewriter, &mut self.updates, &self.trees) {
                     Some(rewriter) => self.rewriter = rewriter,
                     None => self.phase = Phase::FreeList,
@@ -214,11 +226,12 @@ fn next_tree(
     updates: &mut BTreeMap<TreeId, TreeUpdates>,
     trees: &[TreeRef; TREE_COUNT],
 ) -> Option<Rewriter> {
-    let tree = *TreeId::ALL.get(done.tree() as usize + 1)?;
+    let tree = TreeId::ALL.into_iter().chain([TreeId::Dictionaries]).nth(done.tree() as usize + 1)?;
     let updates = updates.remove(&tree).unwrap_or_default();
     Some(Rewriter::new(
         trees[tree as usize],
         Changes::Tree { tree, updates },
+        Migration::default(),
         u32::MAX,
     ))
 }
@@ -253,7 +266,9 @@ impl PageStore {
             (false, false) => DELETE_PAGES,
         };
         let journal = self.space.journal(cut.urgent, below);
-        let mut out = Output::new(self.next_generation, std::mem::take(&mut self.space), journal);
+        let values = ValueWriter::new(self.encoder.take(), cut.compressed, self.root.inner.dictionaries.clone());
+        let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
+        let mut out = Output::new(self.next_generation, space, journal, values, resident);
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
         }
@@ -264,7 +279,7 @@ impl PageStore {
             out,
             phase: Phase::Reclaim { live, cursor },
             trees,
-            rewriter: Rewriter::new(trees[TreeId::Records as usize], changes, delete_pages),
+            rewriter: Rewriter::new(trees[TreeId::Records as usize], changes, cut.migration, delete_pages),
             updates: cut.trees,
             fields: cut.fields,
             now_ms: cut.now_ms,
@@ -374,7 +389,7 @@ impl PageStore {
                     }
                 }
                 Phase::Trees if checkpoint.reads == 0 && checkpoint.wanted.is_empty() => {
-                    checkpoint.unit(&mut self.cache)
+                    checkpoint.unit(&mut self.cache, &self.root.inner.dictionaries)
                 }
                 Phase::FreeList => {
                     let limit_bytes = u64::from(checkpoint.out.space.limit) * PAGE_BYTES as u64;
@@ -426,11 +441,16 @@ impl PageStore {
         }
     }
 
+    fn format_after(&self, out: &Output) -> u32 {
+        if out.values.has_encoded { FORMAT_COMPRESSED } else { self.format }
+    }
+
     fn meta_write(&self, free_list: (ExtentRef, u32)) -> Operation {
         let Activity::Checkpoint(checkpoint) = &self.activity else {
             unreachable!("called in this activity");
         };
         let meta = Meta {
+            format: self.format_after(&checkpoint.out),
             generation: checkpoint.out.generation,
             trees: checkpoint.trees,
             fields: checkpoint.fields.clone(),
@@ -519,7 +539,9 @@ impl PageStore {
         let Activity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, Activity::Idle) else {
             unreachable!("called in this activity");
         };
-        let Output { mut space, journal, .. } = checkpoint.out;
+        let Output { mut space, journal, values, resident, generation, .. } = checkpoint.out;
+        self.encoder = values.encoder;
+        resident.remove_generation(generation);
         let grown = space.undo(journal);
         for (start, length) in checkpoint.unbacked {
             space.note_unbacked(start, length);
@@ -546,13 +568,18 @@ impl PageStore {
         } = *checkpoint;
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
+        self.format = self.format_after(&out);
+        let ValueWriter { mut encoder, dictionaries, .. } = out.values;
+        encoder.iter_mut().for_each(|encoder| encoder.committed(&dictionaries));
+        self.encoder = encoder;
+        out.freed.iter().for_each(|freed| out.resident.remove(freed.start, freed.length));
         self.space = out.space;
         self.has_aborted = false;
         self.space.pending.push(Batch {
             generation: out.generation,
             runs: out.freed,
         });
-        self.root = Root::new(out.generation, trees, fields, self.space.used_bytes());
+        self.root = Root::new(out.generation, trees, fields, self.space.used_bytes(), dictionaries, out.resident);
         self.meta_slot = 1 - self.meta_slot;
         self.free_list = Some(free_list);
         self.publish(now_ms);

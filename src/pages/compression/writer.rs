@@ -1,0 +1,105 @@
+//! Encodes the records of one checkpoint, with values that were compressed on another thread where there are any.
+
+use super::dictionaries::{Dictionaries, NO_DICTIONARY};
+use super::encoder::{EncodedValue, Encoder};
+use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
+use crate::pages::changes::Records;
+use crate::pages::record::{NewRecord, RecordId, ValueForm};
+use bytes::Bytes;
+use std::collections::VecDeque;
+
+/// Compression of the next checkpoint's values, to be run on any thread. It holds the store's only encoder, so its
+/// result must be passed to that checkpoint.
+pub struct CompressionJob {
+    pub(in crate::pages) encoder: Box<Encoder>,
+    pub(in crate::pages) records: Records,
+}
+
+/// The result of a [`CompressionJob`].
+pub struct CompressedValues {
+    encoder: Box<Encoder>,
+    values: VecDeque<(RecordId, EncodedValue)>,
+}
+
+impl CompressionJob {
+    /// Compresses all large values. `progress` is called with the length of each.
+    pub fn run(mut self, mut progress: impl FnMut(usize)) -> CompressedValues {
+        let mut values = VecDeque::new();
+        for record in self.records.filter(is_large) {
+            values.push_back((record.id, self.encoder.encode(&record.key, &record.value)));
+            progress(record.value.len());
+        }
+        let encoder = self.encoder;
+        CompressedValues { encoder, values }
+    }
+}
+
+fn is_large(record: &NewRecord) -> bool {
+    record.value.len() > INLINE_VALUE_MAX_BYTES
+}
+
+/// The compression state of a running checkpoint.
+pub struct ValueWriter {
+    /// `None` while compression is off.
+    pub encoder: Option<Box<Encoder>>,
+    /// Values that are already compressed, in record order.
+    ready: VecDeque<(RecordId, EncodedValue)>,
+    /// The dictionaries of the commit that is being built.
+    pub dictionaries: Dictionaries,
+    /// Whether a record in format 2 was written.
+    pub has_encoded: bool,
+    /// Bytes of values compressed by the checkpoint itself.
+    pub compressed_bytes: usize,
+}
+
+impl ValueWriter {
+    pub fn new(encoder: Option<Box<Encoder>>, job: Option<CompressedValues>, dictionaries: Dictionaries) -> Self {
+        let (encoder, ready) = match job {
+            Some(job) => (Some(job.encoder), job.values),
+            None => (encoder, VecDeque::new()),
+        };
+        ValueWriter {
+            encoder,
+            ready,
+            dictionaries,
+            has_encoded: false,
+            compressed_bytes: 0,
+        }
+    }
+
+    /// Writes the head of a new record's leaf entry over `head`. Returns the bytes that go into an extent.
+    pub fn encode(&mut self, record: &NewRecord, head: &mut Vec<u8>) -> Option<Bytes> {
+        if !is_large(record) {
+            return record.encode(ValueForm::Plain, &record.value, head);
+        }
+        // The job may have seen records that the cut omits.
+        while self.ready.pop_front_if(|(id, _)| *id < record.id).is_some() {}
+        match self.ready.pop_front_if(|(id, _)| *id == record.id) {
+            Some((_, value)) => self.write(record, value, head),
+            None => self.compress(record, head),
+        }
+    }
+
+    /// Like `encode`, for a large value that no job has seen.
+    pub fn compress(&mut self, record: &NewRecord, head: &mut Vec<u8>) -> Option<Bytes> {
+        let Some(encoder) = &mut self.encoder else {
+            return record.encode(ValueForm::Plain, &record.value, head);
+        };
+        self.compressed_bytes += record.value.len();
+        let value = encoder.encode(&record.key, &record.value);
+        self.write(record, value, head)
+    }
+
+    fn write(&mut self, record: &NewRecord, value: EncodedValue, head: &mut Vec<u8>) -> Option<Bytes> {
+        self.has_encoded = true;
+        let checksum = value.checksum;
+        let Some((block, dictionary)) = value.compressed else {
+            return record.encode(ValueForm::Checksummed { checksum }, &record.value, head);
+        };
+        let dictionary = dictionary.map_or(NO_DICTIONARY, |dictionary| {
+            self.dictionaries.acquire(&dictionary);
+            dictionary.id
+        });
+        record.encode(ValueForm::Compressed { checksum, dictionary }, &block, head)
+    }
+}

@@ -1,0 +1,94 @@
+//! Finds the large values that are still in format 1, so that checkpoints can compress them in the background.
+//!
+//! Nothing about a migration is stored: the startup scan sees which records are left, so a crash at any point only
+//! makes it resume.
+
+use super::record::{RecordHead, RecordId};
+use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, MIGRATION_GAP_RECORDS, MIGRATION_RANGE_BYTES, PAGE_BYTES};
+use std::collections::VecDeque;
+
+#[derive(Clone, Copy, Debug)]
+struct Range {
+    first: RecordId,
+    last: RecordId,
+    /// About how much rewriting it reads.
+    bytes: usize,
+}
+
+/// Ascending ranges of records that hold large values in format 1.
+#[derive(Clone, Debug, Default)]
+pub struct Migration {
+    ranges: VecDeque<Range>,
+    /// Other records seen since the last such value.
+    gap: usize,
+}
+
+/// Whether a record's value would be stored differently in format 2.
+pub(super) fn is_unencoded(head: &RecordHead<'_>) -> bool {
+    head.value_length > INLINE_VALUE_MAX_BYTES && head.value_checksum.is_none()
+}
+
+impl Migration {
+    /// Looks at the next record of a scan.
+    pub(super) fn note(&mut self, head: &RecordHead<'_>) {
+        if !is_unencoded(head) {
+            self.gap += 1;
+            return;
+        }
+        let is_near = std::mem::take(&mut self.gap) <= MIGRATION_GAP_RECORDS;
+        match self.ranges.back_mut() {
+            Some(range) if is_near && range.bytes < MIGRATION_RANGE_BYTES => {
+                (range.last, range.bytes) = (head.id, range.bytes + head.value_length);
+            }
+            _ => self.ranges.push_back(Range {
+                first: head.id,
+                last: head.id,
+                bytes: PAGE_BYTES + head.value_length,
+            }),
+        }
+    }
+
+    /// Adds ranges that follow these.
+    pub(super) fn append(&mut self, mut later: Migration) {
+        self.ranges.append(&mut later.ranges);
+    }
+
+    /// Whether nothing is left to migrate.
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// About how many bytes are left to migrate.
+    pub fn bytes(&self) -> usize {
+        self.ranges.iter().map(|range| range.bytes).sum()
+    }
+
+    /// The first ranges, up to about `bytes_max`: the part for one checkpoint.
+    pub fn head(&self, bytes_max: usize) -> Migration {
+        let mut bytes = 0;
+        let fits = |range: &&Range| {
+            bytes += range.bytes;
+            bytes - range.bytes < bytes_max
+        };
+        let ranges = self.ranges.iter().take_while(fits).copied().collect();
+        Migration { ranges, gap: 0 }
+    }
+
+    /// Drops the part that [`Migration::head`] returned, once a checkpoint has committed it.
+    pub fn advance(&mut self, head: &Migration) {
+        self.ranges.drain(..head.ranges.len());
+    }
+
+    /// Whether a range overlaps the keys from `low` up to `upper`; `None` is past every key.
+    pub(super) fn overlaps(&self, low: &[u8], upper: Option<&[u8]>) -> bool {
+        let index = self.ranges.partition_point(|range| range.last.encode()[..] < *low);
+        let range = self.ranges.get(index);
+        range.is_some_and(|range| upper.is_none_or(|upper| range.first.encode()[..] < *upper))
+    }
+
+    /// Whether a range has this record.
+    pub(super) fn contains(&self, id: RecordId) -> bool {
+        let index = self.ranges.partition_point(|range| range.last < id);
+        self.ranges.get(index).is_some_and(|range| range.first <= id)
+    }
+}

@@ -1,0 +1,154 @@
+//! Fills the resident set from the file after startup, with long reads in the background.
+//!
+//! The position is a record id, so every step may use the newest root and no old root stays pinned.
+
+use super::cache::Block;
+use super::node::Node;
+use super::page::{PageAddress, TreeId};
+use super::record::RecordId;
+use super::root::Root;
+use crate::limits::pages::{BOOT_GAP_PAGES, PAGE_BYTES, PRELOAD_READ_BYTES, PRELOAD_STEP_BYTES};
+use crossbeam_epoch::{self as epoch, Guard};
+
+const RECORDS: u8 = TreeId::Records as u8;
+
+/// Pages that one read of the file covers.
+pub struct PreloadRead {
+    pages: Vec<PageAddress>,
+    end: u64,
+}
+
+impl PreloadRead {
+    /// The offset in the file.
+    pub fn offset(&self) -> u64 {
+        self.pages[0].offset()
+    }
+
+    /// The length in bytes.
+    pub fn length(&self) -> usize {
+        (self.end - self.offset()) as usize
+    }
+}
+
+/// The progress of a preload.
+#[derive(Default)]
+pub struct Preload {
+    /// The first key of the next leaf; `None` until the start is chosen.
+    next: Option<Vec<u8>>,
+    /// The first page of the previous step. If it is needed again it could not be kept, and the preload ends.
+    last_needed: Option<PageAddress>,
+    is_done: bool,
+}
+
+impl Preload {
+    /// The reads of the next step, possibly none. `None` when the preload is complete or the resident set is full.
+    pub fn step(&mut self, root: &Root) -> Option<Vec<PreloadRead>> {
+        if self.is_done || !root.inner.resident.admits(PAGE_BYTES) {
+            return None;
+        }
+        let mut pages = self.missing_pages(root, &epoch::pin())?;
+        let needed = pages.first().copied();
+        if needed.is_some() && std::mem::replace(&mut self.last_needed, needed) == needed {
+            return None;
+        }
+        pages.sort_unstable_by_key(|page| page.number);
+        let mut reads: Vec<PreloadRead> = Vec::new();
+        for page in pages {
+            let end = page.offset() + page.length() as u64;
+            let is_near = |read: &PreloadRead| {
+                let gap_max = u64::from(BOOT_GAP_PAGES) * PAGE_BYTES as u64;
+                page.offset() <= read.end + gap_max && end - read.offset() <= PRELOAD_READ_BYTES as u64
+            };
+            match reads.last_mut().filter(|read| is_near(read)) {
+                Some(read) => {
+                    read.pages.push(page);
+                    read.end = read.end.max(end);
+                }
+                None => reads.push(PreloadRead { pages: vec![page], end }),
+            }
+        }
+        Some(reads)
+    }
+
+    /// Adds the pages of a read. A corrupt page is skipped: the request that needs it reports it.
+    pub fn insert(&mut self, root: &Root, read: &PreloadRead, bytes: &[u8]) {
+        for page in &read.pages {
+            let bytes = bytes.get((page.offset() - read.offset()) as usize..).unwrap_or(&[]);
+            if let Ok(block) = Block::verified(page, bytes) {
+                self.is_done |= !root.inner.resident.insert_if_free(*page, block);
+            }
+        }
+    }
+
+    /// An inner node on the way to the position, or else leaves and extents from there on under the same parent.
+    fn missing_pages(&mut self, root: &Root, guard: &Guard) -> Option<Vec<PageAddress>> {
+        let tree = root.inner.trees[TreeId::Records as usize];
+        let (mut child, mut upper) = (tree.root?, None);
+        for level in (1..tree.height).rev() {
+            let address = child.address(RECORDS, level);
+            let Some(block) = root.inner.resident.get(&address, guard) else {
+                return Some(vec![address]);
+            };
+            let node = Node::new(block.bytes());
+            let index = node.child_index(self.next.get_or_insert_with(|| start(root, node.child(0).0)));
+            if level == 1 {
+                let leaves = (index..node.count()).map(|index| node.child(index));
+                let leaves = leaves.map(|(key, leaf)| (key, leaf.address(RECORDS, 0)));
+                return Some(self.missing_leaves(root, leaves, upper, guard));
+            }
+            if index + 1 < node.count() {
+                upper = Some(node.child(index + 1).0);
+            }
+            child = node.child(index).1;
+        }
+        Some(self.missing_leaves(root, [(&[][..], child.address(RECORDS, 0))].into_iter(), None, guard))
+    }
+
+    /// The missing extents of the leading resident leaves, which the position then passes; else missing leaves.
+    fn missing_leaves<'a>(
+        &mut self,
+        root: &Root,
+        leaves: impl Iterator<Item = (&'a [u8], PageAddress)>,
+        upper: Option<&[u8]>,
+        guard: &Guard,
+    ) -> Vec<PageAddress> {
+        let resident = &root.inner.resident;
+        let (mut pages, mut bytes) = (Vec::new(), 0);
+        let mut leaves = leaves.enumerate();
+        while let Some((nth, (key, address))) = leaves.next() {
+            let leaf = resident.get(&address, guard).filter(|_| bytes < PRELOAD_STEP_BYTES);
+            let Some(leaf) = leaf else {
+                if nth > 0 {
+                    self.next = Some(key.to_vec());
+                    return pages;
+                }
+                let rest = leaves.map(|(_, (_, leaf))| leaf).filter(|leaf| !resident.contains(leaf));
+                let missing = std::iter::once(address).chain(rest);
+                return missing.take(PRELOAD_STEP_BYTES / PAGE_BYTES).collect();
+            };
+            let leaf = Node::new(leaf.bytes());
+            for outside in (0..leaf.count()).filter_map(|index| leaf.leaf_entry(index).outside) {
+                let extent = outside.extent.address();
+                if pages.last() != Some(&extent) && resident.admits(extent.length()) && !resident.contains(&extent) {
+                    bytes += extent.length();
+                    pages.push(extent);
+                }
+            }
+        }
+        // A separator that does not advance the position is corrupt.
+        let upper = upper.filter(|upper| self.next.as_deref() < Some(upper));
+        (self.next, self.is_done) = (upper.map(<[u8]>::to_vec), upper.is_none());
+        pages
+    }
+}
+
+/// Where to begin: at the first record if the store fits, else at about the newest part that does.
+fn start(root: &Root, first_key: &[u8]) -> Vec<u8> {
+    let fitting = root.inner.resident.usage().capacity as f64 / root.bytes_in_use().max(1) as f64;
+    let first = RecordId::decode(first_key).map_or(0, |id| id.main);
+    let skipped = root.fields().revision.saturating_sub(first).max(0) as f64 * (1.0 - fitting);
+    match skipped > 0.0 {
+        true => RecordId::new(first.saturating_add(skipped as i64), 0).encode().to_vec(),
+        false => Vec::new(),
+    }
+}

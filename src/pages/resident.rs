@@ -1,0 +1,201 @@
+//! The resident set: pages that stay in memory from the checkpoint that wrote them, shared by all threads.
+//!
+//! A direct-mapped table by page number, read without locks under an epoch guard. The store adds each page that it
+//! writes and removes each page that it frees, so a store that fits the capacity is never read from disk. Beyond the
+//! capacity a CLOCK sweep evicts pages that were not read recently, and readers fall back to their own caches.
+
+use super::cache::{Block, CacheUse};
+use super::page::PageAddress;
+use super::prefetch::prefetch_all;
+use crate::limits::pages::{PAGE_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_SEGMENT_SLOTS};
+use crossbeam_epoch::{self as epoch, Atomic, Guard, Owned, Shared};
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+struct Entry {
+    address: PageAddress,
+    block: Block,
+    /// Whether it was read since the sweep last passed.
+    referenced: AtomicBool,
+}
+
+type Slot = Atomic<Entry>;
+
+/// See the module's description.
+pub(super) struct ResidentSet {
+    capacity: usize,
+    bytes: AtomicUsize,
+    /// Allocated on first use, so that a small store has a small table. Their number is a power of two.
+    segments: Box<[OnceLock<Box<[Slot]>>]>,
+    hand: AtomicUsize,
+    /// Bytes removed since the epoch collector was last run.
+    retired_bytes: AtomicUsize,
+}
+
+fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g Entry> {
+    // SAFETY: an entry is destroyed only after it left its slot and all guards from before that are gone.
+    unsafe { slot.load(Acquire, guard).as_ref() }
+}
+
+impl ResidentSet {
+    /// An empty set of up to `capacity` bytes.
+    pub fn new(capacity: usize) -> ResidentSet {
+        // Page numbers collide only in a file of more than four times the capacity.
+        let slots = (capacity / PAGE_BYTES).saturating_mul(4).min(u32::MAX as usize);
+        let segments = slots.div_ceil(RESIDENT_SEGMENT_SLOTS).next_power_of_two();
+        ResidentSet {
+            capacity,
+            bytes: AtomicUsize::new(0),
+            segments: (0..segments).map(|_| OnceLock::new()).collect(),
+            hand: AtomicUsize::new(0),
+            retired_bytes: AtomicUsize::new(0),
+        }
+    }
+
+    /// Its size and capacity. Hits are counted by the readers' caches.
+    pub fn usage(&self) -> CacheUse {
+        CacheUse {
+            bytes: self.bytes.load(Relaxed),
+            capacity: self.capacity,
+            ..CacheUse::default()
+        }
+    }
+
+    fn segment(&self, number: usize) -> &OnceLock<Box<[Slot]>> {
+        &self.segments[(number / RESIDENT_SEGMENT_SLOTS) & (self.segments.len() - 1)]
+    }
+
+    fn slot(&self, number: usize) -> Option<&Slot> {
+        Some(&self.segment(number).get()?[number % RESIDENT_SEGMENT_SLOTS])
+    }
+
+    fn new_slot(&self, number: usize) -> &Slot {
+        let allocate = || (0..RESIDENT_SEGMENT_SLOTS).map(|_| Atomic::null()).collect();
+        &self.segment(number).get_or_init(allocate)[number % RESIDENT_SEGMENT_SLOTS]
+    }
+
+    /// The page, marked as recently read.
+    pub fn get<'g>(&'g self, address: &PageAddress, guard: &'g Guard) -> Option<&'g Block> {
+        let entry = entry(self.slot(address.number as usize)?, guard).filter(|entry| entry.address == *address)?;
+        // An unconditional store would move the cache line between the cores that read it.
+        if !entry.referenced.load(Relaxed) {
+            entry.referenced.store(true, Relaxed);
+        }
+        Some(&entry.block)
+    }
+
+    pub fn contains(&self, address: &PageAddress) -> bool {
+        let guard = &epoch::pin();
+        let found = self.slot(address.number as usize).and_then(|slot| entry(slot, guard));
+        found.is_some_and(|entry| entry.address == *address)
+    }
+
+    /// Prefetches the table's entries for these pages into the CPU cache.
+    pub fn prefetch<'a>(&self, addresses: impl Iterator<Item = &'a PageAddress>, guard: &Guard) {
+        let slots = addresses.filter_map(|address| self.slot(address.number as usize));
+        prefetch_all(slots.map(|slot| slot.load(Relaxed, guard).as_raw()), 1);
+    }
+
+    /// Whether a page or extent of this length is worth keeping: one large value must not evict all leaves.
+    pub fn admits(&self, length: usize) -> bool {
+        length <= self.capacity / 8
+    }
+
+    /// Adds a page that a checkpoint wrote, and evicts others if necessary.
+    pub fn insert(&self, address: PageAddress, bytes: &[u8]) {
+        if !self.admits(address.length()) {
+            return;
+        }
+        let guard = &epoch::pin();
+        self.evict_until(self.capacity - address.length(), guard);
+        self.bytes.fetch_add(address.length(), Relaxed);
+        let entry = Owned::new(Entry {
+            address,
+            block: Block::padded(bytes, address.length()),
+            referenced: AtomicBool::new(false),
+        });
+        self.retire(self.new_slot(address.number as usize).swap(entry, AcqRel, guard), guard);
+    }
+
+    /// Adds a page that was read from the file, unless its slot is taken. Returns false if the set is full.
+    pub fn insert_if_free(&self, address: PageAddress, block: Block) -> bool {
+        let grow = |bytes: usize| Some(bytes + address.length()).filter(|bytes| *bytes <= self.capacity);
+        if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
+            return false;
+        }
+        let entry = Owned::new(Entry {
+            address,
+            block,
+            referenced: AtomicBool::new(false),
+        });
+        let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
+        if (slot.compare_exchange(Shared::null(), entry, AcqRel, Acquire, guard)).is_err() {
+            self.bytes.fetch_sub(address.length(), Relaxed);
+        }
+        true
+    }
+
+    /// Removes the pages and extents that begin in a run of freed pages.
+    pub fn remove(&self, start: u32, length: u32) {
+        let guard = &epoch::pin();
+        for number in start..start + length {
+            if let Some(slot) = self.slot(number as usize) {
+                self.remove_if(slot, guard, |entry| entry.address.number == number);
+            }
+        }
+    }
+
+    /// Removes the pages of a checkpoint that aborted.
+    pub fn remove_generation(&self, generation: u64) {
+        let guard = &epoch::pin();
+        for slot in self.segments.iter().filter_map(OnceLock::get).flatten() {
+            self.remove_if(slot, guard, |entry| entry.address.generation == generation);
+        }
+    }
+
+    fn evict_until(&self, bytes_max: usize, guard: &Guard) {
+        let slots = self.segments.len() * RESIDENT_SEGMENT_SLOTS;
+        // Readers may mark pages as fast as the sweep clears them, so the second round ignores the marks.
+        for step in 0..2 * slots {
+            if self.bytes.load(Relaxed) <= bytes_max {
+                return;
+            }
+            if let Some(slot) = self.slot(self.hand.fetch_add(1, Relaxed)) {
+                self.remove_if(slot, guard, |entry| !entry.referenced.swap(false, Relaxed) || step >= slots);
+            }
+        }
+    }
+
+    fn remove_if(&self, slot: &Slot, guard: &Guard, condition: impl FnOnce(&Entry) -> bool) {
+        if entry(slot, guard).is_some_and(condition) {
+            self.retire(slot.swap(Shared::null(), AcqRel, guard), guard);
+        }
+    }
+
+    /// Frees an entry that was just swapped out of its slot, once no reader can hold it.
+    fn retire(&self, removed: Shared<'_, Entry>, guard: &Guard) {
+        // SAFETY: the guard was pinned before the swap, so the entry is still alive.
+        let Some(entry) = (unsafe { removed.as_ref() }) else {
+            return;
+        };
+        let length = entry.address.length();
+        self.bytes.fetch_sub(length, Relaxed);
+        // SAFETY: the swap made the entry unreachable, and gave it to this caller alone.
+        unsafe { guard.defer_destroy(removed) };
+        // The collector counts objects, not bytes.
+        if self.retired_bytes.fetch_add(length, Relaxed) >= RESIDENT_FLUSH_BYTES {
+            self.retired_bytes.store(0, Relaxed);
+            guard.flush();
+        }
+    }
+}
+
+impl Drop for ResidentSet {
+    fn drop(&mut self) {
+        for slot in self.segments.iter_mut().filter_map(OnceLock::take).flatten() {
+            // SAFETY: readers borrow the set through its root, so none is left.
+            drop(unsafe { slot.try_into_owned() });
+        }
+    }
+}
