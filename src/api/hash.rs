@@ -15,9 +15,10 @@ use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::{Connections, Net};
-use crate::pages::{RecordId, RecordScan, Scanned};
+use crate::pages::{RecordHead, RecordId, RecordScan, Scanned};
 use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, ResponseHeader};
 use crate::reactor::serve;
+use crate::state::compaction_hash::StoredBytes;
 use crate::state::depth::decode;
 use crate::state::hash::KvHasher;
 use bytes::Bytes;
@@ -90,6 +91,25 @@ pub(super) fn report_damage<T>(connections: &Connections<ApiCore>, read: &Result
     }
 }
 
+/// How a pass over the history treats values in the page file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Values {
+    /// All are read and decoded, which also verifies them.
+    Read,
+    /// A stored checksum stands in for its value.
+    Checksummed,
+}
+
+/// The stored encoding of a record in the page file, or its checksum if the value was not read.
+fn stored_bytes<'b>(head: &RecordHead<'_>, value: Option<&[u8]>, buffer: &'b mut Vec<u8>) -> StoredBytes<'b> {
+    if let (None, Some(checksum)) = (value, head.value_checksum) {
+        return StoredBytes::of_head(head, checksum, buffer);
+    }
+    buffer.clear();
+    KeyValueView::of_stored(&head.with_value(value.unwrap_or_default())).encode(buffer);
+    StoredBytes::Bytes(buffer)
+}
+
 /// The whole history of one view, read in slices.
 pub(super) struct History<'a> {
     pages: &'a PageReads,
@@ -124,7 +144,11 @@ impl<'a> History<'a> {
         self.records(
             view,
             RecordId { main: 0, sub: 0 },
-            |revision, tombstone, key, stored| hasher.feed(&index.pin(), revision, tombstone, key, stored),
+            Values::Read,
+            |revision, tombstone, key, stored| match stored {
+                StoredBytes::Bytes(stored) => hasher.feed(&index.pin(), revision, tombstone, key, stored),
+                StoredBytes::Checksum(_) => unreachable!("all values are read"),
+            },
         )
         .await?;
         Ok(hasher.finish())
@@ -135,20 +159,25 @@ impl<'a> History<'a> {
         &self,
         view: &View,
         from: RecordId,
-        mut visit: impl FnMut(Revision, bool, &[u8], &[u8]) -> bool,
+        values: Values,
+        mut visit: impl FnMut(Revision, bool, &[u8], StoredBytes<'_>) -> bool,
     ) -> Result<(), Ended> {
         let mut go_on = true;
         let mut scan = RecordScan::new(from);
         let mut buffer = Vec::new();
+        let needs_value = |head: &RecordHead<'_>| values == Values::Read || head.value_checksum.is_none();
         while go_on {
             let scanned = self
                 .pages
                 .retry(view, |cache| {
-                    scan.step(&view.pages, cache, API_SLICE_ROWS, |record| {
-                        buffer.clear();
-                        KeyValueView::of_stored(&record).encode(&mut buffer);
-                        let revision = Revision::new(record.id.main, record.id.sub);
-                        go_on = visit(revision, record.tombstone, record.key, &buffer);
+                    scan.step_with(&view.pages, cache, API_SLICE_ROWS, needs_value, |head, value| {
+                        let revision = Revision::new(head.id.main, head.id.sub);
+                        go_on = visit(
+                            revision,
+                            head.tombstone,
+                            head.key,
+                            stored_bytes(&head, value, &mut buffer),
+                        );
                         if go_on {
                             ControlFlow::Continue(())
                         } else {
@@ -170,7 +199,12 @@ impl<'a> History<'a> {
             for record in view.window.scan(next).take(API_SLICE_ROWS) {
                 seen += 1;
                 next = Revision::new(record.revision.main, record.revision.sub + 1);
-                go_on = visit(record.revision, record.tombstone, record.key(), record.stored());
+                go_on = visit(
+                    record.revision,
+                    record.tombstone,
+                    record.key(),
+                    StoredBytes::Bytes(record.stored()),
+                );
                 if !go_on {
                     break;
                 }

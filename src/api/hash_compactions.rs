@@ -7,7 +7,7 @@
 use super::core::store::Store;
 use super::core::{ApiCore, Ended};
 use super::error;
-use super::hash::{History, report_damage};
+use super::hash::{History, Values, report_damage};
 use crate::limits::PIN_AGE_MAX;
 use crate::log_core::messages::Request;
 use crate::mvcc::compactions::{Compaction, KvHash};
@@ -29,14 +29,19 @@ impl HashSource for Left<'_> {
         let view = self.0.index.pin().view().clone();
         let Revision { main, sub } = from;
         self.0
-            .records(&view, RecordId { main, sub }, |revision, tombstone, key, stored| {
-                visit(&StoredRecord {
-                    revision,
-                    tombstone,
-                    key,
-                    stored,
-                })
-            })
+            .records(
+                &view,
+                RecordId { main, sub },
+                Values::Checksummed,
+                |revision, tombstone, key, stored| {
+                    visit(&StoredRecord {
+                        revision,
+                        tombstone,
+                        key,
+                        stored,
+                    })
+                },
+            )
             .await
     }
 

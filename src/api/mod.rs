@@ -29,6 +29,7 @@ pub mod method;
 mod metrics;
 mod passwords;
 pub mod peers;
+pub mod preload;
 mod queue;
 mod read;
 pub mod records;

@@ -64,6 +64,9 @@ impl Services for Api {
 
     fn store_replaced(&self, core: &mut ApiCore) {
         hash_compactions::skip(core);
+        if core.number == 0 {
+            super::preload::spawn(core);
+        }
     }
 
     fn turn_end(&self, core: &mut ApiCore, net: &mut Net) {

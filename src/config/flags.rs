@@ -153,6 +153,7 @@ pub const FLAGS: &[Flag] = &[
     flag("io-driver", "auto", Text, Used),
     flag("wal-writer", "ring", Word, Used),
     flag("wal-pad-batches", "false", Boolean, Used),
+    flag("value-compression", "true", Boolean, Used),
     flag("config-file", "", Path, Used),
 ];
 

@@ -183,6 +183,8 @@ pub struct Config {
     pub wal_writer: WalWriter,
     /// `--wal-pad-batches`.
     pub wal_pad_batches: bool,
+    /// `--value-compression`.
+    pub value_compression: bool,
     /// What secures the connections of clients, where their URLs ask for it.
     pub client_tls: TlsSettings,
     /// The same for those of peers.
@@ -263,6 +265,7 @@ impl Config {
             memory_budget: memory_budget(texts.get("memory-budget"))?,
             io_driver: IoDriver::from_text(texts.get("io-driver"))?,
             wal_writer: WalWriter::from_text(texts.get("wal-writer"))?,
+            value_compression: boolean(&texts, "value-compression")?,
             wal_pad_batches: boolean(&texts, "wal-pad-batches")?,
             force_new_cluster: boolean(&texts, "force-new-cluster")?,
             corrupt_check_time: duration(&texts, "corrupt-check-time")?,

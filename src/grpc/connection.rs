@@ -158,6 +158,11 @@ impl Connection {
         self.http.flows(call)
     }
 
+    /// Whether the call has queued data that flow control lets leave with the next flush.
+    pub fn is_flushing(&self, call: CallId) -> bool {
+        self.http.is_flushing(call)
+    }
+
     /// Bytes held for the peer.
     pub fn buffered_bytes(&self) -> usize {
         self.http.buffered_bytes() + self.assembling

@@ -253,6 +253,8 @@ const _: () = assert!(LEASE_EXPIRIES_PER_SECOND < LEASE_REVOKE_RATE_PER_SECOND);
 
 /// Bytes of records in one block of the event window; a larger record has a block of its own.
 pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
+/// Dropped blocks are kept for reuse up to this fraction of the window's share.
+pub const WINDOW_SPARE_PART: usize = 16;
 /// Records that a block's table of heads holds at least.
 pub const WINDOW_BLOCK_RECORDS_MIN: usize = 512;
 /// Record length assumed before any was seen, when a block's table of heads is sized.
@@ -502,6 +504,8 @@ pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
 /// Most memory of all page caches of serve cores together, unless the quota is more.
 pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;
+/// They get at least this much, or half of the share for pages if that is less.
+pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
 /// What a gRPC message may be longer than `--max-request-bytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// Time connections have to end in an orderly way.

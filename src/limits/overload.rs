@@ -25,6 +25,17 @@ pub const WAIT_LONG: Duration = Duration::from_secs(1);
 pub const WAIT_INTERVAL: Duration = Duration::from_secs(2);
 pub const WRITES_LEAST: usize = 64;
 
+/// A write of at least this size is large. Small writes pass large ones that are queued.
+pub const LARGE_WRITE_BYTES: usize = 2 << 10;
+/// Large writes of one serve core in flight at the log core: two WAL batches, so that the disk is never idle.
+pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 2 * super::WAL_BATCH_BYTES_MAX;
+/// The longest that overloaded watches delay a write, and a small one at first.
+pub const WATCH_BACKPRESSURE_MAX: Duration = Duration::from_millis(400);
+pub const WATCH_BACKPRESSURE_SMALL: Duration = Duration::from_millis(25);
+/// How often a core with delayed writes checks whether the backpressure has ended.
+pub const WATCH_BACKPRESSURE_POLL: Duration = Duration::from_millis(1);
+
+const _: () = assert!(WATCH_BACKPRESSURE_MAX.as_millis() < WAIT_LONG.as_millis() / 2);
 const _: () = assert!(WRITES_MOST < super::PROPOSALS_PENDING_MAX);
 
 // Long reads: `reactor::serve::aside`.

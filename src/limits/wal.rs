@@ -19,6 +19,11 @@ pub const WAL_ZERO_BYTES_PER_SECOND: u64 = 16 << 20;
 pub const WAL_ZERO_BYTES_PER_BYTE: u64 = 4;
 /// A batch of this length is large: zeros ahead of it take the disk more time than they save.
 pub const WAL_LARGE_BATCH_BYTES: u64 = 192 << 10;
+/// So is a batch whose entries have this average size: zeros would double the bytes written for such entries.
+pub const WAL_LARGE_ENTRY_BYTES: u64 = 2 << 10;
+/// A segment is not zeroed at all if large batches filled half of the previous one within this time. A slower WAL
+/// leaves the disk idle, and keeps the lower sync latency of zeroed blocks.
+pub const WAL_FAST_SEGMENT_TIME: std::time::Duration = std::time::Duration::from_secs(30);
 /// How long after a lack of space preparing the next segment is tried again.
 pub const WAL_SPACE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 /// From the beginning of one segment's removal to the next one's, unless the log has begun a segment since.

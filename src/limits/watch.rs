@@ -39,10 +39,22 @@ pub const WATCH_MISSING_PAGES: usize = 32;
 /// Bytes of those pages that are read ahead, and at most this fraction of the page cache.
 pub const WATCH_MISSING_BYTES: usize = 1 << 20;
 pub const WATCH_MISSING_CACHE_PART: usize = 4;
+/// With a smaller page cache only one batch or transfer loads pages at a time: several could evict each other's.
+pub const WATCH_CONCURRENT_LOADS_CACHE_BYTES: usize = 32 << 20;
+/// A group whose lag has grown by more than this many revisions, for `WATCH_BACKLOG_TIME`, triggers backpressure.
+pub const WATCH_BACKLOG_SYNCED: i64 = 16;
+pub const WATCH_BACKLOG_UNSYNCED: i64 = 256;
+pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
+/// Unsynced groups whose lag is sampled: the oldest ones, which a compaction would reach first.
+pub const WATCH_BACKLOG_GROUPS: usize = 64;
+/// Bytes of a stored value that count as one unit of `WATCH_ADVANCE_WORK`, since it may have to be decompressed.
+pub const WATCH_STORED_BYTES_PER_WORK: usize = 1024;
 /// Progress requests of one stream that wait for an answer; more are dropped, as etcd's full channel does.
 pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
 /// Shortest interval of progress notifications; a shorter one is raised to it, as in etcd.
 pub const WATCH_PROGRESS_INTERVAL_MIN: std::time::Duration = std::time::Duration::from_millis(100);
+/// A message up to this size is copied straight into a frame. A longer one is queued by reference.
+pub const WATCH_COPIED_BYTES_MAX: usize = super::HTTP_FRAME_BYTES;
 /// Events of at least this many bytes in one message are shared between messages instead of copied.
 pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 /// A message that shares the bytes of its batch keeps at most this many times its own length alive.

@@ -4,6 +4,7 @@
 //! barrier, meta, barrier; the new root is published; only then the window is trimmed, a snapshot record is written and
 //! the log is released. A checkpoint that finds no room is given up and tried again; nothing is lost by that.
 
+use super::compression::Compression;
 use super::conf_state;
 use super::cut::Deletions;
 use super::fatal::Fatal;
@@ -16,13 +17,13 @@ use crate::consensus::node::Node;
 use crate::consensus::position::Position;
 use crate::consensus::replica::Replica;
 use crate::io::disk::{Completion, Disk};
-use crate::limits::pages::{INDEX_OVER_TOMBSTONE_BYTES, RESERVE_TOMBSTONES_BYTES_MAX};
+use crate::limits::pages::{INDEX_OVER_TOMBSTONE_BYTES, MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX};
 use crate::limits::{
     CHECKPOINT_FRUITLESS_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_QUOTA_PAUSE,
     CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX,
     PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
 };
-use crate::pages::{Aborted, Commit, PageStore, Progress, Root, StoreFailure};
+use crate::pages::{Aborted, Commit, Migration, PageStore, Progress, Root, StoreFailure};
 use crate::state::{Changes, State};
 use crate::wal::Ticket;
 use bytes::Bytes;
@@ -99,6 +100,7 @@ pub struct Checkpoints {
     pending: Option<Pending>,
     running: Option<Position>,
     deletions: Deletions,
+    compression: Compression,
     /// A cut whose checkpoint was given up: it is part of the next one.
     given_up: Option<Changes>,
     last_at: Duration,
@@ -139,6 +141,7 @@ impl Checkpoints {
             pending: None,
             running: None,
             deletions: Deletions::default(),
+            compression: Compression::default(),
             given_up: None,
             last_at: Duration::ZERO,
             committing_since: None,
@@ -157,6 +160,16 @@ impl Checkpoints {
     /// The page store.
     pub fn store(&self) -> &PageStore {
         &self.store
+    }
+
+    /// Compression jobs and the migration to format 2.
+    pub fn compression(&mut self) -> &mut Compression {
+        &mut self.compression
+    }
+
+    /// Has later checkpoints compress the format-1 values that startup found.
+    pub fn begin_migration(&mut self, migration: Migration) {
+        self.compression.begin_migration(migration, &self.store);
     }
 
     /// The log core's shares of the memory budget.
@@ -210,10 +223,11 @@ impl Checkpoints {
         self.may_overrun = self.failures > 0 && (self.is_replaying || self.is_out_of_space && is_bounded());
     }
 
-    /// Drops stored records from the window while unstored ones exceed their share, as after a mass deletion.
+    /// Drops stored records as new ones arrive, a few blocks at a time, so that the window can reuse their memory.
     pub fn trim_window(&self, state: &mut State) {
-        let bytes_max = self.memory.window + self.memory.unstored_max as usize;
-        state.window_mut().trim(self.store.root().fields().revision, bytes_max);
+        state
+            .window_mut()
+            .trim(self.store.root().fields().revision, self.memory.window);
     }
 
     /// Notes that entries wait for that.
@@ -268,6 +282,7 @@ impl Checkpoints {
         }
         match pressure {
             _ if !self.asked.is_empty() => return true,
+            _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
             Pressure::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => return true,
             Pressure::Quota
                 if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
@@ -281,6 +296,11 @@ impl Checkpoints {
             && (self.dirty_bytes >= due_bytes
                 || self.deletions.queued() >= CHECKPOINT_REMOVED_MAX
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
+    }
+
+    /// Whether the next checkpoint continues the migration. It needs space, and must not be why checkpoints fail.
+    fn migrates(&self, pressure: Pressure) -> bool {
+        self.compression.is_migrating() && pressure != Pressure::Disk && self.failures == 0 && !self.is_replaying
     }
 
     /// Whether there will soon be more room by the quota, without anybody's doing.
@@ -342,6 +362,7 @@ impl Checkpoints {
             changes.removed = earlier.removed;
             changes.removed.sort_unstable();
         }
+        (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
         let index = state.keys();
         self.pending = Some(Pending {
             changes,
@@ -371,7 +392,10 @@ impl Checkpoints {
     ) -> Result<Event, StoreFailure> {
         log_warnings(&mut self.store);
         if self.store.is_idle() {
-            match self.pending.take_if(|pending| pending.ticket <= durable) {
+            match self
+                .pending
+                .take_if(|pending| pending.ticket <= durable && self.compression.is_ready())
+            {
                 Some(pending) => self.begin(pending, now, pressure),
                 None => return Ok(Event::None),
             }
@@ -397,6 +421,8 @@ impl Checkpoints {
             .deletions
             .cut(&changes, pending.membership, stored_main, omit_tombstones);
         cut.urgent = pressure == Pressure::Disk;
+        let migrates = self.migrates(pressure);
+        self.compression.begin(&mut cut, migrates);
         cut.shortens = std::mem::take(&mut self.shortens);
         cut.now_ms = now.as_millis() as u64;
         self.running = Some(Position {
@@ -427,6 +453,7 @@ impl Checkpoints {
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
         self.cut_bytes = 0;
         self.given_up = None;
+        self.compression.committed();
         self.deletions.committed(commit.remaining_deletes);
         self.last_at = now;
         (self.failures, self.last_failure, self.is_out_of_space) = (0, None, false);
@@ -505,6 +532,9 @@ impl Checkpoints {
         self.running = None;
         self.asked.append(&mut self.answering);
         self.deletions.aborted();
+        if matches!(reason, Aborted::Corrupt(_)) {
+            self.compression.skip_migrating();
+        }
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));
         self.failures += 1;
         self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));

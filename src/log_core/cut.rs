@@ -95,7 +95,7 @@ fn record_id(revision: Revision) -> RecordId {
 }
 
 /// The records that the store lacks, of an immutable view.
-fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> {
+pub(super) fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> {
     let records = window.map_from(Revision::new(stored_main + 1, 0), |record, block| {
         let fields = record.fields();
         NewRecord {

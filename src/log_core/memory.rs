@@ -104,6 +104,8 @@ pub struct MemoryUse {
     pub index: usize,
     /// Both page caches.
     pub cache: CacheUse,
+    /// The resident set of pages, which all cores read.
+    pub resident: CacheUse,
     /// What each may take.
     pub limits: Memory,
 }
@@ -111,6 +113,6 @@ pub struct MemoryUse {
 impl MemoryUse {
     /// Everything together. A leader counts its proposals twice, since they are entries too.
     pub fn total(&self) -> usize {
-        self.window + self.entries + self.proposals + self.index + self.cache.bytes
+        self.window + self.entries + self.proposals + self.index + self.cache.bytes + self.resident.bytes
     }
 }

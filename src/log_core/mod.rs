@@ -10,6 +10,7 @@ pub mod boot;
 mod checkpoint;
 mod clock;
 mod compaction;
+mod compression;
 mod conf_state;
 mod connected;
 pub mod core;

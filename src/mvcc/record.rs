@@ -86,6 +86,18 @@ impl<'a> KeyValueView<'a> {
         put_integer(out, 0x30, self.lease);
     }
 
+    /// Appends the part of the encoding that precedes the bytes of a non-empty value of this length.
+    pub fn encode_before_value(&self, value_length: usize, out: &mut impl BufMut) {
+        KeyValueView {
+            value: &[],
+            lease: 0,
+            ..*self
+        }
+        .encode(out);
+        out.put_u8(0x2a);
+        put_varint(out, value_length as u64);
+    }
+
     /// Reads an encoding made by `encode`, by Go or by prost. `None` when the bytes are not a `KeyValue`.
     pub fn decode(mut bytes: &'a [u8]) -> Option<KeyValueView<'a>> {
         let mut view = KeyValueView::default();

@@ -196,6 +196,15 @@ impl Net {
         }
     }
 
+    /// Whether a call has queued data that waits only for the flush at the end of this turn, not for its peer.
+    pub fn is_flushing(&self, call: Call) -> bool {
+        let (Id::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
+            return false;
+        };
+        let connection = &self.connections[slot];
+        connection.writing.is_none() && matches!(&connection.protocol, Protocol::Grpc(grpc) if grpc.is_flushing(id))
+    }
+
     /// Bytes that were sent on a call and wait for its peer.
     pub fn queued(&self, call: Call) -> usize {
         match call.id {

@@ -7,10 +7,10 @@
 
 use super::cache::Block;
 use super::failure::StoreFailure;
+use super::migration::Migration;
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, ExtentRef, PageAddress, TreeId};
 use super::record::{Parsed, RecordHead, not_a_record, parse};
-use super::migration::Migration;
 use super::root::Root;
 use super::store::{PageStore, read_outcome};
 use crate::io::buffer::AlignedBuffer;
@@ -126,7 +126,11 @@ impl BootScan {
         };
         let (addresses, pages) = reading.finish()?;
         self.read_on(store, disk)?;
-        Ok(Some(LeafBatch { addresses, pages, migration: Cell::default() }))
+        Ok(Some(LeafBatch {
+            addresses,
+            pages,
+            migration: Cell::default(),
+        }))
     }
 
     /// Ends the scan, at any point. Returns the format-1 values in the batches that were recycled.

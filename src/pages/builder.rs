@@ -280,8 +280,13 @@ impl Builder {
         assert!(bytes <= CAPACITY, "a node of {bytes} bytes");
         let (tree, generation) = (self.tree as u8, out.generation);
         let entries = pending.iter().take(count).map(|(_, bytes)| bytes);
-        let (page, checksum) =
-            out.node(Kind::Node { tree, level: level as u8 }, |page, bytes| node::build(bytes, (tree, level as u8), (page, generation), entries))?;
+        let (page, checksum) = out.node(
+            Kind::Node {
+                tree,
+                level: level as u8,
+            },
+            |page, bytes| node::build(bytes, (tree, level as u8), (page, generation), entries),
+        )?;
         let node = NodeRef {
             page,
             highest: items.iter().map(|item| item.highest).fold(page, u32::max),

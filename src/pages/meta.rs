@@ -98,7 +98,9 @@ impl Meta {
         }
         let format = take_u32(bytes).ok_or_else(short)?;
         if !(FORMAT_PLAIN..=FORMAT_COMPRESSED).contains(&format) {
-            return Err(format!("it has format {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_COMPRESSED}"));
+            return Err(format!(
+                "it has format {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_COMPRESSED}"
+            ));
         }
         let page_bytes = take_u32(bytes).ok_or_else(short)?;
         if page_bytes as usize != PAGE_BYTES {

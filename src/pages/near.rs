@@ -29,7 +29,12 @@ impl Near {
             Some(outside) => Some(self.extent(root, cache, outside.extent.address())?),
         };
         let (_, address) = self.leaf.as_ref().expect("the record was found in it");
-        Ok(Some(Record::new((leaf, index), address, extent, &root.inner.dictionaries)?))
+        Ok(Some(Record::new(
+            (leaf, index),
+            address,
+            extent,
+            &root.inner.dictionaries,
+        )?))
     }
 
     /// Shows the record's head: its value is not read.

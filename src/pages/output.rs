@@ -3,14 +3,14 @@
 //! Nodes and extents go to two streams of consecutive pages, so that leaves lie together, in key order, and are written
 //! with few operations.
 
+use super::compression::ValueWriter;
 use super::free::{FreeSpace, Freed, Journal, LimitReached};
 use super::page::{ExtentRef, Kind, PageAddress, pages_for};
 use super::resident::ResidentSet;
-use super::compression::ValueWriter;
-use std::sync::Arc;
 use crate::io::buffer::AlignedBuffer;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, WRITE_BYTES};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Consecutive pages being filled.
 struct Chunk {
@@ -48,7 +48,13 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub fn new(generation: u64, space: FreeSpace, journal: Journal, values: ValueWriter, resident: Arc<ResidentSet>) -> Output {
+    pub fn new(
+        generation: u64,
+        space: FreeSpace,
+        journal: Journal,
+        values: ValueWriter,
+        resident: Arc<ResidentSet>,
+    ) -> Output {
         Output {
             generation,
             space,

@@ -122,7 +122,9 @@ impl Preload {
                     self.next = Some(key.to_vec());
                     return pages;
                 }
-                let rest = leaves.map(|(_, (_, leaf))| leaf).filter(|leaf| !resident.contains(leaf));
+                let rest = leaves
+                    .map(|(_, (_, leaf))| leaf)
+                    .filter(|leaf| !resident.contains(leaf));
                 let missing = std::iter::once(address).chain(rest);
                 return missing.take(PRELOAD_STEP_BYTES / PAGE_BYTES).collect();
             };

@@ -204,6 +204,21 @@ pub struct RecordHead<'a> {
     pub value_checksum: Option<u32>,
 }
 
+impl<'a> RecordHead<'a> {
+    /// The whole record.
+    pub fn with_value(self, value: &'a [u8]) -> RecordView<'a> {
+        RecordView {
+            id: self.id,
+            tombstone: self.tombstone,
+            key: self.key,
+            create_revision: self.create_revision,
+            version: self.version,
+            lease: self.lease,
+            value,
+        }
+    }
+}
+
 /// A leaf entry read as a record; parts in an extent are lengths only.
 #[derive(Clone, Copy)]
 pub(super) struct Parsed<'a> {
@@ -282,16 +297,8 @@ impl<'a> Parsed<'a> {
     /// The record with its value as stored, given its bytes of the extent (empty when it has none).
     pub fn stored_view(&self, outside: &'a [u8]) -> RecordView<'a> {
         let (key, value) = outside.split_at(self.key_outside);
-        let head = self.head;
-        RecordView {
-            id: head.id,
-            tombstone: head.tombstone,
-            key: if self.key_outside == 0 { head.key } else { key },
-            create_revision: head.create_revision,
-            version: head.version,
-            lease: head.lease,
-            value: if outside.is_empty() { self.inline } else { value },
-        }
+        let key = if self.key_outside == 0 { self.head.key } else { key };
+        RecordHead { key, ..self.head }.with_value(if outside.is_empty() { self.inline } else { value })
     }
 
     /// The record with its original value. A compressed value is decoded into `buffer`; errors name `leaf`.
@@ -316,7 +323,10 @@ impl<'a> Parsed<'a> {
         if !decompress(stored.value, dictionary, buffer) {
             return Err(corrupt(format!("is not an LZ4 block of {} bytes", buffer.len())));
         }
-        Ok(RecordView { value: buffer, ..stored })
+        Ok(RecordView {
+            value: buffer,
+            ..stored
+        })
     }
 
     /// The record without its value, given its bytes of the extent.

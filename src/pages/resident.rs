@@ -162,7 +162,9 @@ impl ResidentSet {
                 return;
             }
             if let Some(slot) = self.slot(self.hand.fetch_add(1, Relaxed)) {
-                self.remove_if(slot, guard, |entry| !entry.referenced.swap(false, Relaxed) || step >= slots);
+                self.remove_if(slot, guard, |entry| {
+                    !entry.referenced.swap(false, Relaxed) || step >= slots
+                });
             }
         }
     }

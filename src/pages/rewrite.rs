@@ -258,7 +258,9 @@ impl Rewriter {
             }
             let (key, child, upper) = frame.child(index);
             let address = child.address(self.tree as u8, frame.level - 1);
-            let wanted = self.changes.touch_range(key, upper) || self.migration.overlaps(key, upper) || out.wants_move(child.highest);
+            let wanted = self.changes.touch_range(key, upper)
+                || self.migration.overlaps(key, upper)
+                || out.wants_move(child.highest);
             if wanted && !is_loaded(&address, cache, out) {
                 missing.push(address);
             }
@@ -297,7 +299,9 @@ impl Rewriter {
             let shared = self.tree == TreeId::Records && bytes <= EXTENT_PACK_BYTES;
             plan.fate = if plan.live == 0 {
                 Fate::Drop
-            } else if plan.migrates || shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages {
+            } else if plan.migrates
+                || shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages
+            {
                 Fate::Repack
             } else if out.wants_move(plan.extent.last()) {
                 Fate::Move
@@ -419,6 +423,8 @@ fn keep(
         return builder.push_new(entry.key, entry.head, Some(stored), out);
     };
     let mut head = Vec::new();
-    let payload = out.values.compress(&NewRecord::from(parsed.stored_view(stored)), &mut head);
+    let payload = out
+        .values
+        .compress(&NewRecord::from(parsed.stored_view(stored)), &mut head);
     builder.push_new(entry.key, &head, payload.as_deref(), out)
 }

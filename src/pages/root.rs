@@ -8,13 +8,13 @@
 pub(super) mod warm;
 
 use super::cache::{Block, PageCache};
-use super::node::Node;
 use super::compression::Dictionaries;
+use super::node::Node;
 use super::page::{NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
 use super::record::{Record, RecordId};
 use super::resident::ResidentSet;
-use crossbeam_epoch::{self as epoch, Guard};
 use bytes::Bytes;
+use crossbeam_epoch::{self as epoch, Guard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use warm::Leaves;
@@ -192,7 +192,12 @@ impl Root {
         let Some((leaf, index, extent)) = self.search(cache, address, &id.encode())? else {
             return Ok(None);
         };
-        Ok(Some(Record::new((leaf, index), address, extent, &self.inner.dictionaries)?))
+        Ok(Some(Record::new(
+            (leaf, index),
+            address,
+            extent,
+            &self.inner.dictionaries,
+        )?))
     }
 
     /// The leaf of a record, and neighbours that the cache lacks and one read of `count` pages brings, in the order of
@@ -363,4 +368,3 @@ impl std::fmt::Debug for Root {
         )
     }
 }
-

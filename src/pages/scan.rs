@@ -47,17 +47,7 @@ impl RecordScan {
         budget: usize,
         mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()>,
     ) -> Result<Scanned, ReadFailure> {
-        let visit = |head: RecordHead<'_>, value: Option<&[u8]>| {
-            visit(RecordView {
-                id: head.id,
-                tombstone: head.tombstone,
-                key: head.key,
-                create_revision: head.create_revision,
-                version: head.version,
-                lease: head.lease,
-                value: value.unwrap_or_default(),
-            })
-        };
+        let visit = |head: RecordHead<'_>, value: Option<&[u8]>| visit(head.with_value(value.unwrap_or_default()));
         self.step_with(root, cache, budget, |_| true, visit)
     }
 
@@ -87,15 +77,25 @@ impl RecordScan {
             let outside = outside.filter(|_| needs_value || parsed.key_outside > 0);
             let extent = outside.map(|outside| root.load(cache, &outside.extent.address()));
             let extent = extent.transpose()?.zip(outside);
-            let bytes = extent.as_ref().map_or(&[][..], |(extent, outside)| extent.outside(outside));
-            let head = if parsed.key_outside > 0 { parsed.head_with(bytes) } else { parsed.head };
+            let bytes = extent
+                .as_ref()
+                .map_or(&[][..], |(extent, outside)| extent.outside(outside));
+            let head = if parsed.key_outside > 0 {
+                parsed.head_with(bytes)
+            } else {
+                parsed.head
+            };
             if !needs_value {
                 return Ok(visit(head, None));
             }
             let record = parsed.decode(bytes, &root.inner.dictionaries, leaf, &mut buffer)?;
             let flow = visit(head, Some(record.value));
             value_bytes += record.value.len();
-            Ok(if value_bytes < SCAN_STEP_BYTES { flow } else { ControlFlow::Break(()) })
+            Ok(if value_bytes < SCAN_STEP_BYTES {
+                flow
+            } else {
+                ControlFlow::Break(())
+            })
         })
     }
 
@@ -104,7 +104,12 @@ impl RecordScan {
         root: &Root,
         cache: &mut PageCache,
         budget: usize,
-        mut visit: impl FnMut(&Parsed<'_>, Option<Outside>, &PageAddress, &mut PageCache) -> Result<ControlFlow<()>, ReadFailure>,
+        mut visit: impl FnMut(
+            &Parsed<'_>,
+            Option<Outside>,
+            &PageAddress,
+            &mut PageCache,
+        ) -> Result<ControlFlow<()>, ReadFailure>,
     ) -> Result<Scanned, ReadFailure> {
         let mut left = budget;
         while left > 0 {

@@ -12,11 +12,11 @@ pub(super) mod space;
 use super::cache::{CacheUse, PageCache};
 use super::changes::Records;
 use super::compression::{CompressionJob, Encoder};
-use super::resident::ResidentSet;
 use super::failure::StoreFailure;
 use super::free::FreeSpace;
 use super::meta::{self, Chosen, FORMAT_PLAIN, Meta};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, PageAddress, TREE_COUNT, checksum};
+use super::resident::ResidentSet;
 use super::root::{Root, RootInner, StateFields, TreeRef};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
@@ -28,8 +28,8 @@ use checkpoint::Checkpoint;
 use space::SpaceReturn;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 /// How a store behaves.
 #[derive(Clone, Debug)]
@@ -206,7 +206,14 @@ impl PageStore {
         write_meta(disk, file, slot, page).map_err(fail)?;
         let encoder = options.compression.then(|| Box::new(Encoder::new(&dictionaries)));
         let resident = Arc::new(ResidentSet::new(options.resident_bytes));
-        let root = Root::new(meta.generation, meta.trees, meta.fields, space.used_bytes(), dictionaries, resident);
+        let root = Root::new(
+            meta.generation,
+            meta.trees,
+            meta.fields,
+            space.used_bytes(),
+            dictionaries,
+            resident,
+        );
         assert!(!options.tokens.is_empty(), "the store needs a token");
         let operations = OPERATIONS.min((options.tokens.end - options.tokens.start) as usize);
         let mut store = PageStore {

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, MEMORY_BUDGET_MIN, PAGE_CACHE_BYTES_MAX,
-    PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
+    PAGE_CACHE_BYTES_MIN, PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, Memory};
 use crate::reactor::cgroup;
@@ -18,6 +18,8 @@ pub struct Budget {
     pub log_core: Memory,
     /// The page caches of all serve cores.
     pub page_caches: usize,
+    /// The resident set of pages, which all cores share.
+    pub resident_pages: usize,
     /// What waits for peers to read it, on all serve cores.
     pub answers: usize,
     /// What peers have sent of messages that are not whole, on all serve cores.
@@ -63,10 +65,14 @@ impl Budget {
         // of its own, so without the quota many cores would hold the store many times.
         let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
         let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
+        // The resident set serves most reads. The cores' own caches matter once the store outgrows it.
+        let page_caches = (for_pages / 4).max((for_pages / 2).min(PAGE_CACHE_BYTES_MIN));
+        let page_caches = page_caches.min(store.max(PAGE_CACHE_BYTES_MAX));
         Budget {
             total,
             log_core,
-            page_caches: for_pages.min(store.max(PAGE_CACHE_BYTES_MAX)),
+            page_caches,
+            resident_pages: for_pages - page_caches,
             answers: share(2).max(message),
             requests: share(1).max(message),
             reads: share(4).max(message.saturating_mul(2)),
@@ -109,6 +115,7 @@ mod tests {
             2 * log_core.cache,
             log_core.index_max,
             budget.page_caches,
+            budget.resident_pages,
             budget.answers,
             budget.requests,
             budget.reads,
@@ -127,12 +134,15 @@ mod tests {
     }
 
     #[test]
-    fn page_caches_take_what_is_left_up_to_the_quota() {
-        let mebibytes = |total, quota| Budget::shares(total, REQUEST, quota).page_caches >> 20;
-        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), 20);
-        assert_eq!(mebibytes(12 << 30, Some(2 << 30)), 2048);
-        assert_eq!(mebibytes(12 << 30, Some(8 << 30)), 6144 - 192 - 96 - 512);
-        assert_eq!(mebibytes(12 << 30, None), 1024);
+    fn the_resident_set_gets_most_of_a_large_share_for_pages() {
+        let mebibytes = |total, quota| {
+            let budget = Budget::shares(total, REQUEST, quota);
+            (budget.page_caches >> 20, budget.resident_pages >> 20)
+        };
+        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), (10, 10));
+        // 6144 MiB, less watch keys (192), the window (96) and unstored changes (512).
+        assert_eq!(mebibytes(12 << 30, Some(2 << 30)), (1336, 4008));
+        assert_eq!(mebibytes(12 << 30, None), (1024, 4320));
     }
 
     #[test]

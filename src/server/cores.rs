@@ -210,6 +210,7 @@ impl Cores {
             ports: Ports {
                 cores: Vec::new(),
                 peers,
+                compression: None,
             },
             stops: Vec::new(),
             acceptor_bell,
@@ -271,6 +272,7 @@ impl Seat {
         let peers = self.peers.map(|(local, seat)| {
             let peers = Peers::start(local, counters, seat, &self.page_file);
             connections.with(|core, _| api::hash_compactions::begin(core));
+            connections.with(|core, _| api::preload::spawn(core));
             serve::spawn(api::peers::versions::watch(connections.clone()));
             compare(&connections, peers.transport().clone(), self.comparisons, self.compared);
             peers
@@ -399,6 +401,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: Local, cor
             count: (WRITES_MOST / cores).max(WRITES_OF_CORE),
             bytes: budget.log_core.pending_max / 2 / cores,
         },
+        watch_backpressure: Default::default(),
         // Reads may hold twice as much for a time.
         read_memory: ReadMemory::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),

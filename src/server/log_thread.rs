@@ -3,6 +3,7 @@
 //! When a snapshot of another member has taken the place of the state, another log core begins with it and goes on for
 //! the one before. Serve cores and peers see a pause.
 
+use super::compression::CompressionThread;
 use super::{End, ServerError};
 use crate::api::core::store::Store;
 use crate::consensus::replica::Identity;
@@ -65,6 +66,8 @@ pub struct Ports {
     pub cores: Vec<Port>,
     /// Of the transport.
     pub peers: PeerPort,
+    /// `None` while checkpoints compress their own values.
+    pub compression: Option<CompressionThread>,
 }
 
 /// What the thread is told.
@@ -160,6 +163,8 @@ impl LogThread {
         }));
         let Ok(mut ports) = ports.recv() else { return Ok(()) };
         loop {
+            // A new thread for each log core, so that no result reaches the wrong one.
+            ports.compression = self.start_compression(&mut core);
             match serve(
                 &mut core,
                 &mut reactor,
@@ -183,6 +188,16 @@ impl LogThread {
             core.inherit(left);
             std::mem::replace(&mut store, next.clone()).replace(next);
         }
+    }
+
+    fn start_compression(&self, core: &mut LogCore) -> Option<CompressionThread> {
+        if !core.pages().compresses() {
+            return None;
+        }
+        let thread = CompressionThread::start(self.boot_cpus.clone(), self.bell.clone());
+        let warn =
+            |error: &_| tracing::warn!("failed to spawn the compression thread; compressing on the log core: {error}");
+        thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
     }
 
     /// Starts a log core on a disk of its own.
@@ -244,6 +259,7 @@ fn serve(
                 return Ok(());
             }
         }
+        busy |= exchange_compression(core, &mut ports.compression);
         if !busy {
             if bursts.is_over(now, core.log_bytes()) {
                 core.store_soon();
@@ -264,11 +280,24 @@ fn serve(
             let has_work = || {
                 ending.is_begun() && !was_ending
                     || !ports.peers.events.is_empty()
+                    || ports.compression.as_mut().is_some_and(CompressionThread::has_result)
                     || ports.cores.iter_mut().any(|port| !port.requests.is_empty())
             };
             reactor.wait(Some(until.max(Duration::from_micros(100))), has_work);
         }
     }
+}
+
+/// Passes a job to the compression thread, or its result back. Returns whether there was a result.
+fn exchange_compression(core: &mut LogCore, thread: &mut Option<CompressionThread>) -> bool {
+    let Some(thread) = thread else { return false };
+    if let Some(job) = core.compression().take_job() {
+        thread.submit(job);
+    }
+    thread
+        .take_result()
+        .map(|result| core.compression().finish_job(result))
+        .is_some()
 }
 
 /// Takes what peers sent. True when some was left.

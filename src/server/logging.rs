@@ -87,6 +87,7 @@ pub fn tell_resources(roles: &Roles, budget: &Budget) {
         "not-stored-yet" = 2 * log_core.unstored_max,
         index = log_core.index_max,
         "page-caches" = budget.page_caches,
+        "resident-pages" = budget.resident_pages,
         "watch-keys" = budget.watch_keys,
         "log-core-page-caches" = 2 * log_core.cache,
         proposals = log_core.pending_max,

@@ -184,7 +184,7 @@ impl Restore {
             TreeId::Meta => self.meta(key, value),
             TreeId::Users => self.accounts.restore_user(key, value),
             TreeId::Roles => self.accounts.restore_role(key, value),
-            TreeId::Records => Err("a record among pairs"),
+            TreeId::Records | TreeId::Dictionaries => Err("a record among pairs"),
         };
         result.map_err(|reason| RestoreError::Pair {
             tree,

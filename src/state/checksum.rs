@@ -31,12 +31,17 @@ const fn product(left: u32, mut right: u32) -> u32 {
 
 /// The CRC-32C and the length of a byte sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Checksum {
+pub struct Checksum {
     crc: u32,
     bytes: u64,
 }
 
 impl Checksum {
+    /// For a sequence of `bytes` bytes with this CRC-32C.
+    pub fn new(crc: u32, bytes: u64) -> Checksum {
+        Checksum { crc, bytes }
+    }
+
     /// The CRC-32C.
     pub fn crc(self) -> u32 {
         self.crc

@@ -10,7 +10,9 @@ use super::checksum::Checksum;
 use super::hash::KEY_BUCKET;
 use crate::limits::{COMPACTION_SPAN_BYTES, COMPACTION_SPANS_MAX, COMPACTION_SPANS_SLICE};
 use crate::mvcc::compactions::KvHash;
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::pages::RecordHead;
 use std::ops::Range;
 
 /// A record in its stored encoding.
@@ -21,7 +23,42 @@ pub struct StoredRecord<'a> {
     pub tombstone: bool,
     pub key: &'a [u8],
     /// The encoded `mvccpb.KeyValue`.
-    pub stored: &'a [u8],
+    pub stored: StoredBytes<'a>,
+}
+
+/// A record's stored encoding, or enough of it to hash it.
+#[derive(Clone, Copy, Debug)]
+pub enum StoredBytes<'a> {
+    /// The encoding itself.
+    Bytes(&'a [u8]),
+    /// Its checksum, for a record whose value was not read.
+    Checksum(Checksum),
+}
+
+impl StoredBytes<'_> {
+    /// For a stored put whose value has the CRC-32C `value_checksum`. `buffer` is scratch space.
+    pub fn of_head(head: &RecordHead<'_>, value_checksum: u32, buffer: &mut Vec<u8>) -> StoredBytes<'static> {
+        let (mut checksum, lease) = (Checksum::default(), head.lease);
+        buffer.clear();
+        KeyValueView::of_head(head).encode_before_value(head.value_length, buffer);
+        checksum.push(buffer);
+        checksum.append(Checksum::new(value_checksum, head.value_length as u64));
+        buffer.clear();
+        KeyValueView {
+            lease,
+            ..KeyValueView::default()
+        }
+        .encode(buffer);
+        checksum.push(buffer);
+        StoredBytes::Checksum(checksum)
+    }
+
+    fn length(&self) -> u64 {
+        match self {
+            StoredBytes::Bytes(bytes) => bytes.len() as u64,
+            StoredBytes::Checksum(checksum) => checksum.bytes(),
+        }
+    }
 }
 
 /// The store to hash. It must still hold every record that the last hashed compaction kept.
@@ -205,7 +242,7 @@ impl Spans {
                     next = Some(record.revision);
                     return false;
                 }
-                read_bytes += record.stored.len() as u64;
+                read_bytes += record.stored.length();
                 if is_kept(record) {
                     add(&mut kept, record);
                 }
@@ -226,5 +263,8 @@ fn first_of(main: i64) -> Revision {
 fn add(checksum: &mut Checksum, record: &StoredRecord<'_>) {
     let (revision, length) = record.revision.to_bytes(record.tombstone);
     checksum.push(&revision[..length]);
-    checksum.push(record.stored);
+    match record.stored {
+        StoredBytes::Bytes(bytes) => checksum.push(bytes),
+        StoredBytes::Checksum(stored) => checksum.append(stored),
+    }
 }

@@ -13,7 +13,8 @@ use super::{Error, Options};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
 use crate::limits::{
-    WAL_LARGE_BATCH_BYTES, WAL_PIECE_BYTES, WAL_SPACE_RETRY, WAL_ZERO_BYTES_PER_BYTE, WAL_ZERO_BYTES_PER_SECOND,
+    WAL_FAST_SEGMENT_TIME, WAL_LARGE_BATCH_BYTES, WAL_LARGE_ENTRY_BYTES, WAL_PIECE_BYTES, WAL_SPACE_RETRY,
+    WAL_ZERO_BYTES_PER_BYTE, WAL_ZERO_BYTES_PER_SECOND,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub struct Ahead {
     /// What the log has written since in small batches, and in large ones.
     small_bytes: u64,
     large_bytes: u64,
+    /// Whether large batches filled the previous segment quickly.
+    skips_zeroing: bool,
     no_space: bool,
     urgent: bool,
     piece: Option<AlignedBuffer>,
@@ -85,6 +88,7 @@ impl Ahead {
             began: Duration::ZERO,
             small_bytes: 0,
             large_bytes: 0,
+            skips_zeroing: false,
             no_space: false,
             urgent: false,
             piece: None,
@@ -151,8 +155,9 @@ impl Ahead {
     }
 
     /// The log writes a batch of so many bytes.
-    pub fn count_batch(&mut self, bytes: u64) {
-        match self.is_reserved && bytes >= WAL_LARGE_BATCH_BYTES {
+    pub fn count_batch(&mut self, bytes: u64, entries: u64) {
+        let is_large = bytes >= WAL_LARGE_BATCH_BYTES.min(entries.max(1) * WAL_LARGE_ENTRY_BYTES);
+        match self.is_reserved && is_large {
             true => self.large_bytes += bytes,
             false => self.small_bytes += bytes,
         }
@@ -190,7 +195,7 @@ impl Ahead {
 
     /// Whether the next piece is the last. After a lack of space only writes show that it is over.
     fn ends_early(&self) -> bool {
-        self.large_bytes >= self.segment_bytes / 4 && !self.no_space
+        (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space
     }
 
     fn next_piece(&mut self, file: FileId) -> Operation {
@@ -231,6 +236,8 @@ impl Ahead {
         self.step = match (self.step, outcome) {
             (Step::Open, Outcome::Opened { file, .. }) => Step::Allocate(file),
             (Step::Allocate(file), _) => {
+                let is_fast = self.now <= self.began + WAL_FAST_SEGMENT_TIME;
+                self.skips_zeroing = self.is_reserved && is_fast && self.large_bytes >= self.segment_bytes / 2;
                 (self.zeroed, self.small_bytes, self.large_bytes) = (0, 0, 0);
                 self.began = self.now;
                 Step::Zero(file)

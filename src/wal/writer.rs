@@ -442,7 +442,7 @@ impl Writer {
         tail.extend_from_slice(&buffer[position / ALIGNMENT * ALIGNMENT..position]);
         let written = position - start;
         self.written_bytes += written as u64;
-        self.ahead.count_batch(written as u64);
+        self.ahead.count_batch(written as u64, entries as u64);
         self.flight = Flight::Batch {
             end: (live.offset + written as u64, tail, crc),
             persisted: Persisted {

@@ -271,6 +271,7 @@ impl Handler for ApiCore {
         let services = self.services;
         services.turn_end(self, net);
         self.count_ended(net.now());
+        self.release_writes(net);
         self.requests.post_backlog();
         self.read_on(net);
     }

@@ -22,6 +22,7 @@ pub mod spans;
 pub mod store;
 mod watch_sink;
 mod watches;
+mod write_queue;
 mod writes;
 
 pub use asker::{Credentials, Wanted, all_readable};
@@ -70,6 +71,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use store::Store;
 use watches::Watches;
+pub use write_queue::WatchBackpressure;
 
 /// What every core's services are told.
 #[derive(Clone, Debug)]
@@ -98,6 +100,8 @@ pub struct Settings {
     pub progress_interval: Duration,
     /// Writes of a core that may be under way.
     pub writes: MostWrites,
+    /// Shared by all serve cores.
+    pub watch_backpressure: WatchBackpressure,
     /// What long reads of all cores may hold.
     pub read_memory: ReadMemory,
     /// Memory for long keys of this core's watches, in bytes.
@@ -225,7 +229,12 @@ impl ApiCore {
             reading: Default::default(),
             calls: Default::default(),
             connections: None,
-            requests: requests::Requests::new(requests, first_id, writes::Writes::new(settings.writes)),
+            requests: requests::Requests::new(
+                requests,
+                first_id,
+                writes::Writes::new(settings.writes),
+                settings.watch_backpressure.clone(),
+            ),
             confirming: Default::default(),
             leaderless: Default::default(),
             watches,

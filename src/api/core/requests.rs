@@ -2,9 +2,11 @@
 
 use super::ApiCore;
 use super::caller::Caller;
+use super::write_queue::{WatchBackpressure, WriteQueue};
 use super::writes::{Verdict, Writes};
 use crate::api::error;
 use crate::grpc::Status;
+use crate::limits::overload::WATCH_BACKPRESSURE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::messages::{Dropped, Reply, Request};
 use crate::log_core::questions::{self, Applied, Propose, Question};
@@ -12,7 +14,7 @@ use crate::net::{Connections, Net};
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{Refused, Sender};
-use crate::reactor::serve::Notify;
+use crate::reactor::serve::{self, Notify};
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 use slab::Slab;
@@ -187,6 +189,9 @@ struct Asked {
 pub(super) struct Requests {
     waiting: Slab<Asked>,
     writes: Writes,
+    queue: WriteQueue<Request>,
+    /// Whether a task polls the queue.
+    is_polled: bool,
     generation: u32,
     to_log_core: Sender<Request, 1>,
     /// What the full mailbox did not take. No longer than what waits, and a few that nobody waits for.
@@ -198,10 +203,17 @@ pub(super) struct Requests {
 
 impl Requests {
     /// None yet; the ids of this core's proposals begin behind `first_id`.
-    pub fn new(to_log_core: Sender<Request, 1>, first_id: u64, writes: Writes) -> Requests {
+    pub fn new(
+        to_log_core: Sender<Request, 1>,
+        first_id: u64,
+        writes: Writes,
+        backpressure: WatchBackpressure,
+    ) -> Requests {
         Requests {
             waiting: Slab::new(),
             writes,
+            queue: WriteQueue::new(backpressure),
+            is_polled: false,
             generation: 0,
             to_log_core,
             backlog: VecDeque::new(),
@@ -222,6 +234,7 @@ impl Requests {
         if let Waiting::Write { caller, .. } = &asked.waiting {
             let waited = now.saturating_sub(asked.since);
             self.writes.remove(caller.call.connection.slot(), asked.bytes, waited);
+            self.queue.completed(asked.bytes);
         }
         asked.waiting
     }
@@ -273,6 +286,7 @@ impl ApiCore {
             return self.give_up(net, waiting, &error::dropped(Dropped::TooManyRequests));
         }
         requests.generation = requests.generation.wrapping_add(1);
+        let is_write = matches!(waiting, Waiting::Write { .. });
         if let Waiting::Write { caller, .. } = &waiting {
             requests.writes.add(caller.call.connection.slot(), bytes);
         }
@@ -282,7 +296,30 @@ impl ApiCore {
             since: net.now(),
             bytes,
         });
-        requests.post(request((u64::from(requests.generation) << 32) | key as u64));
+        let request = request((u64::from(requests.generation) << 32) | key as u64);
+        if !is_write {
+            requests.post(request);
+        } else if let Some(request) = requests.queue.push(request, bytes, net.now()) {
+            requests.post(request);
+        }
+    }
+
+    /// Sends the queued writes that may go, and makes sure of another turn while watches delay some.
+    pub(super) fn release_writes(&mut self, net: &Net) {
+        let requests = &mut self.requests;
+        while let Some(request) = requests.queue.pop(net.now()) {
+            requests.post(request);
+        }
+        if requests.queue.is_throttled()
+            && !requests.is_polled
+            && let Some(connections) = self.connections.clone()
+        {
+            requests.is_polled = true;
+            serve::spawn(async move {
+                serve::sleep(WATCH_BACKPRESSURE_POLL).await;
+                connections.with(|core, _| core.requests.is_polled = false);
+            });
+        }
     }
 
     /// Proposes a client's write, of which `payload` has to be known when it is answered.

@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use crate::api::method::Method;
-use crate::limits::{API_DIRECT_BYTES, API_PART_BYTES};
+use crate::limits::{API_DIRECT_BYTES, WATCH_COPIED_BYTES_MAX};
 use crate::metrics::CoreMetrics;
 use crate::mvcc::watch::{Message, StreamId, WatchSink};
 use crate::net::Net;
@@ -56,12 +56,17 @@ impl WatchSink for Sink<'_> {
         has_room
     }
 
+    fn is_flushing(&self, stream: StreamId) -> bool {
+        self.caller(stream)
+            .is_some_and(|caller| self.net.is_flushing(caller.call))
+    }
+
     fn send(&mut self, stream: StreamId, message: Message<'_>) {
         let Some(caller) = self.caller(stream) else { return };
         let length = message.length();
         self.count(length);
         // A stream that is gone meanwhile is told by `cancelled`.
-        if length <= API_PART_BYTES {
+        if length <= WATCH_COPIED_BYTES_MAX {
             let _ = caller.send_message(self.net, length, |out| message.copy_to(out));
         } else if caller.begin_message(self.net, length).is_ok() {
             for part in message.to_parts() {

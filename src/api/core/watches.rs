@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use super::watch_sink::Sink;
+use super::write_queue::WatchBackpressure;
 use super::{ApiCore, Settings};
 use crate::access::{AccessError, Permissions};
 use crate::api::error;
@@ -39,6 +40,9 @@ pub struct Watches {
     reads_at: Option<i64>,
     /// Since that registration no compaction removes what is visible from this main revision on.
     protected_from: i64,
+    backpressure: WatchBackpressure,
+    /// Whether this core counts in `backpressure`.
+    is_overloaded: bool,
 }
 
 /// What a client asks of a stream.
@@ -104,6 +108,8 @@ impl Watches {
             permitted_at: None,
             reads_at: None,
             protected_from: i64::MAX,
+            backpressure: settings.watch_backpressure.clone(),
+            is_overloaded: false,
         }
     }
 
@@ -125,6 +131,14 @@ impl Watches {
         self.hub.close(caller.tag);
         self.streams -= 1;
         self.count(metrics);
+        // The hub is not advanced without streams; with some, the next advance decides again.
+        self.set_overloaded(false);
+    }
+
+    fn set_overloaded(&mut self, is_overloaded: bool) {
+        if std::mem::replace(&mut self.is_overloaded, is_overloaded) != is_overloaded {
+            self.backpressure.changed(is_overloaded);
+        }
     }
 
     /// There is room on a stream again.
@@ -229,6 +243,7 @@ impl Watches {
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
         sink.await_room();
         self.count_sends(metrics, before, began.elapsed());
+        self.set_overloaded(advance.is_overloaded);
         self.paused = advance.more.then(Instant::now);
         advance
     }

@@ -182,6 +182,12 @@ impl Connection {
         found.queued == 0 && window >= WORTHWHILE_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
+    /// Whether the stream has queued data, and both flow-control windows cover all of it.
+    pub fn is_flushing(&self, stream: StreamKey) -> bool {
+        let is_covered = |queued, window: usize| queued > 0 && queued <= window.min(self.send.available());
+        (self.streams.get(stream)).is_some_and(|found| is_covered(found.queued, found.send.available()))
+    }
+
     /// Bytes in the stream's queue.
     pub fn queued(&self, stream: StreamKey) -> usize {
         self.streams.get(stream).map_or(0, |found| found.queued)

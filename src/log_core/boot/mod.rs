@@ -164,7 +164,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
     install::finish(disk, &boot)?;
     let store = open_pages(disk, &boot)?;
     let began = Instant::now();
-    let state = restore(disk, &store, boot.lessor, boot.decoders)?;
+    let (state, migration) = restore(disk, &store, boot.lessor, boot.decoders)?;
     tracing::info!(
         keys = state.keys().keys(),
         revisions = state.keys().revisions(),
@@ -190,6 +190,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
     let loader = Loader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
     let readers = boot.readers.clone();
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
+    core.begin_migration(migration);
     let (began, restored) = (Instant::now(), core.state().applied_index());
     settle(&mut core, disk, &clock, |core| core.is_up_to_date())?;
     core.introduce(MemberAttributes {

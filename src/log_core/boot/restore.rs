@@ -11,8 +11,8 @@ use crate::mvcc::index::{self, RestoreBatch};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{
-    BootScan, Corrupt, Decoded, LeafBatch, PageCache, PageStore, ReadFailure, RecordHead, Root, Scanned, StoreFailure,
-    TreeId, TreeScan,
+    BootScan, Corrupt, Decoded, LeafBatch, Migration, PageCache, PageStore, ReadFailure, RecordHead, Root, Scanned,
+    StoreFailure, TreeId, TreeScan,
 };
 use crate::state::lease::LessorConfig;
 use crate::state::{Restore, RestoreError, State};
@@ -20,19 +20,19 @@ use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Scope;
 
-/// The state as of the page store's root.
+/// The state as of the page store's root, and its large values that are still in format 1.
 pub(super) fn restore<D: Disk>(
     disk: &mut D,
     store: &PageStore,
     lessor: LessorConfig,
     decoders: usize,
-) -> Result<State, BootError> {
+) -> Result<(State, Migration), BootError> {
     let root = store.root().clone();
     let mut restore = Restore::new(lessor, &root);
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
-    std::thread::scope(|scope| {
+    let migration = std::thread::scope(|scope| {
         let lanes = (0..decoders).map_while(|number| Lane::start(scope, number));
         let mut records = Records {
             store,
@@ -45,10 +45,10 @@ pub(super) fn restore<D: Disk>(
         };
         let result = records.run(disk);
         // After an error, too, the disk is left with nothing in flight.
-        records.scan.stop(store, disk);
-        result
+        let migration = records.scan.stop(store, disk);
+        result.map(|()| migration)
     })?;
-    Ok(restore.finish())
+    Ok((restore.finish(), migration))
 }
 
 fn restore_tree<D: Disk>(

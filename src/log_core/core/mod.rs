@@ -19,6 +19,7 @@ use super::apply::Applier;
 use super::checkpoint::{Checkpoints, Event};
 use super::clock::Clock;
 use super::compaction::Compaction;
+use super::compression::Compression;
 use super::connected::Connected;
 use super::counters::Counters;
 use super::deciding_records::Loader;
@@ -44,7 +45,7 @@ use crate::consensus::replica::{Identity, Replica};
 use crate::io::disk::{Completion, Disk};
 use crate::limits::SNAPSHOT_TAKEN_TIMEOUT;
 use crate::mvcc::readers::Readers;
-use crate::pages::PageStore;
+use crate::pages::{Migration, PageStore};
 use crate::peers::messages::ToPeers;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
@@ -352,6 +353,16 @@ impl LogCore {
         .into_iter()
         .flatten()
         .fold(self.clock.next(), Duration::min)
+    }
+
+    /// Compression jobs for the driver to run on another thread.
+    pub fn compression(&mut self) -> &mut Compression {
+        self.checkpoints.compression()
+    }
+
+    /// Has checkpoints compress the format-1 values that startup found.
+    pub(super) fn begin_migration(&mut self, migration: Migration) {
+        self.checkpoints.begin_migration(migration);
     }
 
     /// The answers since the last call, each with its serve core.

@@ -248,6 +248,7 @@ impl LogCore {
             proposals: self.proposals.bytes(),
             index: space::index_bytes(&self.state),
             cache: store.cache_use() + self.loader.cache_use(),
+            resident: store.resident_use(),
             limits: self.checkpoints.memory(),
         }
     }

@@ -69,6 +69,16 @@ impl AppendWriter {
         }
     }
 
+    /// An empty block in the memory of `block`, if nothing else holds that.
+    #[cfg(not(loom))]
+    pub fn reuse(mut block: Arc<AppendBlock>) -> Result<AppendWriter, Arc<AppendBlock>> {
+        match Arc::get_mut(&mut block) {
+            Some(unique) => *unique.length.get_mut() = 0,
+            None => return Err(block),
+        }
+        Ok(AppendWriter { block })
+    }
+
     /// The shared side.
     pub fn block(&self) -> &Arc<AppendBlock> {
         &self.block

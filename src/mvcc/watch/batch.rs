@@ -16,7 +16,7 @@ mod previous;
 
 use super::History;
 use super::change::{Body, Change, Previous};
-use super::message::put_event;
+use super::message::put_event_head;
 use super::set::WatchSet;
 use super::watch::Watch;
 use crate::limits;
@@ -180,7 +180,6 @@ pub(super) struct Batch {
     dead_bytes: usize,
     /// In the batch of an oversized revision, which is `until`: the sub revisions that each watch needs.
     oversized: Option<BTreeMap<u32, Range<u32>>>,
-    scratch: Vec<u8>,
     sends: Vec<Send>,
     parts: Vec<Range<usize>>,
     sent: usize,
@@ -236,7 +235,6 @@ impl Batch {
             expected_bytes: 0,
             dead_bytes: 0,
             oversized: None,
-            scratch: Vec::new(),
             sends: Vec::new(),
             parts: Vec::new(),
             sent: 0,
@@ -270,7 +268,6 @@ impl Batch {
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
             + self.shared.len()
-            + self.scratch.capacity()
             + self.events.capacity() * size_of::<Event>()
             + self.matches.capacity() * size_of::<Match>()
             + self.sends.capacity() * size_of::<Send>()
@@ -358,7 +355,9 @@ impl Batch {
                 return ControlFlow::Break(());
             }
             let change = Change::of_stored(&record);
-            self.look(&change, search.set, search.watches, search.work, search.steps)
+            let flow = self.look(&change, search.set, search.watches, search.work, search.steps);
+            *search.work = (search.work).saturating_sub(record.value.len() / limits::WATCH_STORED_BYTES_PER_WORK);
+            flow
         });
         match result {
             Ok(Scanned::End) => reached_window = true,
@@ -498,14 +497,16 @@ impl Batch {
             *left -= 1;
         }
         let start = self.bytes.len();
-        let kv = match &change.body {
-            Body::Encoded(bytes) => put_event(&mut self.bytes, change.tombstone, bytes, None),
-            Body::Fields(fields) => {
-                self.scratch.clear();
-                fields.encode(&mut self.scratch);
-                put_event(&mut self.bytes, change.tombstone, &self.scratch, None)
-            }
+        let length = match &change.body {
+            Body::Encoded(bytes) => bytes.len(),
+            Body::Fields(fields) => fields.encoded_length(),
         };
+        put_event_head(&mut self.bytes, change.tombstone, length, None);
+        let kv = self.bytes.len()..self.bytes.len() + length;
+        match &change.body {
+            Body::Encoded(bytes) => self.bytes.extend_from_slice(bytes),
+            Body::Fields(fields) => fields.encode(&mut self.bytes),
+        }
         let wants_previous = self.matches[matched..].iter().any(|found| found.with_previous);
         if wants_previous && !change.is_creation() {
             self.pending.push((self.events.len() as u32, change.previous));
@@ -565,6 +566,11 @@ impl Batch {
         let send = self.sends.get(self.sent)?.clone();
         self.sent += 1;
         Some(send)
+    }
+
+    /// Puts back the message that `next_send` returned last.
+    pub fn retry_send(&mut self) {
+        self.sent -= 1;
     }
 
     /// Events found for watches and not sent.

@@ -1,6 +1,7 @@
 //! The hub's state and the requests of clients; `advance` has what happens between them.
 
 pub(super) mod advance;
+mod backlog;
 mod outbox;
 mod progress;
 
@@ -69,6 +70,7 @@ pub(super) struct Group {
     /// The store's revision when it first had its turn to catch up. Only what it lacked then goes in slices: it would
     /// never come into step if new writes were sent more slowly than they come.
     pub backlog_until: Option<i64>,
+    pub backlog: backlog::Backlog,
 }
 
 impl Group {
@@ -77,6 +79,7 @@ impl Group {
             next,
             set,
             backlog_until: None,
+            backlog: backlog::Backlog::default(),
         }
     }
 }

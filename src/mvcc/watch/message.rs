@@ -76,9 +76,9 @@ pub(super) fn event_length(tombstone: bool, kv: usize, previous: Option<usize>) 
     field_length(body_length(tombstone, kv, previous))
 }
 
-/// Appends an event as an element of `WatchResponse.events`. Returns where its `kv` lies.
-pub(super) fn put_event(out: &mut BytesMut, tombstone: bool, kv: &[u8], previous: Option<&[u8]>) -> Range<usize> {
-    let length = body_length(tombstone, kv.len(), previous.map(<[u8]>::len));
+/// Appends the start of an element of `WatchResponse.events`, up to the bytes of its `kv`, and reserves the rest.
+pub(super) fn put_event_head(out: &mut BytesMut, tombstone: bool, kv: usize, previous: Option<usize>) {
+    let length = body_length(tombstone, kv, previous);
     out.reserve(length + 8);
     out.put_u8(EVENTS_TAG);
     put_varint(out, length as u64);
@@ -86,12 +86,22 @@ pub(super) fn put_event(out: &mut BytesMut, tombstone: bool, kv: &[u8], previous
         out.put_slice(&[EVENT_TYPE_TAG, DELETE]);
     }
     out.put_u8(EVENT_KV_TAG);
-    put_varint(out, kv.len() as u64);
+    put_varint(out, kv as u64);
+}
+
+/// Appends what precedes the bytes of a `prev_kv` of this length.
+pub(super) fn put_previous_head(out: &mut BytesMut, length: usize) {
+    out.put_u8(EVENT_PREVIOUS_TAG);
+    put_varint(out, length as u64);
+}
+
+/// Appends an event as an element of `WatchResponse.events`. Returns where its `kv` lies.
+pub(super) fn put_event(out: &mut BytesMut, tombstone: bool, kv: &[u8], previous: Option<&[u8]>) -> Range<usize> {
+    put_event_head(out, tombstone, kv.len(), previous.map(<[u8]>::len));
     let start = out.len();
     out.put_slice(kv);
     if let Some(previous) = previous {
-        out.put_u8(EVENT_PREVIOUS_TAG);
-        put_varint(out, previous.len() as u64);
+        put_previous_head(out, previous.len());
         out.put_slice(previous);
     }
     start..start + kv.len()

@@ -53,6 +53,12 @@ pub trait WatchSink {
     /// A stream that is gone says yes and ignores what it gets.
     fn can_send(&self, stream: StreamId) -> bool;
 
+    /// Whether a stream that cannot take a message now is only waiting for the owner's next flush. The hub then pauses
+    /// for a turn instead of treating its client as slow.
+    fn is_flushing(&self, _stream: StreamId) -> bool {
+        false
+    }
+
     /// Takes a message. Answers to requests come whether or not there is room, one per request: the owner takes no
     /// requests from a stream that has none.
     fn send(&mut self, stream: StreamId, message: Message<'_>);
@@ -108,6 +114,8 @@ pub struct Advance {
     pub missing: Vec<PageAddress>,
     /// There is more to do at once; the owner yields and calls again.
     pub more: bool,
+    /// Writes arrive faster than the hub delivers their events: the owner should apply backpressure to them.
+    pub is_overloaded: bool,
     /// Parts of the history that could not be read; the watches that needed them were canceled with this as the reason.
     pub failures: Vec<HistoryFailure>,
     /// Streams on which a revision was begun and cannot be finished. The owner resets and closes them; their clients

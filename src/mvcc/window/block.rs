@@ -164,6 +164,11 @@ impl Block {
         Bytes::from_owner(Filled(self.bytes.clone()))
     }
 
+    /// The memory that holds the records' bytes.
+    pub fn memory(&self) -> &Arc<AppendBlock> {
+        &self.bytes
+    }
+
     /// Memory the block takes when full, in bytes.
     pub fn capacity(&self) -> usize {
         self.heads.capacity() + self.bytes.capacity()
@@ -185,14 +190,11 @@ pub struct BlockWriter {
 }
 
 impl BlockWriter {
-    /// An empty block for about `capacity` bytes of records whose first has `first_length` bytes.
-    pub fn new(capacity: usize, first_length: usize, average: usize) -> BlockWriter {
-        let capacity = capacity.max(first_length);
-        let records = (capacity / average.max(16)).max(1) + 1;
-        BlockWriter {
-            heads: AppendWriter::new(records * HEAD_BYTES),
-            bytes: AppendWriter::new(capacity),
-        }
+    /// An empty block in `bytes`, with a table of heads for records of `average` length.
+    pub fn new(bytes: AppendWriter, average: usize) -> BlockWriter {
+        let records = (bytes.free() / average.max(16)).max(1) + 1;
+        let heads = AppendWriter::new(records * HEAD_BYTES);
+        BlockWriter { heads, bytes }
     }
 
     /// Whether a record of `length` bytes fits.

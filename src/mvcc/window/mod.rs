@@ -11,13 +11,16 @@
 
 mod block;
 
+use super::index::append::{AppendBlock, AppendWriter};
 use super::record::KeyValueView;
 use super::revision::Revision;
-use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN};
+use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
+use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
 use crate::pages::prefetch::prefetch_all;
 use crate::proto::wire::varint_length;
 use block::{Block, BlockWriter};
 use bytes::Bytes;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Cache lines of a record that are asked for ahead; the processor goes on with those behind by itself.
@@ -242,6 +245,10 @@ pub struct WindowWriter {
     bytes: usize,
     /// Of all records ever appended.
     appended_bytes: u64,
+    /// Of those with a value that a checkpoint would compress.
+    large_bytes: u64,
+    /// Memory of dropped blocks, oldest first. Reusing it saves a page fault for every 4 KiB that is appended.
+    spare: VecDeque<Arc<AppendBlock>>,
     /// Running average of record lengths, to size the next block's table of heads.
     average: usize,
 }
@@ -256,6 +263,8 @@ impl WindowWriter {
             first_main: revision + 1,
             bytes: 0,
             appended_bytes: 0,
+            large_bytes: 0,
+            spare: VecDeque::new(),
             average: WINDOW_RECORD_BYTES_MIN,
         }
     }
@@ -279,6 +288,9 @@ impl WindowWriter {
             .expect("just made")
             .append(revision, previous, tombstone, fields, length);
         self.appended_bytes += (block::HEAD_BYTES + length) as u64;
+        if fields.value.len() > INLINE_VALUE_MAX_BYTES {
+            self.large_bytes += length as u64;
+        }
         self.average = (self.average * 63 + length) / 64;
         self.last = revision;
     }
@@ -286,11 +298,26 @@ impl WindowWriter {
     fn start_block(&mut self, first: Revision, length: usize) {
         // The average lags: sized by it alone, the blocks after large values would each take only a few small records.
         let expected = (self.average / 2).min(WINDOW_BLOCK_BYTES / WINDOW_BLOCK_RECORDS_MIN);
-        let writer = BlockWriter::new(WINDOW_BLOCK_BYTES, length, expected);
+        let memory = self.take_spare(length);
+        let memory = memory.unwrap_or_else(|| AppendWriter::new(length.max(WINDOW_BLOCK_BYTES)));
+        let writer = BlockWriter::new(memory, expected);
         let block = Arc::new(writer.block(first));
         self.bytes += block.capacity();
         Arc::make_mut(&mut self.blocks).push((first, block));
         self.newest = Some(writer);
+    }
+
+    /// The oldest spare block, if a record of `length` bytes fits and no view holds it any more.
+    fn take_spare(&mut self, length: usize) -> Option<AppendWriter> {
+        let spare = self.spare.pop_front_if(|spare| length <= spare.capacity())?;
+        AppendWriter::reuse(spare)
+            .map_err(|held| self.spare.push_front(held))
+            .ok()
+    }
+
+    /// Bytes of all records ever appended whose values a checkpoint would compress.
+    pub fn large_bytes(&self) -> u64 {
+        self.large_bytes
     }
 
     /// The window as it is now.
@@ -325,11 +352,17 @@ impl WindowWriter {
                 break;
             }
             self.bytes -= self.blocks[dropped].1.capacity();
+            let memory = self.blocks[dropped].1.memory();
+            if memory.capacity() == WINDOW_BLOCK_BYTES {
+                self.spare.push_back(memory.clone());
+            }
             self.first_main = complete_to + 1;
             dropped += 1;
         }
         if dropped > 0 {
             Arc::make_mut(&mut self.blocks).drain(..dropped);
+            let excess = (self.spare.len()).saturating_sub(bytes_max / WINDOW_SPARE_PART / WINDOW_BLOCK_BYTES);
+            self.spare.drain(..excess);
         }
     }
 }

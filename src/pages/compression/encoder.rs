@@ -194,7 +194,10 @@ impl Encoder {
         }
         self.arena.extend_from_slice(&self.block);
         let dictionary = self.classes.get(name)?.dictionary.as_ref();
-        Some((self.arena.split().freeze(), dictionary.map(|(stored, _)| stored.clone())))
+        Some((
+            self.arena.split().freeze(),
+            dictionary.map(|(stored, _)| stored.clone()),
+        ))
     }
 
     /// Advances the class's trial by `value`. If the candidate is adopted, `block` becomes the value's block for it.

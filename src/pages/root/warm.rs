@@ -66,7 +66,13 @@ impl Root {
 }
 
 /// Asks for what searches in nodes of one level look at.
-fn warm_nodes(resident: &ResidentSet, cache: &PageCache, ways: &[Option<(RecordId, PageAddress)>], level: u8, guard: &Guard) {
+fn warm_nodes(
+    resident: &ResidentSet,
+    cache: &PageCache,
+    ways: &[Option<(RecordId, PageAddress)>],
+    level: u8,
+    guard: &Guard,
+) {
     let (head_lines, entry_lines) = if level == 0 { LEAF_LINES } else { INNER_LINES };
     let addresses = ways.iter().flatten().map(|(_, address)| address);
     resident.prefetch(addresses.clone(), guard);

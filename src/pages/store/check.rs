@@ -3,14 +3,14 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, Operation};
 use crate::pages::cache::Block;
+use crate::pages::compression::NO_DICTIONARY;
 use crate::pages::failure::StoreFailure;
 use crate::pages::node::{LeafEntry, Node};
 use crate::pages::page::{Corrupt, ExtentRef, FIRST_DATA_PAGE, NodeRef, PageAddress, TreeId};
-use crate::pages::compression::NO_DICTIONARY;
 use crate::pages::record::{not_a_record, parse};
-use std::collections::BTreeMap;
 use crate::pages::runs::RunSet;
 use crate::pages::store::{PageStore, read_outcome};
+use std::collections::BTreeMap;
 
 /// What a walk found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -180,7 +180,8 @@ impl Walk<'_> {
                 if tree == TreeId::Records as u8 {
                     let outside = entry.outside.zip(extent.as_ref());
                     let outside = outside.map_or(&[][..], |(outside, (_, block))| block.outside(&outside));
-                    self.record(&entry, outside, &address).map_err(|corrupt| self.failure(corrupt))?;
+                    self.record(&entry, outside, &address)
+                        .map_err(|corrupt| self.failure(corrupt))?;
                 } else if tree != TreeId::Dictionaries as u8 {
                     self.report.entries += 1;
                 }

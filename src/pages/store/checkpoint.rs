@@ -12,11 +12,11 @@ use crate::limits::pages::{
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
+use crate::pages::compression::{CompressedValues, Dictionaries, ValueWriter};
 use crate::pages::failure::{Aborted, CutError, StoreFailure};
 use crate::pages::free::{Batch, Cursor, FreeSpace};
 use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
 use crate::pages::migration::Migration;
-use crate::pages::compression::{CompressedValues, Dictionaries, ValueWriter};
 use crate::pages::output::Output;
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
@@ -226,7 +226,10 @@ fn next_tree(
     updates: &mut BTreeMap<TreeId, TreeUpdates>,
     trees: &[TreeRef; TREE_COUNT],
 ) -> Option<Rewriter> {
-    let tree = TreeId::ALL.into_iter().chain([TreeId::Dictionaries]).nth(done.tree() as usize + 1)?;
+    let tree = TreeId::ALL
+        .into_iter()
+        .chain([TreeId::Dictionaries])
+        .nth(done.tree() as usize + 1)?;
     let updates = updates.remove(&tree).unwrap_or_default();
     Some(Rewriter::new(
         trees[tree as usize],
@@ -266,7 +269,11 @@ impl PageStore {
             (false, false) => DELETE_PAGES,
         };
         let journal = self.space.journal(cut.urgent, below);
-        let values = ValueWriter::new(self.encoder.take(), cut.compressed, self.root.inner.dictionaries.clone());
+        let values = ValueWriter::new(
+            self.encoder.take(),
+            cut.compressed,
+            self.root.inner.dictionaries.clone(),
+        );
         let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
         let mut out = Output::new(self.next_generation, space, journal, values, resident);
         if let Some(below) = below {
@@ -442,7 +449,11 @@ impl PageStore {
     }
 
     fn format_after(&self, out: &Output) -> u32 {
-        if out.values.has_encoded { FORMAT_COMPRESSED } else { self.format }
+        if out.values.has_encoded {
+            FORMAT_COMPRESSED
+        } else {
+            self.format
+        }
     }
 
     fn meta_write(&self, free_list: (ExtentRef, u32)) -> Operation {
@@ -539,7 +550,14 @@ impl PageStore {
         let Activity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, Activity::Idle) else {
             unreachable!("called in this activity");
         };
-        let Output { mut space, journal, values, resident, generation, .. } = checkpoint.out;
+        let Output {
+            mut space,
+            journal,
+            values,
+            resident,
+            generation,
+            ..
+        } = checkpoint.out;
         self.encoder = values.encoder;
         resident.remove_generation(generation);
         let grown = space.undo(journal);
@@ -569,17 +587,30 @@ impl PageStore {
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
         self.format = self.format_after(&out);
-        let ValueWriter { mut encoder, dictionaries, .. } = out.values;
+        let ValueWriter {
+            mut encoder,
+            dictionaries,
+            ..
+        } = out.values;
         encoder.iter_mut().for_each(|encoder| encoder.committed(&dictionaries));
         self.encoder = encoder;
-        out.freed.iter().for_each(|freed| out.resident.remove(freed.start, freed.length));
+        out.freed
+            .iter()
+            .for_each(|freed| out.resident.remove(freed.start, freed.length));
         self.space = out.space;
         self.has_aborted = false;
         self.space.pending.push(Batch {
             generation: out.generation,
             runs: out.freed,
         });
-        self.root = Root::new(out.generation, trees, fields, self.space.used_bytes(), dictionaries, out.resident);
+        self.root = Root::new(
+            out.generation,
+            trees,
+            fields,
+            self.space.used_bytes(),
+            dictionaries,
+            out.resident,
+        );
         self.meta_slot = 1 - self.meta_slot;
         self.free_list = Some(free_list);
         self.publish(now_ms);

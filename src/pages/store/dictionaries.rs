@@ -25,8 +25,18 @@ pub(super) fn read(disk: &mut dyn Disk, file: FileId, path: &Path, meta: &Meta) 
         source,
     };
     let (fields, resident) = (meta.fields.clone(), Arc::new(ResidentSet::new(0)));
-    let root = Root::new(meta.generation, meta.trees, fields, 0, Dictionaries::default(), resident);
-    let (mut scan, mut cache) = (TreeScan::new(TreeId::Dictionaries, b""), PageCache::new(WRITER_CACHE_BYTES_MIN));
+    let root = Root::new(
+        meta.generation,
+        meta.trees,
+        fields,
+        0,
+        Dictionaries::default(),
+        resident,
+    );
+    let (mut scan, mut cache) = (
+        TreeScan::new(TreeId::Dictionaries, b""),
+        PageCache::new(WRITER_CACHE_BYTES_MIN),
+    );
     loop {
         let load = |key: &[u8], value: &[u8]| match dictionaries.load(key, value) {
             Some(()) => ControlFlow::Continue(()),

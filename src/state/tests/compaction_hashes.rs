@@ -2,10 +2,12 @@
 
 use super::harness::Member;
 use crate::mvcc::compactions::KvHash;
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::pages::{RecordHead, RecordId};
 use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredRecord};
+use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredBytes, StoredRecord};
 use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, SeedableRng};
@@ -28,6 +30,25 @@ fn key_of(stored: &Bytes) -> Bytes {
     KeyValue::decode(stored.clone()).expect("a record").key
 }
 
+/// Every second record with a value is hashed from its checksum, as large values in the page file are.
+fn stored_bytes(stored: &[u8], revision: Revision) -> StoredBytes<'_> {
+    let fields = KeyValueView::decode(stored).unwrap();
+    if fields.value.is_empty() || revision.main % 2 == 0 {
+        return StoredBytes::Bytes(stored);
+    }
+    let head = RecordHead {
+        id: RecordId::new(revision.main, revision.sub),
+        tombstone: false,
+        key: fields.key,
+        create_revision: fields.create_revision,
+        version: fields.version,
+        lease: fields.lease,
+        value_length: fields.value.len(),
+        value_checksum: None,
+    };
+    StoredBytes::of_head(&head, crc32c::crc32c(fields.value), &mut Vec::new())
+}
+
 impl HashSource for Found<'_> {
     type Error = Infallible;
 
@@ -38,7 +59,7 @@ impl HashSource for Found<'_> {
                 revision: *revision,
                 tombstone: *tombstone,
                 key: &key_of(stored),
-                stored,
+                stored: stored_bytes(stored, *revision),
             };
             if !visit(&record) {
                 break;

@@ -4,9 +4,10 @@ use super::{Batch, Progress};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::change::Previous;
-use crate::mvcc::watch::message::put_event;
+use crate::mvcc::watch::message::{put_event_head, put_previous_head};
 use crate::mvcc::watch::{History, HistoryFailure, with_damage};
 use crate::pages::{PageAddress, ReadFailure, RecordId};
+use bytes::BytesMut;
 
 impl Batch {
     /// Fetches the previous records that are wanted. A failure names the watches that cannot be served.
@@ -75,41 +76,48 @@ impl Batch {
         if before < view.compact_revision {
             return Ok(());
         }
-        let kv = self.events[event].kv.clone();
         let revision = match previous {
             Previous::At(revision) => revision,
             Previous::Searched => {
-                let key = KeyValueView::decode(&self.bytes[kv.clone()]).map_or(&b""[..], |fields| fields.key);
+                let key = KeyValueView::decode(&self.bytes[self.events[event].kv.clone()])
+                    .map_or(&b""[..], |fields| fields.key);
                 match history.revision_at(key, before) {
                     Some(revision) => revision,
                     None => return Ok(()),
                 }
             }
         };
-        self.scratch.clear();
         if let Some(record) = view.window.get(revision) {
-            if record.tombstone {
-                return Ok(());
+            if !record.tombstone {
+                self.add_previous(event, record.stored().len(), |out| {
+                    out.extend_from_slice(record.stored())
+                });
             }
-            self.scratch.extend_from_slice(record.stored());
-        } else {
-            let id = RecordId::new(revision.main, revision.sub);
-            let record = view.pages.record(history.cache(), id);
-            let record = record.map_err(|failure| with_damage(history, failure))?;
-            // Only what is still kept after the read counts.
-            match record {
-                _ if before < history.compact_revision() => return Ok(()),
-                None => return Err(HistoryFailure::Lost(revision)),
-                Some(record) if record.view().tombstone => return Ok(()),
-                Some(record) => KeyValueView::of_event(&record.view()).encode(&mut self.scratch),
-            }
+            return Ok(());
         }
-        let (tombstone, start) = (self.events[event].tombstone, self.bytes.len());
-        let previous = self.scratch.len();
-        self.scratch.extend_from_slice(&self.bytes[kv]);
-        let (previous, kv) = self.scratch.split_at(previous);
-        put_event(&mut self.bytes, tombstone, kv, Some(previous));
-        self.events[event].with_previous = start..self.bytes.len();
+        let id = RecordId::new(revision.main, revision.sub);
+        let record = view.pages.record(history.cache(), id);
+        let record = record.map_err(|failure| with_damage(history, failure))?;
+        // Only what is still kept after the read counts.
+        if before < history.compact_revision() {
+            return Ok(());
+        }
+        let record = record.ok_or(HistoryFailure::Lost(revision))?;
+        let record = record.view();
+        if !record.tombstone {
+            let fields = KeyValueView::of_event(&record);
+            self.add_previous(event, fields.encoded_length(), |out| fields.encode(out));
+        }
         Ok(())
+    }
+
+    /// Appends the event's second encoding, whose `prev_kv` of `length` bytes is appended by `write`.
+    fn add_previous(&mut self, event: usize, length: usize, write: impl FnOnce(&mut BytesMut)) {
+        let (event, start) = (&mut self.events[event], self.bytes.len());
+        put_event_head(&mut self.bytes, event.tombstone, event.kv.len(), Some(length));
+        self.bytes.extend_from_within(event.kv.clone());
+        put_previous_head(&mut self.bytes, length);
+        write(&mut self.bytes);
+        event.with_previous = start..self.bytes.len();
     }
 }

@@ -1,5 +1,6 @@
 //! What a hub does with a view: send to the watches in step, let some that lag catch up, tell progress.
 
+use crate::limits::WATCH_CONCURRENT_LOADS_CACHE_BYTES;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::batch::{Batch, Progress, Search, Stage};
 use crate::mvcc::watch::hub::{Group, Hub};
@@ -26,6 +27,16 @@ impl<H: History, S> Context<'_, H, S> {
     pub fn compact_revision(&self) -> i64 {
         self.view.compact_revision.max(self.history.compact_revision())
     }
+
+    /// Runs `stage`. With a small cache, the pages that it lacks are loaded only if no earlier stage lacks any: a record
+    /// and its previous version must be cached at the same time, and stages that evict each other's would never finish.
+    fn load_in_turn(&mut self, stage: impl FnOnce(&mut Self)) {
+        let earlier = self.outcome.missing.len();
+        stage(self);
+        if earlier > 0 && self.history.cache().usage().capacity < WATCH_CONCURRENT_LOADS_CACHE_BYTES {
+            self.outcome.missing.truncate(earlier);
+        }
+    }
 }
 
 impl Hub {
@@ -49,8 +60,9 @@ impl Hub {
         let in_step = self.sent_in_step().abs_diff(sent) + (self.counters.messages - messages);
         self.share.count(in_step as usize);
         context.bytes_left = self.share.take().saturating_mul(self.bounds.slice_bytes);
-        self.catch_up(is_idle, &mut context);
-        self.drain_outboxes(&mut context);
+        context.load_in_turn(|context| self.catch_up(is_idle, context));
+        context.load_in_turn(|context| self.drain_outboxes(context));
+        context.outcome.is_overloaded = self.is_overloaded(view.revision, now);
         self.tick(now, &mut context);
         self.answer_progress(&mut context);
         context.outcome
@@ -399,6 +411,10 @@ impl Hub {
                 None => self.can_send(stream, context.sink),
                 Some(_) => self.can_defer(stream, send.first, context.sink),
             };
+            if !has_room && !self.is_busy(stream) && context.sink.is_flushing(stream) {
+                batch.retry_send();
+                return Progress::Paused;
+            }
             if !has_room {
                 self.park(send.watch, send.first);
                 continue;

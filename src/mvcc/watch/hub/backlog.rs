@@ -1,0 +1,46 @@
+//! Detects that the server, not a client, is the reason why watches fall behind.
+//!
+//! Only groups that could be sent events right now count. A watch whose stream is full is parked and in no group; when
+//! it resumes, it starts a new group with its lag as the baseline. So a slow client never triggers backpressure, and
+//! neither does a replay of old history that gains on the writes.
+
+use super::Hub;
+use crate::limits::{WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED};
+use crate::mvcc::watch::watch::IN_STEP;
+use std::time::Duration;
+
+/// The trend of one group's lag, in revisions.
+#[derive(Default)]
+pub(in crate::mvcc::watch) struct Backlog {
+    smallest: Option<i64>,
+    /// Since when the lag has exceeded the smallest by more than the slack.
+    growing_since: Option<Duration>,
+}
+
+impl Backlog {
+    /// Takes a sample. Returns whether the group has been losing ground for a while.
+    fn sample(&mut self, lag: i64, slack: i64, now: Duration) -> bool {
+        let smallest = self.smallest.map_or(lag, |smallest| smallest.min(lag));
+        self.smallest = Some(smallest);
+        self.growing_since = (lag - smallest > slack).then(|| self.growing_since.unwrap_or(now));
+        self.growing_since
+            .is_some_and(|since| now >= since + WATCH_BACKLOG_TIME)
+    }
+}
+
+impl Hub {
+    /// Whether writes arrive faster than this hub delivers their events, with the store at `revision`.
+    pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
+        let synced = &mut self.groups[IN_STEP];
+        synced.backlog.smallest = Some(0);
+        let lag = (revision + 1 - synced.next).max(0);
+        let mut is_overloaded = synced.backlog.sample(lag, WATCH_BACKLOG_SYNCED, now);
+        let waiting = self.waiting.iter().map(|(_, group)| *group).take(WATCH_BACKLOG_GROUPS);
+        for group in waiting.chain(self.catching.as_ref().map(|(group, _)| *group)) {
+            let group = &mut self.groups[group];
+            let lag = (revision + 1 - group.next).max(0);
+            is_overloaded |= group.backlog.sample(lag, WATCH_BACKLOG_UNSYNCED, now);
+        }
+        is_overloaded
+    }
+}

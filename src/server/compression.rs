@@ -1,0 +1,59 @@
+//! The thread that compresses a checkpoint's values, so that the log core only copies the result.
+
+use crate::limits::pages::COMPRESS_YIELD_BYTES;
+use crate::pages::{CompressedValues, CompressionJob};
+use crate::reactor::{Doorbell, roles};
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+/// The log core's handle. Dropping it ends the thread after its current job.
+pub struct CompressionThread {
+    jobs: Sender<CompressionJob>,
+    results: Receiver<CompressedValues>,
+    result: Option<CompressedValues>,
+}
+
+impl CompressionThread {
+    /// Starts the thread on any of `cpus`. It rings `bell` after each job.
+    pub fn start(cpus: roles::CpuSet, bell: Doorbell) -> std::io::Result<CompressionThread> {
+        let (jobs, job_receiver) = channel::<CompressionJob>();
+        let (result_sender, results) = channel();
+        std::thread::Builder::new()
+            .name("compress".to_string())
+            .spawn(move || {
+                cpus.pin_this_thread();
+                for job in job_receiver {
+                    let mut bytes = 0;
+                    let result = job.run(|length| {
+                        bytes += length;
+                        if bytes >= COMPRESS_YIELD_BYTES {
+                            bytes = 0;
+                            std::thread::yield_now();
+                        }
+                    });
+                    if result_sender.send(result).is_err() {
+                        return;
+                    }
+                    bell.ring();
+                }
+            })?;
+        let result = None;
+        Ok(CompressionThread { jobs, results, result })
+    }
+
+    /// Starts a job. There is at most one at a time.
+    pub fn submit(&self, job: CompressionJob) {
+        assert!(self.jobs.send(job).is_ok(), "the compression thread has panicked");
+    }
+
+    /// Whether a job has finished.
+    pub fn has_result(&mut self) -> bool {
+        self.result = self.result.take().or_else(|| self.results.try_recv().ok());
+        self.result.is_some()
+    }
+
+    /// The result of the job, if it has finished.
+    pub fn take_result(&mut self) -> Option<CompressedValues> {
+        self.has_result();
+        self.result.take()
+    }
+}
