@@ -429,7 +429,8 @@ mod tests {
             lease: -3,
             value: "value".into(),
         };
-        let (head, outside) = record.encode(b"of another".to_vec());
+        let mut head = Vec::new();
+        let outside = record.encode(ValueForm::Plain, &record.value, &mut head);
         assert_eq!(outside, None);
         let mut bytes = Vec::new();
         encode_leaf_entry(&mut bytes, &record.id.encode(), &head, None);

@@ -140,7 +140,7 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
 }
 
 /// The log core's. The window holds what is not stored yet beside its own share.
-fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 5] {
+fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 6] {
     let (limits, CacheUse { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;
     [
@@ -149,6 +149,12 @@ fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 5] {
         (name, "proposals", memory.proposals as u64, limits.pending_max as u64),
         (name, "index", memory.index as u64, limits.index_max as u64),
         (name, "page-cache", bytes as u64, capacity as u64),
+        (
+            name,
+            "resident-pages",
+            memory.resident.bytes as u64,
+            memory.resident.capacity as u64,
+        ),
     ]
 }
 
