@@ -7,7 +7,7 @@ use crate::access::{AccessError, Answer as Accounts};
 use crate::grpc::{Code, Status};
 use crate::limits::access::PASSWORDS_WAITING;
 use crate::limits::pages::KEY_MAX_BYTES;
-use crate::log_core::messages::Dropped;
+use crate::log_core::mailbox::messages::Dropped;
 use crate::proto::etcdserverpb::*;
 use crate::reactor::serve;
 use crate::state::outcome::Answer;

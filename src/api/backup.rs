@@ -7,7 +7,7 @@ use crate::grpc::Status;
 use crate::limits::backup::{
     API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_FRUITLESS_MAX, DEFRAGMENT_SLACK_BYTES,
 };
-use crate::log_core::questions;
+use crate::log_core::mailbox::rpc;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::Sending;
@@ -36,7 +36,7 @@ async fn stored(cx: &Context) -> Result<Root, Ended> {
         if root.fields().applied_index >= wanted {
             return Ok(root);
         }
-        cx.ask(questions::Checkpoint { shortens: false }).await?;
+        cx.ask(rpc::Checkpoint { shortens: false }).await?;
         // It is published behind the entry that is being applied.
         serve::sleep(Duration::from_millis(1)).await;
         cx.check_open()?;
@@ -45,7 +45,7 @@ async fn stored(cx: &Context) -> Result<Root, Ended> {
 
 /// Sends the file, and its hash as the last message.
 async fn send(cx: Context, file: PageFileReader) -> Result<(), Ended> {
-    let status = cx.ask(questions::Status {}).await?;
+    let status = cx.ask(rpc::Status {}).await?;
     let version = storage_version(status.cluster_version.as_deref());
     let mut source = Sending::new(stored(&cx).await?, file, API_SNAPSHOT_BYTES_PER_SECOND);
     let (mut hasher, mut sent) = (digest::Context::new(&SHA256), 0);
@@ -91,7 +91,7 @@ fn failed(error: &std::io::Error) -> Ended {
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
     let (mut least, mut fruitless) = (u64::MAX, 0);
     while fruitless < DEFRAGMENT_FRUITLESS_MAX {
-        let file = cx.ask(questions::Checkpoint { shortens: true }).await?;
+        let file = cx.ask(rpc::Checkpoint { shortens: true }).await?;
         let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
         if file.size <= file.size_in_use + slack && !file.is_removing {
             break;

@@ -6,8 +6,8 @@ use super::peers::overseer::Overseer;
 use crate::config::urls::strict_url;
 use crate::grpc::{Code, Status};
 use crate::limits::MEMBER_ANSWER;
-use crate::log_core::messages::{MemberChange, MemberError, MoveError};
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::{MemberChange, MemberError, MoveError};
+use crate::log_core::mailbox::rpc;
 use crate::peers::transport::Question;
 use crate::proto::etcdserverpb::{
     Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -85,7 +85,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         MemberChange::Promote(id) => Some(id),
         _ => None,
     };
-    let question = questions::ChangeMembers { id, change, answering };
+    let question = rpc::ChangeMembers { id, change, answering };
     let mut result = cx.ask(question.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.token_of(cx.caller));
@@ -141,7 +141,7 @@ pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<Mem
     if request.linearizable {
         cx.confirmed().await?;
     }
-    let status = cx.ask(questions::Status {}).await?;
+    let status = cx.ask(rpc::Status {}).await?;
     Ok(MemberListResponse {
         header: header(cx),
         members: messages_of(&status.members),
@@ -150,7 +150,7 @@ pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<Mem
 
 pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
     let to = request.target_id;
-    match cx.ask(questions::MoveLeader { to }).await? {
+    match cx.ask(rpc::MoveLeader { to }).await? {
         // etcd's has no header.
         Ok(()) => Ok(MoveLeaderResponse::default()),
         Err(MoveError::NotLeader) => Err(refused(MemberError::NotLeader)),

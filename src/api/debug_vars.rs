@@ -1,7 +1,7 @@
 //! `/debug/vars`: the variables that etcd publishes through Go's `expvar`.
 
 use super::response::Response;
-use crate::log_core::messages::Status;
+use crate::log_core::mailbox::messages::Status;
 use crate::metrics::Process;
 use serde_json::{Map, Value, json};
 

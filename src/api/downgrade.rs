@@ -5,8 +5,8 @@
 
 use super::core::Context;
 use crate::grpc::{Code, Status};
-use crate::log_core::messages::Status as MemberStatus;
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::log_core::mailbox::rpc;
 use crate::proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, InternalRaftRequest, downgrade_request::DowngradeAction,
 };
@@ -64,7 +64,7 @@ impl Asked {
 pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result<DowngradeResponse, Status> {
     let asked = Asked::read(&request)?;
     cx.confirmed().await?;
-    let status = cx.ask(questions::Status {}).await?;
+    let status = cx.ask(rpc::Status {}).await?;
     let version = status.cluster_version.as_deref().and_then(Minor::parse);
     if let Some(change) = asked.judge(&status)? {
         let request = InternalRaftRequest {

@@ -4,7 +4,7 @@
 
 use crate::access::AccessError;
 use crate::grpc::{Code, Status};
-use crate::log_core::messages::Dropped;
+use crate::log_core::mailbox::messages::Dropped;
 use crate::state::StateError;
 
 /// The status of a refusal.

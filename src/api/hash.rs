@@ -8,7 +8,7 @@ use super::error;
 use super::records::PageReads;
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
-use crate::log_core::messages::Request;
+use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::Index;
 use crate::mvcc::record::KeyValueView;

@@ -9,7 +9,7 @@ use super::core::{ApiCore, Ended};
 use super::error;
 use super::hash::{History, Values, report_damage};
 use crate::limits::PIN_AGE_MAX;
-use crate::log_core::messages::Request;
+use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::{Compaction, KvHash};
 use crate::mvcc::revision::Revision;
 use crate::pages::RecordId;

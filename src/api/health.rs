@@ -1,7 +1,7 @@
 //! `/health`, `/livez` and `/readyz`: what is looked at, and the words for what was found.
 
 use super::response::{Response, TEXT};
-use crate::log_core::messages::Status;
+use crate::log_core::mailbox::messages::Status;
 use crate::proto::etcdserverpb::AlarmType;
 
 /// Why a check could not be made or failed.

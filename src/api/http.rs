@@ -15,8 +15,8 @@ use super::peers::pages;
 use super::response::{Offer, Readers, Response, TEXT, respond};
 use crate::grpc::{Status, quote};
 use crate::http::http1;
-use crate::log_core::messages::Status as MemberStatus;
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, Exchange, Net};
 use crate::reactor::serve;
 use crate::state::version::storage_version;
@@ -161,7 +161,7 @@ async fn find_out(connections: Connections<ApiCore>, asked: Asked) {
     let status = match &unconfirmed {
         // Other checks can be made all the same.
         Some(failure) if !matches!(asked.page, Page::Checks { .. }) => Err(failure.clone()),
-        _ => ask(&connections, questions::Status {}).await,
+        _ => ask(&connections, rpc::Status {}).await,
     };
     connections.with(|core, net| asked.answer(core, net, status.as_deref(), unconfirmed.as_ref()));
 }

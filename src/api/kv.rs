@@ -7,7 +7,7 @@ use super::read::buffered::{self, Shown};
 use super::read::cached::answer_range;
 use super::read::{point, written};
 use crate::grpc::Status;
-use crate::log_core::questions::Applied;
+use crate::log_core::mailbox::rpc::Applied;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,

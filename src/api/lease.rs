@@ -7,8 +7,8 @@ use super::method::Method;
 use super::peers::forward::Forward;
 use crate::grpc::Status;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
-use crate::log_core::messages::Request;
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::Request;
+use crate::log_core::mailbox::rpc;
 use crate::net::Net;
 use crate::proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -61,7 +61,7 @@ pub(super) async fn time_to_live(
     if keys {
         check(cx, Some(id)).await?;
     }
-    let lease = match cx.ask(questions::TimeToLive { id, keys }).await? {
+    let lease = match cx.ask(rpc::TimeToLive { id, keys }).await? {
         Ok(lease) => lease,
         // Another member leads.
         Err(_) => Forward::begin(&cx.connections)?.time_to_live(id, keys).await?,
@@ -74,7 +74,7 @@ async fn check(cx: &Context, id: Option<i64>) -> Result<(), Status> {
     let user = cx.connections.with(|core, _| core.asker_as_of(cx.caller))?;
     let Some(user) = user else { return Ok(()) };
     let writes = false;
-    let permitted = cx.ask(questions::CheckLease { user, id, writes }).await?;
+    let permitted = cx.ask(rpc::CheckLease { user, id, writes }).await?;
     permitted.map_err(error::access)
 }
 
@@ -102,7 +102,7 @@ pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: B
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error))?;
     core.spawn_task(caller, Pace::Short, None, |cx| async move {
         check(&cx, None).await?;
-        let ids = cx.ask(questions::Leases {}).await?;
+        let ids = cx.ask(rpc::Leases {}).await?;
         let header = cx.header();
         if ids.len() <= API_SLICE_ROWS {
             cx.connections
@@ -157,7 +157,7 @@ fn renew(core: &mut ApiCore, net: &mut Net, caller: Caller, nth: u64, id: i64) {
 fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, user: (String, u64)) {
     let Some(connections) = core.connections() else { return };
     serve::spawn(async move {
-        let question = questions::CheckLease {
+        let question = rpc::CheckLease {
             user,
             id: Some(id),
             writes: true,

@@ -4,8 +4,8 @@ use super::core::{ApiCore, Caller, Context};
 use super::error;
 use super::method::{Method, Permission};
 use crate::grpc::{Code, Status};
-use crate::log_core::messages::Status as MemberStatus;
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::log_core::mailbox::rpc;
 use crate::net::Net;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{
@@ -42,7 +42,7 @@ fn downgrade_info(status: &MemberStatus) -> DowngradeInfo {
 }
 
 pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusResponse, Status> {
-    let status = cx.ask(questions::Status {}).await?;
+    let status = cx.ask(rpc::Status {}).await?;
     let mut errors: Vec<String> = Vec::new();
     if status.leader == 0 {
         errors.push("etcdserver: no leader".to_string());

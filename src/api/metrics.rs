@@ -15,7 +15,7 @@ use super::core::ApiCore;
 use super::health::{self, Kind as Checks};
 use super::method::Method;
 use crate::config::gates::Gates;
-use crate::log_core::messages::Status;
+use crate::log_core::mailbox::messages::Status;
 use crate::metrics::Kind::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CODES, CoreMetrics, LatencySum, MethodMetrics, Registry, SharedHistogram, Text};
 use crate::proto::etcdserverpb::AlarmType;

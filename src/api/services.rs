@@ -7,8 +7,8 @@ use super::{auth, backup, cluster, downgrade, election, error, hash, hash_compac
 use super::{http, kv, lease, lock, maintenance, reflection, watch};
 use crate::grpc::Status;
 use crate::http::http1;
-use crate::log_core::messages::Reply;
-use crate::log_core::questions::{self, Applied, Propose, ReadIndex, Renew};
+use crate::log_core::mailbox::messages::Reply;
+use crate::log_core::mailbox::rpc::{self, Applied, Propose, ReadIndex, Renew};
 use crate::net::{Exchange, Net};
 use bytes::Bytes;
 
@@ -88,7 +88,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         return;
     };
     let answered = match waiting {
-        Waiting::Write { caller, payload } => match questions::answer::<Propose>(reply) {
+        Waiting::Write { caller, payload } => match rpc::answer::<Propose>(reply) {
             Ok(applied) => {
                 let Applied { applying, .. } = applied;
                 let at = net.now();
@@ -97,11 +97,11 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
             }
             Err(reason) => Err((Waiting::Write { caller, payload }, reason)),
         },
-        Waiting::KeepAlive { caller, nth, id } => match questions::answer::<Renew>(reply) {
+        Waiting::KeepAlive { caller, nth, id } => match rpc::answer::<Renew>(reply) {
             Ok(renewed) => return lease::renewed_there(core, net, caller, (nth, id), renewed),
             Err(reason) => Err((Waiting::KeepAlive { caller, nth, id }, reason)),
         },
-        Waiting::Reads { reads } => match questions::answer::<ReadIndex>(reply) {
+        Waiting::Reads { reads } => match rpc::answer::<ReadIndex>(reply) {
             Ok(()) => return reads_confirmed(core, net, reads),
             Err(reason) => Err((Waiting::Reads { reads }, reason)),
         },

@@ -8,7 +8,7 @@ use super::error;
 use super::records::{PageReads, Unreadable};
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
-use crate::log_core::messages::Request;
+use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{CreateRequest, HistoryFailure, WatchOptions};
 use crate::net::Net;

@@ -5,8 +5,8 @@
 //! acknowledged, and nobody can say any more by how much: a write that was never answered may take effect, one that was
 //! acknowledged must. Changes of members among these are left out, as all others go and one may remove this member.
 
-use super::founding::founded_by;
-use super::logged::kind;
+use super::bootstrap::founded_by;
+use super::convert::kind;
 use super::start::{Applied, ReplicaError, make_durable};
 use crate::io::disk::Disk;
 use crate::wal::{self, Recovered};

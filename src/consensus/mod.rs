@@ -3,12 +3,12 @@
 //! `node` is raft-rs as a state machine, `replica` a node whose batches go through the write-ahead log. Sans-IO; knows
 //! nothing of what the entries say.
 
+pub mod bootstrap;
+pub mod convert;
 mod force_new_cluster;
-pub mod founding;
 pub mod group_commit;
-mod log_on_disk;
-pub mod logged;
 pub mod node;
+mod on_disk_entries;
 pub mod position;
 mod read_back;
 pub mod replica;

@@ -6,9 +6,9 @@
 //! are reported at once; a batch given to the log is acknowledged to raft only by `persisted`, in order; a message that
 //! promises something durable is handed out only after that.
 
-mod changes;
+mod catch_up;
+mod conf_changes;
 mod elections;
-mod lagging;
 pub mod status;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Reading older entries back from the log on the disk, for members that lag.
 
-use super::logged::from_wal;
+use super::convert::from_wal;
 use super::node::Node;
 use crate::io::disk::{Disk, DiskError, Outcome};
 use crate::wal;

@@ -5,10 +5,10 @@
 //! entry comes out of `next_committed` only when it is committed and durable here; a commit index alone never costs a
 //! write of its own, it rides with the next batch (or with `save_commit`, before a checkpoint: rule 5).
 
+use super::bootstrap::{found, resumed};
+use super::convert::{to_wal, wal_state};
 use super::force_new_cluster;
-use super::founding::{found, resumed};
 use super::group_commit::GroupCommits;
-use super::logged::{to_wal, wal_state};
 use super::node::{Node, Options};
 use super::position::Position;
 use super::read_back::LogReader;

@@ -2,10 +2,10 @@
 //!
 //! Every entry here is also in the write-ahead log, or in the batch on its way there; `wal` is the durable copy, this
 //! is the readable one. What the state machine no longer needs leaves memory, less what is kept for followers that lag
-//! a little; who lags further gets what the disk still has (`log_on_disk`), and who lags further than that a snapshot.
+//! a little; who lags further gets what the disk still has (`on_disk_entries`), and who lags further than that a snapshot.
 //! One owner, the log core. Reads cost O(1) per entry.
 
-use super::log_on_disk::OlderEntries;
+use super::on_disk_entries::OlderEntries;
 use super::position::Position;
 use crate::limits::LOG_ENTRIES_ROOM;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};

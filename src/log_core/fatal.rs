@@ -1,9 +1,8 @@
 //! Why a member ends without being asked to.
 
-use super::deciding_records::LoadError;
-use super::log_lost::LogLost;
 use crate::consensus::start::ReplicaError;
-use crate::pages::StoreFailure;
+use crate::mvcc::revision::Revision;
+use crate::pages::{ReadFailure, StoreFailure};
 
 /// Why the member can't go on. The process ends; nothing acknowledged is lost by that.
 #[derive(Debug, thiserror::Error)]
@@ -41,4 +40,49 @@ pub enum Fatal {
         /// What is wrong with it.
         reason: String,
     },
+}
+
+/// Why records can't be fetched.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// A page is damaged.
+    #[error("a record of the page file that a request or a compaction depends on is damaged: {0}")]
+    Corrupt(crate::pages::Corrupt),
+    /// A page can't be read.
+    #[error("a record that a request or a compaction depends on can't be read: {source}, at byte offset {offset}")]
+    Disk {
+        /// Where.
+        offset: u64,
+        /// The system's answer.
+        source: crate::io::disk::DiskError,
+    },
+    /// The index names a record that the page store does not have.
+    #[error("the record {0:?} that a request depends on is missing from the page store")]
+    Missing(Revision),
+    /// The log core's own root was expired.
+    #[error("the page store's newest state was expired while it was read")]
+    Expired,
+}
+
+impl From<ReadFailure> for LoadError {
+    fn from(failure: ReadFailure) -> LoadError {
+        match failure {
+            ReadFailure::Corrupt(corrupt) => LoadError::Corrupt(corrupt),
+            ReadFailure::Expired { .. } => LoadError::Expired,
+            ReadFailure::Missing(address) => unreachable!("page {address:?} is loaded by the caller"),
+        }
+    }
+}
+
+/// Entries are gone that this member had acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this member's log has lost entries that it had acknowledged: the log ends at {last}, and the leader {leader:x} \
+     knows that entry {index} was in it; remove the member (`etcdctl member remove`), add it again (`etcdctl member \
+     add`) and start it with an empty directory"
+)]
+pub struct LogLost {
+    pub(super) leader: u64,
+    pub(super) index: u64,
+    pub(super) last: u64,
 }

@@ -2,10 +2,10 @@
 //! and writes down what is left of long ones.
 
 use super::counters::Counters;
-use super::messages::Reply;
-use super::proposals::Proposals;
-use super::reads::Reads;
-use super::replies::{Replies, Waiter};
+use super::mailbox::messages::Reply;
+use super::mailbox::replies::{Replies, Waiter};
+use super::replication::proposals::Proposals;
+use super::replication::read_index::Reads;
 use crate::consensus::node::Node;
 use crate::limits::{LEASE_CHECKPOINTS_PER_TURN, LEASE_REVOKES_PER_TURN};
 use crate::proto::etcdserverpb::{

@@ -1,45 +1,21 @@
-//! The one writer: it puts requests through the log, applies them, publishes views and makes checkpoints.
+//! The single writer: it proposes requests to raft, applies committed entries, publishes views and writes checkpoints.
 //!
-//! `core` is a list of parts, of which the other files here have one each. All of it is sans-IO and runs in the
-//! simulator as it ships. `messages` is what serve cores and the log core say to each other.
+//! [`core::LogCore`] owns one value of each part and runs them in a loop; `boot` builds it at startup. The folders of
+//! parts depend on each other in one direction only: `membership` on `replication`, `replication` and `apply` on
+//! `storage`, and all of them on `mailbox`, the interface to the serve cores. Everything is sans-IO, so the simulator
+//! runs the production code.
 
-mod answers;
 mod apply;
-mod auto_compaction;
 pub mod boot;
-mod checkpoint;
-mod clock;
-mod compaction;
-mod compression;
-mod conf_state;
-mod connected;
 pub mod core;
 pub mod counters;
-mod cut;
-mod deciding_records;
 mod fatal;
-mod incoming;
-mod installation;
-mod leadership;
 mod leases;
-pub mod log_lost;
-mod member_attributes;
-mod member_change;
+pub mod mailbox;
 mod membership;
 pub mod memory;
-pub mod messages;
 mod options;
-mod outgoing;
-mod proposals;
-pub mod questions;
-mod reads;
-mod removal;
-pub mod replies;
-mod retention;
-mod space;
-mod stall;
-pub mod standing;
-mod views;
-mod waiters;
+mod replication;
+mod storage;
 
-pub use deciding_records::stored_bytes;
+pub use apply::loader::stored_bytes;

@@ -25,7 +25,7 @@ use crate::limits::{
     SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE,
 };
 use crate::log_core::boot::directory::PAGE_FILE;
-use crate::log_core::messages::{Reply, Request};
+use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::mvcc::readers::Readers;
 use crate::peers::seat::{PeerSeat, Peers};
 use crate::peers::transport::Transport;

@@ -14,8 +14,8 @@ use crate::limits::{
 };
 use crate::log_core::boot::{self, Boot, BootError};
 use crate::log_core::core::{Fatal, LogCore};
-use crate::log_core::messages::{Reply, Request};
-use crate::log_core::standing::Standing;
+use crate::log_core::mailbox::messages::{Reply, Request};
+use crate::log_core::mailbox::raft_status::Standing;
 use crate::peers::messages::{FromPeers, ToPeers};
 use crate::reactor::activity::Activity;
 use crate::reactor::allocator::{self, Bursts};

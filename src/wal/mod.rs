@@ -6,11 +6,11 @@
 //! is written here, and what etcd wrote is read here. Bytes, invariants and what is assumed of the medium are in
 //! `docs/wal.md`. The module knows nothing of what entries carry, of raft's rules or of the page store.
 
-mod ahead;
 mod error;
 mod frame;
 mod housekeeping;
 mod payload;
+mod preallocate;
 mod readback;
 mod record;
 mod recovery;

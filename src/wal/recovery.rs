@@ -153,7 +153,7 @@ pub(super) fn sync<D: Disk + ?Sized>(disk: &mut D, file: FileId, options: &Optio
 pub(super) fn allocate<D: Disk + ?Sized>(disk: &mut D, file: FileId, length: u64) -> Result<(), Error> {
     let offset = 0;
     let allocated = disk.call(Operation::Allocate { file, offset, length });
-    Ok(super::ahead::tolerate_unsupported(allocated.map(|_| ()))?)
+    Ok(super::preallocate::tolerate_unsupported(allocated.map(|_| ()))?)
 }
 
 fn make_first_segment<D: Disk + ?Sized>(

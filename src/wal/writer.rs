@@ -11,10 +11,10 @@
 //! [`Writer::deadline`]. An error of `completed` is the end: nothing is known about what is durable, nothing is ever
 //! tried again, and the member has to stop.
 
-use super::ahead::Ahead;
 use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey};
 use super::housekeeping::Housekeeping;
 use super::payload::Payload;
+use super::preallocate::Ahead;
 use super::readback::{Positions, ReadBack};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::segment::{Live, Place, SegmentName, write_head};

@@ -1,5 +1,5 @@
 //! Linearizable reads of a member that does not decide alone: they wait until the log core has confirmed that what is
-//! published contains everything committed before they came (`log_core::reads`).
+//! published contains everything committed before they came (`log_core::replication::read_index`).
 //!
 //! One question of a core is under way at a time, for all who waited when it was asked; who comes meanwhile waits for
 //! the next. So the log core sees a few requests a round, however many reads there are. What waits is bounded.
@@ -9,7 +9,7 @@ use super::requests::{Awaited, Read, Waiting};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::{API_WAITING, API_WAITING_BYTES};
-use crate::log_core::messages::{Dropped, Request};
+use crate::log_core::mailbox::messages::{Dropped, Request};
 use crate::net::{Connections, Net};
 
 /// The reads of a core that wait.

@@ -19,8 +19,8 @@ use crate::api::method::Method;
 use crate::api::records::{PageReads, Records, Unreadable};
 use crate::grpc::Status;
 use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX};
-use crate::log_core::messages::{Dropped, Request};
-use crate::log_core::questions::{self, Applied, Question};
+use crate::log_core::mailbox::messages::{Dropped, Request};
+use crate::log_core::mailbox::rpc::{self, Applied, Question};
 use crate::mvcc::index::Index;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -289,7 +289,7 @@ impl Context {
             return Err(error::too_large());
         }
         let payload = request.encode_to_vec().into();
-        let proposal = questions::Propose {
+        let proposal = rpc::Propose {
             id,
             payload,
             quota_bytes,

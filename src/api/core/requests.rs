@@ -8,8 +8,8 @@ use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::overload::WATCH_BACKPRESSURE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
-use crate::log_core::messages::{Dropped, Reply, Request};
-use crate::log_core::questions::{self, Applied, Propose, Question};
+use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
+use crate::log_core::mailbox::rpc::{self, Applied, Propose, Question};
 use crate::net::{Connections, Net};
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::proto::wire::{put_varint, varint_length};
@@ -170,7 +170,7 @@ async fn ask_as<Q: Question>(
         is_write,
     };
     connections.with(|core, net| core.ask(net, waiting, |token| question.request(token)));
-    match questions::answer::<Q>(answer.wait().await?) {
+    match rpc::answer::<Q>(answer.wait().await?) {
         Ok(answer) => Ok(answer),
         Err(reason) => Err(error::dropped(reason)),
     }

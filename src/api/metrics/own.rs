@@ -2,8 +2,8 @@
 //! what is used of the memory budget.
 
 use crate::api::core::ApiCore;
+use crate::log_core::mailbox::messages::Status;
 use crate::log_core::memory::MemoryUse;
-use crate::log_core::messages::Status;
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
 use crate::metrics::{CoreMetrics, Text};
 use crate::pages::CacheUse;

@@ -8,7 +8,7 @@
 use crate::api::core::ApiCore;
 use crate::api::peers::hashes::{self, COMPACTED, FUTURE, Unhashed};
 use crate::api::peers::overseer::Overseer;
-use crate::log_core::messages::Request;
+use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::KvHash;
 use crate::net::Connections;
 use crate::peers::transport::Question;

@@ -7,8 +7,8 @@ use crate::api::slots::Slot;
 use crate::grpc::Status;
 use crate::limits::API_FORWARDS;
 use crate::limits::transport::ASK_PAUSE;
-use crate::log_core::messages::{Dropped, LeaderPlace, MemberError};
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::{Dropped, LeaderPlace, MemberError};
+use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{Asker, PeerAnswer, Question};
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
@@ -60,7 +60,7 @@ impl Forward {
     /// Who leads, once somebody does.
     async fn leader(&self) -> Result<LeaderPlace, Status> {
         loop {
-            if let Some(place) = ask(&self.connections, questions::Leader {}).await? {
+            if let Some(place) = ask(&self.connections, rpc::Leader {}).await? {
                 return Ok(place);
             }
             if self.connections.with(|core, _| core.is_stopping()) {
@@ -130,7 +130,7 @@ impl Forward {
             _ => None,
         };
         let here = async || {
-            let renewed = ask(&self.connections, questions::Renew { id }).await;
+            let renewed = ask(&self.connections, rpc::Renew { id }).await;
             renewed.ok().and_then(|(ttl_s, _)| ttl_s)
         };
         self.answer("POST /leases", &body, read, here).await
@@ -155,7 +155,7 @@ impl Forward {
             _ => None,
         };
         let here = async || {
-            let told = ask(&self.connections, questions::TimeToLive { id, keys }).await;
+            let told = ask(&self.connections, rpc::TimeToLive { id, keys }).await;
             told.ok().and_then(Result::ok)
         };
         self.answer("POST /leases/internal", &request.encode_to_vec(), read, here)
@@ -165,7 +165,7 @@ impl Forward {
     /// Has the leader promote a learner. The leader checks the client's token itself.
     pub async fn promote(
         mut self,
-        change: &questions::ChangeMembers,
+        change: &rpc::ChangeMembers,
         id: u64,
         token: Option<String>,
     ) -> Result<Promoted, Status> {

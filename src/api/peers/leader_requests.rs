@@ -10,8 +10,8 @@ use crate::api::response::{Response, respond, respond_protobuf};
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::limits::transport::LEASE_QUESTION_BYTES_MAX;
-use crate::log_core::messages::{MemberChange, MemberError};
-use crate::log_core::questions;
+use crate::log_core::mailbox::messages::{MemberChange, MemberError};
+use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, Exchange, Net};
 use crate::peers::transport::Transport;
 use crate::proto::etcdserverpb::{
@@ -139,7 +139,7 @@ pub(in crate::api) fn take(
 }
 
 async fn renew(connections: &Connections<ApiCore>, id: i64) -> Result<Answer, Status> {
-    let (ttl_s, _) = ask(connections, questions::Renew { id }).await?;
+    let (ttl_s, _) = ask(connections, rpc::Renew { id }).await?;
     Ok(match ttl_s {
         None => Answer::Text(Response::error(400, NOT_PRIMARY)),
         Some(0) => not_found(),
@@ -151,7 +151,7 @@ async fn renew(connections: &Connections<ApiCore>, id: i64) -> Result<Answer, St
 }
 
 async fn time_to_live(connections: &Connections<ApiCore>, id: i64, keys: bool) -> Result<Answer, Status> {
-    Ok(match ask(connections, questions::TimeToLive { id, keys }).await? {
+    Ok(match ask(connections, rpc::TimeToLive { id, keys }).await? {
         Err(_) => Answer::Text(Response::error(500, NOT_PRIMARY)),
         Ok(None) => not_found(),
         Ok(Some(lease)) => Answer::Message(told(id, lease).encode_to_vec()),
@@ -170,7 +170,7 @@ async fn promote(
         let error = &*refusal.message;
         tracing::warn!("member-id" = format!("{member:x}"), error, "failed to promote a member");
     })?;
-    let change = questions::ChangeMembers {
+    let change = rpc::ChangeMembers {
         id: connections.with(|core, _| core.request_id()),
         change: MemberChange::Promote(member),
         answering: None,

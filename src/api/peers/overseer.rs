@@ -1,9 +1,9 @@
 //! What a member does on its own with other members' answers: how such a task reaches the log core and the others.
 
 use crate::api::core::{ApiCore, ask, confirmed};
-use crate::log_core::messages::{Request, Status as MemberStatus};
-use crate::log_core::questions;
-use crate::log_core::standing::Standing;
+use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
+use crate::log_core::mailbox::raft_status::Standing;
+use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{Asker, PeerAnswer, Question};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl Overseer {
 
     /// The member's state.
     pub async fn status(&self) -> Option<Box<MemberStatus>> {
-        ask(&self.connections, questions::Status {}).await.ok()
+        ask(&self.connections, rpc::Status {}).await.ok()
     }
 
     /// Whether what is published now contains everything that was committed before.

@@ -3,7 +3,7 @@
 
 use crate::api::response::Response;
 use crate::grpc::Status;
-use crate::log_core::messages::Status as MemberStatus;
+use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::state::members::Member;
 
 /// The answer to `/members`: the members as JSON, and whose they are.

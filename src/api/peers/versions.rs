@@ -5,7 +5,7 @@ use crate::api::core::ApiCore;
 use crate::api::peers::overseer::Overseer;
 use crate::config::ETCD_VERSION;
 use crate::limits::{MEMBER_ANSWER, VERSIONS_LOOK, VERSIONS_PAUSE};
-use crate::log_core::messages::{Request, Status as MemberStatus};
+use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
 use crate::net::Connections;
 use crate::peers::transport::Question;
 use crate::reactor::serve;

@@ -12,7 +12,7 @@ use crate::api::read::output::Output;
 use crate::api::read::value_order;
 use crate::api::read::walk::{Measured, Walk, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
-use crate::log_core::messages::Request as LogRequest;
+use crate::log_core::mailbox::messages::Request as LogRequest;
 use crate::mvcc::index::KeyReader;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};

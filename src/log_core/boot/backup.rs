@@ -5,7 +5,7 @@
 //! so the caller makes it under another name and renames it when it is whole.
 
 use super::directory::{PAGE_FILE, make_guard};
-use crate::consensus::founding::found_behind;
+use crate::consensus::bootstrap::found_behind;
 use crate::consensus::position::Position;
 use crate::consensus::replica::{Applied, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};

@@ -9,7 +9,7 @@ use super::{Boot, BootError};
 use crate::consensus::replica::ReplicaError;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
-use crate::log_core::checkpoint::log_warnings;
+use crate::log_core::storage::checkpoint::log_warnings;
 use crate::pages::PageStore;
 use crate::wal;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@
 
 use super::directory::PAGE_FILE;
 use super::{Boot, BootError, applied};
-use crate::consensus::founding::begin_behind;
+use crate::consensus::bootstrap::begin_behind;
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::pages::PageStore;
 use crate::peers::intake::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};

@@ -8,13 +8,13 @@ pub mod directory;
 pub(super) mod install;
 mod restore;
 
-use super::conf_state;
+use super::apply::loader::Loader;
 use super::core::LogCore;
-use super::deciding_records::Loader;
 use super::fatal::Fatal;
-use super::member_attributes::MemberAttributes;
+use super::membership::attributes::MemberAttributes;
 use super::options::Options;
-use super::space;
+use super::storage::conf_state;
+use super::storage::space;
 use crate::consensus::position::Position;
 use crate::consensus::replica::{Founder, Replica, ReplicaError, ReplicaOptions};
 use crate::io::damage::REMEDY;

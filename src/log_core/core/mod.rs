@@ -8,37 +8,37 @@
 //! of one part means to others stands here, in three files beside the turn: `requests` has what comes in, `apply` the
 //! entries of the log, `ending` the end.
 
-mod apply;
-mod ending;
-mod requests;
+mod batch;
+mod inbox;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
-use super::answers::Answers;
-use super::apply::Applier;
-use super::checkpoint::{Checkpoints, Event};
-use super::clock::Clock;
-use super::compaction::Compaction;
-use super::compression::Compression;
-use super::connected::Connected;
+use super::apply::compaction::Compaction;
+use super::apply::entry::Applier;
+use super::apply::loader::Loader;
+use super::apply::outcomes::Answers;
+use super::apply::stall::StallDetector;
 use super::counters::Counters;
-use super::deciding_records::Loader;
-use super::incoming::Incoming;
-use super::installation::Installation;
-use super::leadership::Leadership;
 use super::leases::Leases;
-use super::member_attributes::{Introduction, MemberAttributes};
-use super::membership::MemberChanges;
-use super::messages::{FileExtent, Reply};
-use super::outgoing::Outgoing;
-use super::proposals::Proposals;
-use super::reads::Reads;
-use super::removal::Removal;
-use super::replies::{Replies, Waiter};
-use super::space::{self, Space};
-use super::stall::StallDetector;
-use super::standing::Standing;
-use super::views::Views;
+use super::mailbox::messages::{FileExtent, Reply};
+use super::mailbox::raft_status::Standing;
+use super::mailbox::replies::{Replies, Waiter};
+use super::membership::attributes::{Introduction, MemberAttributes};
+use super::membership::changes::MemberChanges;
+use super::membership::removal::Removal;
+use super::replication::connectivity::Connected;
+use super::replication::incoming::Incoming;
+use super::replication::leadership::Leadership;
+use super::replication::outgoing::Outgoing;
+use super::replication::proposals::Proposals;
+use super::replication::read_index::Reads;
+use super::replication::snapshot_install::Installation;
+use super::replication::ticker::Clock;
+use super::storage::checkpoint::{Checkpoints, Event};
+use super::storage::compression::Compression;
+use super::storage::space::{self, Space};
+use super::storage::views::Views;
 use crate::access::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
@@ -49,13 +49,13 @@ use crate::pages::{Migration, PageStore};
 use crate::peers::messages::ToPeers;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
-use ending::Ending;
+use shutdown::Ending;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use super::fatal::Fatal;
 pub use super::options::Options;
-pub use ending::Inheritance;
+pub use shutdown::Inheritance;
 
 /// The log core.
 pub struct LogCore {

@@ -7,7 +7,7 @@ use crate::io::faulty::{Fault, FaultyDisk};
 use crate::io::medium::Random;
 use crate::log_core::boot::{Boot, BootError, start};
 use crate::log_core::core::{Fatal, LogCore};
-use crate::log_core::messages::{Reply, Request};
+use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::mvcc::readers::Readers;
 use crate::pages::Root;
 use crate::peers::messages::{FromPeers, Taken, ToPeers};

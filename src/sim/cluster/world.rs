@@ -14,7 +14,7 @@ use super::network::Network;
 use super::{Canary, Failure, Report};
 use crate::io::medium::Random;
 use crate::log_core::core::Fatal;
-use crate::log_core::messages::MemberChange;
+use crate::log_core::mailbox::messages::MemberChange;
 use crate::peers::messages::FromPeers;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::sim::load::Profile;

@@ -3,7 +3,7 @@
 
 use crate::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 use crate::log_core::core::LogCore;
-use crate::log_core::messages::Request;
+use crate::log_core::mailbox::messages::Request;
 use crate::sim::model::{Op, Put};
 use crate::sim::run::Run;
 use crate::sim::run::serve::{NOBODY, is_full};

@@ -2,7 +2,7 @@
 
 use crate::io::disk::Disk;
 use crate::log_core::core::LogCore;
-use crate::log_core::messages::{Dropped, Reply, Request};
+use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;

@@ -15,8 +15,8 @@ use crate::consensus::replica::{Identity, ReplicaOptions};
 use crate::io::disk::{Disk, Operation};
 use crate::io::memory::MemoryDisk;
 use crate::log_core::boot::{Boot, start};
+use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
 use crate::log_core::memory::Memory;
-use crate::log_core::messages::{Dropped, Reply, Request};
 use crate::mvcc::readers::Readers;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{

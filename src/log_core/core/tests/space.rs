@@ -293,7 +293,7 @@ fn an_alarm_goes_when_there_is_room_again() {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
     let mut bench = Bench::start(FaultyDisk::new(4), boot);
-    let by_hand = crate::log_core::space::alarm(AlarmType::Nospace, 7);
+    let by_hand = crate::log_core::storage::space::alarm(AlarmType::Nospace, 7);
     bench.ask(by_hand, 0).expect("an answer").answer.expect("as usual");
     bench.pass(LONG);
     assert_eq!(bench.alarms(), [AlarmType::Nospace as i32]);

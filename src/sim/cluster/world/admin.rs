@@ -1,6 +1,6 @@
 //! The operator: moves leadership, lets members join as learners, makes them voters, removes members.
 
-use crate::log_core::messages::{MemberChange, Reply, Request};
+use crate::log_core::mailbox::messages::{MemberChange, Reply, Request};
 use crate::sim::cluster::World;
 use crate::sim::cluster::member::{Member, described};
 use crate::state::members::Member as Described;

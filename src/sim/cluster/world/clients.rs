@@ -1,7 +1,7 @@
 //! Clients: each asks one thing after the other of some member, and gives up what is not answered.
 
 use crate::log_core::core::LogCore;
-use crate::log_core::messages::{Dropped, Reply, Request};
+use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
 use crate::mvcc::readers::Hold;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::RequestHeader;

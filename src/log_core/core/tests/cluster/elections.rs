@@ -115,7 +115,7 @@ fn a_follower_over_its_unapplied_limit_accepts_the_entry_that_commits_its_log() 
     cluster.put(leader, "committed");
     cluster.tick();
     for bench in cluster.up.values_mut() {
-        bench.core.incoming = crate::log_core::incoming::Incoming::new(TICK, 1);
+        bench.core.incoming = crate::log_core::replication::incoming::Incoming::new(TICK, 1);
     }
     cluster.lost.push(MessageType::MsgAppendResponse);
     cluster.begin_put(leader, "uncommitted");

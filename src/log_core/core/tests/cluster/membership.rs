@@ -1,7 +1,7 @@
 //! Changes of the membership and of who leads.
 
 use super::*;
-use crate::log_core::messages::MoveError;
+use crate::log_core::mailbox::messages::MoveError;
 
 fn add(id: u64) -> MemberChange {
     MemberChange::Add(Member {

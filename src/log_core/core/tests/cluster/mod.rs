@@ -1,16 +1,16 @@
 //! Several log cores that pass each other messages: elections, replication, forwarding, read indexes, membership.
 
 mod elections;
-mod leaving;
-mod lost;
+mod log_loss;
 mod membership;
 mod quota;
-mod reads;
+mod read_index;
 mod replication;
+mod shutdown;
 mod snapshots;
 
 use super::*;
-use crate::log_core::messages::{MemberChange, MemberError};
+use crate::log_core::mailbox::messages::{MemberChange, MemberError};
 use crate::peers::messages::{FromPeers, ToPeers};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -180,8 +180,8 @@ fn take_state(cluster: &mut Cluster, leader: u64) {
     let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotTaken(Ok(Taken::Installs)));
     assert!(taken.iter().any(installs), "{taken:?}");
     // Whatever comes meanwhile is nothing to the old state, not even what speaks against its log.
-    let forged = lost::forged(cluster, leader);
-    lost::hear_a_row(cluster, &forged).unwrap();
+    let forged = log_loss::forged(cluster, leader);
+    log_loss::hear_a_row(cluster, &forged).unwrap();
     let follower = cluster.up.get_mut(&3).unwrap();
     let before = follower.core.state().applied_index();
     follower.now += 30 * TICK;
@@ -305,7 +305,7 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
         conf_state,
         owner: None,
     };
-    crate::consensus::founding::begin_behind(disk, &boot.wal_directory, &boot.replica, &state).unwrap();
+    crate::consensus::bootstrap::begin_behind(disk, &boot.wal_directory, &boot.replica, &state).unwrap();
     cluster.start(3);
     assert_eq!(applied(&cluster), position.index);
     let lost = FromPeers::SnapshotSent { id: 3, received: false };

@@ -1,0 +1,194 @@
+//! How a log begins: with the membership changes that add a cluster's founders, as etcd writes them, or with nothing;
+//! and how it goes on after a start, or behind a snapshot of another member.
+
+use super::convert::{from_wal, to_wal, wal_state};
+use super::position::Position;
+use super::start::{Applied, Founder, Identity, ReplicaError, ReplicaOptions, make_durable};
+use super::storage::LogStorage;
+use crate::io::disk::Disk;
+use crate::wal;
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
+use std::path::Path;
+
+/// The voters that a log begins with, before anything of it is applied: those whom its first entries, of term 1, add.
+pub(super) fn founded_by(entries: &[wal::Entry]) -> ConfState {
+    let founding = entries.iter().zip(1..).map_while(|(entry, index)| {
+        (entry.index == index && entry.term == 1)
+            .then(|| added_by(entry))
+            .flatten()
+    });
+    ConfState {
+        voters: founding.collect(),
+        ..Default::default()
+    }
+}
+
+/// Whom an entry adds as a voter.
+pub(super) fn added_by(entry: &wal::Entry) -> Option<u64> {
+    let change = (entry.kind == EntryType::EntryConfChange as u64)
+        .then(|| <ConfChange as prost::Message>::decode(entry.data.clone()).ok())??;
+    (change.change_type == ConfChangeType::AddNode as i32).then_some(change.node_id)
+}
+
+/// The beginning of a new log, as etcd writes it: the membership changes that add the founders, by id, committed in
+/// term 1. Who joins a cluster begins with nothing.
+pub(super) fn found<D: Disk>(
+    disk: &mut D,
+    wal: &mut wal::Writer,
+    founders: &[Founder],
+) -> Result<LogStorage, ReplicaError> {
+    if founders.is_empty() {
+        let (hard_state, conf_state) = Default::default();
+        return Ok(LogStorage::new(Position::default(), [], hard_state, conf_state));
+    }
+    let mut founders = founders.to_vec();
+    founders.sort_by_key(|founder| founder.id);
+    let entries: Vec<Entry> = founders.iter().zip(1..).map(founding_entry).collect();
+    let state = HardState {
+        term: 1,
+        vote: 0,
+        commit: entries.len() as u64,
+    };
+    let logged = entries.iter().cloned().map(to_wal);
+    let ticket = wal.append(logged, Some(&wal_state(&state)));
+    make_durable(disk, wal, ticket)?;
+    let conf_state = ConfState {
+        voters: founders.iter().map(|founder| founder.id).collect(),
+        ..Default::default()
+    };
+    Ok(LogStorage::new(Position::default(), entries, state, conf_state))
+}
+
+fn founding_entry((founder, index): (&Founder, u64)) -> Entry {
+    let change = ConfChange {
+        change_type: ConfChangeType::AddNode as i32,
+        node_id: founder.id,
+        context: founder.context.clone(),
+        id: 0,
+    };
+    Entry {
+        entry_type: EntryType::EntryConfChange as i32,
+        term: 1,
+        index,
+        // AddNode is 0 in raftpb as well, and the field numbers agree.
+        data: prost::Message::encode_to_vec(&change).into(),
+        ..Default::default()
+    }
+}
+
+/// raft's view of a recovered log. The commit index is lifted to what the page store holds (rule 5).
+pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<LogStorage, ReplicaError> {
+    let released_term = match recovered.term_after {
+        Some(term) => term,
+        None if recovered.entries_after == applied.position.index => applied.position.term,
+        None => 0,
+    };
+    let released = Position {
+        index: recovered.entries_after,
+        term: released_term,
+    };
+    let last = recovered.entries.last().map_or(released.index, |entry| entry.index);
+    if last < applied.position.index {
+        return Err(ReplicaError::LogTooShort {
+            last,
+            applied: applied.position.index,
+        });
+    }
+    let state = &recovered.hard_state;
+    let hard_state = HardState {
+        term: state.term,
+        vote: state.vote,
+        commit: state.commit.max(applied.position.index).min(last),
+    };
+    let conf_state = if applied.position.index == 0 {
+        founded_by(&recovered.entries)
+    } else {
+        applied.conf_state.clone()
+    };
+    let applied_count = recovered
+        .entries
+        .partition_point(|entry| entry.index <= applied.position.index);
+    let (on_disk, unapplied) = recovered.entries.split_at(applied_count);
+    let mut storage = LogStorage::new(released, [], hard_state, conf_state);
+    for &wal::Entry { index, term, .. } in on_disk {
+        storage.older().push(Position { index, term });
+    }
+    storage.append(unapplied.iter().map(from_wal));
+    if applied.position.index > 0 {
+        // What the page store holds can be sent to who lags, however long the next checkpoint is off.
+        storage.set_snapshot(applied.position, applied.conf_state.clone());
+    }
+    Ok(storage)
+}
+
+/// Makes a log that begins behind a state, which is that of a new cluster: a restored backup. Who joins later gets the
+/// state, for no entries lead to it. Durable when this returns.
+pub fn found_behind<D: Disk>(
+    disk: &mut D,
+    directory: &Path,
+    identity: Identity,
+    options: wal::Options,
+    applied: &Applied,
+) -> Result<(), ReplicaError> {
+    let metadata = wal::Metadata {
+        node_id: identity.member_id,
+        cluster_id: identity.cluster_id,
+    };
+    let writer = wal::create(disk, directory, metadata, options)?;
+    let hard_state = HardState {
+        term: applied.position.term,
+        vote: 0,
+        commit: applied.position.index,
+    };
+    begin(disk, writer, &hard_state, applied)
+}
+
+/// Lets the log in `directory` go on behind a snapshot of another member. What it held before is not what led there;
+/// its term and vote stay. Durable when this returns.
+pub fn begin_behind<D: Disk>(
+    disk: &mut D,
+    directory: &Path,
+    options: &ReplicaOptions,
+    applied: &Applied,
+) -> Result<(), ReplicaError> {
+    let Position { index, term } = applied.position;
+    let recovered = wal::recover(disk, directory, options.wal.clone(), index, 0)?;
+    let before = &recovered.hard_state;
+    let hard_state = HardState {
+        term: before.term.max(term),
+        vote: if before.term >= term { before.vote } else { 0 },
+        commit: index,
+    };
+    begin(disk, recovered.writer, &hard_state, applied)
+}
+
+/// Records a state as the log's beginning.
+fn begin<D: Disk>(
+    disk: &mut D,
+    mut writer: wal::Writer,
+    hard_state: &HardState,
+    applied: &Applied,
+) -> Result<(), ReplicaError> {
+    let recorded = wal::ConfState {
+        voters: applied.conf_state.voters.clone(),
+        learners: applied.conf_state.learners.clone(),
+        ..Default::default()
+    };
+    // One batch: the commit index is what makes the snapshot the log's beginning.
+    writer.save_snapshot(&wal::Snapshot {
+        index: applied.position.index,
+        term: applied.position.term,
+        conf_state: Some(recorded),
+    });
+    let ticket = writer.append([], Some(&wal_state(hard_state)));
+    make_durable(disk, &mut writer, ticket)?;
+    // The disk is left with nothing in flight.
+    let mut completions = Vec::new();
+    while writer.in_flight() > 0 {
+        disk.wait(&mut completions);
+        for completion in completions.drain(..) {
+            writer.completed(completion.token, completion.result)?;
+        }
+    }
+    Ok(())
+}

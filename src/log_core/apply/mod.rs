@@ -1,0 +1,8 @@
+//! Applies committed entries to the state machine, and compacts its history.
+
+mod auto_compaction;
+pub mod compaction;
+pub mod entry;
+pub mod loader;
+pub mod outcomes;
+pub mod stall;

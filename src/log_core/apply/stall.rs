@@ -1,0 +1,74 @@
+//! Detects that writes wait while apply makes no progress, for `/readyz`, the log and a metric.
+
+use crate::consensus::replica::Replica;
+use crate::limits::overload::APPLY_STALL;
+use crate::log_core::storage::checkpoint::Checkpoints;
+use crate::state::State;
+use std::time::Duration;
+
+/// Sampled on every raft tick.
+#[derive(Default)]
+pub struct StallDetector {
+    /// The applied index and the bytes of records written, which also grow within a large entry.
+    progress: (u64, u64),
+    /// Since when writes have waited at that point.
+    waiting_since: Option<Duration>,
+    /// The cause, while stalled.
+    cause: Option<String>,
+}
+
+impl StallDetector {
+    /// Why apply is stalled, if it is.
+    pub fn cause(&self) -> Option<&String> {
+        self.cause.as_ref()
+    }
+
+    /// `is_applying`: committed entries wait, or one is half applied.
+    pub fn sample(
+        &mut self,
+        is_applying: bool,
+        state: &State,
+        replica: &Replica,
+        checkpoints: &Checkpoints,
+        now: Duration,
+    ) {
+        let progress = (state.applied_index(), state.window().appended_bytes());
+        let has_progressed = std::mem::replace(&mut self.progress, progress) != progress;
+        if has_progressed || !is_applying && replica.stands_still_for(now).is_zero() {
+            self.waiting_since = None;
+            if self.cause.take().is_some() {
+                tracing::warn!(applied_index = progress.0, "apply is making progress again");
+            }
+            return;
+        }
+        let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        if waited >= APPLY_STALL && self.cause.is_none() {
+            let cause = describe(is_applying, replica, checkpoints);
+            tracing::error!(
+                applied_index = progress.0,
+                ?waited,
+                cause,
+                "apply is stalled; failing /readyz"
+            );
+            self.cause = Some(cause);
+        }
+    }
+}
+
+fn describe(is_applying: bool, replica: &Replica, checkpoints: &Checkpoints) -> String {
+    let (wal, pages) = (replica.wal_ref(), checkpoints.store().path().display());
+    if is_applying && checkpoints.is_saturated() {
+        match checkpoints.last_failure() {
+            Some(failure) => format!("writes wait for a checkpoint, and the last attempt failed: {failure}"),
+            None => format!("writes wait for a checkpoint of {pages} that does not complete"),
+        }
+    } else if wal.is_idle() {
+        format!("writes wait for a read of {pages} that does not complete")
+    } else if wal.no_space() && !wal.is_writing() {
+        let directory = wal.directory().display();
+        format!("writes wait for disk space for the next WAL segment in {directory}")
+    } else {
+        let directory = wal.directory().display();
+        format!("writes wait for a WAL write in {directory} that does not complete")
+    }
+}

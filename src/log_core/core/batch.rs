@@ -1,0 +1,239 @@
+//! What an entry of the log means to all parts: in batches, with a view published per batch before its answers leave.
+
+use super::{Fatal, LogCore};
+use crate::access;
+use crate::consensus::position::Position;
+use crate::io::disk::Disk;
+use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
+use crate::log_core::apply::compaction::Compacted;
+use crate::log_core::apply::entry::{Decoded, warm_committed};
+use crate::log_core::mailbox::messages::Dropped;
+use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::membership::changes::count_promotion;
+use crate::pages::prefetch::TOGETHER;
+use crate::state::outcome::{Answer, Outcome};
+use crate::state::{depth, quota, version};
+use raft::eraftpb::{Entry, EntryType};
+use std::time::Duration;
+
+impl LogCore {
+    /// Applies up to a batch of entries. True when more could be applied at once.
+    pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
+        if !self.is_up_to_date() {
+            self.answers.begin(now);
+        }
+        self.checkpoints.update_overrun(self.replica.node_ref());
+        let mut changed = false;
+        let written = self.state.window().appended_bytes();
+        for number in 0..APPLY_BATCH_ENTRIES {
+            if self.state.window().appended_bytes() - written > APPLY_SLICE_BYTES {
+                break;
+            }
+            if number % TOGETHER == 0 {
+                warm_committed(&self.replica, &mut self.state);
+            }
+            if self.applier.is_idle() {
+                if self.checkpoints.is_saturated() && self.replica.node_ref().has_committed() {
+                    self.checkpoints.wait(now);
+                }
+                // A compaction may be reading: there is one loader, and the next entry may need it.
+                let waits = self.checkpoints.is_saturated() || self.loader.is_reading();
+                if waits || !self.applier.may_begin_next(&mut self.replica) {
+                    break;
+                }
+                let Some(entry) = self.replica.node().next_committed() else {
+                    break;
+                };
+                if !self.begin_entry(entry, now)? {
+                    changed = true;
+                    continue;
+                }
+            }
+            let (state, checkpoints) = (&mut self.state, &mut self.checkpoints);
+            let applied = self.applier.step(disk, state, checkpoints, &mut self.loader, now)?;
+            let Some((entry, outcome)) = applied else { break };
+            changed = true;
+            self.entry_applied(&entry, outcome, now);
+            self.applier.reuse(entry.request);
+        }
+        // A batch may end in the middle of an entry: then it is published, and answered, when that entry is done.
+        if (changed || self.answers.has_outcomes()) && self.applier.is_idle() {
+            self.replica.node().applied(self.state.applied_index());
+            self.checkpoints.trim_window(&mut self.state);
+            self.publish();
+            self.answers.give(&self.state, &mut self.replies, now);
+        }
+        Ok(self
+            .applier
+            .has_more(&mut self.replica, &self.checkpoints, &self.loader))
+    }
+
+    /// Begins with an entry. False when it was done with right away.
+    fn begin_entry(&mut self, entry: Entry, now: Duration) -> Result<bool, Fatal> {
+        let position = Position {
+            index: entry.index,
+            term: entry.term,
+        };
+        let waiter = self.proposals.take_appended(position, &mut self.replies);
+        match entry.get_entry_type() {
+            EntryType::EntryNormal if entry.data.is_empty() => {
+                // raft puts nothing in the place of a membership change that comes while another is under way.
+                self.replies.give_up_all(waiter, Dropped::NoLeader);
+                self.state.skip(position.index, position.term);
+                Ok(false)
+            }
+            EntryType::EntryNormal => {
+                self.begin_request(entry, position, waiter, now)?;
+                Ok(true)
+            }
+            EntryType::EntryConfChange => {
+                self.applier.change_begins();
+                self.change_members(&entry, waiter, now)?;
+                Ok(false)
+            }
+            EntryType::EntryConfChangeV2 => Err(Fatal::Entry {
+                index: position.index,
+                reason: "it is a ConfChangeV2, which etcd's log never holds".to_string(),
+            }),
+        }
+    }
+
+    fn begin_request(
+        &mut self,
+        entry: Entry,
+        position: Position,
+        waiter: Option<Waiter>,
+        now: Duration,
+    ) -> Result<(), Fatal> {
+        let length = entry.data.len();
+        let mut request = self.applier.empty_request();
+        depth::decode_entry(&entry.data, &mut request).map_err(|error| Fatal::Entry {
+            index: position.index,
+            reason: error.to_string(),
+        })?;
+        let id = request.header.as_ref().map_or(0, |header| header.id);
+        let waiter = waiter.or_else(|| self.proposals.take_forwarded(id));
+        if let Some(set) = &request.cluster_version_set
+            && let Some(problem) = version::too_new(&set.ver)
+        {
+            return Err(Fatal::TooOld(problem));
+        }
+        if let Some(name) = access::name_too_long(&request) {
+            return Err(Fatal::Entry {
+                index: position.index,
+                reason: format!(
+                    "the name {:?}... is longer than ringd stores",
+                    &name[..name.floor_char_boundary(32)]
+                ),
+            });
+        }
+        let quota_bytes = quota::entry_bytes(&request);
+        if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
+            // The member that took it may have a larger quota. It is applied everywhere; who has no room for it raises
+            // the alarm.
+            self.has_room(quota_bytes, now);
+        }
+        if let Some(alarm) = &request.alarm {
+            self.space.alarm_applied(alarm);
+        }
+        let entry = Decoded {
+            position,
+            request,
+            length,
+            waiter,
+        };
+        self.applier
+            .begin(entry, &self.state, &self.checkpoints, &mut self.loader);
+        Ok(())
+    }
+
+    /// What follows an applied entry. A physical compaction is answered when it is done.
+    fn entry_applied(&mut self, entry: &Decoded, outcome: Outcome, now: Duration) {
+        let Decoded { request, waiter, .. } = entry;
+        self.counters.applied(request, &outcome);
+        if let Some(written) = &request.lease_checkpoint {
+            for (id, waiter) in self.leases.take_written(written) {
+                self.renew(waiter, id, now);
+            }
+        }
+        if let Ok(Answer::LeaseRevoke { id, .. }) = outcome.answer {
+            self.leases.revoked(id, &mut self.replies);
+        }
+        let Some(waiter) = *waiter else { return };
+        match request.compaction {
+            Some(compaction) if compaction.physical && outcome.answer.is_ok() => {
+                self.compaction.answer_when_done(compaction.revision, waiter, outcome);
+            }
+            _ => self.answers.keep(waiter, outcome),
+        }
+    }
+
+    /// Applies a change of the membership that is committed. `waiter` is whoever waits for its position.
+    fn change_members(&mut self, entry: &Entry, waiter: Option<Waiter>, now: Duration) -> Result<(), Fatal> {
+        let (node, members) = (self.replica.node(), self.state.members_mut());
+        let applied = self.changes.apply(entry, node, members);
+        let change = applied.map_err(|reason| Fatal::Entry {
+            index: entry.index,
+            reason,
+        })?;
+        let waiter = waiter.or_else(|| self.proposals.take_forwarded(change.id));
+        if change.result.is_ok() {
+            let members = self.state.members();
+            if change.member == self.member_id() && members.is_removed(change.member) {
+                self.removal.applied(now);
+            }
+            if members.get(change.member).is_none() {
+                self.connected.ends(change.member);
+            }
+            self.tell_members();
+        }
+        if change.is_promotion && waiter.is_some() {
+            count_promotion(
+                change.result.as_ref().map(|_| ()).map_err(|error| *error),
+                &mut self.counters,
+            );
+        }
+        self.state.skip(entry.index, entry.term);
+        self.answers.keep_members(waiter, change.result);
+        Ok(())
+    }
+
+    /// Removes what a compaction leaves, by slices. True when more could be removed at once.
+    pub(super) fn compact_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> bool {
+        let Some(target) = self
+            .compaction
+            .target(&self.state, now)
+            .filter(|_| self.applier.is_idle())
+        else {
+            return false;
+        };
+        // Holds first: who has let go of one may have been noted as a reader right before.
+        if self.answers.lowest_hold().min(self.views.lowest_reader()) < target {
+            return false;
+        }
+        let (state, store, loader) = (&mut self.state, self.checkpoints.store(), &mut self.loader);
+        match self
+            .compaction
+            .step(disk, state, store, loader, &mut self.counters, now)
+        {
+            Compacted::Nothing => false,
+            Compacted::Some => true,
+            Compacted::All(mut done) => {
+                self.publish();
+                self.answers
+                    .give_these(&mut done, Duration::ZERO, &self.state, &mut self.replies);
+                true
+            }
+            Compacted::Damaged(description) => {
+                self.raise_corrupt(&description, now);
+                false
+            }
+        }
+    }
+
+    /// Publishes the state as it is, above the newest checkpoint.
+    pub(super) fn publish(&mut self) {
+        let root = self.checkpoints.store().root().clone();
+        self.views.publish(&mut self.state, self.replica.node_ref(), root);
+    }
+}

@@ -1,0 +1,313 @@
+//! What comes in: requests of serve cores, and what the transport of peers' messages has. Each is for one part or two.
+
+use super::{Counters, LogCore};
+use crate::consensus::position::Position;
+use crate::log_core::mailbox::messages::{Dropped, MemberChange, MemberError, NotPrimary, Reply, Request, Status};
+use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::membership::attributes;
+use crate::log_core::membership::changes::count_promotion;
+use crate::log_core::memory::MemoryUse;
+use crate::log_core::replication::incoming::admit;
+use crate::log_core::replication::read_index::ReadWaiter;
+use crate::log_core::storage::space::{self, Room};
+use crate::peers::messages::{FromPeers, Received, Taken};
+use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use bytes::Bytes;
+use std::time::Duration;
+
+impl LogCore {
+    /// Takes a request of serve core `core`.
+    pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
+        match request {
+            Request::Propose {
+                token,
+                id,
+                payload,
+                quota_bytes,
+            } => self.propose(Waiter { core, token }, id, payload, quota_bytes, now),
+            Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
+            Request::ChangeMembers {
+                token,
+                id,
+                change,
+                answering,
+            } => self.propose_change(Waiter { core, token }, id, change, answering.as_deref(), now),
+            Request::MoveLeader { token, to } => {
+                let (waiter, node) = (Waiter { core, token }, self.replica.node());
+                self.leadership.move_to(to, waiter, node, &mut self.replies, now);
+            }
+            Request::Checkpoint { token, shortens } => self.checkpoints.ask(Waiter { core, token }, shortens),
+            Request::Renew { token, id } => self.renew(Waiter { core, token }, id, now),
+            Request::TimeToLive { token, id, keys } => self.time_to_live(Waiter { core, token }, id, keys, now),
+            Request::CheckLease {
+                token,
+                user: (name, revision),
+                id,
+                writes,
+            } => {
+                let permitted = self.state.check_lease(&name, revision, id, writes);
+                self.replies.send(core, Reply::LeaseChecked { token, permitted });
+            }
+            Request::Leader { token } => {
+                let leader = self.leadership.place(self.replica.node(), self.state.members());
+                self.replies.send(core, Reply::Leader { token, leader });
+            }
+            Request::Leases { token } => self.leases.list_for(Waiter { core, token }),
+            Request::Status { token } => {
+                let status = Box::new(self.status(now));
+                self.replies.send(core, Reply::Status { token, status });
+            }
+            Request::Corrupt { description } => self.raise_corrupt(&description, now),
+            Request::RaiseCorrupt { member } => {
+                self.proposals.add_own(space::alarm(AlarmType::Corrupt, member), now);
+            }
+            Request::SetClusterVersion { version } => {
+                if self.leadership.leads_surely() && !self.ending.is_stopping() {
+                    let request = attributes::set_version(version, self.state.members());
+                    self.proposals.add_leaders(request, now);
+                }
+            }
+            // The turn that it begins looks at the readers.
+            Request::CompactionHashed => {}
+        }
+    }
+
+    /// Takes a client's proposal, unless there is a reason not to.
+    fn propose(&mut self, waiter: Waiter, id: u64, payload: Bytes, quota_bytes: usize, now: Duration) {
+        let refused = if self.ending.is_stopping() {
+            Some(Dropped::Stopping)
+        } else if self.proposals.is_full(payload.len()) {
+            Some(Dropped::TooManyRequests)
+        } else if quota_bytes > 0 && !self.has_room(quota_bytes, now)
+            || self.is_backlog_full() && !space::is_remedy(&payload)
+        {
+            Some(Dropped::NoSpace)
+        } else {
+            None
+        };
+        match refused {
+            Some(reason) => self.replies.give_up(waiter, reason),
+            None => self.proposals.add(waiter, id, payload, now),
+        }
+    }
+
+    /// Whether the entries that can't be checkpointed on a full disk have used up their memory.
+    fn is_backlog_full(&self) -> bool {
+        self.checkpoints.is_out_of_space()
+            && self.replica.node_ref().entry_bytes() > self.checkpoints.memory().full_disk_admission_max()
+    }
+
+    /// Proposes a request of the member itself, for which nobody waits, through whoever leads.
+    pub fn propose_own(&mut self, request: InternalRaftRequest, now: Duration) {
+        self.proposals.add_own(request, now);
+    }
+
+    /// Whether disk, quota and memory budget leave room; raises NOSPACE when one of the latter does not.
+    pub(super) fn has_room(&mut self, quota_bytes: usize, now: Duration) -> bool {
+        let (log, state) = (self.replica.wal(), &self.state);
+        let room = self.space.room_for(quota_bytes, log, state, &self.checkpoints, now);
+        if room == Room::UsedUp {
+            let alarm = space::alarm(AlarmType::Nospace, self.member_id());
+            self.proposals.add_own(alarm, now);
+        }
+        room == Room::Enough
+    }
+
+    pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
+        tracing::error!("{description}; raising the CORRUPT alarm");
+        if !self.state.alarms().is_raised(AlarmType::Corrupt) {
+            let alarm = space::alarm(AlarmType::Corrupt, self.member_id());
+            self.proposals.add_own(alarm, now);
+        }
+    }
+
+    /// Takes a client's change of the membership: refuses what etcd refuses before it is proposed.
+    fn propose_change(
+        &mut self,
+        waiter: Waiter,
+        id: u64,
+        change: MemberChange,
+        answering: Option<&[u64]>,
+        now: Duration,
+    ) {
+        if self.ending.is_stopping() {
+            return self.replies.give_up(waiter, Dropped::Stopping);
+        }
+        let (node, members) = (self.replica.node_ref(), self.state.members());
+        let allowed = self
+            .changes
+            .may_change(&change, answering, node, members, &self.connected, now);
+        let Err(error) = allowed else {
+            return self.changes.add(waiter, id, change, members, now);
+        };
+        if matches!(change, MemberChange::Promote(_)) && error != MemberError::NotLeader {
+            count_promotion(Err(error), &mut self.counters);
+        }
+        let Waiter { core, token } = waiter;
+        let result = Err(error);
+        self.replies.send(core, Reply::Members { token, result });
+    }
+
+    /// Whether others have to confirm that this member leads before it answers what only the leader may.
+    fn must_confirm(&self) -> bool {
+        self.leadership.leads_surely() && !self.replica.node_ref().is_sole_voter()
+    }
+
+    /// Renews a lease once this member is known to lead still (rule 20).
+    pub(super) fn renew(&mut self, waiter: Waiter, id: i64, now: Duration) {
+        match self.must_confirm() {
+            true => self.reads.add(ReadWaiter::Renewal(waiter, id), now),
+            false => self.renew_confirmed(waiter, id, now),
+        }
+    }
+
+    fn renew_confirmed(&mut self, waiter: Waiter, id: i64, now: Duration) {
+        let (lessor, replies) = (self.state.lessor_mut(), &mut self.replies);
+        let request = self.leases.renew(id, waiter, lessor, replies, &mut self.counters, now);
+        if let Some(request) = request {
+            self.proposals.add_leaders(request, now);
+        }
+    }
+
+    /// Tells what is left of a lease, once this member is known to lead still and to have applied what others may know
+    /// of already.
+    fn time_to_live(&mut self, waiter: Waiter, id: i64, keys: bool, now: Duration) {
+        match self.must_confirm() {
+            true => self.reads.add(ReadWaiter::TimeToLive(waiter, id, keys), now),
+            false => self.time_to_live_confirmed(waiter, id, keys, now),
+        }
+    }
+
+    fn time_to_live_confirmed(&mut self, waiter: Waiter, id: i64, keys: bool, now: Duration) {
+        let lease = match self.leadership.leads_surely() {
+            true => Ok(self.state.lessor().time_to_live(id, keys, now)),
+            false => Err(NotPrimary),
+        };
+        let Waiter { core, token } = waiter;
+        self.replies.send(core, Reply::TimeToLive { token, lease });
+    }
+
+    /// Answers those whose read index is contained in what is published.
+    pub(super) fn answer_reads(&mut self, now: Duration) {
+        while let Some(waiting) = self.reads.take_confirmed(self.views.index()) {
+            for waiter in waiting {
+                match waiter {
+                    ReadWaiter::Reader(Waiter { core, token }) => self.replies.send(core, Reply::Readable { token }),
+                    ReadWaiter::Renewal(waiter, id) => self.renew_confirmed(waiter, id, now),
+                    ReadWaiter::TimeToLive(waiter, id, keys) => self.time_to_live_confirmed(waiter, id, keys, now),
+                }
+            }
+        }
+    }
+
+    fn status(&mut self, now: Duration) -> Status {
+        let counters = Counters {
+            log_bytes: self.log_bytes(),
+            group_commits: self.replica.group_commits().clone(),
+            ..self.counters.clone()
+        };
+        let (size, size_in_use) = space::sizes(&self.state, &self.checkpoints);
+        let members = self.state.members();
+        let node = self.replica.node_ref();
+        Status {
+            leader: node.leader(),
+            is_leader: node.is_leader(),
+            leads_surely: self.leadership.leads_surely(),
+            is_learner: node.conf_state().learners.contains(&node.id()),
+            commit_index: node.commit_index(),
+            term: node.term(),
+            applied_index: self.state.applied_index(),
+            size,
+            size_in_use,
+            alarms: self.state.alarms().list(AlarmType::None as i32),
+            members: members.iter().cloned().collect(),
+            cluster_version: members.version().map(str::to_string),
+            downgrade: members.downgrade().cloned(),
+            auth_revision: self.state.accounts().revision(),
+            leases: self.state.lessor().len(),
+            keys: self.state.keys().keys(),
+            pending: self.pending(),
+            compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
+            shortage: self.space.shortage().cloned(),
+            stall: self.stall.cause().cloned(),
+            is_over_quota: self.space.is_over_quota(&self.state, &self.checkpoints, now),
+            is_published: self.is_published(),
+            raft: node.status(),
+            memory: self.memory(),
+            counters,
+        }
+    }
+
+    /// What the shares of the memory budget hold that are the log core's.
+    pub fn memory(&self) -> MemoryUse {
+        let store = self.checkpoints.store();
+        MemoryUse {
+            window: self.state.window().bytes(),
+            unstored: self.checkpoints.unstored_bytes(),
+            entries: self.replica.node_ref().entry_bytes(),
+            proposals: self.proposals.bytes(),
+            index: space::index_bytes(&self.state),
+            cache: store.cache_use() + self.loader.cache_use(),
+            resident: store.resident_use(),
+            limits: self.checkpoints.memory(),
+        }
+    }
+
+    /// Takes what the transport of peers' messages has.
+    pub fn handle_peer(&mut self, event: FromPeers, now: Duration) {
+        let for_state = matches!(
+            event,
+            FromPeers::Message(_)
+                | FromPeers::Unreachable(_)
+                | FromPeers::SnapshotSent { .. }
+                | FromPeers::Removed { .. }
+                | FromPeers::SnapshotComes
+        );
+        if self.installation.is_under_way() && for_state {
+            // It would be the old state's answer.
+            return;
+        }
+        let node = self.replica.node();
+        match event {
+            FromPeers::Message(message) => self.incoming.step(*message, node, self.state.members(), now),
+            FromPeers::Unreachable(id) => node.unreachable(id),
+            FromPeers::SnapshotSent { id, received } => {
+                self.checkpoints.note_snapshots(node, now);
+                node.snapshot_sent(id, received);
+            }
+            FromPeers::Removed { by } => self.removal.told(by, now),
+            FromPeers::Connected { id, is_connected: true } => self.connected.begins(id, node, now),
+            FromPeers::Connected {
+                id,
+                is_connected: false,
+            } => self.connected.ends(id),
+            FromPeers::Snapshot(received) => self.take_snapshot(received, now),
+            FromPeers::SnapshotComes => self.checkpoints.give_back_log(&mut self.replica),
+            FromPeers::SnapshotInPlace(placed) => self.installation.placed(placed),
+        }
+    }
+
+    /// Takes a snapshot that was received, and says what is to become of its page file. One that says nothing new, or
+    /// that the gate refuses, is thrown away. With any other this member's life on its old state is over.
+    fn take_snapshot(&mut self, received: Received, now: Duration) {
+        let Position { index, term } = received.position;
+        let (node, members) = (self.replica.node(), self.state.members());
+        let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
+        let taken = if self.installation.is_under_way() {
+            Err("another snapshot is being installed".to_string())
+        } else if is_known {
+            // raft moves its commit index up to it, or answers that it has it.
+            self.incoming.step(*received.message, node, members, now);
+            Ok(Taken::Known)
+        } else {
+            let admitted = admit(&received.message, node, members);
+            admitted
+                .map(|()| Taken::Installs)
+                .map_err(|refusal| refusal.to_string())
+        };
+        if taken == Ok(Taken::Installs) {
+            self.installation.begin(index);
+        }
+        self.outgoing.answer_snapshot(taken);
+    }
+}

@@ -1,0 +1,6 @@
+//! The interface between the serve cores and the log core: requests, replies and the shared raft status.
+
+pub mod messages;
+pub mod raft_status;
+pub mod replies;
+pub mod rpc;

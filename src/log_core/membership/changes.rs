@@ -1,0 +1,172 @@
+//! Changes of the membership that clients ask for: what is refused at once, and who waits for their turn. One is
+//! proposed when none is under way, alone (rule 16).
+
+use super::conf_change::{self, Applied};
+use crate::consensus::node::{Node, quorum};
+use crate::limits::PROMOTION_MATCH_PERCENT;
+use crate::log_core::counters::Counters;
+use crate::log_core::mailbox::messages::{Dropped, MemberChange, MemberError};
+use crate::log_core::mailbox::replies::{Replies, Waiter};
+use crate::log_core::options::Options;
+use crate::log_core::replication::connectivity::Connected;
+use crate::log_core::replication::proposals::{Proposal, Proposals};
+use crate::state::members::{Member, Members};
+use prost::Message as _;
+use raft::eraftpb::Entry;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Those that are not proposed yet.
+pub struct MemberChanges {
+    waiting: VecDeque<Proposal>,
+    learners_max: usize,
+    /// Whether changes that endanger the quorum are refused.
+    is_strict: bool,
+    /// How long one is waited for.
+    timeout: Duration,
+}
+
+impl MemberChanges {
+    /// None yet.
+    pub fn new(options: &Options) -> MemberChanges {
+        MemberChanges {
+            waiting: VecDeque::new(),
+            learners_max: options.learners_max,
+            is_strict: options.strict_reconfiguration,
+            timeout: options.proposal_timeout(),
+        }
+    }
+
+    /// Adds one that is in order.
+    pub fn add(&mut self, waiter: Waiter, id: u64, change: MemberChange, members: &Members, now: Duration) {
+        let change = conf_change::encode(change, id, members, self.learners_max);
+        self.waiting.push_back(Proposal {
+            waiter: Some(waiter),
+            id,
+            payload: change.encode_to_vec().into(),
+            until: now + self.timeout,
+            leaders_only: false,
+        });
+    }
+
+    /// Applies one that is committed, whoever proposed it. An error when it is none of etcd's.
+    pub fn apply(&self, entry: &Entry, node: &mut Node, members: &mut Members) -> Result<Applied, String> {
+        conf_change::apply(entry, node, members, self.learners_max)
+    }
+
+    /// Takes out who waits.
+    pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
+        self.waiting.drain(..).filter_map(|change| change.waiter)
+    }
+
+    /// Hands the next one to raft when none is under way.
+    pub fn hand_over(&mut self, node: &mut Node, proposals: &mut Proposals, replies: &mut Replies, now: Duration) {
+        while let Some(next) = self.waiting.front() {
+            let is_late = next.until <= now;
+            let nobody = node.leader() == 0 || node.transferee().is_some() || node.has_pending_conf_change();
+            if nobody && !is_late {
+                return;
+            }
+            let change = self.waiting.pop_front().expect("there is a first one");
+            match is_late {
+                true => replies.give_up_all(change.waiter, Dropped::Deadline),
+                false => proposals.hand_over_change(change, node, replies),
+            }
+        }
+    }
+
+    /// What etcd asks before it proposes a change.
+    pub fn may_change(
+        &self,
+        change: &MemberChange,
+        answering: Option<&[u64]>,
+        node: &Node,
+        members: &Members,
+        connected: &Connected,
+        now: Duration,
+    ) -> Result<(), MemberError> {
+        if let MemberChange::Promote(id) = change {
+            may_promote(*id, node, members)?;
+        }
+        if !self.is_strict {
+            return Ok(());
+        }
+        let voters = || members.iter().filter(|member| !member.is_learner);
+        let started = |member: &&Member| !member.name.is_empty();
+        let (count, started_count) = (voters().count(), voters().filter(started).count());
+        // What is known of a connection may be older than the request, and the member gone meanwhile.
+        let answers = |id| id == node.id() || answering.is_none_or(|answering| answering.contains(&id));
+        let is_active = |id| id == node.id() || answers(id) && connected.is_steady(id, now);
+        let active = voters().filter(|member| is_active(member.id)).count();
+        match change {
+            MemberChange::Add(member) => {
+                // From one member to two is how a lost cluster is made anew.
+                let first = started_count == 1 && count == 1;
+                if !member.is_learner && !first && started_count < quorum(count + 1) {
+                    return Err(MemberError::NotEnoughStarted);
+                }
+                // The new member counts as down, whatever it will be: nobody knows whether it starts.
+                if count > 1 && active < quorum(count + 1) {
+                    return Err(MemberError::Unhealthy);
+                }
+            }
+            MemberChange::Remove(id) => {
+                let Some(member) = members.get(*id).filter(|member| !member.is_learner) else {
+                    return Ok(());
+                };
+                if started_count - usize::from(started(&member)) < quorum(count - 1) {
+                    return Err(MemberError::NotEnoughStarted);
+                }
+                // Only who is not connected at all is no part of the quorum.
+                let is_down = *id != node.id() && !connected.has(*id);
+                if !is_down && active < quorum(count - 1) + usize::from(answers(*id)) {
+                    return Err(MemberError::Unhealthy);
+                }
+            }
+            MemberChange::Promote(_) if started_count + 1 < quorum(count + 1) => {
+                return Err(MemberError::NotEnoughStarted);
+            }
+            MemberChange::Promote(_) | MemberChange::Update { .. } => {}
+        }
+        Ok(())
+    }
+}
+
+fn may_promote(id: u64, node: &Node, members: &Members) -> Result<(), MemberError> {
+    if !node.is_leader() {
+        return Err(MemberError::NotLeader);
+    }
+    if members.get(id).is_none() {
+        return Err(MemberError::NotFound);
+    }
+    let (last, _) = node.progress(node.id()).unwrap_or_default();
+    let (matched, _) = node.progress(id).unwrap_or_default();
+    if matched.saturating_mul(100) < last.saturating_mul(PROMOTION_MATCH_PERCENT) {
+        tracing::error!(
+            "learner-id" = format_args!("{id:x}"),
+            matched,
+            "leader-matched" = last,
+            "learner-ready-percent" = matched as f64 / last as f64,
+            "ready-percent-threshold" = PROMOTION_MATCH_PERCENT as f64 / 100.0,
+            "rejecting promote learner: learner is not ready"
+        );
+        return Err(MemberError::LearnerNotReady);
+    }
+    Ok(())
+}
+
+/// Counts a promotion that was asked of this member.
+pub fn count_promotion(result: Result<(), MemberError>, counters: &mut Counters) {
+    let Err(error) = result else {
+        counters.promotions += 1;
+        return;
+    };
+    let reason = match error {
+        MemberError::LearnerNotReady => "etcdserver: can only promote a learner member which is in sync with leader",
+        MemberError::NotFound => "membership: ID not found",
+        MemberError::NotLearner => "membership: can only promote a learner member",
+        MemberError::NotEnoughStarted => "etcdserver: re-configuration failed due to not enough started members",
+        _ => "etcdserver: unhealthy cluster",
+    };
+    *counters.promotions_refused.entry(reason).or_default() += 1;
+}

@@ -1,0 +1,199 @@
+//! A change of the membership as an entry of the log.
+//!
+//! Apply decodes it itself, in raftpb's numbers, and checks it as etcd does against the members applied so far: what is
+//! refused never reaches raft-rs, on any member. What raft knows of the membership and what clients are told change in
+//! the same entry.
+
+use crate::consensus::convert::kind;
+use crate::consensus::node::Node;
+use crate::log_core::mailbox::messages::{MemberChange, MemberError};
+use crate::state::members::{Member, Members};
+use bytes::Bytes;
+use prost::Message as _;
+use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
+use serde::{Deserialize, Serialize};
+
+/// What a change carries, as etcd's JSON.
+#[derive(Debug, Serialize, Deserialize)]
+struct Context {
+    #[serde(flatten)]
+    member: Member,
+    #[serde(rename = "isPromote", default, skip_serializing_if = "std::ops::Not::not")]
+    is_promote: bool,
+    /// Our own, which etcd passes over: with how many learners the proposer allows one more. Members that each asked
+    /// their own flag would decide differently, and so would one that reads its log again with another.
+    #[serde(rename = "maxLearners", default, skip_serializing_if = "Option::is_none")]
+    learners_max: Option<usize>,
+}
+
+fn is_promotion(change: &ConfChange) -> bool {
+    let context = serde_json::from_slice::<Context>(&change.context);
+    change.change_type == kind::ADD && context.is_ok_and(|context| context.is_promote)
+}
+
+/// The entry of a client's change. `learners_max` is how many learners the cluster may have.
+pub fn encode(change: MemberChange, id: u64, members: &Members, learners_max: usize) -> ConfChange {
+    let with_context = |change_type, member: Member, is_promote| ConfChange {
+        change_type,
+        node_id: member.id,
+        context: serde_json::to_vec(&Context {
+            member,
+            is_promote,
+            learners_max: (change_type == kind::ADD_LEARNER).then_some(learners_max),
+        })
+        .expect("a member is JSON")
+        .into(),
+        id,
+    };
+    let known = |id| members.get(id).cloned().unwrap_or_default();
+    match change {
+        MemberChange::Add(member) => {
+            let kind = if member.is_learner {
+                kind::ADD_LEARNER
+            } else {
+                kind::ADD
+            };
+            with_context(kind, member, false)
+        }
+        MemberChange::Remove(node_id) => ConfChange {
+            change_type: kind::REMOVE,
+            node_id,
+            context: Bytes::new(),
+            id,
+        },
+        MemberChange::Update { id: node_id, peer_urls } => {
+            let is_learner = known(node_id).is_learner;
+            let member = Member {
+                id: node_id,
+                peer_urls,
+                is_learner,
+                ..Default::default()
+            };
+            with_context(kind::UPDATE, member, false)
+        }
+        MemberChange::Promote(node_id) => {
+            let member = Member {
+                id: node_id,
+                ..Default::default()
+            };
+            with_context(kind::ADD, member, true)
+        }
+    }
+}
+
+/// A change that was applied, or refused by all members.
+pub struct Applied {
+    /// The id of the request.
+    pub id: u64,
+    /// The member that it is about.
+    pub member: u64,
+    /// Whether it makes a learner a voter.
+    pub is_promotion: bool,
+    /// All members after it.
+    pub result: Result<Vec<Member>, MemberError>,
+}
+
+/// Applies a change that is committed. An error when it is none of etcd's.
+pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max: usize) -> Result<Applied, String> {
+    let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
+    let result = match check(&change, members, learners_max)? {
+        Ok(context) => {
+            carry_out(&change, context, node, members)?;
+            Ok(members.iter().cloned().collect())
+        }
+        Err(error) => {
+            tracing::warn!(
+                member = format_args!("{:x}", change.node_id),
+                ?error,
+                "refused a change of the membership"
+            );
+            Err(error)
+        }
+    };
+    Ok(Applied {
+        id: change.id,
+        member: change.node_id,
+        is_promotion: is_promotion(&change),
+        result,
+    })
+}
+
+/// Whether a change can be made to the members applied so far; the outer error is one in the entry. Nobody can be
+/// member 0, so it is never found: clients may name it, and raft leaves out such a change by itself.
+fn check(
+    change: &ConfChange,
+    members: &Members,
+    learners_max: usize,
+) -> Result<Result<Option<Context>, MemberError>, String> {
+    let id = change.node_id;
+    if id == 0 || members.is_removed(id) {
+        return Ok(Err(MemberError::NotFound));
+    }
+    let context = match change.change_type {
+        kind::REMOVE => None,
+        kind::ADD | kind::ADD_LEARNER | kind::UPDATE => {
+            let context: Context = serde_json::from_slice(&change.context)
+                .map_err(|error| format!("its member is not etcd's JSON: {error}"))?;
+            Some(context)
+        }
+        other => return Err(format!("membership change {other} is none of etcd's")),
+    };
+    let known = members.get(id);
+    let url_in_use = |context: &Context| {
+        let others = members.iter().filter(|member| member.id != id);
+        let mut urls = others.flat_map(|member| &member.peer_urls);
+        urls.any(|url| context.member.peer_urls.contains(url))
+    };
+    let learners = members.iter().filter(|member| member.is_learner).count();
+    let refused = match (&context, change.change_type) {
+        (None, _) | (_, kind::UPDATE) if known.is_none() => Some(MemberError::NotFound),
+        (None, _) => None,
+        (Some(context), kind::ADD) if context.is_promote => match known {
+            None => Some(MemberError::NotFound),
+            Some(member) => (!member.is_learner).then_some(MemberError::NotLearner),
+        },
+        (Some(context), _) if url_in_use(context) => Some(MemberError::PeerUrlExists),
+        (Some(_), kind::UPDATE) => None,
+        (Some(_), _) if known.is_some() => Some(MemberError::IdExists),
+        (Some(context), kind::ADD_LEARNER) if learners >= context.learners_max.unwrap_or(learners_max) => {
+            Some(MemberError::TooManyLearners)
+        }
+        (Some(_), _) => None,
+    };
+    Ok(refused.map_or(Ok(context), Err))
+}
+
+/// Makes a checked change, in raft and in what clients are told.
+fn carry_out(
+    change: &ConfChange,
+    context: Option<Context>,
+    node: &mut Node,
+    members: &mut Members,
+) -> Result<(), String> {
+    let id = change.node_id;
+    let raft_kind = match change.change_type {
+        kind::REMOVE => Some(ConfChangeType::RemoveNode),
+        kind::ADD => Some(ConfChangeType::AddNode),
+        kind::ADD_LEARNER => Some(ConfChangeType::AddLearnerNode),
+        _ => None,
+    };
+    if let Some(raft_kind) = raft_kind {
+        let change = ConfChange {
+            change_type: raft_kind as i32,
+            node_id: id,
+            ..Default::default()
+        };
+        let applied = node.apply_conf_change(&change);
+        applied.map_err(|error| error.to_string())?;
+    }
+    match (context, change.change_type) {
+        (None, _) => members.remove(id),
+        (Some(_), kind::ADD) if members.get(id).is_some() => members.promote(id),
+        (Some(context), kind::UPDATE) => members.set_peer_urls(id, context.member.peer_urls),
+        (Some(context), kind) => members.add(Member {
+            is_learner: kind == kind::ADD_LEARNER,
+            ..context.member
+        }),
+    }
+    Ok(())
+}

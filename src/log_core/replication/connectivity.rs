@@ -1,0 +1,55 @@
+//! Whose messages come through, as the transport tells it.
+
+use crate::consensus::node::Node;
+use crate::limits::MEMBER_CONNECTED_LEAST;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The members that this one hears.
+#[derive(Default)]
+pub struct Connected {
+    /// Since when, by id.
+    since: BTreeMap<u64, Duration>,
+    /// [`Boot::ticks_ahead`](crate::log_core::boot::Boot::ticks_ahead), until they are gone.
+    ticks_ahead: usize,
+}
+
+impl Connected {
+    /// Lets the first election come sooner once two others are heard.
+    pub fn set_ticks_ahead(&mut self, ticks: usize) {
+        self.ticks_ahead = ticks;
+    }
+
+    /// Notes that messages of `id` come through from now on.
+    pub fn begins(&mut self, id: u64, node: &mut Node, now: Duration) {
+        self.since.insert(id, now);
+        if self.since.len() > 1 {
+            let ticks = std::mem::take(&mut self.ticks_ahead);
+            // The second may come hours later, when there has been a leader for long.
+            if node.leader() == 0 {
+                node.advance_ticks(ticks);
+            }
+        }
+    }
+
+    /// Notes that they do not any more.
+    pub fn ends(&mut self, id: u64) {
+        self.since.remove(&id);
+    }
+
+    /// Whether they do.
+    pub fn has(&self, id: u64) -> bool {
+        self.since.contains_key(&id)
+    }
+
+    /// Whether they have done so for long enough to count on it.
+    pub fn is_steady(&self, id: u64, now: Duration) -> bool {
+        let since = self.since.get(&id);
+        since.is_some_and(|since| now >= *since + MEMBER_CONNECTED_LEAST)
+    }
+
+    /// Whether they have done so ever since `began`.
+    pub fn is_since(&self, id: u64, began: Duration) -> bool {
+        self.since.get(&id).is_some_and(|since| *since <= began)
+    }
+}

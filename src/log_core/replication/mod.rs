@@ -1,0 +1,12 @@
+//! The parts that drive raft: proposals, ReadIndex, peer messages, leadership and snapshot installation.
+
+pub mod connectivity;
+pub mod incoming;
+pub mod leadership;
+mod log_loss;
+pub mod outgoing;
+pub mod proposals;
+pub mod read_index;
+pub mod snapshot_install;
+pub mod ticker;
+mod waiters;

@@ -1,0 +1,105 @@
+//! What is to go to other members: orders to the transport of peers' messages.
+
+use crate::consensus::node::Node;
+use crate::log_core::counters::Counters;
+use crate::log_core::storage::conf_state;
+use crate::pages::Root;
+use crate::peers::messages::{Taken, ToPeers};
+use crate::state::legacy;
+use crate::state::members::Members;
+use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Orders that the transport has not taken yet.
+pub struct Outgoing {
+    orders: Vec<ToPeers>,
+    /// When a heartbeat to each member last left, while this one leads.
+    heartbeats: BTreeMap<u64, Duration>,
+    /// The time between two of them that is no reason to worry.
+    heartbeats_expected: Duration,
+}
+
+impl Outgoing {
+    /// Nothing yet.
+    pub fn new(tick: Duration) -> Outgoing {
+        Outgoing {
+            orders: Vec::new(),
+            heartbeats: BTreeMap::new(),
+            heartbeats_expected: 2 * tick,
+        }
+    }
+
+    /// Takes all orders.
+    pub fn take(&mut self) -> std::vec::Drain<'_, ToPeers> {
+        self.orders.drain(..)
+    }
+
+    /// Gives out what raft wants sent; a snapshot with the state that it stands for, which is `stored`.
+    pub fn send(&mut self, node: &mut Node, stored: &Root, members: &Members, counters: &mut Counters, now: Duration) {
+        let messages = node.take_messages();
+        self.time_heartbeats(&messages, node.is_leader(), counters, now);
+        let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
+        let (snapshots, messages): (Vec<Message>, Vec<Message>) = messages.into_iter().partition(is_snapshot);
+        if !messages.is_empty() {
+            self.orders.push(ToPeers::Messages(messages));
+        }
+        for mut message in snapshots {
+            let root = stored.clone();
+            let fields = root.fields();
+            // The newest checkpoint may be newer than the one that raft knows of.
+            let metadata = SnapshotMetadata {
+                conf_state: conf_state::decode(&fields.membership).ok(),
+                index: fields.applied_index,
+                term: fields.term,
+            };
+            message.snapshot = Some(Snapshot {
+                // Members before 3.7 can't do without.
+                data: legacy::snapshot(members).into(),
+                metadata: Some(metadata),
+            });
+            self.orders.push(ToPeers::Snapshot {
+                message: Box::new(message),
+                root,
+            });
+        }
+    }
+
+    /// Counts heartbeats that leave late: this member has more to do than it can.
+    fn time_heartbeats(&mut self, messages: &[Message], is_leader: bool, counters: &mut Counters, now: Duration) {
+        if !is_leader {
+            return self.heartbeats.clear();
+        }
+        let expected = self.heartbeats_expected;
+        let beats = messages
+            .iter()
+            .filter(|message| message.get_msg_type() == MessageType::MsgHeartbeat);
+        for message in beats {
+            let before = self.heartbeats.insert(message.to, now);
+            let late = before.map_or(Duration::ZERO, |before| now.saturating_sub(before + expected));
+            if late > Duration::ZERO {
+                counters.heartbeats_late += 1;
+                tracing::warn!(
+                    to = format_args!("{:x}", message.to),
+                    "expected-duration" = ?expected,
+                    "exceeded-duration" = ?late,
+                    "leader failed to send out heartbeat on time; took too long, leader is overloaded"
+                );
+            }
+        }
+    }
+
+    /// Tells the transport who the members are beside this one.
+    pub fn tell_members(&mut self, members: &Members, member_id: u64) {
+        let others = members.iter().filter(|member| member.id != member_id);
+        self.orders.push(ToPeers::Members {
+            members: others.cloned().collect(),
+            removed: members.removed().collect(),
+        });
+    }
+
+    /// Says what is to become of the snapshot that was received last.
+    pub fn answer_snapshot(&mut self, taken: Result<Taken, String>) {
+        self.orders.push(ToPeers::SnapshotTaken(taken));
+    }
+}

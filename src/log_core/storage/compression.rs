@@ -1,0 +1,111 @@
+//! The log core's part in compression: handing a checkpoint's values to another thread, and pacing the migration of
+//! values that are still in format 1.
+
+use super::cut::new_records;
+use crate::limits::pages::{COMPRESS_OFFLOAD_BYTES, MIGRATION_CHECKPOINT_BYTES};
+use crate::pages::{CompressedValues, CompressionJob, Cut, Migration, PageStore};
+use crate::state::Changes;
+
+/// The compression job of the pending checkpoint.
+#[derive(Default)]
+enum Job {
+    #[default]
+    None,
+    /// The driver has not taken it yet.
+    Queued(CompressionJob),
+    Running,
+    Done(CompressedValues),
+}
+
+/// Compression state across checkpoints.
+#[derive(Default)]
+pub struct Compression {
+    /// Whether the driver runs jobs. If not, each checkpoint compresses its own values in small steps.
+    is_offloaded: bool,
+    job: Job,
+    /// The event window's total of large records at the last cut.
+    large_bytes: u64,
+    migration: Migration,
+    /// The part of it that the running checkpoint rewrites.
+    migrating: Migration,
+}
+
+impl Compression {
+    /// From now on the caller runs the jobs that [`Compression::take_job`] returns.
+    pub fn offload(&mut self) {
+        self.is_offloaded = true;
+    }
+
+    /// A job to run on another thread. The checkpoint waits until its result is passed to [`Compression::finish_job`].
+    pub fn take_job(&mut self) -> Option<CompressionJob> {
+        if !matches!(self.job, Job::Queued(_)) {
+            return None;
+        }
+        match std::mem::replace(&mut self.job, Job::Running) {
+            Job::Queued(job) => Some(job),
+            _ => None,
+        }
+    }
+
+    /// Takes the result of the running job.
+    pub fn finish_job(&mut self, result: CompressedValues) {
+        self.job = Job::Done(result);
+    }
+
+    /// About how many bytes of values are still in format 1 and will be compressed.
+    pub fn migration_bytes(&self) -> usize {
+        self.migration.bytes()
+    }
+
+    /// Takes the format-1 values that startup found.
+    pub fn begin_migration(&mut self, migration: Migration, store: &PageStore) {
+        if store.compresses() && !migration.is_empty() {
+            tracing::info!(bytes = migration.bytes(), "compressing stored values in the background");
+            self.migration = migration;
+        }
+    }
+
+    pub fn is_migrating(&self) -> bool {
+        !self.migration.is_empty()
+    }
+
+    /// Queues a job for a new cut if that pays. `large_bytes` is the event window's total.
+    pub fn cut(&mut self, changes: &Changes, large_bytes: u64, store: &mut PageStore) {
+        let new_bytes = large_bytes - std::mem::replace(&mut self.large_bytes, large_bytes);
+        if self.is_offloaded && new_bytes >= COMPRESS_OFFLOAD_BYTES {
+            let records = new_records(changes.window.clone(), store.root().fields().revision, changes.revision);
+            self.job = store.compression_job(Box::new(records)).map_or(Job::None, Job::Queued);
+        }
+    }
+
+    /// Whether the pending checkpoint can begin.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.job, Job::None | Job::Done(_))
+    }
+
+    /// Adds the job's result to the cut, and the next part of the migration if `migrates`.
+    pub fn begin(&mut self, cut: &mut Cut, migrates: bool) {
+        if let Job::Done(result) = std::mem::take(&mut self.job) {
+            cut.compressed = Some(result);
+        }
+        self.migrating = self
+            .migration
+            .head(if migrates { MIGRATION_CHECKPOINT_BYTES } else { 0 });
+        cut.migration = self.migrating.clone();
+    }
+
+    /// The running checkpoint has committed.
+    pub fn committed(&mut self) {
+        let done = std::mem::take(&mut self.migrating);
+        self.migration.advance(&done);
+        if !done.is_empty() && self.migration.is_empty() {
+            tracing::info!("finished compressing stored values");
+        }
+    }
+
+    /// The running checkpoint met a corrupt page. It may be one that only the migration reads, which must not keep
+    /// later checkpoints from committing, so this part is skipped until the next startup.
+    pub fn skip_migrating(&mut self) {
+        self.migration.advance(&std::mem::take(&mut self.migrating));
+    }
+}

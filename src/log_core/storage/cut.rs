@@ -1,0 +1,112 @@
+//! Turns the state's changes into the page store's cut: which records are written, omitted and deleted.
+//!
+//! A compaction may remove a record before any checkpoint has stored it. Such a put is never written. Such a tombstone
+//! is: a checkpoint may leave deletions to the next one, and without its tombstone an older record that is still stored
+//! would be live again after a restart.
+
+use crate::mvcc::revision::Revision;
+use crate::mvcc::window::WindowView;
+use crate::pages::{self, Cut, NewRecord, RecordId, StateFields};
+use crate::state::Changes;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// Records that compactions removed and the page file still holds.
+#[derive(Default)]
+pub struct Deletions {
+    /// For the next checkpoint.
+    queued: Vec<RecordId>,
+    /// Given to the running checkpoint; queued again if it aborts.
+    in_flight: Vec<RecordId>,
+    /// Removed tombstones that the running checkpoint writes; queued when it commits.
+    tombstones: Vec<RecordId>,
+}
+
+impl Deletions {
+    /// How many wait for the next checkpoint.
+    pub fn queued(&self) -> usize {
+        self.queued.len()
+    }
+
+    /// Whether the running checkpoint deletes records or leads to deletions.
+    pub fn is_in_flight(&self) -> bool {
+        !self.in_flight.is_empty() || !self.tombstones.is_empty()
+    }
+
+    /// The cut of `changes` for a store that holds everything through main revision `stored_main`.
+    ///
+    /// With `omit_tombstones` it writes no removed tombstone and in return makes all deletions at once. That can fit on
+    /// a full disk where the tombstones of a mass deletion don't.
+    pub fn cut(&mut self, changes: &Changes, membership: Bytes, stored_main: i64, omit_tombstones: bool) -> Cut {
+        let (mut deletes, mut omitted) = (std::mem::take(&mut self.queued), Vec::new());
+        let mut deletes_all = false;
+        for &(revision, is_tombstone) in &changes.removed {
+            let id = record_id(revision);
+            if revision.main <= stored_main {
+                deletes.push(id);
+            } else if is_tombstone && !omit_tombstones {
+                self.tombstones.push(id);
+            } else {
+                deletes_all |= is_tombstone;
+                omitted.push(id);
+            }
+        }
+        deletes.sort_unstable();
+        deletes.dedup();
+        self.in_flight.clone_from(&deletes);
+        let mut trees: BTreeMap<pages::TreeId, pages::TreeUpdates> = BTreeMap::new();
+        for update in &changes.updates {
+            let value = update.value.clone().map(Bytes::from);
+            trees.entry(update.tree).or_default().insert(update.key.clone(), value);
+        }
+        let fields = StateFields {
+            revision: changes.revision,
+            compact_revision: changes.compact_revision,
+            applied_index: changes.applied_index,
+            term: changes.applied_term,
+            membership,
+        };
+        let records = new_records(changes.window.clone(), stored_main, changes.revision);
+        Cut {
+            records: Box::new(records.filter(move |record| omitted.binary_search(&record.id).is_err())),
+            deletes,
+            deletes_all,
+            trees,
+            ..Cut::new(fields, 0)
+        }
+    }
+
+    /// The running checkpoint committed without making the deletions in `remaining`.
+    pub fn committed(&mut self, remaining: Vec<RecordId>) {
+        self.queued = remaining;
+        self.queued.append(&mut self.tombstones);
+        self.in_flight = Vec::new();
+    }
+
+    /// The running checkpoint aborted.
+    pub fn aborted(&mut self) {
+        self.queued = std::mem::take(&mut self.in_flight);
+        self.tombstones = Vec::new();
+    }
+}
+
+fn record_id(revision: Revision) -> RecordId {
+    RecordId::new(revision.main, revision.sub)
+}
+
+/// The records that the store lacks, of an immutable view.
+pub fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> {
+    let records = window.map_from(Revision::new(stored_main + 1, 0), |record, block| {
+        let fields = record.fields();
+        NewRecord {
+            id: record_id(record.revision),
+            tombstone: record.tombstone,
+            key: block.slice_ref(fields.key),
+            create_revision: fields.create_revision,
+            version: fields.version,
+            lease: fields.lease,
+            value: block.slice_ref(fields.value),
+        }
+    });
+    records.take_while(move |record| record.id.main <= through_main)
+}

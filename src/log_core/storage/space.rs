@@ -1,0 +1,275 @@
+//! Room on the disk, by the quota and in memory: what is refused for want of it, and what calls for checkpoints to make
+//! some.
+
+use super::checkpoint::{Checkpoints, Pressure};
+use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
+use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
+use crate::log_core::memory::Memory;
+use crate::log_core::options::Options;
+use crate::mvcc::index::NEWEST;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use crate::proto::interval::RangeEnd;
+use crate::state::{State, depth, quota};
+use crate::wal;
+use bytes::Bytes;
+use std::time::Duration;
+
+/// Whether there is room for a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Room {
+    /// There is.
+    Enough,
+    /// There is none, and that is known, or passes by itself.
+    Refused,
+    /// There is none, and the cluster is to know: NOSPACE is to be raised.
+    UsedUp,
+}
+
+/// What is known of the room that there is.
+pub struct Space {
+    quota_bytes: Option<u64>,
+    memory: Memory,
+    /// How long an alarm that was proposed is waited for.
+    alarm_timeout: Duration,
+    /// Until when a NOSPACE alarm of this member that was proposed is waited for.
+    alarm_proposed: Option<Duration>,
+    /// Whether this member was found to have no room since the alarm was last taken back.
+    was_used_up: bool,
+    /// Whether NOSPACE was disarmed and room by the quota was on its way ever since.
+    disarmed: bool,
+    /// Whether the quota has refused the latest write, since the last change of the alarm.
+    has_refused: bool,
+    /// Whether the page store found no room at its last checkpoint.
+    pages_are_full: bool,
+    /// Why writes are refused for want of room on a disk, while they are.
+    shortage: Option<String>,
+}
+
+impl Space {
+    /// As much as these options allow.
+    pub fn new(options: &Options) -> Space {
+        Space {
+            quota_bytes: options.quota_bytes,
+            memory: options.memory,
+            alarm_timeout: options.proposal_timeout(),
+            alarm_proposed: None,
+            was_used_up: false,
+            disarmed: false,
+            has_refused: false,
+            pages_are_full: false,
+            shortage: None,
+        }
+    }
+
+    /// Whether disk, quota and memory budget leave room for `quota_bytes` more.
+    pub fn room_for(
+        &mut self,
+        quota_bytes: usize,
+        log: &wal::Writer,
+        state: &State,
+        checkpoints: &Checkpoints,
+        now: Duration,
+    ) -> Room {
+        if (log.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
+            return Room::Refused;
+        }
+        let (size, index) = (size(state, checkpoints), index_bytes(state));
+        let over_quota = |quota: u64| size + quota_bytes as u64 >= quota;
+        self.has_refused = true;
+        let reason = if self.quota_bytes.is_some_and(over_quota) {
+            if self.is_making_room(state, checkpoints) {
+                return Room::Refused;
+            }
+            "the quota is used up".to_string()
+        } else if let Some(overflow) = self.memory.index_overflow(index)
+            && !unblocks_compaction(quota_bytes, state)
+        {
+            overflow
+        } else {
+            self.disarmed &= checkpoints.is_making_room(state);
+            self.has_refused = false;
+            return Room::Enough;
+        };
+        self.was_used_up = true;
+        let is_proposed = self.alarm_proposed.is_some_and(|until| until > now);
+        if is_proposed || state.alarms().is_raised(AlarmType::Nospace) {
+            return Room::Refused;
+        }
+        self.alarm_proposed = Some(now + self.alarm_timeout);
+        let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
+        tracing::warn!(quota, size, index, index_max, "{reason}; raising the NOSPACE alarm");
+        Room::UsedUp
+    }
+
+    /// Whether the alarm was disarmed while what was deleted and compacted is on its way out of the page file. What the
+    /// quota refuses until then raises no alarm, so that there is nothing to be disarmed twice.
+    pub fn is_making_room(&self, state: &State, checkpoints: &Checkpoints) -> bool {
+        self.disarmed && checkpoints.is_making_room(state)
+    }
+
+    /// Whether a write was refused and no alarm shows it: NOSPACE is still in flight, or is not raised because space is
+    /// being freed.
+    pub fn is_over_quota(&self, state: &State, checkpoints: &Checkpoints, now: Duration) -> bool {
+        let is_proposed = self.was_used_up && self.alarm_proposed.is_some_and(|until| until > now);
+        is_proposed || self.has_refused && self.is_making_room(state, checkpoints)
+    }
+
+    /// The request that takes this member's NOSPACE back once there is room again, and some to spare. One that somebody
+    /// has raised by hand stays.
+    pub fn disarm(
+        &mut self,
+        member_id: u64,
+        state: &State,
+        checkpoints: &Checkpoints,
+        now: Duration,
+    ) -> Option<InternalRaftRequest> {
+        if !self.was_used_up || self.alarm_proposed.is_some_and(|until| until > now) {
+            return None;
+        }
+        let has_room = self
+            .quota_bytes
+            .is_none_or(|quota| size(state, checkpoints) < quota - quota / CHECKPOINT_QUOTA_MARGIN)
+            && index_bytes(state) < self.memory.index_max - self.memory.index_max / CHECKPOINT_QUOTA_MARGIN as usize;
+        if !has_room || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
+            return None;
+        }
+        tracing::info!("there is room by the quota again; taking the NOSPACE alarm back");
+        self.alarm_proposed = Some(now + self.alarm_timeout);
+        Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
+    }
+
+    /// An alarm is about to be applied: the one that `room_for` called for, or another.
+    pub fn alarm_applied(&mut self, request: &AlarmRequest) {
+        self.alarm_proposed = None;
+        if request.alarm == AlarmType::Nospace as i32 {
+            self.disarmed = request.action == AlarmAction::Deactivate as i32;
+            self.was_used_up &= !self.disarmed;
+            self.has_refused = false;
+        }
+    }
+
+    /// A checkpoint found no room.
+    pub fn ran_out(&mut self, reason: String) {
+        self.pages_are_full = true;
+        self.is_short_of(reason);
+    }
+
+    /// Whether the page store found no room at its last checkpoint.
+    pub fn are_pages_full(&self) -> bool {
+        self.pages_are_full
+    }
+
+    /// Why writes are refused for want of room on a disk, while they are.
+    pub fn shortage(&self) -> Option<&String> {
+        self.shortage.as_ref()
+    }
+
+    /// Looks whether the disks have room, which the log finds out by itself, and the page file by its checkpoints.
+    pub fn look(&mut self, log: &wal::Writer, checkpoints: &Checkpoints) {
+        if self.pages_are_full && checkpoints.has_room() {
+            self.pages_are_full = false;
+        }
+        if !log.no_space() {
+            if !self.pages_are_full && self.shortage.take().is_some() {
+                tracing::warn!("there is room again: writes are taken");
+            }
+        } else if self.shortage.is_none() {
+            let directory = log.directory().display();
+            let reason = format!("the file system of {directory} is full: no room for the log's next segment");
+            self.is_short_of(reason);
+        }
+    }
+
+    /// Says once why writes are refused from now on, however many disks are full.
+    fn is_short_of(&mut self, reason: String) {
+        if self.shortage.is_none() {
+            tracing::warn!("{reason}; writes are refused until there is room");
+            self.shortage = Some(reason);
+        }
+    }
+
+    /// What there is too little of. A full disk shows at the log or at the page file first; both get out of it by
+    /// checkpoints.
+    pub fn pressure(&self, log: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> Pressure {
+        let size = size(state, checkpoints);
+        let nearly_full = |quota: u64| size >= quota - quota / CHECKPOINT_QUOTA_MARGIN;
+        if self.pages_are_full || log.no_space() {
+            Pressure::Disk
+        } else if self.quota_bytes.is_some_and(nearly_full) || state.alarms().is_raised(AlarmType::Nospace) {
+            Pressure::Quota
+        } else {
+            Pressure::None
+        }
+    }
+
+    /// Has another quota from now on.
+    #[cfg(test)]
+    pub fn set_quota(&mut self, bytes: u64) {
+        self.quota_bytes = Some(bytes);
+    }
+}
+
+/// Bytes as the quota counts them: the page file's, what is on its way there, and the index.
+fn size(state: &State, checkpoints: &Checkpoints) -> u64 {
+    checkpoints.size() + state.keys().bytes() as u64
+}
+
+/// The same, and what is left of it without the free pages of the page file.
+pub fn sizes(state: &State, checkpoints: &Checkpoints) -> (u64, u64) {
+    let (size, store) = (size(state, checkpoints), checkpoints.store());
+    (size, size - store.size().saturating_sub(store.size_in_use()))
+}
+
+/// What keys, their revisions and leases take in memory.
+pub fn index_bytes(state: &State) -> usize {
+    state.keys().bytes() + state.lessor().len() * LEASE_BYTES
+}
+
+/// Whether this is a small put into a store that holds only the tombstones of its compact revision. They go with the
+/// next compaction, which needs a later revision, and with no key left to delete only a put can make one.
+fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
+    let (readable, index) = (state.readable(), state.keys());
+    (quota::LEASE_BYTES + 1..=UNBLOCKING_PUT_BYTES_MAX).contains(&quota_bytes)
+        && readable.revision == readable.compact_revision
+        && index.keys() > 0
+        && index.count(b"", RangeEnd::from_request(b"\0"), NEWEST).0 == 0
+}
+
+/// Whether an entry is accepted however many others wait for space: operators need it to get out of a full disk.
+pub fn is_remedy(payload: &Bytes) -> bool {
+    let mut request = InternalRaftRequest::default();
+    depth::decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())
+}
+
+/// Logs at startup what already refuses writes: stored alarms, and an index beyond its share of the memory budget.
+pub fn log_obstacles(state: &State, memory: &Memory) {
+    for alarm in state.alarms().list(AlarmType::None as i32) {
+        let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);
+        tracing::warn!(
+            alarm = kind.as_str_name(),
+            from = format_args!("{:x}", alarm.member_id),
+            "alarm raised before this startup is still active; fix its cause, then run `etcdctl alarm disarm`"
+        );
+    }
+    if let Some(overflow) = memory.index_overflow(index_bytes(state)) {
+        tracing::warn!("{overflow}");
+    }
+}
+
+/// The request that raises an alarm for a member; 0 for nobody knows whom.
+pub fn alarm(alarm: AlarmType, member_id: u64) -> InternalRaftRequest {
+    alarm_request(AlarmAction::Activate, alarm, member_id)
+}
+
+fn alarm_request(action: AlarmAction, alarm: AlarmType, member_id: u64) -> InternalRaftRequest {
+    let request = AlarmRequest {
+        action: action as i32,
+        member_id,
+        alarm: alarm as i32,
+    };
+    InternalRaftRequest {
+        alarm: Some(request),
+        ..Default::default()
+    }
+}
