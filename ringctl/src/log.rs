@@ -12,7 +12,7 @@ pub fn read(directory: &Path) -> Result<Recovered, Box<dyn Error>> {
     let options = Options::new(0, 0..TOKENS);
     let mut disk = ReadOnly::open()?;
     disk.watch(Progress::reading("reading the log", directory));
-    Ok(wal::recover_whole(&mut disk, directory, options)?)
+    Ok(wal::recover_all(&mut disk, directory, options)?)
 }
 
 /// The index of its last entry.

@@ -73,7 +73,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         database: arguments.backup.clone(),
         directory: target.member.clone(),
         wal_directory: target.wal.clone(),
-        founders,
+        initial_members: founders,
         member_id,
         raise_revision,
     };

@@ -69,7 +69,7 @@ fn describe(log: &Recovered) -> String {
 /// What is wrong between page file and log.
 fn fits(held: &Applied, log: &Recovered) -> Option<String> {
     let (applied, after, last) = (held.position.index, log.entries_after, log::last(log));
-    if let Err(error) = held.check_log(log) {
+    if let Err(error) = held.check_wal(log) {
         return Some(error.to_string());
     }
     let problem = match () {

@@ -36,7 +36,7 @@ async fn stored(cx: &Context) -> Result<Root, Ended> {
         if root.fields().applied_index >= wanted {
             return Ok(root);
         }
-        cx.ask(rpc::Checkpoint { shortens: false }).await?;
+        cx.ask(rpc::Checkpoint { shrink: false }).await?;
         // It is published behind the entry that is being applied.
         serve::sleep(Duration::from_millis(1)).await;
         cx.check_open()?;
@@ -91,7 +91,7 @@ fn failed(error: &std::io::Error) -> Ended {
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
     let (mut least, mut fruitless) = (u64::MAX, 0);
     while fruitless < DEFRAGMENT_FRUITLESS_MAX {
-        let file = cx.ask(rpc::Checkpoint { shortens: true }).await?;
+        let file = cx.ask(rpc::Checkpoint { shrink: true }).await?;
         let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
         if file.size <= file.size_in_use + slack && !file.is_removing {
             break;

@@ -85,7 +85,11 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         MemberChange::Promote(id) => Some(id),
         _ => None,
     };
-    let question = rpc::ChangeMembers { id, change, answering };
+    let question = rpc::ChangeMembers {
+        id,
+        change,
+        reachable: answering,
+    };
     let mut result = cx.ask(question.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.token_of(cx.caller));

@@ -88,20 +88,22 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         return;
     };
     let answered = match waiting {
-        Waiting::Write { caller, payload } => match rpc::answer::<Propose>(reply) {
+        Waiting::Write { caller, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
-                let Applied { applying, .. } = applied;
+                let Applied {
+                    apply_time: applying, ..
+                } = applied;
                 let at = net.now();
                 core.decided(caller, Decided::Applied { at, applying });
                 return kv::applied(core, net, caller, payload, applied);
             }
             Err(reason) => Err((Waiting::Write { caller, payload }, reason)),
         },
-        Waiting::KeepAlive { caller, nth, id } => match rpc::answer::<Renew>(reply) {
+        Waiting::KeepAlive { caller, nth, id } => match rpc::response::<Renew>(reply) {
             Ok(renewed) => return lease::renewed_there(core, net, caller, (nth, id), renewed),
             Err(reason) => Err((Waiting::KeepAlive { caller, nth, id }, reason)),
         },
-        Waiting::Reads { reads } => match rpc::answer::<ReadIndex>(reply) {
+        Waiting::Reads { reads } => match rpc::response::<ReadIndex>(reply) {
             Ok(()) => return reads_confirmed(core, net, reads),
             Err(reason) => Err((Waiting::Reads { reads }, reason)),
         },

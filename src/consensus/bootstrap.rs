@@ -3,7 +3,7 @@
 
 use super::convert::{from_wal, to_wal, wal_state};
 use super::position::Position;
-use super::start::{Applied, Founder, Identity, ReplicaError, ReplicaOptions, make_durable};
+use super::start::{Applied, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
 use super::storage::LogStorage;
 use crate::io::disk::Disk;
 use crate::wal;
@@ -11,14 +11,14 @@ use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Har
 use std::path::Path;
 
 /// The voters that a log begins with, before anything of it is applied: those whom its first entries, of term 1, add.
-pub(super) fn founded_by(entries: &[wal::Entry]) -> ConfState {
-    let founding = entries.iter().zip(1..).map_while(|(entry, index)| {
+pub(super) fn initial_conf_state(entries: &[wal::Entry]) -> ConfState {
+    let initial = entries.iter().zip(1..).map_while(|(entry, index)| {
         (entry.index == index && entry.term == 1)
             .then(|| added_by(entry))
             .flatten()
     });
     ConfState {
-        voters: founding.collect(),
+        voters: initial.collect(),
         ..Default::default()
     }
 }
@@ -32,38 +32,38 @@ pub(super) fn added_by(entry: &wal::Entry) -> Option<u64> {
 
 /// The beginning of a new log, as etcd writes it: the membership changes that add the founders, by id, committed in
 /// term 1. Who joins a cluster begins with nothing.
-pub(super) fn found<D: Disk>(
+pub(super) fn bootstrap<D: Disk>(
     disk: &mut D,
     wal: &mut wal::Writer,
-    founders: &[Founder],
+    initial_members: &[InitialMember],
 ) -> Result<LogStorage, ReplicaError> {
-    if founders.is_empty() {
+    if initial_members.is_empty() {
         let (hard_state, conf_state) = Default::default();
         return Ok(LogStorage::new(Position::default(), [], hard_state, conf_state));
     }
-    let mut founders = founders.to_vec();
-    founders.sort_by_key(|founder| founder.id);
-    let entries: Vec<Entry> = founders.iter().zip(1..).map(founding_entry).collect();
+    let mut initial_members = initial_members.to_vec();
+    initial_members.sort_by_key(|member| member.id);
+    let entries: Vec<Entry> = initial_members.iter().zip(1..).map(bootstrap_entry).collect();
     let state = HardState {
         term: 1,
         vote: 0,
         commit: entries.len() as u64,
     };
-    let logged = entries.iter().cloned().map(to_wal);
-    let ticket = wal.append(logged, Some(&wal_state(&state)));
+    let wal_entries = entries.iter().cloned().map(to_wal);
+    let ticket = wal.append(wal_entries, Some(&wal_state(&state)));
     make_durable(disk, wal, ticket)?;
     let conf_state = ConfState {
-        voters: founders.iter().map(|founder| founder.id).collect(),
+        voters: initial_members.iter().map(|member| member.id).collect(),
         ..Default::default()
     };
     Ok(LogStorage::new(Position::default(), entries, state, conf_state))
 }
 
-fn founding_entry((founder, index): (&Founder, u64)) -> Entry {
+fn bootstrap_entry((member, index): (&InitialMember, u64)) -> Entry {
     let change = ConfChange {
         change_type: ConfChangeType::AddNode as i32,
-        node_id: founder.id,
-        context: founder.context.clone(),
+        node_id: member.id,
+        context: member.context.clone(),
         id: 0,
     };
     Entry {
@@ -77,7 +77,7 @@ fn founding_entry((founder, index): (&Founder, u64)) -> Entry {
 }
 
 /// raft's view of a recovered log. The commit index is lifted to what the page store holds (rule 5).
-pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<LogStorage, ReplicaError> {
+pub(super) fn from_recovered(recovered: &wal::Recovered, applied: &Applied) -> Result<LogStorage, ReplicaError> {
     let released_term = match recovered.term_after {
         Some(term) => term,
         None if recovered.entries_after == applied.position.index => applied.position.term,
@@ -89,7 +89,7 @@ pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<L
     };
     let last = recovered.entries.last().map_or(released.index, |entry| entry.index);
     if last < applied.position.index {
-        return Err(ReplicaError::LogTooShort {
+        return Err(ReplicaError::WalTooShort {
             last,
             applied: applied.position.index,
         });
@@ -101,7 +101,7 @@ pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<L
         commit: state.commit.max(applied.position.index).min(last),
     };
     let conf_state = if applied.position.index == 0 {
-        founded_by(&recovered.entries)
+        initial_conf_state(&recovered.entries)
     } else {
         applied.conf_state.clone()
     };
@@ -111,7 +111,7 @@ pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<L
     let (on_disk, unapplied) = recovered.entries.split_at(applied_count);
     let mut storage = LogStorage::new(released, [], hard_state, conf_state);
     for &wal::Entry { index, term, .. } in on_disk {
-        storage.older().push(Position { index, term });
+        storage.on_disk().push(Position { index, term });
     }
     storage.append(unapplied.iter().map(from_wal));
     if applied.position.index > 0 {
@@ -123,7 +123,7 @@ pub(super) fn resumed(recovered: &wal::Recovered, applied: &Applied) -> Result<L
 
 /// Makes a log that begins behind a state, which is that of a new cluster: a restored backup. Who joins later gets the
 /// state, for no entries lead to it. Durable when this returns.
-pub fn found_behind<D: Disk>(
+pub fn create_from_backup<D: Disk>(
     disk: &mut D,
     directory: &Path,
     identity: Identity,
@@ -140,12 +140,12 @@ pub fn found_behind<D: Disk>(
         vote: 0,
         commit: applied.position.index,
     };
-    begin(disk, writer, &hard_state, applied)
+    write_snapshot_record(disk, writer, &hard_state, applied)
 }
 
 /// Lets the log in `directory` go on behind a snapshot of another member. What it held before is not what led there;
 /// its term and vote stay. Durable when this returns.
-pub fn begin_behind<D: Disk>(
+pub fn restart_from_snapshot<D: Disk>(
     disk: &mut D,
     directory: &Path,
     options: &ReplicaOptions,
@@ -159,11 +159,11 @@ pub fn begin_behind<D: Disk>(
         vote: if before.term >= term { before.vote } else { 0 },
         commit: index,
     };
-    begin(disk, recovered.writer, &hard_state, applied)
+    write_snapshot_record(disk, recovered.writer, &hard_state, applied)
 }
 
 /// Records a state as the log's beginning.
-fn begin<D: Disk>(
+fn write_snapshot_record<D: Disk>(
     disk: &mut D,
     mut writer: wal::Writer,
     hard_state: &HardState,

@@ -5,7 +5,7 @@
 //! acknowledged, and nobody can say any more by how much: a write that was never answered may take effect, one that was
 //! acknowledged must. Changes of members among these are left out, as all others go and one may remove this member.
 
-use super::bootstrap::founded_by;
+use super::bootstrap::initial_conf_state;
 use super::convert::kind;
 use super::start::{Applied, ReplicaError, make_durable};
 use crate::io::disk::Disk;
@@ -32,8 +32,8 @@ pub(super) fn force<D: Disk>(
     if !members.voters.contains(&member_id) {
         return Err(ReplicaError::NoVoter { member_id });
     }
-    let behind = recovered.entries.partition_point(|entry| entry.index <= commit);
-    let mut appended = recovered.entries.split_off(behind);
+    let committed = recovered.entries.partition_point(|entry| entry.index <= commit);
+    let mut appended = recovered.entries.split_off(committed);
     let kept = appended.len();
     for change in appended
         .iter_mut()
@@ -68,9 +68,9 @@ struct Members {
 
 /// Who is a member at the commit index.
 fn members(recovered: &Recovered, applied: &Applied, commit: u64) -> Members {
-    let begins = applied.position.index == 0;
-    let state = match begins {
-        true => founded_by(&recovered.entries),
+    let is_unapplied = applied.position.index == 0;
+    let state = match is_unapplied {
+        true => initial_conf_state(&recovered.entries),
         false => applied.conf_state.clone(),
     };
     let mut members = Members {

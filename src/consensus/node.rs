@@ -14,7 +14,7 @@ pub mod status;
 mod tests;
 
 use super::position::Position;
-use super::storage::{Kept, LogStorage};
+use super::storage::{LogStorage, Retained};
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
@@ -95,12 +95,12 @@ pub struct Node {
     outgoing: Vec<Message>,
     read_indexes: Vec<ReadIndex>,
     /// Of a leader: changes of the membership that followers have handed on, while another is not applied.
-    waiting_changes: VecDeque<Message>,
+    deferred_changes: VecDeque<Message>,
     /// Term and vote as of the last batch handed out.
     voted: (u64, u64),
     election_ticks: usize,
     /// Where election time-outs come from in a simulation.
-    timeouts: Option<u64>,
+    timeout_seed: Option<u64>,
     /// For a canary: messages leave before what they promise is persisted.
     sends_early: bool,
 }
@@ -132,10 +132,10 @@ impl Node {
             committed: VecDeque::new(),
             outgoing: Vec::new(),
             read_indexes: Vec::new(),
-            waiting_changes: VecDeque::new(),
+            deferred_changes: VecDeque::new(),
             voted,
             election_ticks: options.election_ticks,
-            timeouts: None,
+            timeout_seed: None,
             sends_early: false,
         })
     }
@@ -143,7 +143,7 @@ impl Node {
     /// Begins an election at once; a sole voter wins it without waiting for its timer.
     pub fn campaign(&mut self) -> Result<(), raft::Error> {
         let result = self.raw.campaign();
-        self.draw_election_timeout();
+        self.reset_election_timeout();
         result
     }
 
@@ -159,9 +159,9 @@ impl Node {
         let successor = self.successor();
         self.raw.tick();
         if let Some(id) = successor.filter(|_| !self.is_leader()) {
-            self.hand_over_to(id);
+            self.send_timeout_now(id);
         }
-        self.draw_election_timeout();
+        self.reset_election_timeout();
     }
 
     /// Of a leader: the other voter that is known to have most of the log.
@@ -173,7 +173,7 @@ impl Node {
 
     /// A leader that has not heard of a majority for too long has stepped down. If the others hear it all the same,
     /// they have been waiting for nothing, and would wait for an election time-out more: one is told to campaign.
-    fn hand_over_to(&mut self, id: u64) {
+    fn send_timeout_now(&mut self, id: u64) {
         let mut message = Message {
             from: self.id(),
             to: id,
@@ -200,7 +200,7 @@ impl Node {
     pub fn follow(&mut self, leader: u64, term: u64) {
         if leader != 0 && leader != self.id() && term == self.term() && self.role() == StateRole::Follower {
             self.raw.raft.become_follower(term, leader);
-            self.draw_election_timeout();
+            self.reset_election_timeout();
         }
     }
 
@@ -214,13 +214,13 @@ impl Node {
         if message.get_msg_type() == MessageType::MsgAppendResponse {
             self.limit_inflight(message.from);
         }
-        if self.has_to_wait(&message) {
-            self.waiting_changes.push_back(message);
+        if self.must_defer(&message) {
+            self.deferred_changes.push_back(message);
             return;
         }
         // Errors say that a message was of no use, which the sender finds out by itself.
         let _ = self.raw.step(message);
-        self.draw_election_timeout();
+        self.reset_election_timeout();
     }
 
     /// Bounds what is on its way to a follower, for its answer is followed by all that may be. raft counts messages:
@@ -230,7 +230,7 @@ impl Node {
             return;
         };
         let (store, matched) = (self.raw.store(), progress.matched);
-        let messages = match store.is_older(matched) || store.bytes_after(matched) > RAFT_INFLIGHT_BYTES_MAX {
+        let messages = match store.is_on_disk_only(matched) || store.bytes_after(matched) > RAFT_INFLIGHT_BYTES_MAX {
             true => RAFT_INFLIGHT_BYTES_MAX / RAFT_MESSAGE_BYTES_MAX as usize,
             false => RAFT_INFLIGHT_MESSAGES_MAX,
         };
@@ -315,10 +315,10 @@ impl Node {
     }
 
     /// Of a leader: the members that snapshots are on their way to, and the entries that these stand for.
-    pub fn snapshots_under_way(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+    pub fn snapshots_in_flight(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let progress = self.raw.raft.prs().iter().filter(|_| self.is_leader());
-        let under_way = progress.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
-        under_way.map(|(id, progress)| (*id, progress.pending_snapshot))
+        let in_flight = progress.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
+        in_flight.map(|(id, progress)| (*id, progress.pending_snapshot))
     }
 
     /// Whether there is something to persist, or to send.
@@ -356,17 +356,17 @@ impl Node {
         messages.extend(ready.take_persisted_messages());
         messages
             .iter_mut()
-            .for_each(|message| self.begin_at_first_entry(message));
+            .for_each(|message| self.fix_append_prev_index(message));
         let is_leader = self.is_leader();
-        let (mut free, bound): (Vec<_>, Vec<_>) = messages
+        let (mut immediate, after_persist): (Vec<_>, Vec<_>) = messages
             .into_iter()
-            .partition(|message| self.sends_early || leaves_at_once(message, term_is_persisted, is_leader));
-        self.outgoing.append(&mut free);
+            .partition(|message| self.sends_early || may_send_before_persist(message, term_is_persisted, is_leader));
+        self.outgoing.append(&mut immediate);
         self.unpersisted.push_back(Unpersisted {
             number: ready.number(),
             has_entries: !entries.is_empty(),
             changes_term,
-            messages: bound,
+            messages: after_persist,
         });
         self.raw.advance_append_async(ready);
         Some(Batch {
@@ -379,7 +379,7 @@ impl Node {
     /// Lets an append begin where its entries do. raft-rs joins what it has for a follower in one message, and with an
     /// append without entries it does so wherever that one ends: after a follower was found to lack more than thought,
     /// entries would follow on one that they do not follow. etcd's raft ends over such a message.
-    fn begin_at_first_entry(&self, message: &mut Message) {
+    fn fix_append_prev_index(&self, message: &mut Message) {
         let Some(first) = message.entries.first().map(|entry| entry.index) else {
             return;
         };
@@ -428,15 +428,15 @@ impl Node {
     pub fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);
         self.raw.mut_store().applied(index);
-        self.take_waiting_changes();
+        self.step_deferred_changes();
     }
 
     /// A durable checkpoint holds everything up to `position`, with this membership. Of the entries it contains, some
-    /// are `kept` for followers that lag.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, kept: Kept) {
+    /// are `retained` for followers that lag.
+    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: Retained) {
         let storage = self.raw.mut_store();
         storage.set_snapshot(position, conf_state);
-        storage.release_to(position.index, kept);
+        storage.release_to(position.index, retained);
     }
 
     /// As [`LogStorage::take_snapshot_wanted`](super::storage::LogStorage::take_snapshot_wanted).
@@ -470,7 +470,7 @@ impl Node {
     }
 
     /// Whether there is no other member.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_only_member(&self) -> bool {
         self.is_sole_voter() && self.conf_state().learners.is_empty()
     }
 
@@ -541,12 +541,12 @@ impl Node {
 
     /// Of a leader: one line about what it knows of the others, for simulations.
     pub fn describe_progress(&self) -> String {
-        let told = self.raw.raft.prs().iter().map(|(id, progress)| {
+        let lines = self.raw.raft.prs().iter().map(|(id, progress)| {
             let (state, matched, next) = (progress.state, progress.matched, progress.next_idx);
             format!("{id} {state:?} {matched}<{next} pending {}", progress.pending_snapshot)
         });
         if self.is_leader() {
-            told.collect::<Vec<_>>().join(", ")
+            lines.collect::<Vec<_>>().join(", ")
         } else {
             String::new()
         }
@@ -566,7 +566,7 @@ impl Node {
 /// Whether a message may leave before the batch it came with is persisted. A leader's appends may: that replicates and
 /// persists at the same time. What promises nothing about the log may, once the term it names is persisted, so that
 /// heartbeats never wait behind a write.
-fn leaves_at_once(message: &Message, term_is_persisted: bool, is_leader: bool) -> bool {
+fn may_send_before_persist(message: &Message, term_is_persisted: bool, is_leader: bool) -> bool {
     match message.get_msg_type() {
         MessageType::MsgAppendResponse | MessageType::MsgRequestVoteResponse | MessageType::MsgRequestVote => false,
         MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot | MessageType::MsgTimeoutNow => {

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// Entries between the released ones and those in memory.
 #[derive(Debug)]
-pub(super) struct OlderEntries {
+pub(super) struct OnDiskEntries {
     /// The entry before the first one.
     after: Position,
     /// The last one's index; `after`'s when there are none.
@@ -19,19 +19,19 @@ pub(super) struct OlderEntries {
     /// Where the terms of entries behind `after` begin.
     terms: VecDeque<Position>,
     /// What was asked for and is not read, by the first entry that is missing.
-    asked: RefCell<BTreeSet<u64>>,
+    requested: RefCell<BTreeSet<u64>>,
     /// The stretch that was read last.
     read: Vec<Entry>,
 }
 
-impl OlderEntries {
+impl OnDiskEntries {
     /// None, behind `after`.
-    pub fn new(after: Position) -> OlderEntries {
-        OlderEntries {
+    pub fn new(after: Position) -> OnDiskEntries {
+        OnDiskEntries {
             after,
             last: after.index,
             terms: VecDeque::new(),
-            asked: RefCell::default(),
+            requested: RefCell::default(),
             read: Vec::new(),
         }
     }
@@ -65,7 +65,7 @@ impl OlderEntries {
         while self.terms.front().is_some_and(|first| first.index <= index) {
             self.terms.pop_front();
         }
-        self.asked.get_mut().retain(|low| *low > index);
+        self.requested.get_mut().retain(|low| *low > index);
         if self.read.last().is_some_and(|last| last.index <= index) {
             self.read = Vec::new();
         }
@@ -90,22 +90,22 @@ impl OlderEntries {
         match self.read.get(start) {
             Some(entry) if entry.index == low => &self.read[start..],
             _ => {
-                self.asked.borrow_mut().insert(low);
+                self.requested.borrow_mut().insert(low);
                 &[]
             }
         }
     }
 
     /// Asks for the entries from `low` on before raft-rs does.
-    pub fn ask(&self, low: u64) {
+    pub fn request(&self, low: u64) {
         if (self.after.index + 1..=self.last).contains(&low) {
-            self.asked.borrow_mut().insert(low);
+            self.requested.borrow_mut().insert(low);
         }
     }
 
     /// What is to be read: entries from the first of these indexes on, below the second.
-    pub fn asked(&self) -> Option<(u64, u64)> {
-        let low = self.asked.borrow().first().copied()?;
+    pub fn requested(&self) -> Option<(u64, u64)> {
+        let low = self.requested.borrow().first().copied()?;
         Some((low, self.last + 1))
     }
 
@@ -113,7 +113,10 @@ impl OlderEntries {
     /// a snapshot.
     pub fn take(&mut self, low: u64, entries: Vec<Entry>) {
         match entries.last() {
-            Some(last) => self.asked.get_mut().retain(|asked| !(low..=last.index).contains(asked)),
+            Some(last) => self
+                .requested
+                .get_mut()
+                .retain(|requested| !(low..=last.index).contains(requested)),
             None => self.release_to(low),
         }
         self.read = entries;

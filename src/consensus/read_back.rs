@@ -7,24 +7,24 @@ use crate::wal;
 use raft::eraftpb::Entry;
 
 /// Reads older entries back from the log, one stretch at a time.
-pub(super) struct LogReader {
+pub(super) struct WalReader {
     token: u64,
-    reading: Option<Reading>,
+    reading: Option<PendingRead>,
     entries: u64,
 }
 
-struct Reading {
+struct PendingRead {
     /// The first entry that is wanted.
     low: u64,
-    stretch: wal::ReadBack,
+    read_back: wal::ReadBack,
     /// Whether an operation of it is in flight.
     is_submitted: bool,
 }
 
-impl LogReader {
+impl WalReader {
     /// Reads under this token.
-    pub fn new(token: u64) -> LogReader {
-        LogReader {
+    pub fn new(token: u64) -> WalReader {
+        WalReader {
             token,
             reading: None,
             entries: 0,
@@ -42,23 +42,23 @@ impl LogReader {
     }
 
     /// Begins to read what is wanted, or goes on.
-    pub fn pump<D: Disk + ?Sized>(&mut self, node: &mut Node, log: &wal::Writer, disk: &mut D) {
+    pub fn pump<D: Disk + ?Sized>(&mut self, node: &mut Node, wal: &wal::Writer, disk: &mut D) {
         while self.reading.is_none()
-            && let Some((low, high)) = node.wanted_from_disk()
+            && let Some((low, high)) = node.pending_disk_read()
         {
-            match log.read_back(low, high) {
-                Some(stretch) => {
-                    self.reading = Some(Reading {
+            match wal.read_back(low, high) {
+                Some(read_back) => {
+                    self.reading = Some(PendingRead {
                         low,
-                        stretch,
+                        read_back,
                         is_submitted: false,
                     });
                 }
-                None => node.read_from_disk(low, Vec::new()),
+                None => node.complete_disk_read(low, Vec::new()),
             }
         }
         if let Some(reading) = self.reading.as_mut().filter(|reading| !reading.is_submitted)
-            && let Some(operation) = reading.stretch.operation()
+            && let Some(operation) = reading.read_back.operation()
         {
             reading.is_submitted = true;
             disk.submit(self.token, operation);
@@ -71,7 +71,7 @@ impl LogReader {
             return;
         };
         reading.is_submitted = false;
-        let entries: Vec<Entry> = match reading.stretch.completed(result) {
+        let entries: Vec<Entry> = match reading.read_back.completed(result) {
             Ok(None) => {
                 self.reading = Some(reading);
                 return;
@@ -84,6 +84,6 @@ impl LogReader {
             }
         };
         self.entries += entries.len() as u64;
-        node.read_from_disk(reading.low, entries);
+        node.complete_disk_read(reading.low, entries);
     }
 }

@@ -5,14 +5,14 @@
 //! entry comes out of `next_committed` only when it is committed and durable here; a commit index alone never costs a
 //! write of its own, it rides with the next batch (or with `save_commit`, before a checkpoint: rule 5).
 
-use super::bootstrap::{found, resumed};
+use super::bootstrap::{bootstrap, from_recovered};
 use super::convert::{to_wal, wal_state};
 use super::force_new_cluster;
 use super::group_commit::GroupCommits;
 use super::node::{Node, Options};
 use super::position::Position;
-use super::read_back::LogReader;
-use super::storage::Kept;
+use super::read_back::WalReader;
+use super::storage::Retained;
 use crate::io::disk::{Disk, DiskError, Outcome};
 use crate::limits::LOG_WRITE_SLOW;
 use crate::wal;
@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-pub use super::start::{Applied, Founder, Identity, ReplicaError, ReplicaOptions};
+pub use super::start::{Applied, Identity, InitialMember, ReplicaError, ReplicaOptions};
 
 /// A node with its durable log.
 pub struct Replica {
@@ -39,19 +39,19 @@ pub struct Replica {
     /// When something last became durable, or nothing waited for that.
     progressed_at: Duration,
     group_commits: GroupCommits,
-    reader: LogReader,
+    reader: WalReader,
     recovery_bytes: usize,
 }
 
 impl Replica {
-    /// Opens the log in `directory`, or makes it with `founders` as the voters of a new cluster, none for a member that
+    /// Opens the log in `directory`, or makes it with `initial_members` as the voters of a new cluster, none for a member that
     /// joins one; everything read is durable again before this returns.
     pub fn start<D: Disk>(
         disk: &mut D,
         directory: &Path,
         options: ReplicaOptions,
         applied: &Applied,
-        founders: &[Founder],
+        initial_members: &[InitialMember],
     ) -> Result<(Replica, Option<wal::Repair>), ReplicaError> {
         let after = applied.position.index;
         let recovered = recover(disk, directory, &options, applied)?;
@@ -66,23 +66,23 @@ impl Replica {
                 };
                 let storage = if recovered.writer.last_index() == 0 && applied.position.index == 0 {
                     // Only the log itself was made before: this is its first start still.
-                    found(disk, &mut recovered.writer, founders)?
+                    bootstrap(disk, &mut recovered.writer, initial_members)?
                 } else {
-                    resumed(&recovered, applied)?
+                    from_recovered(&recovered, applied)?
                 };
                 (identity, recovered.writer, storage, recovered.repair)
             }
             None => {
                 let Some(identity) = options.identity else {
                     let directory = directory.to_path_buf();
-                    return Err(ReplicaError::LogGone { directory });
+                    return Err(ReplicaError::WalMissing { directory });
                 };
                 let metadata = wal::Metadata {
                     node_id: identity.member_id,
                     cluster_id: identity.cluster_id,
                 };
                 let mut wal = wal::create(disk, directory, metadata, options.wal.clone())?;
-                let storage = found(disk, &mut wal, founders)?;
+                let storage = bootstrap(disk, &mut wal, initial_members)?;
                 (identity, wal, storage, None)
             }
         };
@@ -105,7 +105,7 @@ impl Replica {
                 is_slow: false,
                 progressed_at: Duration::ZERO,
                 group_commits: GroupCommits::default(),
-                reader: LogReader::new(options.read_token),
+                reader: WalReader::new(options.read_token),
                 recovery_bytes,
             },
             repair,
@@ -206,7 +206,7 @@ impl Replica {
 
     /// For how long the log has made nothing durable of what waits for that: its disk stalls, or has no room for the
     /// next segment.
-    pub fn stands_still_for(&self, now: Duration) -> Duration {
+    pub fn stalled_for(&self, now: Duration) -> Duration {
         match self.waiting.is_empty() {
             true => Duration::ZERO,
             false => now.saturating_sub(self.progressed_at),
@@ -243,7 +243,7 @@ impl Replica {
 
     /// Records that a durable checkpoint holds everything up to `position`, with this membership. Of the entries it
     /// contains, some are `kept` for followers that lag.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, kept: Kept) -> wal::Ticket {
+    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, kept: Retained) -> wal::Ticket {
         let recorded = wal::ConfState {
             voters: conf_state.voters.clone(),
             learners: conf_state.learners.clone(),
@@ -285,8 +285,8 @@ fn recover<D: Disk>(
     }
     let (wal, kept) = (options.wal.clone(), options.catchup_entries);
     let recovered = wal::recover(disk, directory, wal, applied.position.index, kept)?;
-    applied.check_log(&recovered)?;
-    Ok(Some(match options.alone {
+    applied.check_wal(&recovered)?;
+    Ok(Some(match options.force_new_cluster {
         true => force_new_cluster::force(disk, recovered, applied)?,
         false => recovered,
     }))
@@ -317,14 +317,14 @@ mod tests {
             heartbeat_ticks: 1,
             pre_vote: true,
             catchup_entries: 10,
-            alone: false,
+            force_new_cluster: false,
             wal,
             read_token: wal::TOKENS,
         }
     }
 
-    fn founders() -> [Founder; 1] {
-        [Founder {
+    fn initial_members() -> [InitialMember; 1] {
+        [InitialMember {
             id: IDENTITY.member_id,
             context: Bytes::from_static(b"{}"),
         }]
@@ -333,7 +333,8 @@ mod tests {
     /// A leading replica, and what it committed on the way there.
     fn start(disk: &mut impl Disk, applied: &Applied) -> (Replica, Vec<(u64, Bytes)>) {
         let directory = Path::new("/data/member/wal");
-        let (mut replica, _) = Replica::start(disk, directory, options(Some(IDENTITY)), applied, &founders()).unwrap();
+        let (mut replica, _) =
+            Replica::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
         settle(&mut replica, disk);
         // raft-rs lets nobody campaign who has not applied a committed membership change.
         let mut found = committed(&mut replica);
@@ -405,13 +406,13 @@ mod tests {
         now += 5 * SECOND;
         settle_at(&mut replica, &mut disk, now);
         assert_eq!(replica.writing_for(now), Duration::ZERO);
-        assert!(replica.stands_still_for(now) >= 5 * SECOND);
+        assert!(replica.stalled_for(now) >= 5 * SECOND);
         disk.set_capacity(None);
         for _ in 0..10 {
             now += SECOND;
             settle_at(&mut replica, &mut disk, now);
         }
-        assert_eq!(replica.stands_still_for(now), Duration::ZERO);
+        assert_eq!(replica.stalled_for(now), Duration::ZERO);
         assert_eq!(committed(&mut replica).len(), 60);
     }
 
@@ -498,9 +499,15 @@ mod tests {
         let mut disk = disk();
         let directory = Path::new("/data/member/wal");
         let begin = |disk: &mut MemoryDisk, identity| {
-            Replica::start(disk, directory, options(identity), &Applied::default(), &founders())
+            Replica::start(
+                disk,
+                directory,
+                options(identity),
+                &Applied::default(),
+                &initial_members(),
+            )
         };
-        assert!(matches!(begin(&mut disk, None), Err(ReplicaError::LogGone { .. })));
+        assert!(matches!(begin(&mut disk, None), Err(ReplicaError::WalMissing { .. })));
         drop(start(&mut disk, &Applied::default()));
         let other = Identity {
             cluster_id: 0xd,

@@ -19,7 +19,7 @@ pub struct Identity {
 
 /// A member that a cluster begins with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founder {
+pub struct InitialMember {
     /// Its id.
     pub id: u64,
     /// The member as etcd's JSON, which its membership change carries.
@@ -39,18 +39,18 @@ pub struct Applied {
 
 impl Applied {
     /// Refuses a log that can't have led to this state.
-    pub fn check_log(&self, log: &wal::Recovered) -> Result<(), ReplicaError> {
+    pub fn check_wal(&self, log: &wal::Recovered) -> Result<(), ReplicaError> {
         let wal::Metadata { node_id, cluster_id } = log.metadata;
         let found = Identity {
             cluster_id,
             member_id: node_id,
         };
         if let Some(owner) = self.owner.filter(|owner| *owner != found) {
-            return Err(ReplicaError::OtherMember { found, owner });
+            return Err(ReplicaError::MemberMismatch { found, owner });
         }
         let Position { index, term } = self.position;
         match log.contradiction(index, term) {
-            Some((found, found_term)) => Err(ReplicaError::OtherLog {
+            Some((found, found_term)) => Err(ReplicaError::WalMismatch {
                 found,
                 found_term,
                 applied: index,
@@ -69,7 +69,7 @@ pub enum ReplicaError {
     Wal(#[from] wal::Error),
     /// Nobody said who a new member is.
     #[error("{} is gone since this start began; start again", directory.display())]
-    LogGone {
+    WalMissing {
         /// The log's directory.
         directory: std::path::PathBuf,
     },
@@ -91,7 +91,7 @@ pub enum ReplicaError {
          {:x}: name the log that belongs to the page file with --wal-dir",
         found.member_id, found.cluster_id, owner.member_id, owner.cluster_id
     )]
-    OtherMember {
+    MemberMismatch {
         /// Whose log it is.
         found: Identity,
         /// Whose page file.
@@ -102,7 +102,7 @@ pub enum ReplicaError {
         "the write-ahead log is not the one that led to the page file: it has entry {found} in term {found_term}, \
          and the page file holds entry {applied} of term {applied_term}; is --wal-dir that of another member?"
     )]
-    OtherLog {
+    WalMismatch {
         /// An entry of the log.
         found: u64,
         /// Its term.
@@ -118,7 +118,7 @@ pub enum ReplicaError {
          lost; {}",
         WAL_REMEDY
     )]
-    LogTooShort {
+    WalTooShort {
         /// The log's last entry.
         last: u64,
         /// The page store's applied index.
@@ -140,7 +140,7 @@ pub struct ReplicaOptions {
     /// Entries kept behind the applied ones.
     pub catchup_entries: u64,
     /// Whether the member is to be the only one from now on, whatever its log says.
-    pub alone: bool,
+    pub force_new_cluster: bool,
     /// How the log is written.
     pub wal: wal::Options,
     /// The token of reads of the log, for members that lag.

@@ -5,7 +5,7 @@
 //! a little; who lags further gets what the disk still has (`on_disk_entries`), and who lags further than that a snapshot.
 //! One owner, the log core. Reads cost O(1) per entry.
 
-use super::on_disk_entries::OlderEntries;
+use super::on_disk_entries::OnDiskEntries;
 use super::position::Position;
 use crate::limits::LOG_ENTRIES_ROOM;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub struct LogStorage {
     /// What only the disk has, up to the entry before the first one held.
-    older: OlderEntries,
+    on_disk: OnDiskEntries,
     /// The payload bytes of all entries up to there that were ever held.
     released_bytes: u64,
-    entries: VecDeque<Held>,
+    entries: VecDeque<StoredEntry>,
     /// The last entry that was applied.
     applied: u64,
     hard_state: HardState,
@@ -32,7 +32,7 @@ pub struct LogStorage {
 }
 
 #[derive(Debug)]
-struct Held {
+struct StoredEntry {
     entry: Entry,
     /// As `released_bytes`, up to and including this entry.
     bytes: u64,
@@ -40,7 +40,7 @@ struct Held {
 
 /// What stays of the entries that a checkpoint contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct Retained {
     /// So many of the newest in memory,
     pub entries: u64,
     /// within so many bytes together with those behind the checkpoint;
@@ -49,9 +49,9 @@ pub struct Kept {
     pub on_disk_after: u64,
 }
 
-impl Kept {
+impl Retained {
     /// As little as can be.
-    pub const NOTHING: Kept = Kept {
+    pub const NOTHING: Retained = Retained {
         entries: 0,
         bytes_max: 0,
         on_disk_after: u64::MAX,
@@ -67,7 +67,7 @@ impl LogStorage {
         conf_state: ConfState,
     ) -> LogStorage {
         let mut storage = LogStorage {
-            older: OlderEntries::new(released),
+            on_disk: OnDiskEntries::new(released),
             released_bytes: 0,
             entries: VecDeque::new(),
             applied: released.index,
@@ -84,11 +84,11 @@ impl LogStorage {
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             assert!(
-                entry.index > self.older.last(),
+                entry.index > self.on_disk.last(),
                 "entry {} is released already",
                 entry.index
             );
-            let offset = entry.index - self.older.last() - 1;
+            let offset = entry.index - self.on_disk.last() - 1;
             assert!(
                 offset <= self.entries.len() as u64,
                 "entry {} leaves a gap",
@@ -99,7 +99,7 @@ impl LogStorage {
                 assert!(replaced.index > self.applied, "entry {} is applied", replaced.index);
             }
             let bytes = self.bytes_to(self.last()) + entry.data.len() as u64;
-            self.entries.push_back(Held { entry, bytes });
+            self.entries.push_back(StoredEntry { entry, bytes });
         }
     }
 
@@ -137,37 +137,37 @@ impl LogStorage {
         self.applied = self.applied.max(index);
     }
 
-    /// Drops entries up to and including `index`, which the state machine holds, but for those that are `kept`, and
+    /// Drops entries up to and including `index`, which the state machine holds, but for those that are `retained`, and
     /// never the last one held.
-    pub fn release_to(&mut self, index: u64, kept: Kept) {
+    pub fn release_to(&mut self, index: u64, retained: Retained) {
         self.applied(index.min(self.last()));
-        let kept_after = index.saturating_sub(kept.entries);
+        let retained_after = index.saturating_sub(retained.entries);
         while self.entries.len() > 1
             && self.entries[0].entry.index <= index
-            && (self.entries[0].entry.index <= kept_after || self.bytes_after(0) > kept.bytes_max)
+            && (self.entries[0].entry.index <= retained_after || self.bytes_after(0) > retained.bytes_max)
         {
-            let Held { entry, bytes } = self.entries.pop_front().expect("not empty");
+            let StoredEntry { entry, bytes } = self.entries.pop_front().expect("not empty");
             self.released_bytes = bytes;
-            self.older.push(Position {
+            self.on_disk.push(Position {
                 index: entry.index,
                 term: entry.term,
             });
         }
-        self.older.release_to(kept.on_disk_after);
+        self.on_disk.release_to(retained.on_disk_after);
         // After many entries their places would take more than those that are left.
-        let room = LOG_ENTRIES_ROOM.max(4 * self.entries.len());
-        if self.entries.capacity() > room {
-            self.entries.shrink_to(room / 2);
+        let capacity_max = LOG_ENTRIES_ROOM.max(4 * self.entries.len());
+        if self.entries.capacity() > capacity_max {
+            self.entries.shrink_to(capacity_max / 2);
         }
     }
 
     /// An entry that is held.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
-        self.held(index).map(|held| &held.entry)
+        self.stored(index).map(|stored| &stored.entry)
     }
 
-    fn held(&self, index: u64) -> Option<&Held> {
-        let offset = index.checked_sub(self.older.last() + 1)?;
+    fn stored(&self, index: u64) -> Option<&StoredEntry> {
+        let offset = index.checked_sub(self.on_disk.last() + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
@@ -182,21 +182,21 @@ impl LogStorage {
     }
 
     fn bytes_to(&self, index: u64) -> u64 {
-        self.held(index).map_or(self.released_bytes, |held| held.bytes)
+        self.stored(index).map_or(self.released_bytes, |stored| stored.bytes)
     }
 
     /// Whether an entry is not in memory any more.
-    pub fn is_older(&self, index: u64) -> bool {
-        index <= self.older.last()
+    pub fn is_on_disk_only(&self, index: u64) -> bool {
+        index <= self.on_disk.last()
     }
 
     /// What only the disk has.
-    pub(super) fn older(&mut self) -> &mut OlderEntries {
-        &mut self.older
+    pub(super) fn on_disk(&mut self) -> &mut OnDiskEntries {
+        &mut self.on_disk
     }
 
     fn last(&self) -> u64 {
-        self.older.last() + self.entries.len() as u64
+        self.on_disk.last() + self.entries.len() as u64
     }
 }
 
@@ -215,7 +215,7 @@ impl Storage for LogStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.older.after().index || low <= self.older.last() && !context.can_async() {
+        if low <= self.on_disk.after().index || low <= self.on_disk.last() && !context.can_async() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         assert!(
@@ -225,31 +225,31 @@ impl Storage for LogStorage {
         );
         let count = (high - low) as usize;
         let max_size = max_size.into().unwrap_or(u64::MAX);
-        if low <= self.older.last() {
-            return match self.older.from(low) {
+        if low <= self.on_disk.last() {
+            return match self.on_disk.from(low) {
                 [] => Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable)),
-                read => Ok(within(read.iter().take(count), max_size)),
+                read => Ok(limit_size(read.iter().take(count), max_size)),
             };
         }
-        let start = (low - self.older.last() - 1) as usize;
-        let held = self.entries.range(start..start + count);
-        Ok(within(held.map(|held| &held.entry), max_size))
+        let start = (low - self.on_disk.last() - 1) as usize;
+        let stored = self.entries.range(start..start + count);
+        Ok(limit_size(stored.map(|stored| &stored.entry), max_size))
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index <= self.older.last() {
+        if index <= self.on_disk.last() {
             // A follower would refuse what follows an entry of term 0; a snapshot it takes.
-            let known = self.older.term(index).filter(|term| *term > 0 || index == 0);
+            let known = self.on_disk.term(index).filter(|term| *term > 0 || index == 0);
             return known.ok_or(raft::Error::Store(StorageError::Compacted));
         }
-        match self.entries.get((index - self.older.last() - 1) as usize) {
-            Some(held) => Ok(held.entry.term),
+        match self.entries.get((index - self.on_disk.last() - 1) as usize) {
+            Some(stored) => Ok(stored.entry.term),
             None => Err(raft::Error::Store(StorageError::Unavailable)),
         }
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.older.after().index + 1)
+        Ok(self.on_disk.after().index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -259,12 +259,12 @@ impl Storage for LogStorage {
     /// A member takes only a snapshot in which it is a member: one that joined since the last checkpoint waits for the
     /// next.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let does = |metadata: &&SnapshotMetadata| {
+        let is_usable = |metadata: &&SnapshotMetadata| {
             let ConfState { voters, learners, .. } = metadata.get_conf_state();
             let is_member = voters.contains(&to) || learners.contains(&to);
-            is_member && metadata.index >= request_index.max(self.older.after().index)
+            is_member && metadata.index >= request_index.max(self.on_disk.after().index)
         };
-        let Some(metadata) = self.snapshot.as_ref().filter(does) else {
+        let Some(metadata) = self.snapshot.as_ref().filter(is_usable) else {
             self.snapshot_wanted.set(true);
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
@@ -276,18 +276,18 @@ impl Storage for LogStorage {
 }
 
 /// The first of these entries, at least one, however large, and no more than `max_size` bytes, as raft-rs asks.
-fn within<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, max_size: u64) -> Vec<Entry> {
+fn limit_size<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, max_size: u64) -> Vec<Entry> {
     let mut budget = max_size;
-    let mut taken = Vec::with_capacity(entries.len().min(1024));
+    let mut limited = Vec::with_capacity(entries.len().min(1024));
     for entry in entries {
         let size = entry.data.len() as u64 + 24;
-        if !taken.is_empty() && size > budget {
+        if !limited.is_empty() && size > budget {
             break;
         }
         budget = budget.saturating_sub(size);
-        taken.push(entry.clone());
+        limited.push(entry.clone());
     }
-    taken
+    limited
 }
 
 #[cfg(test)]
@@ -304,11 +304,11 @@ mod tests {
     }
 
     /// In memory only.
-    fn kept(entries: u64, bytes_max: usize) -> Kept {
-        Kept {
+    fn retained(entries: u64, bytes_max: usize) -> Retained {
+        Retained {
             entries,
             bytes_max,
-            ..Kept::NOTHING
+            ..Retained::NOTHING
         }
     }
 
@@ -360,7 +360,7 @@ mod tests {
         let mut storage = storage();
         let last = 10 * LOG_ENTRIES_ROOM as u64;
         storage.append((8..=last).map(|index| entry(index, 2)));
-        storage.release_to(last - 100, kept(0, usize::MAX));
+        storage.release_to(last - 100, retained(0, usize::MAX));
         assert!(storage.entries.capacity() <= LOG_ENTRIES_ROOM);
         assert_eq!(
             (storage.first_index().unwrap(), storage.last_index().unwrap()),
@@ -372,10 +372,10 @@ mod tests {
     #[test]
     fn release_keeps_the_last_entry() {
         let mut storage = storage();
-        storage.release_to(6, kept(0, usize::MAX));
+        storage.release_to(6, retained(0, usize::MAX));
         assert_eq!(storage.first_index().unwrap(), 7);
         assert_eq!(storage.term(6).unwrap(), 2);
-        storage.release_to(100, kept(0, usize::MAX));
+        storage.release_to(100, retained(0, usize::MAX));
         assert_eq!(storage.last_index().unwrap(), 7);
         assert_eq!((storage.bytes_after(0), storage.unapplied_bytes()), (10, 0));
     }
@@ -384,12 +384,12 @@ mod tests {
     fn what_left_memory_is_asked_for_and_taken_from_what_was_read() {
         let mut storage = storage();
         storage.append((8..=20).map(|index| entry(index, 2 + index / 12)));
-        let on_disk = Kept {
+        let on_disk = Retained {
             on_disk_after: 5,
-            ..kept(2, usize::MAX)
+            ..retained(2, usize::MAX)
         };
         storage.release_to(18, on_disk);
-        assert!(storage.is_older(16) && !storage.is_older(17));
+        assert!(storage.is_on_disk_only(16) && !storage.is_on_disk_only(17));
         assert_eq!((storage.first_index().unwrap(), storage.last_index().unwrap()), (6, 20));
         let terms: Vec<_> = (4..=18).map(|index| storage.term(index).ok()).collect();
         let expected = (4..=18).map(|index| match index {
@@ -407,35 +407,37 @@ mod tests {
         let wait = Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
         let gone = Err(raft::Error::Store(StorageError::Compacted));
         assert_eq!(indexes(&storage, 6, u64::MAX, false), gone);
-        assert_eq!(storage.older().asked(), None);
+        assert_eq!(storage.on_disk().requested(), None);
         assert_eq!(indexes(&storage, 9, u64::MAX, true), wait);
         assert_eq!(indexes(&storage, 6, u64::MAX, true), wait);
-        assert_eq!(storage.older().asked(), Some((6, 17)));
-        storage.older().take(6, (6..=9).map(|index| entry(index, 2)).collect());
+        assert_eq!(storage.on_disk().requested(), Some((6, 17)));
+        storage
+            .on_disk()
+            .take(6, (6..=9).map(|index| entry(index, 2)).collect());
         assert_eq!(indexes(&storage, 6, u64::MAX, true).unwrap(), [6, 7, 8, 9]);
         assert_eq!(indexes(&storage, 6, 70, true).unwrap(), [6, 7]);
         assert_eq!(indexes(&storage, 9, u64::MAX, true).unwrap(), [9]);
-        assert_eq!(storage.older().asked(), None);
+        assert_eq!(storage.on_disk().requested(), None);
 
         // One who needs what can't be read gets a snapshot; others go on.
         assert_eq!(indexes(&storage, 10, u64::MAX, true), wait);
-        storage.older().take(10, Vec::new());
+        storage.on_disk().take(10, Vec::new());
         assert_eq!(indexes(&storage, 10, u64::MAX, true), gone);
         assert_eq!((storage.first_index().unwrap(), storage.term(10).unwrap()), (11, 2));
         assert_eq!(indexes(&storage, 11, u64::MAX, true), wait);
-        storage.release_to(18, kept(2, usize::MAX));
+        storage.release_to(18, retained(2, usize::MAX));
         assert_eq!((storage.first_index().unwrap(), storage.term(16).unwrap()), (17, 3));
-        assert_eq!(storage.older().asked(), None);
+        assert_eq!(storage.on_disk().requested(), None);
     }
 
     #[test]
     fn some_entries_are_kept_for_followers_within_a_bound() {
         let mut storage = storage();
-        storage.release_to(6, kept(2, usize::MAX));
+        storage.release_to(6, retained(2, usize::MAX));
         assert_eq!(storage.first_index().unwrap(), 5);
-        storage.release_to(6, kept(1, usize::MAX));
+        storage.release_to(6, retained(1, usize::MAX));
         assert_eq!(storage.first_index().unwrap(), 6);
-        storage.release_to(6, kept(1, 15));
+        storage.release_to(6, retained(1, 15));
         assert_eq!(storage.first_index().unwrap(), 7);
     }
 
@@ -460,7 +462,7 @@ mod tests {
         assert_eq!((storage.bytes_after(0), storage.unapplied_bytes()), (30, 10));
         storage.append([entry(7, 3), entry(8, 3)]);
         assert_eq!((storage.bytes_after(0), storage.unapplied_bytes()), (40, 20));
-        storage.release_to(6, kept(1, usize::MAX));
+        storage.release_to(6, retained(1, usize::MAX));
         assert_eq!((storage.bytes_after(0), storage.unapplied_bytes()), (30, 20));
         storage.applied(8);
         assert_eq!((storage.bytes_after(0), storage.unapplied_bytes()), (30, 0));

@@ -97,7 +97,7 @@ impl Default for Counters {
 
 /// What one entry did.
 #[derive(Default)]
-struct Done {
+struct EntryCounts {
     puts: u64,
     put_bytes: u64,
     deletes: u64,
@@ -105,7 +105,7 @@ struct Done {
     compares: u64,
 }
 
-impl Done {
+impl EntryCounts {
     fn put(&mut self, put: &PutRequest) {
         self.puts += 1;
         self.put_bytes += (put.key.len() + put.value.len()) as u64;
@@ -155,32 +155,32 @@ impl Counters {
     /// Counts an entry that was applied.
     pub fn applied(&mut self, request: &InternalRaftRequest, outcome: &Outcome) {
         let Ok(answer) = &outcome.answer else { return };
-        let mut done = Done::default();
+        let mut counts = EntryCounts::default();
         match answer {
-            Answer::Put(_) => request.put.iter().for_each(|put| done.put(put)),
+            Answer::Put(_) => request.put.iter().for_each(|put| counts.put(put)),
             Answer::Delete(_) => {
-                done.deletes = 1;
-                done.ranges = u64::from(request.delete_range.as_ref().is_some_and(|delete| delete.prev_kv));
+                counts.deletes = 1;
+                counts.ranges = u64::from(request.delete_range.as_ref().is_some_and(|delete| delete.prev_kv));
             }
-            Answer::Txn(outcome) => request.txn.iter().for_each(|txn| done.txn(txn, outcome)),
-            Answer::Range(_) => done.ranges = 1,
+            Answer::Txn(outcome) => request.txn.iter().for_each(|txn| counts.txn(txn, outcome)),
+            Answer::Range(_) => counts.ranges = 1,
             Answer::LeaseGrant { ttl_s, .. } => {
                 self.leases_granted += 1;
                 self.lease_ttls.observe(*ttl_s as f64);
             }
             Answer::LeaseRevoke { deleted, .. } => {
                 self.leases_revoked += 1;
-                done.deletes = *deleted as u64;
+                counts.deletes = *deleted as u64;
             }
             // etcd reads the revision for its answer.
-            Answer::Compaction => done.ranges = 1,
+            Answer::Compaction => counts.ranges = 1,
             Answer::LeaseCheckpoint | Answer::Alarm(_) | Answer::Cluster | Answer::Access(_) => {}
         }
-        self.puts += done.puts;
-        self.put_bytes += done.put_bytes;
-        self.deletes += done.deletes;
-        self.ranges += done.ranges + done.compares;
-        self.txns += u64::from(done.puts + done.deletes + done.ranges > 1) + u64::from(done.compares > 1);
+        self.puts += counts.puts;
+        self.put_bytes += counts.put_bytes;
+        self.deletes += counts.deletes;
+        self.ranges += counts.ranges + counts.compares;
+        self.txns += u64::from(counts.puts + counts.deletes + counts.ranges > 1) + u64::from(counts.compares > 1);
     }
 }
 

@@ -17,7 +17,7 @@ pub enum Fatal {
     #[error(transparent)]
     Load(#[from] LoadError),
     /// A snapshot of another member took the place of this one's state: the log core is to be started again, and to
-    /// go on with what this one leaves ([`Inheritance`](super::core::Inheritance)).
+    /// go on with what this one leaves ([`Handoff`](super::core::Inheritance)).
     #[error("the state of another member was installed; the member goes on with it")]
     Installed,
     /// Nobody knows whether it did: the member can't go on with either.

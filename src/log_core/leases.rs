@@ -5,7 +5,7 @@ use super::counters::Counters;
 use super::mailbox::messages::Reply;
 use super::mailbox::replies::{Replies, Waiter};
 use super::replication::proposals::Proposals;
-use super::replication::read_index::Reads;
+use super::replication::read_index::ReadIndexRounds;
 use crate::consensus::node::Node;
 use crate::limits::{LEASE_CHECKPOINTS_PER_TURN, LEASE_REVOKES_PER_TURN};
 use crate::proto::etcdserverpb::{
@@ -58,11 +58,11 @@ impl Leases {
     }
 
     /// Revokes what had run out while this member was known to lead, and writes down what is left of long ones.
-    /// `as_root`: the name under which that is asked, without which members of etcd would keep the keys.
+    /// `root_header`: the name under which that is asked, without which members of etcd would keep the keys.
     pub fn expire(
         lessor: &mut Lessor,
-        as_root: Option<RequestHeader>,
-        reads: &mut Reads,
+        root_header: Option<RequestHeader>,
+        reads: &mut ReadIndexRounds,
         node: &Node,
         proposals: &mut Proposals,
         counters: &mut Counters,
@@ -72,20 +72,20 @@ impl Leases {
         let led_until = reads.led_until(node, now).min(now);
         let next = lessor.next_expiry();
         if next.is_some_and(|next| next <= now && next > led_until) {
-            reads.want_confirmation();
+            reads.request_round();
         }
         for id in lessor.expired(led_until, LEASE_REVOKES_PER_TURN) {
             counters.leases_expired += 1;
             let request = InternalRaftRequest {
-                header: as_root.clone(),
+                header: root_header.clone(),
                 lease_revoke: Some(LeaseRevokeRequest { id }),
                 ..Default::default()
             };
-            proposals.add_leaders(request, now);
+            proposals.add_leader_only(request, now);
         }
         let due = lessor.due_checkpoints(now, LEASE_CHECKPOINTS_PER_TURN);
         if !due.is_empty() {
-            proposals.add_leaders(checkpoints(due), now);
+            proposals.add_leader_only(checkpoints(due), now);
         }
     }
 
@@ -105,7 +105,7 @@ impl Leases {
 
     /// Leadership is over: renewals that waited for an entry of its own are the next leader's to answer. What was
     /// proposed may never be applied.
-    pub fn give_up_renewals(&mut self, replies: &mut Replies) {
+    pub fn fail_renewals(&mut self, replies: &mut Replies) {
         for (_, Waiter { core, token }) in self.renewals.drain(..) {
             let (ttl_s, renewer) = (None, None);
             replies.send(core, Reply::Renewed { token, ttl_s, renewer });
@@ -118,7 +118,7 @@ impl Leases {
     }
 
     /// Answers all who asked for the list by one list: a turn makes at most one, however many ask.
-    pub fn answer_lists(&mut self, lessor: &Lessor, replies: &mut Replies) {
+    pub fn reply_to_lists(&mut self, lessor: &Lessor, replies: &mut Replies) {
         if self.lists.is_empty() {
             return;
         }

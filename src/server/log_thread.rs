@@ -15,7 +15,7 @@ use crate::limits::{
 use crate::log_core::boot::{self, Boot, BootError};
 use crate::log_core::core::{Fatal, LogCore};
 use crate::log_core::mailbox::messages::{Reply, Request};
-use crate::log_core::mailbox::raft_status::Standing;
+use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::peers::messages::{FromPeers, ToPeers};
 use crate::reactor::activity::Activity;
 use crate::reactor::allocator::{self, Bursts};
@@ -130,7 +130,7 @@ pub struct Member {
     /// What serve cores read.
     pub store: Arc<Store>,
     /// Its place in the cluster.
-    pub standing: Arc<Standing>,
+    pub standing: Arc<SharedRaftStatus>,
     /// Where the log core's time begins.
     pub began: Instant,
     /// All members, as this one knows them.
@@ -156,7 +156,7 @@ impl LogThread {
         let _ = started.send(Ok(Member {
             identity: core.identity(),
             store: store.clone(),
-            standing: core.standing().clone(),
+            standing: core.raft_status().clone(),
             began,
             members: core.state().members().iter().cloned().collect(),
             activity: activity.clone(),
@@ -179,10 +179,10 @@ impl LogThread {
             }
             send_replies(&mut core, &mut ports.cores);
             send_orders(&mut core, &mut ports.peers);
-            let left = core.end();
+            let left = core.into_handoff();
             // Its files are closed, and nothing is written to them any more, before the next begins.
             drop(reactor);
-            self.boot.begin_again();
+            self.boot.prepare_restart();
             let next;
             (reactor, core, next) = self.start(began)?;
             core.inherit(left);
@@ -250,22 +250,22 @@ fn serve(
         {
             let _ = ends.send(End::Ready);
         }
-        if ending.leave.load(Ordering::Acquire) && core.leave(now) {
+        if ending.leave.load(Ordering::Acquire) && core.prepare_shutdown(now) {
             ending.left.store(true, Ordering::Release);
         }
         if ending.stop.load(Ordering::Acquire) {
             let since = *last_checkpoint.get_or_insert(now);
-            if core.finish() || now > since + SHUTDOWN_LOG {
+            if core.finish_shutdown() || now > since + SHUTDOWN_LOG {
                 return Ok(());
             }
         }
         busy |= exchange_compression(core, &mut ports.compression);
         if !busy {
             if bursts.is_over(now, core.log_bytes()) {
-                core.store_soon();
+                core.request_checkpoint();
                 has_leavings = true;
             }
-            if has_leavings && core.is_stored() {
+            if has_leavings && core.is_checkpoint_done() {
                 // What readers of old views hold is freed a little later.
                 let since = *stored_at.get_or_insert(now);
                 if now >= since + 4 * BURST_LOOK {
@@ -344,7 +344,7 @@ fn take_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> bool 
                 port.replies.release(place);
                 break;
             };
-            if request.is_answered() {
+            if request.has_reply() {
                 port.places.push(place);
             } else {
                 port.replies.release(place);

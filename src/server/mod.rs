@@ -398,7 +398,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
             heartbeat_ticks: 1,
             pre_vote: config.pre_vote,
             catchup_entries: config.catchup_entries,
-            alone: config.force_new_cluster,
+            force_new_cluster: config.force_new_cluster,
             wal,
             read_token: wal::TOKENS,
         },
@@ -424,9 +424,9 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
                 .is_open("LeaseCheckpoint")
                 .then_some(crate::limits::LEASE_CHECKPOINT_INTERVAL),
         },
-        founders: origin.founders,
+        initial_members: origin.founders,
         member,
-        ticks_ahead: if config.advance_election {
+        initial_tick_advance: if config.advance_election {
             (election_ticks as usize).saturating_sub(1)
         } else {
             0

@@ -11,7 +11,7 @@
 //!   nothing a client stores can look like one;
 //! * `P` **padding** to the end of a block.
 
-use super::record::{RawRecord, RecordKind, number_length};
+use super::record::{RawRecord, RecordKind, varint_length};
 use crate::io::buffer::is_zero;
 
 /// Bytes of the length field.
@@ -102,9 +102,9 @@ impl<'a> FrameWriter<'a> {
             self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, head), body);
         }
         let data_length = head.len() + body.len();
-        let mut record_length = 2 + 1 + number_length(self.crc.into());
+        let mut record_length = 2 + 1 + varint_length(self.crc.into());
         if data_length > 0 {
-            record_length += 1 + number_length(data_length as u64) + data_length;
+            record_length += 1 + varint_length(data_length as u64) + data_length;
         }
         let padding = record_length.wrapping_neg() % 8;
         let mut field = record_length as u64;
@@ -114,10 +114,10 @@ impl<'a> FrameWriter<'a> {
         let start = self.position;
         self.put_bytes(&field.to_le_bytes());
         self.put_bytes(&[0x08, kind as u8, 0x10]);
-        self.put_number(self.crc.into());
+        self.put_varint(self.crc.into());
         if data_length > 0 {
             self.put_bytes(&[0x1a]);
-            self.put_number(data_length as u64);
+            self.put_varint(data_length as u64);
             self.put_bytes(head);
             self.put_bytes(body);
         }
@@ -144,15 +144,15 @@ impl<'a> FrameWriter<'a> {
         if gap == 0 {
             return;
         }
-        let bare = FRAME_HEADER + 3 + number_length(self.crc.into());
+        let bare = FRAME_HEADER + 3 + varint_length(self.crc.into());
         if gap < bare {
             gap += block;
         }
         // One byte of tag, and what remains of the frame for filler; a few bytes less are made up by the frame itself.
-        let room = gap - bare;
-        let data_length = match room {
+        let filler = gap - bare;
+        let data_length = match filler {
             0..3 => 0,
-            _ => room - 1 - number_length(room as u64),
+            _ => filler - 1 - varint_length(filler as u64),
         };
         let end = self.position + gap;
         if data_length == 0 {
@@ -168,7 +168,7 @@ impl<'a> FrameWriter<'a> {
         self.position += bytes.len();
     }
 
-    fn put_number(&mut self, mut number: u64) {
+    fn put_varint(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.put_bytes(&[number as u8 | 0x80]);
             number >>= 7;
@@ -185,7 +185,7 @@ pub enum Frame<'a> {
     /// A record, and where the next frame begins. Its checksum is not looked at.
     Record { record: RawRecord<'a>, next: usize },
     /// Something that is no frame. `torn` says whether a write cut short by a power cut explains it.
-    Damaged { reason: String, torn: bool },
+    Invalid { reason: String, torn: bool },
 }
 
 /// The bytes that the frame at `position` claims, its length field included; `None` if that field is incomplete.
@@ -201,7 +201,7 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
         if is_zero(rest) {
             return Frame::End;
         }
-        return Frame::Damaged {
+        return Frame::Invalid {
             reason: format!("{} bytes at the end of the file", rest.len()),
             torn: false,
         };
@@ -214,13 +214,13 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
     let padding = length.wrapping_neg() % 8;
     let flag = if padding == 0 { 0 } else { 0x80 | padding };
     if field >> 56 != flag || length == 0 {
-        return Frame::Damaged {
+        return Frame::Invalid {
             reason: format!("length field {field:#018x} is not one"),
             torn: false,
         };
     }
     if length + padding > rest.len() as u64 {
-        return Frame::Damaged {
+        return Frame::Invalid {
             reason: format!("a record of {length} bytes reaches beyond the end of the file"),
             torn: false,
         };
@@ -231,7 +231,7 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
             record,
             next: position + FRAME_HEADER + framed.len(),
         },
-        Err(malformed) => Frame::Damaged {
+        Err(malformed) => Frame::Invalid {
             reason: format!("not a record: {malformed}"),
             torn: is_torn(bytes, position),
         },
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn what_is_no_frame_is_named() {
         let reason = |bytes: &[u8]| match read_frame(bytes, 0) {
-            Frame::Damaged { reason, .. } => reason,
+            Frame::Invalid { reason, .. } => reason,
             other => panic!("{other:?}"),
         };
         assert_eq!(reason(&[1; 3]), "3 bytes at the end of the file");

@@ -67,7 +67,7 @@ impl Housekeeping {
     }
 
     /// Has what waits to be removed go without pauses.
-    pub fn hurry(&mut self) {
+    pub fn skip_pauses(&mut self) {
         self.is_urgent = !self.tasks.is_empty();
     }
 

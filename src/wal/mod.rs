@@ -24,7 +24,7 @@ pub use error::Error;
 pub use readback::ReadBack;
 pub use record::{ConfState, Entry, HardState, Malformed, Metadata, Snapshot};
 pub use recovery::repair::Repair;
-pub use recovery::{Recovered, create, exists, recover, recover_whole};
+pub use recovery::{Recovered, create, exists, recover, recover_all};
 pub use segment::SegmentName;
 pub use tracker::{Tracker, TrackerError};
 pub use writer::{Persisted, Ticket, Writer};
@@ -78,9 +78,9 @@ pub fn fuzz(bytes: &[u8]) {
     });
     if let Ok(scanned) = scanned {
         assert!(scanned.end <= bytes.len() as u64);
-        if let Some(damage) = scanned.damage {
-            assert!(damage.offset == scanned.end);
-            assert!(damage.mark_behind.is_none_or(|mark| mark >= damage.offset));
+        if let Some(corruption) = scanned.corruption {
+            assert!(corruption.offset == scanned.end);
+            assert!(corruption.later_mark.is_none_or(|mark| mark >= corruption.offset));
         }
     }
 }

@@ -38,10 +38,10 @@ enum Step {
 }
 
 /// The preparation of one segment at a time.
-pub struct Ahead {
+pub struct Preallocator {
     directory: PathBuf,
     /// Which of the temporary names is in use.
-    turn: usize,
+    name_index: usize,
     segment_bytes: u64,
     sync: bool,
     token: u64,
@@ -60,7 +60,7 @@ pub struct Ahead {
     skips_zeroing: bool,
     no_space: bool,
     urgent: bool,
-    piece: Option<AlignedBuffer>,
+    chunk: Option<AlignedBuffer>,
 }
 
 /// Turns "the file system can't reserve space" into success: zeroing allocates the blocks as well.
@@ -71,12 +71,12 @@ pub fn tolerate_unsupported(result: Result<(), DiskError>) -> Result<(), DiskErr
     }
 }
 
-impl Ahead {
+impl Preallocator {
     /// Nothing prepared yet, to begin at once.
-    pub fn new(directory: &Path, options: &Options, token: u64) -> Ahead {
-        Ahead {
+    pub fn new(directory: &Path, options: &Options, token: u64) -> Preallocator {
+        Preallocator {
             directory: directory.to_path_buf(),
-            turn: 0,
+            name_index: 0,
             segment_bytes: options.segment_bytes,
             sync: !options.unsafe_no_fsync,
             token,
@@ -91,12 +91,12 @@ impl Ahead {
             skips_zeroing: false,
             no_space: false,
             urgent: false,
-            piece: None,
+            chunk: None,
         }
     }
 
     fn path(&self) -> PathBuf {
-        self.directory.join(TEMPORARY[self.turn])
+        self.directory.join(TEMPORARY[self.name_index])
     }
 
     /// Whether the last attempt failed for lack of space.
@@ -105,7 +105,7 @@ impl Ahead {
     }
 
     /// There is more space than at the last attempt: the next one need not wait.
-    pub fn space_came(&mut self) {
+    pub fn on_space_freed(&mut self) {
         if let Step::Wait(until) = &mut self.step
             && self.no_space
         {
@@ -127,7 +127,7 @@ impl Ahead {
         self.step = Step::Wait(Duration::ZERO);
         self.urgent = false;
         let path = self.path();
-        self.turn = 1 - self.turn;
+        self.name_index = 1 - self.name_index;
         Some((file, path))
     }
 
@@ -184,7 +184,7 @@ impl Ahead {
                 offset: 0,
                 length: self.segment_bytes,
             },
-            Step::Zero(file) => self.next_piece(file),
+            Step::Zero(file) => self.next_chunk(file),
             Step::Sync(file) => Operation::Sync { file },
             Step::Close(file) => Operation::Close { file },
             Step::Remove => Operation::Remove { path: self.path() },
@@ -198,10 +198,10 @@ impl Ahead {
         (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space
     }
 
-    fn next_piece(&mut self, file: FileId) -> Operation {
+    fn next_chunk(&mut self, file: FileId) -> Operation {
         let length = (self.segment_bytes - self.zeroed).min(WAL_PIECE_BYTES as u64) as usize;
         assert!(length > 0);
-        let buffer = match self.piece.take() {
+        let buffer = match self.chunk.take() {
             Some(buffer) if buffer.len() == length => buffer,
             _ => AlignedBuffer::zeroed(length),
         };
@@ -226,7 +226,7 @@ impl Ahead {
         };
         match result {
             Ok(outcome) => self.advance(outcome),
-            Err(error) if error.is_no_space() => self.give_up(),
+            Err(error) if error.is_no_space() => self.abort_for_no_space(),
             Err(error) => return Err(error.into()),
         }
         Ok(())
@@ -244,7 +244,7 @@ impl Ahead {
             }
             (Step::Zero(file), Outcome::Written { buffer }) => {
                 self.zeroed += buffer.len() as u64;
-                self.piece = Some(buffer);
+                self.chunk = Some(buffer);
                 match self.zeroed >= self.segment_bytes || self.ends_early() {
                     true if self.sync => Step::Sync(file),
                     true => Step::Ready(file),
@@ -259,13 +259,13 @@ impl Ahead {
         if matches!(self.step, Step::Ready(_)) {
             assert!(self.is_reserved || self.zeroed == self.segment_bytes);
             self.no_space = false;
-            self.piece = None;
+            self.chunk = None;
         }
     }
 
-    fn give_up(&mut self) {
+    fn abort_for_no_space(&mut self) {
         self.no_space = true;
-        self.piece = None;
+        self.chunk = None;
         self.step = match self.step {
             Step::Allocate(file) | Step::Zero(file) | Step::Sync(file) => Step::Close(file),
             _ => Step::Wait(self.now + WAL_SPACE_RETRY),

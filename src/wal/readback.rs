@@ -9,7 +9,7 @@
 use super::Error;
 use super::frame::{Frame, read_frame};
 use super::record::{Entry, RecordKind};
-use super::segment::{Place, SegmentName, chain_broken};
+use super::segment::{FramePosition, SegmentName, crc_mismatch};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{DiskError, FileId, OpenMode, Operation, Outcome};
 use crate::limits::{WAL_POSITION_BYTES, WAL_READ_BACK_BYTES};
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 struct Position {
     index: u64,
     segment: SegmentName,
-    place: Place,
+    place: FramePosition,
 }
 
 /// Where entries lie, by ascending index.
@@ -29,7 +29,7 @@ pub struct Positions(VecDeque<Position>);
 
 impl Positions {
     /// Entry `index` is written at `place` or in the batch that begins there.
-    pub fn note(&mut self, index: u64, segment: SegmentName, place: Place) {
+    pub fn note(&mut self, index: u64, segment: SegmentName, place: FramePosition) {
         while self.0.back().is_some_and(|last| last.index >= index) {
             self.0.pop_back();
         }
@@ -60,18 +60,18 @@ impl Positions {
     }
 
     /// A reading of the stretch that holds `low`, and of those behind it that are not too long with it. The log is
-    /// durable up to `end` of the segment `live`.
-    pub fn read_back(&self, directory: &Path, low: u64, high: u64, live: SegmentName, end: u64) -> Option<ReadBack> {
+    /// durable up to `end` of the segment `active`.
+    pub fn read_back(&self, directory: &Path, low: u64, high: u64, active: SegmentName, end: u64) -> Option<ReadBack> {
         let mut next = self.0.partition_point(|position| position.index <= low);
         let position = *self.0.get(next.checked_sub(1)?)?;
-        let goes_together = |later: &Position| {
+        let is_in_same_read = |later: &Position| {
             later.segment == position.segment && later.place.offset - position.place.offset <= WAL_READ_BACK_BYTES
         };
-        while self.0.get(next + 1).is_some_and(goes_together) {
+        while self.0.get(next + 1).is_some_and(is_in_same_read) {
             next += 1;
         }
         let next = self.0.get(next);
-        let durable = (position.segment == live).then_some(end);
+        let durable = (position.segment == active).then_some(end);
         let end = match next {
             Some(next) if next.segment == position.segment => Some(next.place.offset.min(durable.unwrap_or(u64::MAX))),
             // To the end of what is durable, or of a segment that is written no more.
@@ -105,7 +105,7 @@ enum Step {
 /// [`ReadBack::completed`], until that brings the entries.
 pub struct ReadBack {
     path: PathBuf,
-    start: Place,
+    start: FramePosition,
     /// Where the stretch ends; `None` at the end of the segment.
     end: Option<u64>,
     low: u64,
@@ -191,7 +191,7 @@ impl ReadBack {
             let (record, next) = match read_frame(bytes, position) {
                 Frame::End if self.end.is_none() => return Ok(()),
                 Frame::End => return Err(self.corrupt(at, "a record that was written is gone".to_string())),
-                Frame::Damaged { reason, .. } => return Err(self.corrupt(at, reason)),
+                Frame::Invalid { reason, .. } => return Err(self.corrupt(at, reason)),
                 Frame::Record { record, next } => (record, next),
             };
             let kind = RecordKind::from_number(record.kind);
@@ -199,7 +199,7 @@ impl ReadBack {
                 crc = crc32c::crc32c_append(crc, record.data);
             }
             if record.crc != crc {
-                return Err(self.corrupt(at, chain_broken(record.crc, crc)));
+                return Err(self.corrupt(at, crc_mismatch(record.crc, crc)));
             }
             if kind == Some(RecordKind::Entry) {
                 let entry = Entry::decode(record.data).map_err(|error| self.corrupt(at, error.to_string()))?;
@@ -229,14 +229,14 @@ mod tests {
         let segment = SegmentName::default();
         for index in 1..=10 {
             let offset = index * WAL_POSITION_BYTES;
-            positions.note(index, segment, Place { offset, crc: 0 });
+            positions.note(index, segment, FramePosition { offset, crc: 0 });
         }
         let offset = 11 * WAL_POSITION_BYTES;
-        positions.note(5, segment, Place { offset, crc: 1 });
+        positions.note(5, segment, FramePosition { offset, crc: 1 });
         positions.note(
             6,
             segment,
-            Place {
+            FramePosition {
                 offset: offset + 8,
                 crc: 2,
             },

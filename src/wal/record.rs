@@ -136,8 +136,8 @@ impl Entry {
         put_field(out, 2, self.term);
         put_field(out, 3, self.index);
         if !self.data.is_empty() {
-            put_number(out, 4 << 3 | LENGTH_DELIMITED);
-            put_number(out, self.data.len() as u64);
+            put_varint(out, 4 << 3 | LENGTH_DELIMITED);
+            put_varint(out, self.data.len() as u64);
         }
     }
 
@@ -217,7 +217,7 @@ impl ConfState {
                 Value::Number(id) => list.push(id),
                 Value::Bytes(mut packed) => {
                     while !packed.is_empty() {
-                        list.push(take_number(&mut packed)?);
+                        list.push(take_varint(&mut packed)?);
                     }
                 }
                 Value::Fixed => return Err(Malformed("a member's id is not a varint")),
@@ -235,8 +235,8 @@ impl Snapshot {
         if let Some(conf_state) = &self.conf_state {
             let mut inner = Vec::new();
             conf_state.encode(&mut inner);
-            put_number(out, 3 << 3 | LENGTH_DELIMITED);
-            put_number(out, inner.len() as u64);
+            put_varint(out, 3 << 3 | LENGTH_DELIMITED);
+            put_varint(out, inner.len() as u64);
             out.extend_from_slice(&inner);
         }
     }
@@ -286,7 +286,7 @@ impl<'a> RawRecord<'a> {
 const LENGTH_DELIMITED: u64 = 2;
 
 /// Appends a varint.
-pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -295,16 +295,16 @@ pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 fn put_field(out: &mut Vec<u8>, field: u64, number: u64) {
-    put_number(out, field << 3);
-    put_number(out, number);
+    put_varint(out, field << 3);
+    put_varint(out, number);
 }
 
 /// Bytes of a varint.
-pub fn number_length(number: u64) -> usize {
+pub fn varint_length(number: u64) -> usize {
     (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-fn take_number(bytes: &mut &[u8]) -> Result<u64, Malformed> {
+fn take_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
     let mut number = 0u64;
     for (position, &byte) in bytes.iter().take(10).enumerate() {
         if position == 9 && byte > 1 {
@@ -332,11 +332,11 @@ struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
     fn take(&mut self) -> Result<(u64, Value<'a>), Malformed> {
-        let key = take_number(&mut self.0)?;
+        let key = take_varint(&mut self.0)?;
         let value = match key & 7 {
-            0 => Value::Number(take_number(&mut self.0)?),
+            0 => Value::Number(take_varint(&mut self.0)?),
             LENGTH_DELIMITED => {
-                let length = take_number(&mut self.0)?;
+                let length = take_varint(&mut self.0)?;
                 Value::Bytes(self.skip(length)?)
             }
             1 => self.skip(8).map(|_| Value::Fixed)?,
@@ -497,8 +497,8 @@ mod tests {
     fn the_length_of_a_number_is_that_of_its_varint() {
         for number in [0, 1, 127, 128, 16383, 16384, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
-            put_number(&mut out, number);
-            assert_eq!(number_length(number), out.len(), "{number}");
+            put_varint(&mut out, number);
+            assert_eq!(varint_length(number), out.len(), "{number}");
         }
     }
 }

@@ -11,7 +11,7 @@ pub(super) mod repair;
 use super::frame::MarkKey;
 use super::readback::Positions;
 use super::record::{Entry, HardState, Malformed, Metadata, RecordKind, Snapshot};
-use super::segment::{Damage, HEAD_MAX, Live, Place, Scanned, SegmentName, write_head};
+use super::segment::{ActiveSegment, Corruption, FramePosition, HEAD_MAX, ScanResult, SegmentName, write_head};
 use super::writer::Writer;
 use super::{Error, Options};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -19,7 +19,7 @@ use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::WAL_PIECE_BYTES;
 use bytes::Bytes;
 use reader::Segment;
-use repair::{Repair, cut, write_again};
+use repair::{Repair, rewrite_tail, torn_tail};
 use std::path::{Path, PathBuf};
 
 /// What a log holds.
@@ -81,24 +81,22 @@ pub fn create<D: Disk + ?Sized>(
     let name = SegmentName::default();
     let parent = directory.parent().unwrap_or(Path::new("/"));
     let in_place = disk.list(directory).is_ok();
-    let workplace = if in_place {
+    let staging = if in_place {
         directory.to_path_buf()
     } else {
         let mut temporary = directory.as_os_str().to_owned();
         temporary.push(".tmp");
         PathBuf::from(temporary)
     };
-    disk.call(Operation::CreateDirectory {
-        path: workplace.clone(),
-    })?;
-    remove_leftovers(disk, &workplace, !in_place)?;
+    disk.call(Operation::CreateDirectory { path: staging.clone() })?;
+    remove_leftovers(disk, &staging, !in_place)?;
 
-    let temporary = workplace.join("0.tmp");
+    let temporary = staging.join("0.tmp");
     let (file, _) = disk.open(&temporary, OpenMode::CreateNew)?;
-    let live = make_first_segment(disk, file, name, &metadata, &options)?;
-    rename(disk, &temporary, &workplace.join(name.file_name()), &options)?;
+    let active = make_first_segment(disk, file, name, &metadata, &options)?;
+    rename(disk, &temporary, &staging.join(name.file_name()), &options)?;
     if !in_place {
-        rename(disk, &workplace, directory, &options)?;
+        rename(disk, &staging, directory, &options)?;
     } else {
         sync_directory(disk, parent, &options)?;
     }
@@ -108,7 +106,7 @@ pub fn create<D: Disk + ?Sized>(
         metadata,
         HardState::default(),
         vec![name],
-        live,
+        active,
         0,
     ))
 }
@@ -162,7 +160,7 @@ fn make_first_segment<D: Disk + ?Sized>(
     name: SegmentName,
     metadata: &Metadata,
     options: &Options,
-) -> Result<Live, Error> {
+) -> Result<ActiveSegment, Error> {
     allocate(disk, file, options.segment_bytes)?;
     write_zeros(disk, file, 0, options.segment_bytes)?;
     let key = MarkKey(options.mark_key);
@@ -177,7 +175,7 @@ fn make_first_segment<D: Disk + ?Sized>(
         durable,
     })?;
     sync(disk, file, options)?;
-    Ok(Live::new(file, name, length as u64, tail, crc, Some(key)).unused())
+    Ok(ActiveSegment::new(file, name, length as u64, tail, crc, Some(key)).unused())
 }
 
 /// Writes zeros over a range, both ends of which are multiples of 4096.
@@ -211,23 +209,23 @@ pub fn recover<D: Disk + ?Sized>(
         });
     }
     remove_leftovers(disk, directory, false)?;
-    let mut names = settled_names(disk, directory, &options)?;
+    let mut names = synced_names(disk, directory, &options)?;
     let mut last = open_last(disk, directory, &mut names, &options)?;
     let (start, first) = choose_start(directory, &names, after, margin)?;
 
-    let mut log = Log::new(start, after);
+    let mut log = Replay::new(start, after);
     let mut previous: Option<(SegmentName, u32)> = None;
     for name in &names[first..names.len() - 1] {
         let mut segment = Segment::open(disk, directory, *name, &options)?;
         let scanned = read_segment(disk, &mut segment, previous, &mut log)?;
-        if let Some(damage) = scanned.damage {
-            return Err(corrupt(&segment, &damage));
+        if let Some(corruption) = scanned.corruption {
+            return Err(corrupt(&segment, &corruption));
         }
         previous = Some((*name, scanned.crc));
         disk.call(Operation::Close { file: segment.file })?;
     }
     let scanned = read_segment(disk, &mut last, previous, &mut log)?;
-    let repair = cut(&last, &scanned, &options)?;
+    let repair = torn_tail(&last, &scanned, &options)?;
     // Truncated within its head, a segment of ours has lost the format record and would pass for etcd's.
     if scanned.key.is_some() || last.length < HEAD_MAX as u64 {
         check_length(&last, &options)?;
@@ -239,14 +237,14 @@ pub fn recover<D: Disk + ?Sized>(
             reason: "the log does not say whose it is".to_string(),
         });
     };
-    log.settle();
-    write_again(disk, directory, &mut last, &scanned, repair.as_ref(), &options)?;
+    log.finish();
+    rewrite_tail(disk, directory, &mut last, &scanned, repair.as_ref(), &options)?;
 
     let (window, tail_bytes) = (last.window(), scanned.end as usize % ALIGNMENT);
     let tail = window.bytes[(scanned.end - window.base) as usize - tail_bytes..][..tail_bytes].to_vec();
-    let live = Live::new(last.file, last.name, scanned.end, tail, scanned.crc, scanned.key);
+    let active = ActiveSegment::new(last.file, last.name, scanned.end, tail, scanned.crc, scanned.key);
     let last_index = log.last_index;
-    let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, live, last_index);
+    let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, active, last_index);
     writer.set_positions(log.positions);
     Ok(Recovered {
         metadata,
@@ -262,14 +260,14 @@ pub fn recover<D: Disk + ?Sized>(
 }
 
 /// As `recover`, from the first segment on: for who looks at all that a log holds.
-pub fn recover_whole<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: Options) -> Result<Recovered, Error> {
-    let names = settled_names(disk, directory, &options)?;
-    let first = names.get(first_of_log(&names)).copied().unwrap_or_default();
+pub fn recover_all<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: Options) -> Result<Recovered, Error> {
+    let names = synced_names(disk, directory, &options)?;
+    let first = names.get(first_contiguous(&names)).copied().unwrap_or_default();
     recover(disk, directory, options, first.first_index.saturating_sub(1), 0)
 }
 
 /// The segments in order, once the names are durable.
-fn settled_names<D: Disk + ?Sized>(
+fn synced_names<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
     options: &Options,
@@ -319,7 +317,7 @@ fn open_last<D: Disk + ?Sized>(
 }
 
 /// The position of the first segment from which none is missing.
-fn first_of_log(names: &[SegmentName]) -> usize {
+fn first_contiguous(names: &[SegmentName]) -> usize {
     names
         .windows(2)
         .rposition(|pair| pair[0].sequence.checked_add(1) != Some(pair[1].sequence))
@@ -328,7 +326,7 @@ fn first_of_log(names: &[SegmentName]) -> usize {
 
 /// Chooses the index to read after, and the position of the segment to begin with.
 fn choose_start(directory: &Path, names: &[SegmentName], after: u64, margin: u64) -> Result<(u64, usize), Error> {
-    let contiguous = first_of_log(names);
+    let contiguous = first_contiguous(names);
     let first_index = names[contiguous].first_index;
     if first_index > after.saturating_add(1) {
         return Err(Error::Trimmed {
@@ -347,23 +345,24 @@ fn read_segment<D: Disk + ?Sized>(
     disk: &mut D,
     segment: &mut Segment,
     previous: Option<(SegmentName, u32)>,
-    log: &mut Log,
-) -> Result<Scanned, Error> {
+    log: &mut Replay,
+) -> Result<ScanResult, Error> {
     let (name, path) = (segment.name, segment.path.clone());
     let scanned = segment.scan(disk, previous.map(|(_, crc)| crc), |place, kind, data| {
-        log.take(name, place, kind, data).map_err(|reason| Error::Corrupt {
-            path: path.clone(),
-            offset: place.offset,
-            reason,
-        })
+        log.add_record(name, place, kind, data)
+            .map_err(|reason| Error::Corrupt {
+                path: path.clone(),
+                offset: place.offset,
+                reason,
+            })
     })?;
     let entry_bytes = log.entries.iter().map(|entry| size_of::<Entry>() + entry.data.len());
     log.peak_bytes = log.peak_bytes.max(segment.peak_bytes() + entry_bytes.sum::<usize>());
-    match (&scanned.damage, previous) {
-        (Some(damage), Some((before, _))) if damage.offset == 0 => Err(Error::Corrupt {
+    match (&scanned.corruption, previous) {
+        (Some(corruption), Some((before, _))) if corruption.offset == 0 => Err(Error::Corrupt {
             path: segment.path.clone(),
             offset: 0,
-            reason: format!("{}; it does not continue {}", damage.reason, before.file_name()),
+            reason: format!("{}; it does not continue {}", corruption.reason, before.file_name()),
         }),
         _ => Ok(scanned),
     }
@@ -386,14 +385,14 @@ fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
     })
 }
 
-fn corrupt(segment: &Segment, damage: &Damage) -> Error {
-    let reason = match damage.mark_behind {
-        Some(mark) => format!("{}; a later batch begins at offset {mark}", damage.reason),
-        None => damage.reason.clone(),
+fn corrupt(segment: &Segment, corruption: &Corruption) -> Error {
+    let reason = match corruption.later_mark {
+        Some(mark) => format!("{}; a later batch begins at offset {mark}", corruption.reason),
+        None => corruption.reason.clone(),
     };
     Error::Corrupt {
         path: segment.path.clone(),
-        offset: damage.offset,
+        offset: corruption.offset,
         reason,
     }
 }
@@ -424,7 +423,7 @@ pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<Payload, Malforme
 }
 
 /// What the records read so far amount to.
-struct Log {
+struct Replay {
     metadata: Option<Metadata>,
     hard_state: HardState,
     snapshots: Vec<Snapshot>,
@@ -441,9 +440,9 @@ struct Log {
     installed: Option<Snapshot>,
 }
 
-impl Log {
-    fn new(after: u64, applied: u64) -> Log {
-        Log {
+impl Replay {
+    fn new(after: u64, applied: u64) -> Replay {
+        Replay {
             metadata: None,
             hard_state: HardState::default(),
             snapshots: Vec::new(),
@@ -459,14 +458,20 @@ impl Log {
     }
 
     /// The log goes on behind a snapshot.
-    fn start_behind(&mut self, index: u64, term: u64) {
+    fn reset_to_snapshot(&mut self, index: u64, term: u64) {
         if index > self.after {
             (self.after, self.term_after) = (index, Some(term));
         }
         self.entries.clear();
     }
 
-    fn take(&mut self, segment: SegmentName, place: Place, kind: RecordKind, data: &[u8]) -> Result<(), String> {
+    fn add_record(
+        &mut self,
+        segment: SegmentName,
+        place: FramePosition,
+        kind: RecordKind,
+        data: &[u8],
+    ) -> Result<(), String> {
         match decode_payload(kind, data).map_err(|malformed| format!("{kind:?} record: {malformed}"))? {
             Payload::Metadata(metadata) => match self.metadata.replace(metadata) {
                 Some(before) if before != metadata => Err(format!(
@@ -477,12 +482,12 @@ impl Log {
             },
             Payload::Entry(entry) => {
                 self.positions.note(entry.index, segment, place);
-                self.take_entry(entry)
+                self.add_entry(entry)
             }
             Payload::State(state) => {
                 self.hard_state = state;
                 if let Some(installed) = self.installed.take_if(|installed| installed.index <= state.commit) {
-                    self.start_behind(installed.index, installed.term);
+                    self.reset_to_snapshot(installed.index, installed.term);
                     self.last_index = installed.index;
                 }
                 Ok(())
@@ -504,7 +509,7 @@ impl Log {
     }
 
     /// An entry ends the log behind its own index: what was there was never committed.
-    fn take_entry(&mut self, mut entry: Entry) -> Result<(), String> {
+    fn add_entry(&mut self, mut entry: Entry) -> Result<(), String> {
         self.last_index = entry.index;
         if entry.index <= self.after {
             self.entries.clear();
@@ -538,13 +543,13 @@ impl Log {
     }
 
     /// Leaves out snapshots nobody committed; an installed one above all entries replaces them.
-    fn settle(&mut self) {
+    fn finish(&mut self) {
         let commit = self.hard_state.commit;
         self.snapshots.retain(|snapshot| snapshot.index <= commit);
         let last = self.after + self.entries.len() as u64;
         if let Some(installed) = self.snapshots.iter().rev().find(|snapshot| snapshot.index > last) {
             let (index, term) = (installed.index, installed.term);
-            self.start_behind(index, term);
+            self.reset_to_snapshot(index, term);
         }
     }
 }

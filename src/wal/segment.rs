@@ -73,7 +73,7 @@ pub fn write_head(
 
 /// Where and why reading a segment stopped before its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// Where the first record that can't be trusted begins; all before it is sound.
     pub offset: u64,
     /// What is wrong.
@@ -81,14 +81,14 @@ pub struct Damage {
     /// Whether a write cut short by a power cut explains it.
     pub torn: bool,
     /// A genuine mark behind the damage: what was damaged had been acknowledged.
-    pub mark_behind: Option<u64>,
+    pub later_mark: Option<u64>,
     /// Bytes from `offset` through the last one that is not zero.
     pub bytes: u64,
 }
 
 /// What was found in a segment besides its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scanned {
+pub struct ScanResult {
     /// Where the sound part ends.
     pub end: u64,
     /// The running checksum there.
@@ -98,17 +98,17 @@ pub struct Scanned {
     /// Where the last batch begins that has a sound mark.
     pub last_mark: Option<u64>,
     /// Why it ends there, unless only zeros follow.
-    pub damage: Option<Damage>,
+    pub corruption: Option<Corruption>,
 }
 
 /// What is wrong with a record whose checksum is not the running one.
-pub fn chain_broken(found: u32, running: u32) -> String {
+pub fn crc_mismatch(found: u32, running: u32) -> String {
     format!("checksum is {found:#010x}, by the records before it {running:#010x}")
 }
 
 /// Where a frame begins, and the running checksum before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct FramePosition {
     pub offset: u64,
     pub crc: u32,
 }
@@ -141,12 +141,12 @@ pub struct Scanner {
     sequence: u64,
     previous_crc: Option<u32>,
     /// The valid part so far.
-    scanned: Scanned,
+    scanned: ScanResult,
     /// Why the record at `scanned.end` is invalid, and whether a torn write explains it.
     invalid: Option<(String, bool)>,
     /// The offset after the last non-zero byte of the remainder.
     data_end: u64,
-    mark_behind: Option<u64>,
+    later_mark: Option<u64>,
 }
 
 impl Scanner {
@@ -155,16 +155,16 @@ impl Scanner {
         Scanner {
             sequence,
             previous_crc,
-            scanned: Scanned {
+            scanned: ScanResult {
                 end: 0,
                 crc: previous_crc.unwrap_or(0),
                 key: None,
                 last_mark: None,
-                damage: None,
+                corruption: None,
             },
             invalid: None,
             data_end: 0,
-            mark_behind: None,
+            later_mark: None,
         }
     }
 
@@ -178,7 +178,7 @@ impl Scanner {
     pub fn records<E>(
         &mut self,
         window: Window<'_>,
-        visit: &mut impl FnMut(Place, RecordKind, &[u8]) -> Result<(), E>,
+        visit: &mut impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
     ) -> Result<bool, E> {
         let (bytes, valid) = (window.bytes, &mut self.scanned);
         let invalid = loop {
@@ -188,7 +188,7 @@ impl Scanner {
             }
             let (record, next) = match read_frame(bytes, position) {
                 Frame::End => return Ok(true),
-                Frame::Damaged { reason, torn } => break (reason, torn),
+                Frame::Invalid { reason, torn } => break (reason, torn),
                 Frame::Record { record, next } => (record, next),
             };
             let kind = RecordKind::from_number(record.kind);
@@ -205,7 +205,7 @@ impl Scanner {
             };
             if running != record.crc {
                 let torn = offset != 0 && is_torn(bytes, position);
-                break (chain_broken(record.crc, running), torn);
+                break (crc_mismatch(record.crc, running), torn);
             }
             match kind {
                 None => break (format!("record of unknown kind {}", record.kind), false),
@@ -225,7 +225,7 @@ impl Scanner {
                         );
                     }
                 },
-                Some(kind) => visit(Place { offset, crc }, kind, record.data)?,
+                Some(kind) => visit(FramePosition { offset, crc }, kind, record.data)?,
             }
             valid.crc = running;
             valid.end = window.base + next as u64;
@@ -243,25 +243,28 @@ impl Scanner {
         }
         let zeros = rest.iter().rev().take_while(|byte| **byte == 0).count();
         self.data_end = window.end() - zeros as u64;
-        if let (Some(key), None) = (self.scanned.key, self.mark_behind) {
+        if let (Some(key), None) = (self.scanned.key, self.later_mark) {
             let mark = find_mark(window.bytes, window.base, from, key, self.sequence);
-            self.mark_behind = mark.map(|at| window.base + at as u64);
+            self.later_mark = mark.map(|at| window.base + at as u64);
         }
     }
 
     /// The result, once the whole remainder was searched.
-    pub fn finish(self) -> Scanned {
+    pub fn finish(self) -> ScanResult {
         let offset = self.scanned.end;
         let bytes = self.data_end.saturating_sub(offset);
         let orphaned = || (bytes > 0).then(|| ("a record's beginning is missing".to_string(), true));
-        let damage = self.invalid.or_else(orphaned).map(|(reason, torn)| Damage {
+        let corruption = self.invalid.or_else(orphaned).map(|(reason, torn)| Corruption {
             offset,
             reason,
             torn,
-            mark_behind: self.mark_behind,
+            later_mark: self.later_mark,
             bytes,
         });
-        Scanned { damage, ..self.scanned }
+        ScanResult {
+            corruption,
+            ..self.scanned
+        }
     }
 }
 
@@ -270,8 +273,8 @@ pub fn scan<E>(
     bytes: &[u8],
     sequence: u64,
     previous_crc: Option<u32>,
-    mut visit: impl FnMut(Place, RecordKind, &[u8]) -> Result<(), E>,
-) -> Result<Scanned, E> {
+    mut visit: impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
+) -> Result<ScanResult, E> {
     let mut scanner = Scanner::new(sequence, previous_crc);
     let window = Window {
         base: 0,
@@ -284,7 +287,7 @@ pub fn scan<E>(
 }
 
 /// The segment that is written to.
-pub struct Live {
+pub struct ActiveSegment {
     pub(super) file: FileId,
     pub(super) name: SegmentName,
     /// Where the next batch begins.
@@ -299,12 +302,19 @@ pub struct Live {
     pub(super) used: bool,
 }
 
-impl Live {
+impl ActiveSegment {
     /// A segment that ends at `offset`, where the block's earlier bytes are `tail`.
-    pub fn new(file: FileId, name: SegmentName, offset: u64, tail: Vec<u8>, crc: u32, key: Option<MarkKey>) -> Live {
+    pub fn new(
+        file: FileId,
+        name: SegmentName,
+        offset: u64,
+        tail: Vec<u8>,
+        crc: u32,
+        key: Option<MarkKey>,
+    ) -> ActiveSegment {
         assert_eq!(tail.len() as u64, offset % ALIGNMENT as u64);
         assert_eq!(offset % 8, 0, "frames are multiples of 8 bytes");
-        Live {
+        ActiveSegment {
             file,
             name,
             offset,
@@ -316,8 +326,8 @@ impl Live {
     }
 
     /// The same, when there is nothing behind the head.
-    pub fn unused(self) -> Live {
-        Live { used: false, ..self }
+    pub fn unused(self) -> ActiveSegment {
+        ActiveSegment { used: false, ..self }
     }
 }
 
@@ -372,7 +382,7 @@ mod tests {
         (bytes, [head, second, end])
     }
 
-    fn read(bytes: &[u8], previous_crc: Option<u32>) -> (Vec<RecordKind>, Scanned) {
+    fn read(bytes: &[u8], previous_crc: Option<u32>) -> (Vec<RecordKind>, ScanResult) {
         let mut kinds = Vec::new();
         let scanned = scan(bytes, 2, previous_crc, |_, kind, _| {
             kinds.push(kind);
@@ -395,7 +405,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            (scanned.end, scanned.key, scanned.last_mark, scanned.damage),
+            (scanned.end, scanned.key, scanned.last_mark, scanned.corruption),
             (end as u64, Some(KEY), Some(second as u64), None)
         );
         let (_, unchained) = read(&bytes, None);
@@ -405,10 +415,10 @@ mod tests {
     #[test]
     fn a_chain_that_does_not_continue_the_segment_before_is_broken() {
         let (bytes, _) = segment();
-        let damage = read(&bytes, Some(8)).1.damage.unwrap();
-        assert_eq!((damage.offset, damage.torn), (0, false));
+        let corruption = read(&bytes, Some(8)).1.corruption.unwrap();
+        assert_eq!((corruption.offset, corruption.torn), (0, false));
         assert_eq!(
-            damage.reason,
+            corruption.reason,
             "checksum is 0x00000007, by the records before it 0x00000008"
         );
     }
@@ -417,13 +427,13 @@ mod tests {
     fn damage_in_the_first_batch_has_a_mark_behind_it_and_in_the_second_not() {
         let (mut bytes, [head, second, end]) = segment();
         bytes[second - 400] ^= 1;
-        let damage = read(&bytes, Some(7)).1.damage.unwrap();
-        assert_eq!(damage.mark_behind, Some(second as u64));
-        assert!(damage.offset > head as u64 && damage.offset < second as u64);
+        let corruption = read(&bytes, Some(7)).1.corruption.unwrap();
+        assert_eq!(corruption.later_mark, Some(second as u64));
+        assert!(corruption.offset > head as u64 && corruption.offset < second as u64);
         bytes[second - 400] ^= 1;
         bytes[end - 400] ^= 1;
-        let damage = read(&bytes, Some(7)).1.damage.unwrap();
-        assert_eq!((damage.mark_behind, damage.torn), (None, false));
+        let corruption = read(&bytes, Some(7)).1.corruption.unwrap();
+        assert_eq!((corruption.later_mark, corruption.torn), (None, false));
     }
 
     #[test]
@@ -433,10 +443,10 @@ mod tests {
             let mut bytes = whole.clone();
             bytes[sector..sector + 512].fill(0);
             let scanned = read(&bytes, Some(7)).1;
-            let damage = scanned.damage.unwrap();
-            assert!(damage.torn, "{sector}: {damage:?}");
-            assert!(damage.offset < sector as u64 + 512);
-            assert_eq!(damage.offset, scanned.end);
+            let corruption = scanned.corruption.unwrap();
+            assert!(corruption.torn, "{sector}: {corruption:?}");
+            assert!(corruption.offset < sector as u64 + 512);
+            assert_eq!(corruption.offset, scanned.end);
         }
     }
 
@@ -449,9 +459,9 @@ mod tests {
                 records.push((kind, data.to_vec()));
                 Ok::<_, Infallible>(())
             });
-            (records, scanned.unwrap_or_else(|never| match never {}).damage)
+            (records, scanned.unwrap_or_else(|never| match never {}).corruption)
         };
-        let (sound, _) = records(&whole);
+        let (valid, _) = records(&whole);
         for bit in 0..end * 8 {
             let at = bit / 8;
             // The format's own weakness: no checksum covers the kind of a record.
@@ -460,8 +470,8 @@ mod tests {
             }
             let mut bytes = whole.clone();
             bytes[at] ^= 1 << (bit % 8);
-            let (found, damage) = records(&bytes);
-            assert!(damage.is_some() || found == sound, "bit {bit}");
+            let (found, corruption) = records(&bytes);
+            assert!(corruption.is_some() || found == valid, "bit {bit}");
         }
     }
 }

@@ -11,7 +11,7 @@
 use super::Error;
 use super::frame::MarkKey;
 use super::record::{Metadata, RecordKind};
-use super::segment::{Live, SegmentName, scan};
+use super::segment::{ActiveSegment, SegmentName, scan};
 use crate::io::buffer::ALIGNMENT;
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
 use std::convert::Infallible;
@@ -43,7 +43,7 @@ pub enum TrackerError {
         "WAL segment {} is damaged at offset {offset}: its head is incomplete (the file has {length} bytes)",
         path.display()
     )]
-    HeadDamaged { path: PathBuf, offset: u64, length: u64 },
+    HeadCorrupt { path: PathBuf, offset: u64, length: u64 },
     /// Another WAL has a segment of this number.
     #[error(
         "WAL segment {} belongs to another data directory (member {:x} of cluster {:x})",
@@ -118,7 +118,7 @@ impl Tracked {
         match head.key {
             Some(key) if Tracked::new(name, key) == self => Ok(()),
             Some(_) => Err(TrackerError::Foreign { path, metadata }),
-            None => Err(TrackerError::HeadDamaged {
+            None => Err(TrackerError::HeadCorrupt {
                 path,
                 offset: head.end,
                 length,
@@ -172,9 +172,9 @@ impl Tracker {
         })
     }
 
-    /// The next operation that has to complete before a batch may be written to `live`, whose name is durable.
-    pub(super) fn next_operation(&mut self, live: &Live) -> Option<Operation> {
-        let wanted = Tracked::new(live.name, live.key?);
+    /// The next operation that has to complete before a batch may be written to `active`, whose name is durable.
+    pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
+        let wanted = Tracked::new(active.name, active.key?);
         if self.wanted.replace(wanted) != Some(wanted) {
             self.step = Some(self.current.map_or(Step::Create, Step::Rename));
         }

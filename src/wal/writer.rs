@@ -14,10 +14,10 @@
 use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey};
 use super::housekeeping::Housekeeping;
 use super::payload::Payload;
-use super::preallocate::Ahead;
+use super::preallocate::Preallocator;
 use super::readback::{Positions, ReadBack};
 use super::record::{Entry, HardState, Metadata, Snapshot};
-use super::segment::{Live, Place, SegmentName, write_head};
+use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
 use super::{Error, Options, TOKENS, Tracker};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, Operation, Outcome};
@@ -51,7 +51,7 @@ struct Item {
 }
 
 /// What the log itself has in flight.
-enum Flight {
+enum InFlight {
     Idle,
     Batch {
         /// The segment as it is once the batch is durable: offset, tail, checksum.
@@ -63,7 +63,7 @@ enum Flight {
         submitted: bool,
         /// The name the next segment has until it is renamed.
         temporary: PathBuf,
-        next: Box<Live>,
+        next: Box<ActiveSegment>,
     },
     /// An operation of the tracker.
     Tracking,
@@ -84,12 +84,12 @@ pub struct Writer {
     metadata: Metadata,
     /// All segments, oldest first; the last is the live one.
     segments: VecDeque<SegmentName>,
-    live: Live,
-    flight: Flight,
+    active: ActiveSegment,
+    current: InFlight,
     queue: VecDeque<Item>,
     queued_bytes: usize,
     /// The ticket given last, and the last that is durable.
-    given: Ticket,
+    last_ticket: Ticket,
     durable: Ticket,
     /// As of the last append.
     last_index: u64,
@@ -104,7 +104,7 @@ pub struct Writer {
     spare: Option<AlignedBuffer>,
     /// The room of the live segment's tail before the last batch.
     spare_tail: Vec<u8>,
-    ahead: Ahead,
+    preallocator: Preallocator,
     housekeeping: Housekeeping,
     tracker: Option<Tracker>,
 }
@@ -116,25 +116,25 @@ impl Writer {
         metadata: Metadata,
         hard_state: HardState,
         segments: Vec<SegmentName>,
-        live: Live,
+        active: ActiveSegment,
         last_index: u64,
     ) -> Writer {
         assert!(options.tokens.end - options.tokens.start >= TOKENS);
         assert_eq!(options.segment_bytes % ALIGNMENT as u64, 0);
-        assert_eq!(segments.last(), Some(&live.name));
+        assert_eq!(segments.last(), Some(&active.name));
         let token = options.tokens.start;
         Writer {
-            ahead: Ahead::new(directory, &options, token + 1),
+            preallocator: Preallocator::new(directory, &options, token + 1),
             housekeeping: Housekeeping::new(directory, !options.unsafe_no_fsync, token + 2),
             options,
             directory: directory.to_path_buf(),
             metadata,
             segments: segments.into(),
-            live,
-            flight: Flight::Idle,
+            active,
+            current: InFlight::Idle,
             queue: VecDeque::new(),
             queued_bytes: 0,
-            given: Ticket(0),
+            last_ticket: Ticket(0),
             durable: Ticket(0),
             last_index,
             written_index: last_index,
@@ -191,10 +191,10 @@ impl Writer {
 
     fn close_append(&mut self) -> Ticket {
         if let Some(item) = self.queue.back_mut().filter(|item| item.ticket.is_none()) {
-            self.given.0 += 1;
-            item.ticket = Some(self.given);
+            self.last_ticket.0 += 1;
+            item.ticket = Some(self.last_ticket);
         }
-        self.given
+        self.last_ticket
     }
 
     /// Submits what can be: a batch or a step of a rotation if none is in flight, the next step of preparing a segment,
@@ -204,7 +204,7 @@ impl Writer {
             return;
         }
         self.pump_log(disk);
-        self.ahead.pump(disk, now);
+        self.preallocator.pump(disk, now);
         self.housekeeping.pump(disk, now);
     }
 
@@ -217,46 +217,46 @@ impl Writer {
     pub fn completed(&mut self, token: u64, result: Result<Outcome, DiskError>) -> Result<Option<Persisted>, Error> {
         let outcome = match token - self.options.tokens.start {
             0 => self.log_completed(result),
-            1 => self.ahead.completed(result).map(|()| None),
+            1 => self.preallocator.completed(result).map(|()| None),
             2 => {
-                self.ahead.space_came();
+                self.preallocator.on_space_freed();
                 self.housekeeping.completed(result).map(|()| None)
             }
             _ => unreachable!("token {token} is not the writer's"),
         };
         match &outcome {
             Ok(_) => self.trim(),
-            Err(_) => self.flight = Flight::Failed,
+            Err(_) => self.current = InFlight::Failed,
         }
         outcome
     }
 
     /// When `submit` has something to do even if nothing completes and nothing is appended before.
     pub fn deadline(&self) -> Option<Duration> {
-        let deadlines = [self.ahead.deadline(), self.housekeeping.deadline()];
+        let deadlines = [self.preallocator.deadline(), self.housekeeping.deadline()];
         deadlines.into_iter().flatten().min().filter(|_| !self.has_failed())
     }
 
     /// Whether there was no space for the next segment at the last attempt. Writes ought to be refused until it is
     /// over: the room left in the current segment is needed for what frees space.
     pub fn no_space(&self) -> bool {
-        self.ahead.no_space()
+        self.preallocator.no_space()
     }
 
     /// Whether an operation has failed for good.
     pub fn has_failed(&self) -> bool {
-        matches!(self.flight, Flight::Failed)
+        matches!(self.current, InFlight::Failed)
     }
 
     /// Whether all that was appended is durable.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && matches!(self.flight, Flight::Idle | Flight::Failed)
+        self.queue.is_empty() && matches!(self.current, InFlight::Idle | InFlight::Failed)
     }
 
     /// Operations of the writer's in flight.
     pub fn in_flight(&self) -> usize {
-        let log = !matches!(self.flight, Flight::Idle | Flight::Failed);
-        usize::from(log) + usize::from(self.ahead.in_flight()) + usize::from(self.housekeeping.in_flight())
+        let log = !matches!(self.current, InFlight::Idle | InFlight::Failed);
+        usize::from(log) + usize::from(self.preallocator.in_flight()) + usize::from(self.housekeeping.in_flight())
     }
 
     /// The directory of its segments.
@@ -266,7 +266,7 @@ impl Writer {
 
     /// Whether a batch is on its way to the disk.
     pub fn is_writing(&self) -> bool {
-        matches!(self.flight, Flight::Batch { .. })
+        matches!(self.current, InFlight::Batch { .. })
     }
 
     /// Bytes of batches since the log was opened.
@@ -308,7 +308,7 @@ impl Writer {
     /// known to be. One reading brings at least one entry and ends after about a MiB; go on behind it.
     pub fn read_back(&self, low: u64, high: u64) -> Option<ReadBack> {
         self.positions
-            .read_back(&self.directory, low, high, self.live.name, self.live.offset)
+            .read_back(&self.directory, low, high, self.active.name, self.active.offset)
     }
 
     pub(super) fn set_positions(&mut self, positions: Positions) {
@@ -332,15 +332,15 @@ impl Writer {
     }
 
     /// Gives back at once what is not needed, for others have run out of space.
-    pub fn make_room(&mut self) {
+    pub fn free_space(&mut self) {
         // Also when the next segment begins with the first needed entry: while writes are refused, none may follow it.
         self.trim_to(1, self.released.saturating_add(1));
-        self.housekeeping.hurry();
+        self.housekeeping.skip_pauses();
     }
 
     fn trim(&mut self) {
         match (self.no_space(), self.options.max_wals) {
-            (true, _) => self.make_room(),
+            (true, _) => self.free_space(),
             (false, 0) => {}
             (false, max_wals) => self.trim_to(max_wals, self.wanted),
         }
@@ -357,25 +357,25 @@ impl Writer {
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        if let (Flight::Idle, Some(tracker)) = (&self.flight, &mut self.tracker)
-            && let Some(operation) = tracker.next_operation(&self.live)
+        if let (InFlight::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
+            && let Some(operation) = tracker.next_operation(&self.active)
         {
-            self.flight = Flight::Tracking;
+            self.current = InFlight::Tracking;
             return disk.submit(self.options.tokens.start, operation);
         }
-        match &self.flight {
-            Flight::Idle if self.queue.is_empty() => {}
-            Flight::Idle => {
+        match &self.current {
+            InFlight::Idle if self.queue.is_empty() => {}
+            InFlight::Idle => {
                 let (count, bytes) = self.next_batch();
-                match self.live.key {
+                match self.active.key {
                     Some(key) if self.fits(bytes) => self.submit_batch(disk, key, count, bytes),
                     _ => self.rotate(disk),
                 }
             }
-            Flight::Rotation {
+            InFlight::Rotation {
                 step, submitted: false, ..
             } => self.submit_rotation_step(disk, *step),
-            Flight::Rotation { .. } | Flight::Batch { .. } | Flight::Tracking | Flight::Failed => {}
+            InFlight::Rotation { .. } | InFlight::Batch { .. } | InFlight::Tracking | InFlight::Failed => {}
         }
     }
 
@@ -397,14 +397,14 @@ impl Writer {
 
     /// Whether a batch of at most `bytes` goes into the live segment; an unused one takes anything and grows.
     fn fits(&self, bytes: usize) -> bool {
-        !self.live.used || self.live.offset + bytes as u64 <= self.options.segment_bytes
+        !self.active.used || self.active.offset + bytes as u64 <= self.options.segment_bytes
     }
 
     fn submit_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, key: MarkKey, count: usize, bytes: usize) {
-        let live = &self.live;
-        let (offset, crc) = (live.offset, live.crc);
-        let place = Place { offset, crc };
-        let start = live.tail.len();
+        let active = &self.active;
+        let (offset, crc) = (active.offset, active.crc);
+        let place = FramePosition { offset, crc };
+        let start = active.tail.len();
         let mut buffer = match self.spare.take() {
             Some(spare) if spare.capacity() >= start + bytes => {
                 let capacity = spare.capacity();
@@ -412,9 +412,9 @@ impl Writer {
             }
             _ => AlignedBuffer::zeroed(start + bytes),
         };
-        buffer[..start].copy_from_slice(&live.tail);
-        let mut frames = FrameWriter::new(&mut buffer, start, live.crc);
-        frames.put_mark(key, live.name.sequence, live.offset);
+        buffer[..start].copy_from_slice(&active.tail);
+        let mut frames = FrameWriter::new(&mut buffer, start, active.crc);
+        frames.put_mark(key, active.name.sequence, active.offset);
         let (mut through, mut entries, mut scratch) = (self.durable, 0, Vec::new());
         for item in self.queue.drain(..count) {
             self.queued_bytes -= item.payload.bytes_max();
@@ -423,7 +423,7 @@ impl Writer {
             item.payload.write(&mut frames, &mut scratch);
             match item.payload {
                 Payload::Entry(entry) => {
-                    self.positions.note(entry.index, live.name, place);
+                    self.positions.note(entry.index, active.name, place);
                     self.written_index = entry.index;
                 }
                 Payload::State(state) => self.written_state = state,
@@ -442,9 +442,9 @@ impl Writer {
         tail.extend_from_slice(&buffer[position / ALIGNMENT * ALIGNMENT..position]);
         let written = position - start;
         self.written_bytes += written as u64;
-        self.ahead.count_batch(written as u64, entries as u64);
-        self.flight = Flight::Batch {
-            end: (live.offset + written as u64, tail, crc),
+        self.preallocator.count_batch(written as u64, entries as u64);
+        self.current = InFlight::Batch {
+            end: (active.offset + written as u64, tail, crc),
             persisted: Persisted {
                 through,
                 last_index: self.written_index,
@@ -453,8 +453,8 @@ impl Writer {
             },
         };
         let operation = Operation::Write {
-            file: live.file,
-            offset: live.offset - start as u64,
+            file: active.file,
+            offset: active.offset - start as u64,
             buffer: buffer.with_length(length),
             durable: !self.options.unsafe_no_fsync,
         };
@@ -463,18 +463,25 @@ impl Writer {
 
     /// Goes on in the prepared segment if there is one; else the log waits for it.
     fn rotate<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        let Some((file, temporary)) = self.ahead.take() else {
+        let Some((file, temporary)) = self.preallocator.take() else {
             return;
         };
         let name = SegmentName {
-            sequence: self.live.name.sequence + 1,
+            sequence: self.active.name.sequence + 1,
             first_index: self.written_index + 1,
         };
         let mut head = AlignedBuffer::zeroed(ALIGNMENT);
         let key = MarkKey(self.options.mark_key);
-        let (length, crc) = write_head(&mut head, name, self.live.crc, &self.metadata, &self.written_state, key);
-        let next = Live::new(file, name, length as u64, head[..length].to_vec(), crc, Some(key)).unused();
-        self.flight = Flight::Rotation {
+        let (length, crc) = write_head(
+            &mut head,
+            name,
+            self.active.crc,
+            &self.metadata,
+            &self.written_state,
+            key,
+        );
+        let next = ActiveSegment::new(file, name, length as u64, head[..length].to_vec(), crc, Some(key)).unused();
+        self.current = InFlight::Rotation {
             step: RotationStep::Head,
             submitted: false,
             temporary,
@@ -484,12 +491,12 @@ impl Writer {
     }
 
     fn submit_rotation_step<D: Disk + ?Sized>(&mut self, disk: &mut D, step: RotationStep) {
-        let Flight::Rotation {
+        let InFlight::Rotation {
             submitted,
             temporary,
             next,
             ..
-        } = &mut self.flight
+        } = &mut self.current
         else {
             unreachable!("no rotation is under way");
         };
@@ -518,20 +525,20 @@ impl Writer {
     }
 
     fn log_completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<Persisted>, Error> {
-        match std::mem::replace(&mut self.flight, Flight::Failed) {
-            Flight::Batch { end, persisted } => {
+        match std::mem::replace(&mut self.current, InFlight::Failed) {
+            InFlight::Batch { end, persisted } => {
                 if let Outcome::Written { buffer } = result? {
                     self.spare = Some(buffer).filter(|buffer| buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX);
                 }
                 assert!(persisted.through >= self.durable);
-                self.spare_tail = std::mem::take(&mut self.live.tail);
-                (self.live.offset, self.live.tail, self.live.crc) = end;
-                self.live.used = true;
+                self.spare_tail = std::mem::take(&mut self.active.tail);
+                (self.active.offset, self.active.tail, self.active.crc) = end;
+                self.active.used = true;
                 self.durable = persisted.through;
-                self.flight = Flight::Idle;
+                self.current = InFlight::Idle;
                 Ok(Some(persisted))
             }
-            Flight::Rotation {
+            InFlight::Rotation {
                 step,
                 submitted,
                 temporary,
@@ -539,34 +546,34 @@ impl Writer {
             } => {
                 assert!(submitted);
                 result?;
-                self.flight = self.after_rotation_step(step, temporary, next);
+                self.current = self.after_rotation_step(step, temporary, next);
                 Ok(None)
             }
-            Flight::Tracking => {
+            InFlight::Tracking => {
                 if let Some(tracker) = &mut self.tracker {
                     tracker.completed(result)?;
                 }
-                self.flight = Flight::Idle;
+                self.current = InFlight::Idle;
                 Ok(None)
             }
-            Flight::Failed => Ok(None),
-            Flight::Idle => unreachable!("a completion although nothing was in flight"),
+            InFlight::Failed => Ok(None),
+            InFlight::Idle => unreachable!("a completion although nothing was in flight"),
         }
     }
 
-    fn after_rotation_step(&mut self, step: RotationStep, temporary: PathBuf, next: Box<Live>) -> Flight {
+    fn after_rotation_step(&mut self, step: RotationStep, temporary: PathBuf, next: Box<ActiveSegment>) -> InFlight {
         let step = match step {
             RotationStep::Head => RotationStep::Rename,
             RotationStep::Rename if !self.options.unsafe_no_fsync => RotationStep::SyncDirectory,
             RotationStep::Rename | RotationStep::SyncDirectory => {
-                assert_eq!(next.name.sequence, self.live.name.sequence + 1);
+                assert_eq!(next.name.sequence, self.active.name.sequence + 1);
                 self.segments.push_back(next.name);
-                self.housekeeping.close(self.live.file);
-                self.live = *next;
-                return Flight::Idle;
+                self.housekeeping.close(self.active.file);
+                self.active = *next;
+                return InFlight::Idle;
             }
         };
-        Flight::Rotation {
+        InFlight::Rotation {
             step,
             submitted: false,
             temporary,

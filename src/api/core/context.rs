@@ -20,7 +20,7 @@ use crate::api::records::{PageReads, Records, Unreadable};
 use crate::grpc::Status;
 use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX};
 use crate::log_core::mailbox::messages::{Dropped, Request};
-use crate::log_core::mailbox::rpc::{self, Applied, Question};
+use crate::log_core::mailbox::rpc::{self, Applied, Rpc};
 use crate::mvcc::index::Index;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -245,7 +245,7 @@ impl Context {
     }
 
     /// Asks the log core.
-    pub(in crate::api) async fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, Status> {
+    pub(in crate::api) async fn ask<Q: Rpc>(&self, question: Q) -> Result<Q::Response, Status> {
         ask(&self.connections, question).await
     }
 
@@ -297,7 +297,7 @@ impl Context {
         let Applied {
             outcome,
             view,
-            applying,
+            apply_time: applying,
             ..
         } = propose(&self.connections, proposal).await?;
         let header = self.connections.with(|core, net| {

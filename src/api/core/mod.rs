@@ -52,7 +52,7 @@ use crate::grpc::Status;
 use crate::http::http1;
 use crate::limits::API_PART_BYTES;
 use crate::log_core::mailbox::messages::Request;
-use crate::log_core::mailbox::raft_status::Standing;
+use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::metrics::Registry;
 use crate::mvcc::index::Index;
 use crate::mvcc::readers::Readers;
@@ -121,7 +121,7 @@ pub struct Settings {
     /// This member, as it tells others of itself.
     pub local: Local,
     /// Its place in the cluster.
-    pub standing: Arc<Standing>,
+    pub standing: Arc<SharedRaftStatus>,
     /// Where the log core's time begins.
     pub log_core_began: Instant,
     /// `--election-timeout`.

@@ -9,7 +9,7 @@ use crate::grpc::Status;
 use crate::limits::overload::WATCH_BACKPRESSURE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
-use crate::log_core::mailbox::rpc::{self, Applied, Propose, Question};
+use crate::log_core::mailbox::rpc::{self, Applied, Propose, Rpc};
 use crate::net::{Connections, Net};
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::proto::wire::{put_varint, varint_length};
@@ -150,7 +150,7 @@ impl<T> Awaited<T> {
 }
 
 /// Asks the log core on a task's behalf.
-pub async fn ask<Q: Question>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Answer, Status> {
+pub async fn ask<Q: Rpc>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
     ask_as(connections, question, false).await
 }
 
@@ -159,18 +159,18 @@ pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propos
     ask_as(connections, proposal, true).await
 }
 
-async fn ask_as<Q: Question>(
+async fn ask_as<Q: Rpc>(
     connections: &Connections<ApiCore>,
     question: Q,
     is_write: bool,
-) -> Result<Q::Answer, Status> {
+) -> Result<Q::Response, Status> {
     let answer = Awaited::new();
     let waiting = Waiting::Task {
         answer: answer.clone(),
         is_write,
     };
     connections.with(|core, net| core.ask(net, waiting, |token| question.request(token)));
-    match rpc::answer::<Q>(answer.wait().await?) {
+    match rpc::response::<Q>(answer.wait().await?) {
         Ok(answer) => Ok(answer),
         Err(reason) => Err(error::dropped(reason)),
     }

@@ -7,7 +7,7 @@ use crate::api::slots::Slot;
 use crate::grpc::Status;
 use crate::limits::API_FORWARDS;
 use crate::limits::transport::ASK_PAUSE;
-use crate::log_core::mailbox::messages::{Dropped, LeaderPlace, MemberError};
+use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MemberError};
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{Asker, PeerAnswer, Question};
@@ -58,7 +58,7 @@ impl Forward {
     }
 
     /// Who leads, once somebody does.
-    async fn leader(&self) -> Result<LeaderPlace, Status> {
+    async fn leader(&self) -> Result<LeaderAddress, Status> {
         loop {
             if let Some(place) = ask(&self.connections, rpc::Leader {}).await? {
                 return Ok(place);

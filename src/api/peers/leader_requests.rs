@@ -173,7 +173,7 @@ async fn promote(
     let change = rpc::ChangeMembers {
         id: connections.with(|core, _| core.request_id()),
         change: MemberChange::Promote(member),
-        answering: None,
+        reachable: None,
     };
     let mut result = ask(connections, change.clone()).await?;
     if result == Err(MemberError::NotLeader) {

@@ -2,7 +2,7 @@
 
 use crate::api::core::{ApiCore, ask, confirmed};
 use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
-use crate::log_core::mailbox::raft_status::Standing;
+use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
 use crate::peers::transport::{Asker, PeerAnswer, Question};
@@ -18,7 +18,7 @@ pub(in crate::api) struct Overseer {
     /// How long a member may take to answer.
     pub timeout: Duration,
     asker: Asker,
-    standing: Arc<Standing>,
+    standing: Arc<SharedRaftStatus>,
 }
 
 impl Overseer {

@@ -37,7 +37,7 @@ pub async fn watch(connections: Connections<ApiCore>) {
         if due.is_some_and(|due| Instant::now() < due) {
             continue;
         }
-        let Some(status) = overseer.status().await.filter(|status| status.leads_surely) else {
+        let Some(status) = overseer.status().await.filter(|status| status.is_established_leader) else {
             continue;
         };
         let told = ask_all(&overseer, &status).await;

@@ -6,18 +6,18 @@ use raft::eraftpb::Entry;
 
 impl Node {
     /// Entries that a member needs and only the disk has: from the first index on, below the second.
-    pub(in crate::consensus) fn wanted_from_disk(&mut self) -> Option<(u64, u64)> {
+    pub(in crate::consensus) fn pending_disk_read(&mut self) -> Option<(u64, u64)> {
         if !self.is_leader() {
             return None;
         }
-        self.raw.mut_store().older().asked()
+        self.raw.mut_store().on_disk().requested()
     }
 
     /// Takes entries from `low` on that were read back from the log, and sends them to those who need them. When there
     /// are none they are gone, and a snapshot is sent.
-    pub(in crate::consensus) fn read_from_disk(&mut self, low: u64, entries: Vec<Entry>) {
+    pub(in crate::consensus) fn complete_disk_read(&mut self, low: u64, entries: Vec<Entry>) {
         let next = entries.last().map_or(low + 1, |last| last.index + 1);
-        self.raw.mut_store().older().take(low, entries);
+        self.raw.mut_store().on_disk().take(low, entries);
         if !self.is_leader() {
             return;
         }
@@ -31,10 +31,10 @@ impl Node {
             self.raw.raft.send_append(id);
             // The next stretch is on its way while the member takes this one.
             let progress = self.raw.raft.prs().get(id);
-            let goes_on =
+            let replicating =
                 progress.filter(|progress| progress.state == ProgressState::Replicate && !progress.is_paused());
-            if let Some(next) = goes_on.map(|progress| progress.next_idx) {
-                self.raw.mut_store().older().ask(next);
+            if let Some(next) = replicating.map(|progress| progress.next_idx) {
+                self.raw.mut_store().on_disk().request(next);
             }
         }
     }

@@ -7,20 +7,20 @@ use raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, Message, MessageTyp
 impl Node {
     /// A leader's raft appends nothing in the place of a change that comes while another is not applied, and who asked
     /// for it through a follower would wait in vain.
-    pub(super) fn has_to_wait(&self, message: &Message) -> bool {
+    pub(super) fn must_defer(&self, message: &Message) -> bool {
         let is_change = |entry: &Entry| entry.get_entry_type() == EntryType::EntryConfChange;
         message.get_msg_type() == MessageType::MsgPropose
             && matches!(&message.entries[..], [one] if is_change(one) && one.data.len() <= FORWARDED_CHANGE_BYTES_MAX)
             && self.has_pending_conf_change()
-            && self.waiting_changes.len() < FORWARDED_CHANGES_MAX
+            && self.deferred_changes.len() < FORWARDED_CHANGES_MAX
     }
 
-    pub(super) fn take_waiting_changes(&mut self) {
+    pub(super) fn step_deferred_changes(&mut self) {
         if !self.is_leader() {
-            self.waiting_changes.clear();
+            self.deferred_changes.clear();
         }
         while !self.has_pending_conf_change()
-            && let Some(message) = self.waiting_changes.pop_front()
+            && let Some(message) = self.deferred_changes.pop_front()
         {
             self.step(message);
         }
@@ -35,7 +35,7 @@ impl Node {
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<ConfState, raft::Error> {
         let conf_state = self.raw.apply_conf_change(change)?;
         self.raw.mut_store().set_conf_state(conf_state.clone());
-        self.draw_election_timeout();
+        self.reset_election_timeout();
         Ok(conf_state)
     }
 }

@@ -10,37 +10,40 @@ use super::Node;
 
 /// Ticks from one turn to the next. Members' ticks fall at different moments, so that up to one of them is lost; what
 /// is left is time for the first to be heard of.
-const TURN_TICKS: usize = 2;
+const STAGGER_TICKS: usize = 2;
 
 impl Node {
     /// Sets the election time-out. To be called after whatever may have made raft draw one, or have changed the leader.
-    pub(super) fn draw_election_timeout(&mut self) {
-        let ticks = match (self.turn_ticks(), self.timeouts) {
+    pub(super) fn reset_election_timeout(&mut self) {
+        let ticks = match (self.staggered_timeout(), self.timeout_seed) {
             (Some(ticks), _) => ticks,
-            (None, Some(seed)) => self.drawn_from(seed),
+            (None, Some(seed)) => self.seeded_timeout(seed),
             (None, None) => return,
         };
         self.raw.raft.set_randomized_election_timeout(ticks);
     }
 
     /// Ticks after the leader's last sign of life at which this member stands; `None` if it is to draw.
-    fn turn_ticks(&self) -> Option<usize> {
+    fn staggered_timeout(&self) -> Option<usize> {
         let (own, leader) = (self.id(), self.leader());
         let voters = &self.conf_state().voters;
         if leader == 0 || leader == own || !voters.contains(&own) {
             return None;
         }
         // Ids in a circle.
-        let way = |id: u64| id.wrapping_sub(leader);
-        let turn = voters.iter().filter(|id| (1..way(own)).contains(&way(**id))).count();
+        let distance = |id: u64| id.wrapping_sub(leader);
+        let rank = voters
+            .iter()
+            .filter(|id| (1..distance(own)).contains(&distance(**id)))
+            .count();
         // One tick more than that for which voters stand by a leader they heard of: they heard of it at the same time,
         // but tick later.
-        let ticks = self.election_ticks + 1 + TURN_TICKS * turn;
+        let ticks = self.election_ticks + 1 + STAGGER_TICKS * rank;
         // raft takes none longer than those it draws.
         (ticks < 2 * self.election_ticks).then_some(ticks)
     }
 
-    fn drawn_from(&self, seed: u64) -> usize {
+    fn seeded_timeout(&self, seed: u64) -> usize {
         let mixed = (seed ^ self.term().wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xd6e8_feb8_6659_fd93);
         self.election_ticks + (mixed >> 32) as usize % self.election_ticks
     }
@@ -53,7 +56,7 @@ impl Node {
     /// Draws election time-outs from `seed` from now on, another in every term. raft-rs draws them from a generator of
     /// the thread, with which no simulation would repeat.
     pub fn seed_election_timeouts(&mut self, seed: u64) {
-        self.timeouts = Some(seed);
-        self.draw_election_timeout();
+        self.timeout_seed = Some(seed);
+        self.reset_election_timeout();
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::consensus::node::{Node, Options, Proposed};
 use crate::consensus::position::Position;
-use crate::consensus::storage::{Kept, LogStorage};
+use crate::consensus::storage::{LogStorage, Retained};
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX};
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType};
@@ -34,7 +34,7 @@ fn drain(node: &mut Node) -> Vec<u64> {
 }
 
 /// What member 8 answers to member 7.
-fn answer(kind: MessageType, index: u64) -> Message {
+fn response(kind: MessageType, index: u64) -> Message {
     let mut message = Message {
         from: 8,
         to: 7,
@@ -72,7 +72,7 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
         .collect();
     assert_eq!(applied, ["a", "b"]);
     node.applied(3);
-    node.checkpointed(Position { index: 2, term: 1 }, ConfState::default(), Kept::NOTHING);
+    node.checkpointed(Position { index: 2, term: 1 }, ConfState::default(), Retained::NOTHING);
     assert_eq!(node.term_at(2), Some(node.term()));
 }
 
@@ -83,17 +83,17 @@ fn appends_begin_where_their_entries_do() {
     let mut node = node(&[7, 8]);
     node.campaign().unwrap();
     drain(&mut node);
-    node.step(answer(MessageType::MsgRequestVoteResponse, 0));
+    node.step(response(MessageType::MsgRequestVoteResponse, 0));
     drain(&mut node);
-    node.step(answer(MessageType::MsgAppendResponse, 1));
+    node.step(response(MessageType::MsgAppendResponse, 1));
     node.propose(vec!["a".into(), "b".into(), "c".into()]);
     drain(&mut node);
     node.take_messages();
-    node.step(answer(MessageType::MsgAppendResponse, 2));
+    node.step(response(MessageType::MsgAppendResponse, 2));
     let refusal = Message {
         reject: true,
         reject_hint: 2,
-        ..answer(MessageType::MsgAppendResponse, 4)
+        ..response(MessageType::MsgAppendResponse, 4)
     };
     node.step(refusal);
     drain(&mut node);
@@ -111,7 +111,7 @@ fn a_leader_holds_so_much_that_is_not_committed() {
     let mut node = node(&[7, 8]);
     node.campaign().unwrap();
     drain(&mut node);
-    node.step(answer(MessageType::MsgRequestVoteResponse, 0));
+    node.step(response(MessageType::MsgRequestVoteResponse, 0));
     drain(&mut node);
     // All share these bytes.
     let entry = Entry {
@@ -139,7 +139,7 @@ fn a_follower_that_lags_gets_so_much_at_once() {
     let mut node = node(&[7, 8]);
     node.campaign().unwrap();
     drain(&mut node);
-    node.step(answer(MessageType::MsgRequestVoteResponse, 0));
+    node.step(response(MessageType::MsgRequestVoteResponse, 0));
     // All share these bytes.
     let value = bytes::Bytes::from(vec![b'v'; 1 << 16]);
     let entries = 8 * RAFT_INFLIGHT_BYTES_MAX / value.len();
@@ -148,19 +148,19 @@ fn a_follower_that_lags_gets_so_much_at_once() {
         drain(&mut node);
     }
     node.take_messages();
-    let (mut has, mut answers) = (1, 0);
+    let (mut has, mut responses) = (1, 0);
     while has < node.last_index() {
-        node.step(answer(MessageType::MsgAppendResponse, has));
+        node.step(response(MessageType::MsgAppendResponse, has));
         drain(&mut node);
         let sent = node.take_messages().into_iter().flat_map(|message| message.entries);
         let indexes: Vec<u64> = sent.map(|entry| entry.index).collect();
         assert!(!indexes.is_empty() && indexes.len() * value.len() <= RAFT_INFLIGHT_BYTES_MAX);
         assert!(indexes.iter().copied().eq(has + 1..=has + indexes.len() as u64));
         has += indexes.len() as u64;
-        answers += 1;
+        responses += 1;
     }
     assert_eq!(has, 1 + entries as u64);
-    assert!(answers <= 10, "{answers}: it gets less than it may");
+    assert!(responses <= 10, "{responses}: it gets less than it may");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn changes_that_followers_hand_on_wait_for_each_other() {
             data: ConfChange::default().encode_to_vec().into(),
             ..Default::default()
         }],
-        ..answer(MessageType::MsgPropose, 0)
+        ..response(MessageType::MsgPropose, 0)
     };
     change.term = 0;
     for _ in 0..3 {

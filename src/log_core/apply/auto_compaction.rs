@@ -13,15 +13,15 @@ use std::time::Duration;
 /// The longest time between two compactions by age.
 const HOUR: Duration = Duration::from_secs(3600);
 /// Looks at the clock per retention, or per hour.
-const LOOKS: u32 = 10;
+const SAMPLES_PER_PERIOD: u32 = 10;
 /// The shortest time between two looks, whatever the retention.
-const LOOK_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Time between two compactions by number.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// What the compactor has to know of the member at a moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct Observation {
     /// The time.
     pub now: Duration,
     /// The store's revision.
@@ -50,9 +50,9 @@ pub struct Compactor {
 enum Mode {
     Periodic {
         period: Duration,
-        /// Revisions noted, the oldest first: at most `kept`.
-        noted: VecDeque<i64>,
-        kept: usize,
+        /// Revisions noted, the oldest first: at most `samples_max`.
+        samples: VecDeque<i64>,
+        samples_max: usize,
         /// Time since the last success before which nothing is compacted.
         wait: Duration,
         last_success: Duration,
@@ -69,11 +69,11 @@ impl Compactor {
             AutoCompaction::Off => return None,
             AutoCompaction::Revision(retention) => (Mode::Revision { retention }, REVISION_INTERVAL),
             AutoCompaction::Periodic(period) => {
-                let interval = (period.min(HOUR) / LOOKS).max(LOOK_MIN);
+                let interval = (period.min(HOUR) / SAMPLES_PER_PERIOD).max(POLL_INTERVAL_MIN);
                 let mode = Mode::Periodic {
                     period,
-                    noted: VecDeque::new(),
-                    kept: (period.as_nanos() / interval.as_nanos()) as usize + 1,
+                    samples: VecDeque::new(),
+                    samples_max: (period.as_nanos() / interval.as_nanos()) as usize + 1,
                     wait: period,
                     last_success: Duration::ZERO,
                 };
@@ -89,57 +89,57 @@ impl Compactor {
         })
     }
 
-    /// When to call `look` if nothing happens before.
+    /// When to call `poll` if nothing happens before.
     pub fn deadline(&self) -> Option<Duration> {
         self.next
     }
 
     /// Looks at the clock and at what became of the last proposal; the revision to propose a compaction of.
-    pub fn look(&mut self, moment: Moment) -> Option<i64> {
-        self.see_success(moment);
+    pub fn poll(&mut self, observation: Observation) -> Option<i64> {
+        self.check_success(observation);
         let Some(next) = self.next else {
-            self.begin(moment);
+            self.begin(observation);
             return None;
         };
-        if moment.now < next {
+        if observation.now < next {
             return None;
         }
-        self.see_failure();
-        let due = self.due(moment).filter(|_| moment.is_leader);
+        self.check_failure();
+        let due = self.due(observation).filter(|_| observation.is_leader);
         if let Some(revision) = due {
             tracing::info!(revision, mode = self.mode.name(), "starting auto compaction");
-            self.proposed = Some((revision, moment.now));
+            self.proposed = Some((revision, observation.now));
             // One that is compacted already, say by a client, is done.
-            self.see_success(moment);
+            self.check_success(observation);
         }
-        self.note(moment.revision);
-        self.next = Some(moment.now + self.interval);
+        self.sample(observation.revision);
+        self.next = Some(observation.now + self.interval);
         due.filter(|_| self.proposed.is_some())
     }
 
-    fn begin(&mut self, moment: Moment) {
+    fn begin(&mut self, observation: Observation) {
         if let Mode::Periodic { last_success, .. } = &mut self.mode {
-            *last_success = moment.now;
+            *last_success = observation.now;
         }
-        self.note(moment.revision);
-        self.next = Some(moment.now + self.interval);
+        self.sample(observation.revision);
+        self.next = Some(observation.now + self.interval);
     }
 
-    fn see_success(&mut self, moment: Moment) {
+    fn check_success(&mut self, observation: Observation) {
         let done = self
             .proposed
-            .filter(|(revision, _)| *revision <= moment.compact_revision);
+            .filter(|(revision, _)| *revision <= observation.compact_revision);
         let Some((revision, since)) = done else { return };
-        let took = moment.now.saturating_sub(since);
+        let took = observation.now.saturating_sub(since);
         tracing::info!(revision, mode = self.mode.name(), ?took, "completed auto compaction");
         self.proposed = None;
         self.last = revision;
         if let Mode::Periodic { last_success, .. } = &mut self.mode {
-            *last_success = moment.now;
+            *last_success = observation.now;
         }
     }
 
-    fn see_failure(&mut self) {
+    fn check_failure(&mut self) {
         if let Some((revision, _)) = self.proposed.take() {
             let (mode, retry) = (self.mode.name(), self.interval);
             tracing::warn!(revision, mode, ?retry, "failed auto compaction");
@@ -147,21 +147,21 @@ impl Compactor {
     }
 
     /// The revision that may go now.
-    fn due(&mut self, moment: Moment) -> Option<i64> {
+    fn due(&mut self, observation: Observation) -> Option<i64> {
         let revision = match &mut self.mode {
-            Mode::Revision { retention } => moment.revision - *retention,
+            Mode::Revision { retention } => observation.revision - *retention,
             Mode::Periodic {
                 period,
-                noted,
+                samples,
                 wait,
                 last_success,
                 ..
             } => {
-                let oldest = *noted.front()?;
-                if moment.now.saturating_sub(*last_success) < *wait || oldest == self.last {
+                let oldest = *samples.front()?;
+                if observation.now.saturating_sub(*last_success) < *wait || oldest == self.last {
                     return None;
                 }
-                if moment.is_leader {
+                if observation.is_leader {
                     *wait = HOUR.min(*period);
                 }
                 oldest
@@ -170,11 +170,14 @@ impl Compactor {
         (revision > 0 && revision != self.last).then_some(revision)
     }
 
-    fn note(&mut self, revision: i64) {
-        if let Mode::Periodic { noted, kept, .. } = &mut self.mode {
-            noted.push_back(revision);
-            if noted.len() > *kept {
-                noted.pop_front();
+    fn sample(&mut self, revision: i64) {
+        if let Mode::Periodic {
+            samples, samples_max, ..
+        } = &mut self.mode
+        {
+            samples.push_back(revision);
+            if samples.len() > *samples_max {
+                samples.pop_front();
             }
         }
     }
@@ -202,7 +205,7 @@ mod tests {
         compact_revision: i64,
         is_leader: bool,
         /// Whether proposals come to anything.
-        works: bool,
+        proposals_succeed: bool,
     }
 
     impl Member {
@@ -211,31 +214,31 @@ mod tests {
                 compactor: Compactor::new(settings).unwrap(),
                 compact_revision: -1,
                 is_leader: true,
-                works: true,
+                proposals_succeed: true,
             }
         }
 
         fn run(&mut self, minutes: std::ops::Range<u32>) -> Vec<(u32, i64)> {
             let mut found = Vec::new();
             for minute in minutes {
-                let moment = Moment {
+                let observation = Observation {
                     now: MINUTE * minute,
                     revision: i64::from(minute) + 1,
                     compact_revision: self.compact_revision,
                     is_leader: self.is_leader,
                 };
-                let Some(revision) = self.compactor.look(moment) else {
+                let Some(revision) = self.compactor.poll(observation) else {
                     continue;
                 };
                 found.push((minute, revision));
-                if self.works {
+                if self.proposals_succeed {
                     self.compact_revision = revision;
                     // The entry is applied in the same turn.
-                    let applied = Moment {
+                    let applied = Observation {
                         compact_revision: revision,
-                        ..moment
+                        ..observation
                     };
-                    assert_eq!(self.compactor.look(applied), None);
+                    assert_eq!(self.compactor.poll(applied), None);
                 }
             }
             found
@@ -275,9 +278,9 @@ mod tests {
     #[test]
     fn what_failed_is_tried_again_at_the_next_look() {
         let mut member = Member::new(AutoCompaction::Periodic(HOUR));
-        member.works = false;
+        member.proposals_succeed = false;
         assert_eq!(member.run(0..68), [(60, 1), (66, 1)]);
-        member.works = true;
+        member.proposals_succeed = true;
         assert_eq!(member.run(68..140), [(72, 7), (132, 67)]);
     }
 
@@ -294,13 +297,13 @@ mod tests {
         let mut compact_revision = -1;
         let mut proposed = Vec::new();
         for minute in 0..500 {
-            let moment = Moment {
+            let observation = Observation {
                 now: MINUTE * minute,
                 revision: 9,
                 compact_revision,
                 is_leader: true,
             };
-            if let Some(revision) = compactor.look(moment) {
+            if let Some(revision) = compactor.poll(observation) {
                 proposed.push(revision);
                 compact_revision = revision;
             }
@@ -318,13 +321,13 @@ mod tests {
     #[test]
     fn the_shortest_retention_does_not_spin() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_nanos(1))).unwrap();
-        let moment = Moment {
+        let observation = Observation {
             now: Duration::ZERO,
             revision: 1,
             compact_revision: -1,
             is_leader: true,
         };
-        assert_eq!(compactor.look(moment), None);
-        assert_eq!(compactor.deadline(), Some(LOOK_MIN));
+        assert_eq!(compactor.poll(observation), None);
+        assert_eq!(compactor.deadline(), Some(POLL_INTERVAL_MIN));
     }
 }

@@ -1,7 +1,7 @@
 //! Compactions of history: proposing those that nobody asks for, removing in slices what one leaves, and answering who
 //! waits until that is done.
 
-use super::auto_compaction::{Compactor, Moment};
+use super::auto_compaction::{Compactor, Observation};
 use super::loader::Loader;
 use crate::config::values::AutoCompaction;
 use crate::io::disk::Disk;
@@ -17,15 +17,15 @@ use crate::state::{CompactionProgress, State};
 use std::time::Duration;
 
 /// What a slice led to.
-pub enum Compacted {
+pub enum CompactionStep {
     /// There is nothing to do now.
-    Nothing,
+    Idle,
     /// Some was removed, and there may be more.
-    Some,
+    More,
     /// All was removed, and these can be answered behind the next view.
-    All(Vec<(Waiter, Outcome)>),
+    Finished(Vec<(Waiter, Outcome)>),
     /// A page that is needed is damaged, as described.
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// The compaction under way, if there is one.
@@ -49,15 +49,15 @@ impl Compaction {
     }
 
     /// Goes on for a log core before this one.
-    pub fn inherit(&mut self, left: Compaction) {
-        self.compactor = left.compactor;
+    pub fn inherit(&mut self, previous: Compaction) {
+        self.compactor = previous.compactor;
     }
 
     /// Looks at the clock; what only the leader may propose, if it is time for one.
     pub fn begin_if_due(&mut self, state: &State, is_leader: bool, now: Duration) -> Option<InternalRaftRequest> {
         let compactor = self.compactor.as_mut()?;
         let readable = state.readable();
-        let revision = compactor.look(Moment {
+        let revision = compactor.poll(Observation {
             now,
             revision: readable.revision,
             compact_revision: readable.compact_revision,
@@ -79,7 +79,7 @@ impl Compaction {
     }
 
     /// Keeps the answer to a compaction until what it leaves is removed.
-    pub fn answer_when_done(&mut self, revision: i64, waiter: Waiter, outcome: Outcome) {
+    pub fn reply_when_done(&mut self, revision: i64, waiter: Waiter, outcome: Outcome) {
         self.waiting.push((revision, waiter, outcome));
     }
 
@@ -102,7 +102,7 @@ impl Compaction {
         loader: &mut Loader,
         counters: &mut Counters,
         now: Duration,
-    ) -> Compacted {
+    ) -> CompactionStep {
         counters.compacting(now);
         let before = state.keys().revisions();
         let progress = state.compaction_step(COMPACTION_SLICE_RECORDS);
@@ -110,48 +110,48 @@ impl Compaction {
         match progress {
             CompactionProgress::Idle => {
                 counters.compaction_began = None;
-                Compacted::Nothing
+                CompactionStep::Idle
             }
-            CompactionProgress::More => Compacted::Some,
+            CompactionProgress::More => CompactionStep::More,
             CompactionProgress::NeedsRecords { from, through } => {
                 let keys = loader.keys(disk, store.root(), from, through, COMPACTION_SLICE_RECORDS);
-                self.take_keys(keys, state, store, counters, now)
+                self.compact_keys(keys, state, store, counters, now)
             }
             CompactionProgress::Finished(revision) => {
                 counters.compacted(now);
                 tracing::info!(compact_revision = revision, "finished scheduled compaction");
                 let done = self.waiting.extract_if(.., |(at, _, _)| *at <= revision);
-                Compacted::All(done.map(|(_, waiter, outcome)| (waiter, outcome)).collect())
+                CompactionStep::Finished(done.map(|(_, waiter, outcome)| (waiter, outcome)).collect())
             }
         }
     }
 
     /// Takes the keys of records that only the page store has. What can't be read is tried again later: nobody waits
     /// for what is only to be removed.
-    fn take_keys(
+    fn compact_keys(
         &mut self,
         keys: Result<Option<(Vec<bytes::Bytes>, Revision)>, LoadError>,
         state: &mut State,
         store: &PageStore,
         counters: &mut Counters,
         now: Duration,
-    ) -> Compacted {
+    ) -> CompactionStep {
         match keys {
             Ok(Some((keys, next))) => {
                 let before = state.keys().revisions();
                 state.compact_records(keys, next);
                 counters.records_compacted += removed(before, state);
-                Compacted::Some
+                CompactionStep::More
             }
-            Ok(None) => Compacted::Nothing,
+            Ok(None) => CompactionStep::Idle,
             Err(error) => {
                 self.retry_at = now + COMPACTION_RETRY;
                 match error {
                     LoadError::Disk { .. } => {
                         tracing::error!("a compaction waits: {error}");
-                        Compacted::Nothing
+                        CompactionStep::Idle
                     }
-                    damaged => Compacted::Damaged(format!("page file {}: {damaged}", store.path().display())),
+                    corrupt => CompactionStep::Corrupt(format!("page file {}: {corrupt}", store.path().display())),
                 }
             }
         }

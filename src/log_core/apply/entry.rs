@@ -27,7 +27,7 @@ pub struct Applier {
     /// The entry under way: waiting for records or stopped on its budget.
     current: Option<Current>,
     /// When the commit index is durable for which the next entry waits.
-    commit_saved: Option<Ticket>,
+    commit_ticket: Option<Ticket>,
     /// An empty request. For each piece as long as this the allocator would tidy up all of its small ones.
     spare: Option<Box<InternalRaftRequest>>,
 }
@@ -47,7 +47,7 @@ pub struct Decoded {
 struct Current {
     entry: Decoded,
     /// Bytes of the records that it has made.
-    made_bytes: u64,
+    record_bytes: u64,
     /// What of it was counted for the next checkpoint.
     counted_bytes: u64,
     stage: Stage,
@@ -78,16 +78,16 @@ impl Applier {
         if next.is_none_or(|next| next.get_entry_type() == EntryType::EntryNormal) {
             return true;
         }
-        let ticket = match self.commit_saved {
+        let ticket = match self.commit_ticket {
             Some(ticket) => ticket,
-            None => *self.commit_saved.insert(replica.save_commit()),
+            None => *self.commit_ticket.insert(replica.save_commit()),
         };
         replica.wal().durable() >= ticket
     }
 
     /// A change of the membership is applied: the next one has a commit index of its own.
-    pub fn change_begins(&mut self) {
-        self.commit_saved = None;
+    pub fn reset_commit_ticket(&mut self) {
+        self.commit_ticket = None;
     }
 
     /// A request to decode into.
@@ -110,7 +110,7 @@ impl Applier {
         }
         self.current = Some(Current {
             entry,
-            made_bytes: 0,
+            record_bytes: 0,
             counted_bytes: 0,
             stage: Stage::Loading,
         });
@@ -144,8 +144,8 @@ impl Applier {
             Stage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
         // An entry may be longer than the records that it makes, or far shorter, as of a put that keeps a value.
-        current.made_bytes += state.window().appended_bytes() - written;
-        let unstored = current.made_bytes.max(current.entry.length as u64);
+        current.record_bytes += state.window().appended_bytes() - written;
+        let unstored = current.record_bytes.max(current.entry.length as u64);
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));
         match progress {
             Progress::More => {
@@ -178,7 +178,7 @@ impl Applier {
 }
 
 /// Looks up the keys of the entries that come next.
-pub fn warm_committed(replica: &Replica, state: &mut State) {
+pub fn prefetch_committed_keys(replica: &Replica, state: &mut State) {
     let mut keys: [&[u8]; TOGETHER] = [&[]; TOGETHER];
     let mut count = 0;
     let entries = replica.node_ref().committed().take(TOGETHER);

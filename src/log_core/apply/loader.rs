@@ -22,7 +22,7 @@ pub struct Loader {
     tokens: Range<u64>,
     cache: PageCache,
     /// Most bytes read together, so that they fit the cache.
-    together_bytes: usize,
+    read_batch_bytes: usize,
     root: Option<Root>,
     /// Ascending, fetched from the end.
     wanted: Vec<Revision>,
@@ -31,7 +31,7 @@ pub struct Loader {
     /// By token.
     in_flight: HashMap<u64, PageAddress>,
     /// Whether something was found since pages were last read.
-    gets_on: bool,
+    made_progress: bool,
     /// How the first read that failed did, until somebody asks for what it was to bring.
     failed: Option<LoadError>,
 }
@@ -56,13 +56,13 @@ impl Loader {
             file,
             tokens,
             cache: PageCache::new(cache_bytes),
-            together_bytes: cache_bytes / 2,
+            read_batch_bytes: cache_bytes / 2,
             root: None,
             wanted: Vec::new(),
             stand_ins: StandIns::default(),
             found: HashMap::new(),
             in_flight: HashMap::new(),
-            gets_on: true,
+            made_progress: true,
             failed: None,
         }
     }
@@ -72,7 +72,7 @@ impl Loader {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
         (self.root, self.wanted, self.stand_ins) = (Some(root), wanted, stand_ins);
-        (self.failed, self.gets_on) = (None, true);
+        (self.failed, self.made_progress) = (None, true);
         self.found.clear();
     }
 
@@ -129,11 +129,11 @@ impl Loader {
                     });
                     self.found.insert(revision, kept);
                     self.wanted.pop();
-                    self.gets_on = true;
+                    self.made_progress = true;
                 }
                 Ok(None) => return Err(LoadError::Missing(revision)),
                 Err(ReadFailure::Missing(address)) => {
-                    self.read_together(disk, &root, address);
+                    self.read_batch(disk, &root, address);
                     return Ok(Fetch::Reading);
                 }
                 Err(failure) => return Err(failure.into()),
@@ -144,26 +144,26 @@ impl Loader {
 
     /// Reads the page that is missing, and with it those that the records wanted next miss. Once nothing was found
     /// after such a round, the cache could not hold it: then that page alone.
-    fn read_together<D: Disk + ?Sized>(&mut self, disk: &mut D, root: &Root, first: PageAddress) {
+    fn read_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, root: &Root, first: PageAddress) {
         let mut bytes = first.length();
-        let mut together = vec![first];
-        if std::mem::take(&mut self.gets_on) {
+        let mut batch = vec![first];
+        if std::mem::take(&mut self.made_progress) {
             let tokens = self.tokens.clone().count();
             for revision in self.wanted.iter().rev().skip(1).take(LOADER_AHEAD_RECORDS) {
-                if together.len() == tokens || bytes >= self.together_bytes {
+                if batch.len() == tokens || bytes >= self.read_batch_bytes {
                     break;
                 }
                 // Any other failure is met when it is this record's turn.
                 let Err(ReadFailure::Missing(address)) = root.record(&mut self.cache, id_of(*revision)) else {
                     continue;
                 };
-                if !together.contains(&address) && bytes + address.length() <= self.together_bytes {
+                if !batch.contains(&address) && bytes + address.length() <= self.read_batch_bytes {
                     bytes += address.length();
-                    together.push(address);
+                    batch.push(address);
                 }
             }
         }
-        for (token, address) in self.tokens.clone().zip(together) {
+        for (token, address) in self.tokens.clone().zip(batch) {
             self.read(disk, token, address);
         }
     }
@@ -179,7 +179,7 @@ impl Loader {
     pub fn completed(&mut self, completion: Completion) {
         let address = self.in_flight.remove(&completion.token).expect("a read was in flight");
         let root = self.root.as_ref().expect("reading for a root");
-        let taken = match completion.result {
+        let result = match completion.result {
             Ok(Outcome::Read { buffer, length }) => {
                 let length = length.min(address.length());
                 let inserted = root.insert(&mut self.cache, &address, &buffer[..length]);
@@ -191,7 +191,7 @@ impl Loader {
                 source,
             }),
         };
-        self.failed = self.failed.take().or(taken.err());
+        self.failed = self.failed.take().or(result.err());
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Those of a batch, in the order of their entries.
 #[derive(Default)]
-pub struct Answers {
+pub struct PendingOutcomes {
     outcomes: Vec<(Waiter, Outcome)>,
     /// About changed members.
     members: Vec<(usize, Reply)>,
@@ -21,19 +21,19 @@ pub struct Answers {
     holds: Holds,
 }
 
-impl Answers {
+impl PendingOutcomes {
     /// There is an entry to apply.
     pub fn begin(&mut self, now: Duration) {
         self.busy_since.get_or_insert(now);
     }
 
     /// Keeps what an entry did.
-    pub fn keep(&mut self, waiter: Waiter, outcome: Outcome) {
+    pub fn push(&mut self, waiter: Waiter, outcome: Outcome) {
         self.outcomes.push((waiter, outcome));
     }
 
     /// Keeps what became of a change of the membership.
-    pub fn keep_members(&mut self, waiter: Option<Waiter>, result: Result<Vec<Member>, MemberError>) {
+    pub fn push_members(&mut self, waiter: Option<Waiter>, result: Result<Vec<Member>, MemberError>) {
         self.members
             .extend(waiter.map(|Waiter { core, token }| (core, Reply::Members { token, result })));
     }
@@ -44,24 +44,24 @@ impl Answers {
     }
 
     /// Gives all answers, behind the view that was just published.
-    pub fn give(&mut self, state: &State, replies: &mut Replies, now: Duration) {
+    pub fn send_all(&mut self, state: &State, replies: &mut Replies, now: Duration) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
-        let applying = self
+        let apply_time = self
             .busy_since
             .take()
             .map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        self.give_these(&mut outcomes, applying, state, replies);
+        self.send_outcomes(&mut outcomes, apply_time, state, replies);
         // Kept for its room, which is large.
         self.outcomes = outcomes;
         replies.append(&mut self.members);
     }
 
-    /// Gives answers that were kept elsewhere, behind the view that was just published. `applying`: for how long apply
+    /// Gives answers that were kept elsewhere, behind the view that was just published. `apply_time`: for how long apply
     /// had had them to do.
-    pub fn give_these(
+    pub fn send_outcomes(
         &mut self,
         outcomes: &mut Vec<(Waiter, Outcome)>,
-        applying: Duration,
+        apply_time: Duration,
         state: &State,
         replies: &mut Replies,
     ) {
@@ -78,7 +78,7 @@ impl Answers {
                 outcome,
                 view: view.clone(),
                 hold: hold.clone(),
-                applying,
+                apply_time,
             };
             replies.send(waiter.core, reply);
         }
@@ -90,9 +90,9 @@ impl Answers {
     }
 
     /// Ends: what entries did was not published, and may never be here.
-    pub fn end(&mut self, replies: &mut Replies) {
+    pub fn abort(&mut self, replies: &mut Replies) {
         let waiting = self.outcomes.drain(..).map(|(waiter, _)| waiter);
-        replies.give_up_all(waiting, Dropped::TimedOut);
+        replies.fail_all(waiting, Dropped::TimedOut);
         replies.append(&mut self.members);
     }
 }

@@ -34,7 +34,7 @@ impl StallDetector {
     ) {
         let progress = (state.applied_index(), state.window().appended_bytes());
         let has_progressed = std::mem::replace(&mut self.progress, progress) != progress;
-        if has_progressed || !is_applying && replica.stands_still_for(now).is_zero() {
+        if has_progressed || !is_applying && replica.stalled_for(now).is_zero() {
             self.waiting_since = None;
             if self.cause.take().is_some() {
                 tracing::warn!(applied_index = progress.0, "apply is making progress again");

@@ -5,7 +5,7 @@
 //! so the caller makes it under another name and renames it when it is whole.
 
 use super::directory::{PAGE_FILE, make_guard};
-use crate::consensus::bootstrap::found_behind;
+use crate::consensus::bootstrap::create_from_backup;
 use crate::consensus::position::Position;
 use crate::consensus::replica::{Applied, Identity, ReplicaError};
 use crate::io::disk::{Disk, DiskError, Operation};
@@ -28,7 +28,7 @@ pub struct Backup {
     /// Where the log is made. The directory around it exists, or is made with `directory`.
     pub wal_directory: PathBuf,
     /// The new cluster's members.
-    pub founders: Vec<Member>,
+    pub initial_members: Vec<Member>,
     /// Which of them this one is.
     pub member_id: u64,
     /// By how much the revision rises; all before it counts as compacted then. 0 leaves it as it is.
@@ -54,7 +54,7 @@ pub enum BackupError {
 pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(u64)) -> Result<Imported, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = Import::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
-    import.found_cluster(&backup.founders, backup.raise_revision)?;
+    import.found_cluster(&backup.initial_members, backup.raise_revision)?;
     let imported = loop {
         match import.step(disk)? {
             ImportProgress::More(records) => progress(records),
@@ -76,7 +76,7 @@ impl<'a, D: Disk> Restore<'a, D> {
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
         let mut builder = StoreBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
-        builder.found_cluster(&backup.founders, backup.raise_revision)?;
+        builder.found_cluster(&backup.initial_members, backup.raise_revision)?;
         Ok(Restore { disk, backup, builder })
     }
 
@@ -104,7 +104,7 @@ fn make_directories<D: Disk>(disk: &mut D, backup: &Backup) -> Result<PathBuf, D
 }
 
 fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: Imported) -> Result<Imported, BackupError> {
-    found_log(disk, backup, &imported.fields)?;
+    create_wal(disk, backup, &imported.fields)?;
     for path in [backup.directory.join("snap"), backup.directory.clone()] {
         disk.call(Operation::SyncDirectory { path })?;
     }
@@ -112,20 +112,20 @@ fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: Imported) -> Resul
 }
 
 /// Makes the log, which begins behind what the page file holds.
-fn found_log<D: Disk>(disk: &mut D, backup: &Backup, held: &StateFields) -> Result<(), ReplicaError> {
-    let voters: Vec<u64> = backup.founders.iter().map(|founder| founder.id).collect();
+fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, fields: &StateFields) -> Result<(), ReplicaError> {
+    let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
     let identity = Identity {
         cluster_id: cluster_id(&voters),
         member_id: backup.member_id,
     };
     let applied = Applied {
         position: Position {
-            index: held.applied_index,
-            term: held.term,
+            index: fields.applied_index,
+            term: fields.term,
         },
         conf_state: ConfState::from((voters, vec![])),
         owner: None,
     };
     let options = wal::Options::new(rand::random(), 0..wal::TOKENS);
-    found_behind(disk, &backup.wal_directory, identity, options, &applied)
+    create_from_backup(disk, &backup.wal_directory, identity, options, &applied)
 }

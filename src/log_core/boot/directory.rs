@@ -49,7 +49,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore
     let snap = member.join("snap");
     let pages = snap.join(PAGE_FILE);
     let wal = boot.wal_directory.clone();
-    let found = Found::look(disk, &snap, &wal)?;
+    let found = DirectoryContents::inspect(disk, &snap, &wal)?;
     if found.etcd_data {
         let path = snap.join(GUARD_FILE);
         return Err(BootError::EtcdData { path });
@@ -69,7 +69,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore
     } else {
         Some(PageStore::create(disk, &pages, boot.pages.clone())?)
     };
-    sync_names(disk, &boot.data_directory, &member, &snap)?;
+    sync_directories(disk, &boot.data_directory, &member, &snap)?;
     let mut store = match created {
         Some(store) => store,
         None => PageStore::open(disk, &pages, boot.pages.clone())?,
@@ -88,7 +88,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore
 }
 
 /// What a data directory holds.
-struct Found {
+struct DirectoryContents {
     /// The file that keeps etcd out.
     guard: bool,
     /// A database under the guard's name.
@@ -99,16 +99,16 @@ struct Found {
     log: bool,
 }
 
-impl Found {
+impl DirectoryContents {
     /// Looks without changing anything.
-    fn look<D: Disk>(disk: &mut D, snap: &Path, wal: &Path) -> Result<Found, BootError> {
+    fn inspect<D: Disk>(disk: &mut D, snap: &Path, wal: &Path) -> Result<DirectoryContents, BootError> {
         let names = match disk.list(snap) {
             Err(error) if error.is_not_found() => Vec::new(),
             other => other?,
         };
         let has = |file: &str| names.iter().any(|name| name == file);
         let guard = has(GUARD_FILE) && is_guard(disk, &snap.join(GUARD_FILE))?;
-        Ok(Found {
+        Ok(DirectoryContents {
             guard,
             etcd_data: has(GUARD_FILE) && !guard,
             pages: has(PAGE_FILE),
@@ -137,7 +137,7 @@ pub(super) fn make_guard<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskE
 }
 
 /// Makes the names of the directories durable, at every start: the one that made them may have died before it did.
-fn sync_names<D: Disk>(disk: &mut D, data: &Path, member: &Path, snap: &Path) -> Result<(), DiskError> {
+fn sync_directories<D: Disk>(disk: &mut D, data: &Path, member: &Path, snap: &Path) -> Result<(), DiskError> {
     for directory in [snap, member, data] {
         let path = directory.to_path_buf();
         disk.call(Operation::SyncDirectory { path })?;

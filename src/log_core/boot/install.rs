@@ -1,11 +1,11 @@
 //! A snapshot of another member in place of what this one holds (rule 9).
 //!
-//! `installation` has the order of what happens. A start does the last two steps of it: it lets the log begin anew
+//! `snapshot_install` has the order of what happens. A start does the last two steps of it: it lets the log begin anew
 //! behind the snapshot, and puts its page file in the place of the old one.
 
 use super::directory::PAGE_FILE;
 use super::{Boot, BootError, applied};
-use crate::consensus::bootstrap::begin_behind;
+use crate::consensus::bootstrap::restart_from_snapshot;
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::pages::PageStore;
 use crate::peers::intake::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
@@ -36,14 +36,14 @@ pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &Boot) -> Result<
     let file = store.file();
     drop(store);
     disk.call(Operation::Close { file })?;
-    begin_behind(disk, &boot.wal_directory, &boot.replica, &applied)?;
-    put_in_place(disk, &path, &snap.join(PAGE_FILE))?;
+    restart_from_snapshot(disk, &boot.wal_directory, &boot.replica, &applied)?;
+    rename_durably(disk, &path, &snap.join(PAGE_FILE))?;
     tracing::info!(index = applied.position.index, "installed a snapshot of another member");
     Ok(())
 }
 
 /// Gives a file another name, durably.
-fn put_in_place<D: Disk + ?Sized>(disk: &mut D, from: &Path, to: &Path) -> Result<(), DiskError> {
+fn rename_durably<D: Disk + ?Sized>(disk: &mut D, from: &Path, to: &Path) -> Result<(), DiskError> {
     let (from, to) = (from.to_path_buf(), to.to_path_buf());
     let path = to.parent().unwrap_or(Path::new("/")).to_path_buf();
     disk.call(Operation::Rename { from, to })?;

@@ -16,7 +16,7 @@ use super::options::Options;
 use super::storage::conf_state;
 use super::storage::space;
 use crate::consensus::position::Position;
-use crate::consensus::replica::{Founder, Replica, ReplicaError, ReplicaOptions};
+use crate::consensus::replica::{InitialMember, Replica, ReplicaError, ReplicaOptions};
 use crate::io::damage::REMEDY;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
@@ -57,10 +57,10 @@ pub struct Boot {
     pub member: Member,
     /// With whom a new cluster begins, this member among them; empty for a member that joins one. A log that exists has
     /// its own beginning.
-    pub founders: Vec<Member>,
+    pub initial_members: Vec<Member>,
     /// Ticks that count as gone when the member has heard of two others, for a first election without a whole time-out:
     /// if there is a leader, they let it be heard first.
-    pub ticks_ahead: usize,
+    pub initial_tick_advance: usize,
     /// The cluster version to set when there is none.
     pub cluster_version: String,
     /// What serve cores read.
@@ -70,10 +70,10 @@ pub struct Boot {
 impl Boot {
     /// For another log core in the same process, with the state that was installed: its log says who it is, it leaves
     /// its cluster at most once, and nobody waits for it as for a member that starts.
-    pub fn begin_again(&mut self) {
+    pub fn prepare_restart(&mut self) {
         self.replica.identity = None;
-        self.replica.alone = false;
-        self.founders.clear();
+        self.replica.force_new_cluster = false;
+        self.initial_members.clear();
         self.pages.boot_reads = crate::limits::pages::BOOT_READS_BESIDE_OTHERS;
     }
 }
@@ -176,8 +176,14 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
         return Err(Fatal::TooOld(problem).into());
     }
     let applied = applied(store.root(), store.path())?;
-    let founders: Vec<Founder> = boot.founders.iter().map(founder).collect();
-    let (mut replica, repair) = Replica::start(disk, &boot.wal_directory, boot.replica.clone(), &applied, &founders)?;
+    let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
+    let (mut replica, repair) = Replica::start(
+        disk,
+        &boot.wal_directory,
+        boot.replica.clone(),
+        &applied,
+        &initial_members,
+    )?;
     replica.wal().track(tracker);
     if let Some(repair) = repair {
         tracing::warn!(
@@ -192,27 +198,27 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     core.begin_migration(migration);
     let (began, restored) = (Instant::now(), core.state().applied_index());
-    settle(&mut core, disk, &clock, |core| core.is_up_to_date())?;
-    core.introduce(MemberAttributes {
+    run_until(&mut core, disk, &clock, |core| core.is_up_to_date())?;
+    core.publish_attributes(MemberAttributes {
         name: boot.member.name.clone(),
         client_urls: boot.member.client_urls.clone(),
         cluster_version: boot.cluster_version.clone(),
     });
     if core.node().is_sole_voter() {
-        lead(&mut core, disk, &clock)?;
+        become_sole_leader(&mut core, disk, &clock)?;
     } else {
-        core.begin_among_others(boot.ticks_ahead);
+        core.start_multi_voter(boot.initial_tick_advance);
     }
-    core.tell_members();
+    core.update_peers();
     tracing::info!(
         from = restored,
         to = core.state().applied_index(),
-        leads = core.leads(),
+        leads = core.is_leader(),
         took = ?began.elapsed(),
         peak_memory = core.startup_bytes(),
         "replayed the write-ahead log"
     );
-    space::log_obstacles(core.state(), &boot.options.memory);
+    space::log_write_blockers(core.state(), &boot.options.memory);
     Ok(core)
 }
 
@@ -225,13 +231,13 @@ pub fn check_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<Applied, 
 }
 
 /// A member that a cluster begins with: it has published nothing of itself yet.
-fn founder(member: &Member) -> Founder {
+fn initial_member(member: &Member) -> InitialMember {
     let context = serde_json::to_vec(&Member {
         name: String::new(),
         client_urls: Vec::new(),
         ..member.clone()
     });
-    Founder {
+    InitialMember {
         id: member.id,
         context: context.expect("a member is JSON").into(),
     }
@@ -257,16 +263,16 @@ fn applied(root: &Root, path: &Path) -> Result<Applied, BootError> {
 }
 
 /// Wins the election of a sole voter, applies an entry of the new term and publishes the member.
-fn lead<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl StartupClock) -> Result<(), BootError> {
+fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl StartupClock) -> Result<(), BootError> {
     core.node()
         .campaign()
         .map_err(|error| BootError::Replica(error.into()))?;
-    settle(core, disk, clock, |core| core.leads())?;
+    run_until(core, disk, clock, |core| core.is_leader())?;
     let term = core.node().term();
-    settle(core, disk, clock, |core| core.state().applied_term() == term)?;
-    settle(core, disk, clock, |core| {
+    run_until(core, disk, clock, |core| core.state().applied_term() == term)?;
+    run_until(core, disk, clock, |core| {
         let last = core.last_index();
-        core.is_published() && core.state().applied_index() == last && core.is_quiet()
+        core.is_published() && core.state().applied_index() == last && core.is_drained()
     })?;
     // Nobody asked for anything yet.
     core.take_replies();
@@ -274,14 +280,14 @@ fn lead<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl StartupClock) ->
 }
 
 /// Turns the core until `done`.
-fn settle<D: Disk>(
+fn run_until<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,
     clock: &impl StartupClock,
     done: impl Fn(&mut LogCore) -> bool,
 ) -> Result<(), BootError> {
     let mut completions = Vec::new();
-    let mut idle_turns = 0;
+    let mut idle_iterations = 0;
     loop {
         let busy = core.startup_turn(disk, clock.now())?;
         if done(core) {
@@ -292,12 +298,12 @@ fn settle<D: Disk>(
         } else {
             disk.wait(&mut completions);
         }
-        idle_turns = if busy || !completions.is_empty() {
+        idle_iterations = if busy || !completions.is_empty() {
             0
         } else {
-            idle_turns + 1
+            idle_iterations + 1
         };
-        if idle_turns > BOOT_IDLE_TURNS {
+        if idle_iterations > BOOT_IDLE_TURNS {
             clock.sleep(BOOT_IDLE_SLEEP);
         }
         for completion in completions.drain(..) {

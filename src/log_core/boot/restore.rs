@@ -33,14 +33,14 @@ pub(super) fn restore<D: Disk>(
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
     let migration = std::thread::scope(|scope| {
-        let lanes = (0..decoders).map_while(|number| Lane::start(scope, number));
+        let decoders = (0..decoders).map_while(|number| Decoder::start(scope, number));
         let mut records = Records {
             store,
             scan: BootScan::new(store, disk)?,
             restore: &mut restore,
-            lanes: lanes.collect(),
+            decoders: decoders.collect(),
             sent: 0,
-            taken: 0,
+            received: 0,
             spare: Vec::new(),
         };
         let result = records.run(disk);
@@ -91,7 +91,7 @@ fn restore_tree<D: Disk>(
 }
 
 /// Why a batch could not be decoded.
-enum Undecoded {
+enum DecodeError {
     Page(Corrupt),
     Records(index::RestoreError),
     /// Keys lie outside their leaves, which takes the disk.
@@ -99,14 +99,14 @@ enum Undecoded {
 }
 
 /// One decoding thread's ends: batches, each with memory for its records, go and come back.
-struct Lane {
+struct Decoder {
     work: Sender<(LeafBatch, RestoreBatch)>,
-    done: Receiver<(LeafBatch, RestoreBatch, Result<(), Undecoded>)>,
+    done: Receiver<(LeafBatch, RestoreBatch, Result<(), DecodeError>)>,
 }
 
-impl Lane {
+impl Decoder {
     /// A thread, if there can be one more.
-    fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<Lane> {
+    fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<Decoder> {
         let (work, batches) = channel::<(LeafBatch, RestoreBatch)>();
         let (results, done) = channel();
         let decode_all = move || {
@@ -119,7 +119,7 @@ impl Lane {
         };
         let thread = std::thread::Builder::new().name(format!("restore-{number}"));
         match thread.spawn_scoped(scope, decode_all) {
-            Ok(_) => Some(Lane { work, done }),
+            Ok(_) => Some(Decoder { work, done }),
             Err(error) => {
                 tracing::warn!("the start goes on with {number} threads to decode records: {error}");
                 None
@@ -128,17 +128,17 @@ impl Lane {
     }
 }
 
-fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), Undecoded> {
+fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), DecodeError> {
     records.clear();
-    let mut refused = Ok(());
+    let mut pushed = Ok(());
     let decoded = leaves.heads(|head| {
-        if refused.is_ok() {
-            refused = push(records, &head);
+        if pushed.is_ok() {
+            pushed = push(records, &head);
         }
     });
-    match decoded.map_err(Undecoded::Page)? {
-        Decoded::KeysOutside => return Err(Undecoded::KeysOutside),
-        Decoded::Whole => refused.map_err(Undecoded::Records)?,
+    match decoded.map_err(DecodeError::Page)? {
+        Decoded::KeysOutside => return Err(DecodeError::KeysOutside),
+        Decoded::Whole => pushed.map_err(DecodeError::Records)?,
     }
     records.sort();
     Ok(())
@@ -161,10 +161,10 @@ struct Records<'a> {
     store: &'a PageStore,
     scan: BootScan,
     restore: &'a mut Restore,
-    lanes: Vec<Lane>,
+    decoders: Vec<Decoder>,
     /// Batches given to the lanes in turn, and taken back from them in the same order.
     sent: usize,
-    taken: usize,
+    received: usize,
     spare: Vec<RestoreBatch>,
 }
 
@@ -172,44 +172,44 @@ impl Records<'_> {
     fn run<D: Disk>(&mut self, disk: &mut D) -> Result<(), BootError> {
         while let Some(leaves) = self.scan.next(self.store, disk)? {
             let mut records = self.spare.pop().unwrap_or_default();
-            if self.lanes.is_empty() {
+            if self.decoders.is_empty() {
                 let result = decode(&leaves, &mut records);
-                self.take(disk, leaves, records, result)?;
+                self.add_batch(disk, leaves, records, result)?;
                 continue;
             }
-            let lane = &self.lanes[self.sent % self.lanes.len()];
+            let decoder = &self.decoders[self.sent % self.decoders.len()];
             // A lane whose thread has panicked is noticed when its result is asked for.
-            let _ = lane.work.send((leaves, records));
+            let _ = decoder.work.send((leaves, records));
             self.sent += 1;
-            if self.sent - self.taken > self.lanes.len() + 1 {
-                self.take_back(disk)?;
+            if self.sent - self.received > self.decoders.len() + 1 {
+                self.receive(disk)?;
             }
         }
-        while self.taken < self.sent {
-            self.take_back(disk)?;
+        while self.received < self.sent {
+            self.receive(disk)?;
         }
         Ok(())
     }
 
-    fn take_back<D: Disk>(&mut self, disk: &mut D) -> Result<(), BootError> {
-        let done = self.lanes[self.taken % self.lanes.len()].done.recv();
+    fn receive<D: Disk>(&mut self, disk: &mut D) -> Result<(), BootError> {
+        let done = self.decoders[self.received % self.decoders.len()].done.recv();
         let (leaves, records, result) = done.expect("a decoding thread has panicked");
-        self.taken += 1;
-        self.take(disk, leaves, records, result)
+        self.received += 1;
+        self.add_batch(disk, leaves, records, result)
     }
 
-    fn take<D: Disk>(
+    fn add_batch<D: Disk>(
         &mut self,
         disk: &mut D,
         leaves: LeafBatch,
         mut records: RestoreBatch,
-        result: Result<(), Undecoded>,
+        result: Result<(), DecodeError>,
     ) -> Result<(), BootError> {
         match result {
             Ok(()) => self.restore.records(&records)?,
-            Err(Undecoded::KeysOutside) => self.take_with_keys_outside(disk, &leaves, &mut records)?,
-            Err(Undecoded::Records(error)) => return Err(RestoreError::from(error).into()),
-            Err(Undecoded::Page(source)) => {
+            Err(DecodeError::KeysOutside) => self.add_batch_with_overflow_keys(disk, &leaves, &mut records)?,
+            Err(DecodeError::Records(error)) => return Err(RestoreError::from(error).into()),
+            Err(DecodeError::Page(source)) => {
                 let path = self.store.path().to_path_buf();
                 return Err(StoreFailure::Corrupt { path, source }.into());
             }
@@ -220,7 +220,7 @@ impl Records<'_> {
     }
 
     /// Takes records over some of whose keys have to be read first. Such keys are long: they are taken in parts.
-    fn take_with_keys_outside<D: Disk>(
+    fn add_batch_with_overflow_keys<D: Disk>(
         &mut self,
         disk: &mut D,
         leaves: &LeafBatch,

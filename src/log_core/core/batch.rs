@@ -5,8 +5,8 @@ use crate::access;
 use crate::consensus::position::Position;
 use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
-use crate::log_core::apply::compaction::Compacted;
-use crate::log_core::apply::entry::{Decoded, warm_committed};
+use crate::log_core::apply::compaction::CompactionStep;
+use crate::log_core::apply::entry::{Decoded, prefetch_committed_keys};
 use crate::log_core::mailbox::messages::Dropped;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
@@ -20,7 +20,7 @@ impl LogCore {
     /// Applies up to a batch of entries. True when more could be applied at once.
     pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
         if !self.is_up_to_date() {
-            self.answers.begin(now);
+            self.outcomes.begin(now);
         }
         self.checkpoints.update_overrun(self.replica.node_ref());
         let mut changed = false;
@@ -30,11 +30,11 @@ impl LogCore {
                 break;
             }
             if number % TOGETHER == 0 {
-                warm_committed(&self.replica, &mut self.state);
+                prefetch_committed_keys(&self.replica, &mut self.state);
             }
             if self.applier.is_idle() {
                 if self.checkpoints.is_saturated() && self.replica.node_ref().has_committed() {
-                    self.checkpoints.wait(now);
+                    self.checkpoints.mark_apply_blocked(now);
                 }
                 // A compaction may be reading: there is one loader, and the next entry may need it.
                 let waits = self.checkpoints.is_saturated() || self.loader.is_reading();
@@ -57,11 +57,11 @@ impl LogCore {
             self.applier.reuse(entry.request);
         }
         // A batch may end in the middle of an entry: then it is published, and answered, when that entry is done.
-        if (changed || self.answers.has_outcomes()) && self.applier.is_idle() {
+        if (changed || self.outcomes.has_outcomes()) && self.applier.is_idle() {
             self.replica.node().applied(self.state.applied_index());
             self.checkpoints.trim_window(&mut self.state);
             self.publish();
-            self.answers.give(&self.state, &mut self.replies, now);
+            self.outcomes.send_all(&self.state, &mut self.replies, now);
         }
         Ok(self
             .applier
@@ -78,7 +78,7 @@ impl LogCore {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
                 // raft puts nothing in the place of a membership change that comes while another is under way.
-                self.replies.give_up_all(waiter, Dropped::NoLeader);
+                self.replies.fail_all(waiter, Dropped::NoLeader);
                 self.state.skip(position.index, position.term);
                 Ok(false)
             }
@@ -87,7 +87,7 @@ impl LogCore {
                 Ok(true)
             }
             EntryType::EntryConfChange => {
-                self.applier.change_begins();
+                self.applier.reset_commit_ticket();
                 self.change_members(&entry, waiter, now)?;
                 Ok(false)
             }
@@ -131,7 +131,7 @@ impl LogCore {
         if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
             // The member that took it may have a larger quota. It is applied everywhere; who has no room for it raises
             // the alarm.
-            self.has_room(quota_bytes, now);
+            self.has_space(quota_bytes, now);
         }
         if let Some(alarm) = &request.alarm {
             self.space.alarm_applied(alarm);
@@ -162,9 +162,9 @@ impl LogCore {
         let Some(waiter) = *waiter else { return };
         match request.compaction {
             Some(compaction) if compaction.physical && outcome.answer.is_ok() => {
-                self.compaction.answer_when_done(compaction.revision, waiter, outcome);
+                self.compaction.reply_when_done(compaction.revision, waiter, outcome);
             }
-            _ => self.answers.keep(waiter, outcome),
+            _ => self.outcomes.push(waiter, outcome),
         }
     }
 
@@ -183,9 +183,9 @@ impl LogCore {
                 self.removal.applied(now);
             }
             if members.get(change.member).is_none() {
-                self.connected.ends(change.member);
+                self.connected.on_disconnect(change.member);
             }
-            self.tell_members();
+            self.update_peers();
         }
         if change.is_promotion && waiter.is_some() {
             count_promotion(
@@ -194,7 +194,7 @@ impl LogCore {
             );
         }
         self.state.skip(entry.index, entry.term);
-        self.answers.keep_members(waiter, change.result);
+        self.outcomes.push_members(waiter, change.result);
         Ok(())
     }
 
@@ -208,7 +208,7 @@ impl LogCore {
             return false;
         };
         // Holds first: who has let go of one may have been noted as a reader right before.
-        if self.answers.lowest_hold().min(self.views.lowest_reader()) < target {
+        if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
         }
         let (state, store, loader) = (&mut self.state, self.checkpoints.store(), &mut self.loader);
@@ -216,15 +216,15 @@ impl LogCore {
             .compaction
             .step(disk, state, store, loader, &mut self.counters, now)
         {
-            Compacted::Nothing => false,
-            Compacted::Some => true,
-            Compacted::All(mut done) => {
+            CompactionStep::Idle => false,
+            CompactionStep::More => true,
+            CompactionStep::Finished(mut done) => {
                 self.publish();
-                self.answers
-                    .give_these(&mut done, Duration::ZERO, &self.state, &mut self.replies);
+                self.outcomes
+                    .send_outcomes(&mut done, Duration::ZERO, &self.state, &mut self.replies);
                 true
             }
-            Compacted::Damaged(description) => {
+            CompactionStep::Corrupt(description) => {
                 self.raise_corrupt(&description, now);
                 false
             }

@@ -9,7 +9,7 @@ use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
 use crate::log_core::replication::read_index::ReadWaiter;
-use crate::log_core::storage::space::{self, Room};
+use crate::log_core::storage::space::{self, Admission};
 use crate::peers::messages::{FromPeers, Received, Taken};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use bytes::Bytes;
@@ -30,13 +30,13 @@ impl LogCore {
                 token,
                 id,
                 change,
-                answering,
-            } => self.propose_change(Waiter { core, token }, id, change, answering.as_deref(), now),
+                reachable,
+            } => self.propose_change(Waiter { core, token }, id, change, reachable.as_deref(), now),
             Request::MoveLeader { token, to } => {
                 let (waiter, node) = (Waiter { core, token }, self.replica.node());
                 self.leadership.move_to(to, waiter, node, &mut self.replies, now);
             }
-            Request::Checkpoint { token, shortens } => self.checkpoints.ask(Waiter { core, token }, shortens),
+            Request::Checkpoint { token, shrink } => self.checkpoints.request(Waiter { core, token }, shrink),
             Request::Renew { token, id } => self.renew(Waiter { core, token }, id, now),
             Request::TimeToLive { token, id, keys } => self.time_to_live(Waiter { core, token }, id, keys, now),
             Request::CheckLease {
@@ -49,7 +49,9 @@ impl LogCore {
                 self.replies.send(core, Reply::LeaseChecked { token, permitted });
             }
             Request::Leader { token } => {
-                let leader = self.leadership.place(self.replica.node(), self.state.members());
+                let leader = self
+                    .leadership
+                    .leader_address(self.replica.node(), self.state.members());
                 self.replies.send(core, Reply::Leader { token, leader });
             }
             Request::Leases { token } => self.leases.list_for(Waiter { core, token }),
@@ -59,12 +61,13 @@ impl LogCore {
             }
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::RaiseCorrupt { member } => {
-                self.proposals.add_own(space::alarm(AlarmType::Corrupt, member), now);
+                self.proposals
+                    .add_internal(space::alarm(AlarmType::Corrupt, member), now);
             }
             Request::SetClusterVersion { version } => {
-                if self.leadership.leads_surely() && !self.ending.is_stopping() {
+                if self.leadership.is_established_leader() && !self.shutdown.is_stopping() {
                     let request = attributes::set_version(version, self.state.members());
-                    self.proposals.add_leaders(request, now);
+                    self.proposals.add_leader_only(request, now);
                 }
             }
             // The turn that it begins looks at the readers.
@@ -74,11 +77,11 @@ impl LogCore {
 
     /// Takes a client's proposal, unless there is a reason not to.
     fn propose(&mut self, waiter: Waiter, id: u64, payload: Bytes, quota_bytes: usize, now: Duration) {
-        let refused = if self.ending.is_stopping() {
+        let refused = if self.shutdown.is_stopping() {
             Some(Dropped::Stopping)
         } else if self.proposals.is_full(payload.len()) {
             Some(Dropped::TooManyRequests)
-        } else if quota_bytes > 0 && !self.has_room(quota_bytes, now)
+        } else if quota_bytes > 0 && !self.has_space(quota_bytes, now)
             || self.is_backlog_full() && !space::is_remedy(&payload)
         {
             Some(Dropped::NoSpace)
@@ -86,7 +89,7 @@ impl LogCore {
             None
         };
         match refused {
-            Some(reason) => self.replies.give_up(waiter, reason),
+            Some(reason) => self.replies.fail(waiter, reason),
             None => self.proposals.add(waiter, id, payload, now),
         }
     }
@@ -98,26 +101,26 @@ impl LogCore {
     }
 
     /// Proposes a request of the member itself, for which nobody waits, through whoever leads.
-    pub fn propose_own(&mut self, request: InternalRaftRequest, now: Duration) {
-        self.proposals.add_own(request, now);
+    pub fn propose_internal(&mut self, request: InternalRaftRequest, now: Duration) {
+        self.proposals.add_internal(request, now);
     }
 
     /// Whether disk, quota and memory budget leave room; raises NOSPACE when one of the latter does not.
-    pub(super) fn has_room(&mut self, quota_bytes: usize, now: Duration) -> bool {
+    pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
         let (log, state) = (self.replica.wal(), &self.state);
-        let room = self.space.room_for(quota_bytes, log, state, &self.checkpoints, now);
-        if room == Room::UsedUp {
+        let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
+        if admission == Admission::Exhausted {
             let alarm = space::alarm(AlarmType::Nospace, self.member_id());
-            self.proposals.add_own(alarm, now);
+            self.proposals.add_internal(alarm, now);
         }
-        room == Room::Enough
+        admission == Admission::Accepted
     }
 
     pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
         tracing::error!("{description}; raising the CORRUPT alarm");
         if !self.state.alarms().is_raised(AlarmType::Corrupt) {
             let alarm = space::alarm(AlarmType::Corrupt, self.member_id());
-            self.proposals.add_own(alarm, now);
+            self.proposals.add_internal(alarm, now);
         }
     }
 
@@ -127,16 +130,16 @@ impl LogCore {
         waiter: Waiter,
         id: u64,
         change: MemberChange,
-        answering: Option<&[u64]>,
+        reachable: Option<&[u64]>,
         now: Duration,
     ) {
-        if self.ending.is_stopping() {
-            return self.replies.give_up(waiter, Dropped::Stopping);
+        if self.shutdown.is_stopping() {
+            return self.replies.fail(waiter, Dropped::Stopping);
         }
         let (node, members) = (self.replica.node_ref(), self.state.members());
         let allowed = self
             .changes
-            .may_change(&change, answering, node, members, &self.connected, now);
+            .may_change(&change, reachable, node, members, &self.connected, now);
         let Err(error) = allowed else {
             return self.changes.add(waiter, id, change, members, now);
         };
@@ -149,13 +152,13 @@ impl LogCore {
     }
 
     /// Whether others have to confirm that this member leads before it answers what only the leader may.
-    fn must_confirm(&self) -> bool {
-        self.leadership.leads_surely() && !self.replica.node_ref().is_sole_voter()
+    fn needs_read_index(&self) -> bool {
+        self.leadership.is_established_leader() && !self.replica.node_ref().is_sole_voter()
     }
 
     /// Renews a lease once this member is known to lead still (rule 20).
     pub(super) fn renew(&mut self, waiter: Waiter, id: i64, now: Duration) {
-        match self.must_confirm() {
+        match self.needs_read_index() {
             true => self.reads.add(ReadWaiter::Renewal(waiter, id), now),
             false => self.renew_confirmed(waiter, id, now),
         }
@@ -165,21 +168,21 @@ impl LogCore {
         let (lessor, replies) = (self.state.lessor_mut(), &mut self.replies);
         let request = self.leases.renew(id, waiter, lessor, replies, &mut self.counters, now);
         if let Some(request) = request {
-            self.proposals.add_leaders(request, now);
+            self.proposals.add_leader_only(request, now);
         }
     }
 
     /// Tells what is left of a lease, once this member is known to lead still and to have applied what others may know
     /// of already.
     fn time_to_live(&mut self, waiter: Waiter, id: i64, keys: bool, now: Duration) {
-        match self.must_confirm() {
+        match self.needs_read_index() {
             true => self.reads.add(ReadWaiter::TimeToLive(waiter, id, keys), now),
             false => self.time_to_live_confirmed(waiter, id, keys, now),
         }
     }
 
     fn time_to_live_confirmed(&mut self, waiter: Waiter, id: i64, keys: bool, now: Duration) {
-        let lease = match self.leadership.leads_surely() {
+        let lease = match self.leadership.is_established_leader() {
             true => Ok(self.state.lessor().time_to_live(id, keys, now)),
             false => Err(NotPrimary),
         };
@@ -188,11 +191,13 @@ impl LogCore {
     }
 
     /// Answers those whose read index is contained in what is published.
-    pub(super) fn answer_reads(&mut self, now: Duration) {
+    pub(super) fn complete_reads(&mut self, now: Duration) {
         while let Some(waiting) = self.reads.take_confirmed(self.views.index()) {
             for waiter in waiting {
                 match waiter {
-                    ReadWaiter::Reader(Waiter { core, token }) => self.replies.send(core, Reply::Readable { token }),
+                    ReadWaiter::Reader(Waiter { core, token }) => {
+                        self.replies.send(core, Reply::ReadIndexConfirmed { token })
+                    }
                     ReadWaiter::Renewal(waiter, id) => self.renew_confirmed(waiter, id, now),
                     ReadWaiter::TimeToLive(waiter, id, keys) => self.time_to_live_confirmed(waiter, id, keys, now),
                 }
@@ -212,7 +217,7 @@ impl LogCore {
         Status {
             leader: node.leader(),
             is_leader: node.is_leader(),
-            leads_surely: self.leadership.leads_surely(),
+            is_established_leader: self.leadership.is_established_leader(),
             is_learner: node.conf_state().learners.contains(&node.id()),
             commit_index: node.commit_index(),
             term: node.term(),
@@ -263,7 +268,7 @@ impl LogCore {
                 | FromPeers::Removed { .. }
                 | FromPeers::SnapshotComes
         );
-        if self.installation.is_under_way() && for_state {
+        if self.snapshot_install.is_in_progress() && for_state {
             // It would be the old state's answer.
             return;
         }
@@ -272,28 +277,28 @@ impl LogCore {
             FromPeers::Message(message) => self.incoming.step(*message, node, self.state.members(), now),
             FromPeers::Unreachable(id) => node.unreachable(id),
             FromPeers::SnapshotSent { id, received } => {
-                self.checkpoints.note_snapshots(node, now);
+                self.checkpoints.track_snapshots(node, now);
                 node.snapshot_sent(id, received);
             }
-            FromPeers::Removed { by } => self.removal.told(by, now),
-            FromPeers::Connected { id, is_connected: true } => self.connected.begins(id, node, now),
+            FromPeers::Removed { by } => self.removal.reported_by(by, now),
+            FromPeers::Connected { id, is_connected: true } => self.connected.on_connect(id, node, now),
             FromPeers::Connected {
                 id,
                 is_connected: false,
-            } => self.connected.ends(id),
-            FromPeers::Snapshot(received) => self.take_snapshot(received, now),
-            FromPeers::SnapshotComes => self.checkpoints.give_back_log(&mut self.replica),
-            FromPeers::SnapshotInPlace(placed) => self.installation.placed(placed),
+            } => self.connected.on_disconnect(id),
+            FromPeers::Snapshot(received) => self.handle_snapshot(received, now),
+            FromPeers::SnapshotComes => self.checkpoints.release_spare_wal(&mut self.replica),
+            FromPeers::SnapshotInPlace(placed) => self.snapshot_install.placed(placed),
         }
     }
 
     /// Takes a snapshot that was received, and says what is to become of its page file. One that says nothing new, or
     /// that the gate refuses, is thrown away. With any other this member's life on its old state is over.
-    fn take_snapshot(&mut self, received: Received, now: Duration) {
+    fn handle_snapshot(&mut self, received: Received, now: Duration) {
         let Position { index, term } = received.position;
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
-        let taken = if self.installation.is_under_way() {
+        let taken = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
         } else if is_known {
             // raft moves its commit index up to it, or answers that it has it.
@@ -306,8 +311,8 @@ impl LogCore {
                 .map_err(|refusal| refusal.to_string())
         };
         if taken == Ok(Taken::Installs) {
-            self.installation.begin(index);
+            self.snapshot_install.begin(index);
         }
-        self.outgoing.answer_snapshot(taken);
+        self.outgoing.reply_to_snapshot(taken);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! [`LogCore`] is a list of parts. Each owns its state, and is given what else it may look at or change. What the news
 //! of one part means to others stands here, in three files beside the turn: `requests` has what comes in, `apply` the
-//! entries of the log, `ending` the end.
+//! entries of the log, `shutdown` the end.
 
 mod batch;
 mod inbox;
@@ -17,24 +17,24 @@ mod tests;
 use super::apply::compaction::Compaction;
 use super::apply::entry::Applier;
 use super::apply::loader::Loader;
-use super::apply::outcomes::Answers;
+use super::apply::outcomes::PendingOutcomes;
 use super::apply::stall::StallDetector;
 use super::counters::Counters;
 use super::leases::Leases;
-use super::mailbox::messages::{FileExtent, Reply};
-use super::mailbox::raft_status::Standing;
+use super::mailbox::messages::{DbSize, Reply};
+use super::mailbox::raft_status::SharedRaftStatus;
 use super::mailbox::replies::{Replies, Waiter};
-use super::membership::attributes::{Introduction, MemberAttributes};
+use super::membership::attributes::{AttributePublisher, MemberAttributes};
 use super::membership::changes::MemberChanges;
 use super::membership::removal::Removal;
-use super::replication::connectivity::Connected;
+use super::replication::connectivity::Connectivity;
 use super::replication::incoming::Incoming;
 use super::replication::leadership::Leadership;
 use super::replication::outgoing::Outgoing;
 use super::replication::proposals::Proposals;
-use super::replication::read_index::Reads;
-use super::replication::snapshot_install::Installation;
-use super::replication::ticker::Clock;
+use super::replication::read_index::ReadIndexRounds;
+use super::replication::snapshot_install::SnapshotInstall;
+use super::replication::ticker::Ticker;
 use super::storage::checkpoint::{Checkpoints, Event};
 use super::storage::compression::Compression;
 use super::storage::space::{self, Space};
@@ -49,17 +49,17 @@ use crate::pages::{Migration, PageStore};
 use crate::peers::messages::ToPeers;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
-use shutdown::Ending;
+use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use super::fatal::Fatal;
 pub use super::options::Options;
-pub use shutdown::Inheritance;
+pub use shutdown::Handoff;
 
 /// The log core.
 pub struct LogCore {
-    clock: Clock,
+    ticker: Ticker,
 
     // The log, and what is made of it.
     replica: Replica,
@@ -75,25 +75,25 @@ pub struct LogCore {
 
     // What serve cores see.
     views: Views,
-    answers: Answers,
+    outcomes: PendingOutcomes,
     replies: Replies,
     counters: Counters,
 
     // What was asked for and is under way.
     proposals: Proposals,
-    reads: Reads,
+    reads: ReadIndexRounds,
     changes: MemberChanges,
     leases: Leases,
 
     // This member among others.
     leadership: Leadership,
-    connected: Connected,
+    connected: Connectivity,
     incoming: Incoming,
     outgoing: Outgoing,
-    introduction: Introduction,
-    installation: Installation,
+    attribute_publisher: AttributePublisher,
+    snapshot_install: SnapshotInstall,
     removal: Removal,
-    ending: Ending,
+    shutdown: Shutdown,
 }
 
 impl LogCore {
@@ -110,7 +110,7 @@ impl LogCore {
         let startup_bytes = space::index_bytes(&state) + replica.recovery_bytes();
         state.accounts_mut().set_token_life(options.token_life);
         LogCore {
-            clock: Clock::new(options.tick),
+            ticker: Ticker::new(options.tick),
             replica,
             state,
             loader,
@@ -121,39 +121,39 @@ impl LogCore {
             stall: StallDetector::default(),
             startup_bytes,
             views: Views::new(readers),
-            answers: Answers::default(),
+            outcomes: PendingOutcomes::default(),
             replies: Replies::default(),
             counters: Counters::default(),
             proposals: Proposals::new(&options),
-            reads: Reads::new(&options, member_id),
+            reads: ReadIndexRounds::new(&options, member_id),
             changes: MemberChanges::new(&options),
             leases: Leases::default(),
             leadership: Leadership::new(&options, member_id),
-            connected: Connected::default(),
+            connected: Connectivity::default(),
             incoming: Incoming::new(options.tick, options.memory.unapplied_max()),
             outgoing: Outgoing::new(options.tick),
-            introduction: Introduction::new(&options, member_id),
-            installation: Installation::default(),
+            attribute_publisher: AttributePublisher::new(&options, member_id),
+            snapshot_install: SnapshotInstall::default(),
             removal: Removal::default(),
-            ending: Ending::default(),
+            shutdown: Shutdown::default(),
         }
     }
 
     /// Tells the cluster of this member as soon as there is a leader.
-    pub(super) fn introduce(&mut self, attributes: MemberAttributes) {
-        self.introduction.begin(attributes);
+    pub(super) fn publish_attributes(&mut self, attributes: MemberAttributes) {
+        self.attribute_publisher.begin(attributes);
     }
 
-    /// Begins as one of several voters: serves what it has. `ticks_ahead` shorten the first election once two others
+    /// Begins as one of several voters: serves what it has. `initial_tick_advance` shorten the first election once two others
     /// are heard.
-    pub(super) fn begin_among_others(&mut self, ticks_ahead: usize) {
-        self.connected.set_ticks_ahead(ticks_ahead);
+    pub(super) fn start_multi_voter(&mut self, initial_tick_advance: usize) {
+        self.connected.set_initial_tick_advance(initial_tick_advance);
         self.publish();
     }
 
     /// Tells the transport who the others are.
-    pub(super) fn tell_members(&mut self) {
-        self.outgoing.tell_members(self.state.members(), self.member_id());
+    pub(super) fn update_peers(&mut self) {
+        self.outgoing.update_peers(self.state.members(), self.member_id());
     }
 
     /// A turn during startup, where a checkpoint that fails does not hold up the replay of the WAL.
@@ -169,147 +169,149 @@ impl LogCore {
     pub fn turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
         self.incoming.check()?;
         self.removal.check(self.state.members(), self.member_id(), now)?;
-        self.installation.check()?;
-        if self.installation.is_under_way() {
+        self.snapshot_install.check()?;
+        if self.snapshot_install.is_in_progress() {
             return Ok(false);
         }
         self.tick(now);
-        if !self.ending.is_stopping() {
-            self.do_duties(now);
+        if !self.shutdown.is_stopping() {
+            self.propose_maintenance(now);
         }
-        self.hand_over(disk, now);
+        self.drive_raft(disk, now);
         let applying = self.apply_some(disk, now)?;
         // What apply proposed or committed goes on its way in the same turn.
-        self.hand_over(disk, now);
+        self.drive_raft(disk, now);
         let checkpointing = self.checkpoint(disk, now)?;
         let compacting = self.compact_some(disk, now);
         self.views.announce(&mut self.replies);
         let (node, members) = (self.replica.node_ref(), self.state.members());
-        self.leadership.note_standing(node, members);
-        self.answer_reads(now);
-        self.leases.answer_lists(self.state.lessor(), &mut self.replies);
+        self.leadership.publish_raft_status(node, members);
+        self.complete_reads(now);
+        self.leases.reply_to_lists(self.state.lessor(), &mut self.replies);
         Ok(applying || checkpointing || compacting)
     }
 
     fn tick(&mut self, now: Duration) {
-        if self.clock.next() <= now {
-            self.reads.give_up_late(&mut self.replies, &mut self.counters, now);
-            self.give_up_forwarded(now);
-            self.checkpoints.note_snapshots(self.replica.node_ref(), now);
-            self.leadership.leave_if_stalled(&mut self.replica, now);
+        if self.ticker.next() <= now {
+            self.reads.expire_waiters(&mut self.replies, &mut self.counters, now);
+            self.expire_forwarded(now);
+            self.checkpoints.track_snapshots(self.replica.node_ref(), now);
+            self.leadership.transfer_if_wal_stalled(&mut self.replica, now);
             let is_full = self.space.are_pages_full() && self.checkpoints.is_over_limit();
-            self.leadership.leave_if_full(is_full, self.replica.node(), now);
+            self.leadership
+                .transfer_if_out_of_space(is_full, self.replica.node(), now);
             let is_applying = !self.is_up_to_date();
             self.stall
                 .sample(is_applying, &self.state, &self.replica, &self.checkpoints, now);
         }
-        while self.clock.ticks(now) {
+        while self.ticker.try_tick(now) {
             self.replica.node().tick();
             // Old views and tree nodes go also while nothing is written.
             self.state.collect();
         }
-        self.look_who_leads(now);
+        self.update_leadership(now);
     }
 
     /// Gives up what went to another leader and is not heard of in time, or whose leader is no more: an entry of a
     /// later one's own is applied.
-    fn give_up_forwarded(&mut self, now: Duration) {
+    fn expire_forwarded(&mut self, now: Duration) {
         let node = self.replica.node_ref();
-        let late = self.proposals.take_late(now);
-        if !late.is_empty() {
-            let reason = self.leadership.reason_of_silence(node, &self.connected, now);
-            self.replies.give_up_all(late, reason);
+        let expired = self.proposals.take_expired(now);
+        if !expired.is_empty() {
+            let reason = self.leadership.timeout_reason(node, &self.connected, now);
+            self.replies.fail_all(expired, reason);
         }
         if self.state.applied_term() == node.term() {
-            self.proposals.leader_is_of(node.term(), &mut self.replies);
+            self.proposals.expire_before_term(node.term(), &mut self.replies);
         }
     }
 
     /// Begins or ends what only a leader does.
-    fn look_who_leads(&mut self, now: Duration) {
+    fn update_leadership(&mut self, now: Duration) {
         let (node, members) = (self.replica.node_ref(), self.state.members());
-        self.leadership.look(node, members, &mut self.counters, now);
-        let has_turned = self.leadership.has_turned(node, self.state.applied_term());
-        let (leads, is_sole_voter) = (self.leadership.leads_surely(), node.is_sole_voter());
+        self.leadership.update_leader(node, members, &mut self.counters, now);
+        let changed = self.leadership.update_established(node, self.state.applied_term());
+        let (is_established, is_sole_voter) = (self.leadership.is_established_leader(), node.is_sole_voter());
         let lessor = self.state.lessor_mut();
-        if has_turned && leads {
+        if changed && is_established {
             lessor.promote(now, self.leadership.time_without_leader(is_sole_voter));
-        } else if has_turned {
+        } else if changed {
             lessor.demote();
-            self.leases.give_up_renewals(&mut self.replies);
+            self.leases.fail_renewals(&mut self.replies);
         }
         // Where others vote each renewal needs their word (rule 20). None of them leads before this member has
         // voted for it, or heard of it, and its turns begin here.
-        lessor.set_lends(leads && is_sole_voter);
+        lessor.set_lends(is_established && is_sole_voter);
     }
 
     /// Proposes what nobody asks for.
-    fn do_duties(&mut self, now: Duration) {
-        let (node, leads) = (self.replica.node_ref(), self.leadership.leads_surely());
+    fn propose_maintenance(&mut self, now: Duration) {
+        let (node, is_established) = (self.replica.node_ref(), self.leadership.is_established_leader());
         let proposals = &mut self.proposals;
-        if leads {
-            let as_root = self.state.accounts().permissions().map(|permissions| RequestHeader {
+        if is_established {
+            let root_header = self.state.accounts().permissions().map(|permissions| RequestHeader {
                 username: ROOT.to_string(),
                 auth_revision: permissions.revision(),
                 ..Default::default()
             });
             let (lessor, reads) = (self.state.lessor_mut(), &mut self.reads);
-            Leases::expire(lessor, as_root, reads, node, proposals, &mut self.counters, now);
+            Leases::expire(lessor, root_header, reads, node, proposals, &mut self.counters, now);
         }
-        if let Some(compaction) = self.compaction.begin_if_due(&self.state, leads, now) {
-            proposals.add_leaders(compaction, now);
+        if let Some(compaction) = self.compaction.begin_if_due(&self.state, is_established, now) {
+            proposals.add_leader_only(compaction, now);
         }
         let own = node.id();
         if let Some(disarmed) = self.space.disarm(own, &self.state, &self.checkpoints, now) {
-            proposals.add_own(disarmed, now);
+            proposals.add_internal(disarmed, now);
         }
         let members = self.state.members();
-        self.introduction.go_on(members, node, leads, proposals, now);
+        self.attribute_publisher
+            .poll(members, node, is_established, proposals, now);
     }
 
     /// Hands raft what was gathered for it, and others what raft made of it.
-    fn hand_over<D: Disk>(&mut self, disk: &mut D, now: Duration) {
+    fn drive_raft<D: Disk>(&mut self, disk: &mut D, now: Duration) {
         let (node, replies) = (self.replica.node(), &mut self.replies);
-        self.proposals.hand_over(node, replies, now);
-        self.changes.hand_over(node, &mut self.proposals, replies, now);
+        self.proposals.submit(node, replies, now);
+        self.changes.submit(node, &mut self.proposals, replies, now);
         let applied_term = self.state.applied_term();
-        self.reads.hand_over(node, applied_term, &mut self.counters, now);
+        self.reads.submit(node, applied_term, &mut self.counters, now);
         self.replica.pump(disk, now);
         let node = self.replica.node();
-        self.leadership.watch_transfer(node, &mut self.replies, now);
+        self.leadership.poll_transfer(node, &mut self.replies, now);
         let (stored, members) = (self.checkpoints.store().root(), self.state.members());
         self.outgoing.send(node, stored, members, &mut self.counters, now);
     }
 
     /// Makes checkpoints when it is time for them, in steps.
     fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
-        self.space.look(self.replica.wal(), &self.checkpoints);
+        self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
-        let is_whole = self.applier.is_idle();
+        let is_apply_idle = self.applier.is_idle();
         let (replica, state) = (&mut self.replica, &mut self.state);
         self.checkpoints
-            .cut_if_due(disk, replica, state, is_whole, pressure, now);
+            .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
         match self.checkpoints.step(disk, replica.wal().durable(), now, pressure)? {
             Event::None => return Ok(false),
             Event::Busy => {}
             Event::Committed(committed) => {
                 self.counters.commits.observe_time(committed.took);
-                let views = is_whole.then_some(&mut self.views);
+                let views = is_apply_idle.then_some(&mut self.views);
                 self.checkpoints
                     .conclude(&committed, views, replica, state, pressure, now)?;
                 let (size, size_in_use) = space::sizes(&self.state, &self.checkpoints);
-                let file = FileExtent {
+                let file = DbSize {
                     size,
                     size_in_use,
                     is_removing: self.has_removed(),
                 };
                 for Waiter { core, token } in committed.waiters {
-                    self.replies.send(core, Reply::Stored { token, file });
+                    self.replies.send(core, Reply::Checkpointed { token, file });
                 }
             }
             Event::NoSpace(reason) => {
-                self.space.ran_out(reason);
-                self.checkpoints.give_back_log(replica);
+                self.space.on_checkpoint_no_space(reason);
+                self.checkpoints.release_spare_wal(replica);
             }
             Event::Unreadable(reason) => tracing::warn!("{reason}; the checkpoint is tried again"),
             Event::Corrupt(description) => self.raise_corrupt(&description, now),
@@ -334,12 +336,13 @@ impl LogCore {
 
     /// When `turn` has something to do even if nothing comes in before.
     pub fn deadline(&self) -> Duration {
-        if self.installation.is_under_way() {
+        if self.snapshot_install.is_in_progress() {
             // The transport says when there is more to do.
-            return self.clock.next() + SNAPSHOT_TAKEN_TIMEOUT;
+            return self.ticker.next() + SNAPSHOT_TAKEN_TIMEOUT;
         }
         // While leadership is being confirmed, nothing that has run out can be revoked; by who stops, nothing at all.
-        let may_expire = self.leadership.leads_surely() && !self.ending.is_stopping() && !self.reads.is_under_way();
+        let may_expire =
+            self.leadership.is_established_leader() && !self.shutdown.is_stopping() && !self.reads.is_in_flight();
         let lease = self.state.lessor().next_expiry().filter(|_| may_expire);
         let compaction = self.compaction.deadline();
         let log = self.replica.wal_deadline();
@@ -352,7 +355,7 @@ impl LogCore {
         ]
         .into_iter()
         .flatten()
-        .fold(self.clock.next(), Duration::min)
+        .fold(self.ticker.next(), Duration::min)
     }
 
     /// Compression jobs for the driver to run on another thread.
@@ -381,13 +384,13 @@ impl LogCore {
     }
 
     /// Has what is in memory only stored soon: there is time for it, and it need not be held any longer.
-    pub fn store_soon(&mut self) {
-        self.checkpoints.store_soon(&self.state);
+    pub fn request_checkpoint(&mut self) {
+        self.checkpoints.request_checkpoint(&self.state);
     }
 
     /// Whether that has been done, or given up.
-    pub fn is_stored(&self) -> bool {
-        self.checkpoints.is_stored()
+    pub fn is_checkpoint_done(&self) -> bool {
+        self.checkpoints.is_checkpoint_done()
     }
 }
 
@@ -418,7 +421,7 @@ impl LogCore {
     }
 
     /// Whether this member leads.
-    pub fn leads(&mut self) -> bool {
+    pub fn is_leader(&mut self) -> bool {
         self.replica.node().is_leader()
     }
 
@@ -428,8 +431,8 @@ impl LogCore {
     }
 
     /// Where serve cores see this member's place in the cluster.
-    pub fn standing(&self) -> &Arc<Standing> {
-        self.leadership.standing()
+    pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
+        self.leadership.raft_status()
     }
 
     /// The last entry of this member's log.
@@ -454,7 +457,7 @@ impl LogCore {
 
     /// Whether all that this member has to say of itself is applied.
     pub fn is_published(&self) -> bool {
-        self.introduction.is_over(self.state.members())
+        self.attribute_publisher.is_published(self.state.members())
     }
 
     /// Whether there is a leader, and the cluster knows this member: what etcd calls ready.
@@ -463,8 +466,8 @@ impl LogCore {
     }
 
     /// Whether NOSPACE was disarmed while there is room by the quota on its way.
-    pub fn is_making_room(&self) -> bool {
-        self.space.is_making_room(&self.state, &self.checkpoints)
+    pub fn is_reclaiming_space(&self) -> bool {
+        self.space.is_reclaiming_space(&self.state, &self.checkpoints)
     }
 
     /// Bytes written to the log in the life of the process.

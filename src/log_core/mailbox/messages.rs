@@ -75,7 +75,7 @@ pub enum Request {
         token: u64,
     },
     /// Confirm that what is published at the time of the answer contains everything that was committed when this was
-    /// asked. Answered by `Readable` or `Dropped`.
+    /// asked. Answered by `ReadIndexConfirmed` or `Dropped`.
     ReadIndex {
         /// The asker's.
         token: u64,
@@ -90,14 +90,14 @@ pub enum Request {
         change: MemberChange,
         /// The other members that have answered since the change was asked for; `None` where nobody asked them, and
         /// what is known of their connections has to do.
-        answering: Option<Vec<u64>>,
+        reachable: Option<Vec<u64>>,
     },
-    /// Make a checkpoint of what is applied. Answered by `Stored`.
+    /// Make a checkpoint of what is applied. Answered by `Checkpointed`.
     Checkpoint {
         /// The asker's.
         token: u64,
         /// Whether it is to make the page file shorter, however little that is.
-        shortens: bool,
+        shrink: bool,
     },
     /// Hand leadership to another member. Answered by `LeaderMoved`.
     MoveLeader {
@@ -128,7 +128,7 @@ pub enum Request {
 
 impl Request {
     /// Whether there is an answer to it.
-    pub fn is_answered(&self) -> bool {
+    pub fn has_reply(&self) -> bool {
         !matches!(
             self,
             Request::Corrupt { .. }
@@ -141,7 +141,7 @@ impl Request {
 
 /// How long the page file is, as etcd counts that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileExtent {
+pub struct DbSize {
     /// Bytes up to its last page in use.
     pub size: u64,
     /// What of them is in use.
@@ -166,7 +166,7 @@ pub enum Reply {
         /// compactions wait. `None` when nothing in the batch has such ranges.
         hold: Option<Hold>,
         /// For how long apply had had the batch to do.
-        applying: Duration,
+        apply_time: Duration,
     },
     /// The request came to nothing, as far as this member can tell.
     Dropped {
@@ -203,7 +203,7 @@ pub enum Reply {
         /// The asker's.
         token: u64,
         /// `None` when nobody is known to.
-        leader: Option<LeaderPlace>,
+        leader: Option<LeaderAddress>,
     },
     /// All lease ids.
     Leases {
@@ -220,14 +220,14 @@ pub enum Reply {
         status: Box<Status>,
     },
     /// A checkpoint is durable that was cut after it was asked for.
-    Stored {
+    Checkpointed {
         /// The asker's.
         token: u64,
         /// The page file behind it.
-        file: FileExtent,
+        file: DbSize,
     },
     /// What is published is recent enough.
-    Readable {
+    ReadIndexConfirmed {
         /// The asker's.
         token: u64,
     },
@@ -260,8 +260,8 @@ impl Reply {
             | Reply::LeaseChecked { token, .. }
             | Reply::Leases { token, .. }
             | Reply::Leader { token, .. }
-            | Reply::Readable { token }
-            | Reply::Stored { token, .. }
+            | Reply::ReadIndexConfirmed { token }
+            | Reply::Checkpointed { token, .. }
             | Reply::Members { token, .. }
             | Reply::LeaderMoved { token, .. }
             | Reply::Status { token, .. } => Some(*token),
@@ -276,7 +276,7 @@ pub struct NotPrimary;
 
 /// Where the leader is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaderPlace {
+pub struct LeaderAddress {
     /// It is this member.
     pub is_self: bool,
     /// Where its peers reach it.
@@ -365,7 +365,7 @@ pub struct Status {
     /// Whether this member leads.
     pub is_leader: bool,
     /// Whether it leads and has applied an entry of its own term.
-    pub leads_surely: bool,
+    pub is_established_leader: bool,
     /// Whether it has no vote.
     pub is_learner: bool,
     /// The commit index.

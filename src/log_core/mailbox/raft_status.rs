@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The member's place, as of the log core's last turn.
 #[derive(Debug, Default)]
-pub struct Standing {
+pub struct SharedRaftStatus {
     leader: AtomicU64,
     is_learner: AtomicBool,
 }
 
-impl Standing {
+impl SharedRaftStatus {
     /// The leader's id; 0 when this member knows none.
     pub fn leader(&self) -> u64 {
         self.leader.load(Ordering::Relaxed)

@@ -24,20 +24,20 @@ impl Replies {
     }
 
     /// Adds answers that were kept elsewhere until now.
-    pub fn append(&mut self, kept: &mut Vec<(usize, Reply)>) {
-        self.waiting.append(kept);
+    pub fn append(&mut self, replies: &mut Vec<(usize, Reply)>) {
+        self.waiting.append(replies);
     }
 
     /// Tells who waits that it comes to nothing.
-    pub fn give_up(&mut self, waiter: Waiter, reason: Dropped) {
+    pub fn fail(&mut self, waiter: Waiter, reason: Dropped) {
         let token = waiter.token;
         self.send(waiter.core, Reply::Dropped { token, reason });
     }
 
-    /// As `give_up`, for all of them.
-    pub fn give_up_all(&mut self, waiters: impl IntoIterator<Item = Waiter>, reason: Dropped) {
+    /// As `fail`, for all of them.
+    pub fn fail_all(&mut self, waiters: impl IntoIterator<Item = Waiter>, reason: Dropped) {
         for waiter in waiters {
-            self.give_up(waiter, reason);
+            self.fail(waiter, reason);
         }
     }
 
@@ -47,7 +47,7 @@ impl Replies {
     }
 
     /// Goes on with what a log core before this one left.
-    pub fn inherit(&mut self, left: Replies) {
-        self.waiting.extend(left.waiting);
+    pub fn inherit(&mut self, previous: Replies) {
+        self.waiting.extend(previous.waiting);
     }
 }

@@ -1,7 +1,7 @@
 //! What serve cores ask of the log core, each question with the type of its answer.
 
 use super::messages::{
-    Dropped, FileExtent, LeaderPlace, MemberChange, MemberError, MoveError, NotPrimary, Reply, Request,
+    DbSize, Dropped, LeaderAddress, MemberChange, MemberError, MoveError, NotPrimary, Reply, Request,
 };
 use crate::access::AccessError;
 use crate::mvcc::readers::Hold;
@@ -14,20 +14,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A question, and what answers it.
-pub trait Question: Sized {
+pub trait Rpc: Sized {
     /// The answer.
-    type Answer;
+    type Response;
 
     /// The request, whose answer comes with this token.
     fn request(self, token: u64) -> Request;
 
     /// The answer in a reply to such a request; else the reply.
-    fn answer(reply: Reply) -> Result<Self::Answer, Reply>;
+    fn response(reply: Reply) -> Result<Self::Response, Reply>;
 }
 
 /// The answer to a question, or why there is none.
-pub fn answer<Q: Question>(reply: Reply) -> Result<Q::Answer, Dropped> {
-    Q::answer(reply).map_err(|reply| match reply {
+pub fn response<Q: Rpc>(reply: Reply) -> Result<Q::Response, Dropped> {
+    Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
         // The log core answers each request by its kind, which its tests see to.
         other => unreachable!("{other:?} is no answer to this question"),
@@ -35,32 +35,32 @@ pub fn answer<Q: Question>(reply: Reply) -> Result<Q::Answer, Dropped> {
 }
 
 /// Pairs questions with their requests and replies.
-macro_rules! questions {
+macro_rules! rpcs {
     ($(
         $(#[$doc:meta])*
-        $question:ident { $($field:ident: $type:ty),* } -> $answer:ty {
-            $reply:ident { $($part:ident),* } => $made:expr
+        $name:ident { $($field:ident: $type:ty),* } -> $response:ty {
+            $reply:ident { $($part:ident),* } => $value:expr
         }
     )*) => {
         $(
             $(#[$doc])*
             #[derive(Clone, Debug)]
             #[allow(missing_docs, reason = "they are described at the request")]
-            pub struct $question {
+            pub struct $name {
                 $(pub $field: $type,)*
             }
 
-            impl Question for $question {
-                type Answer = $answer;
+            impl Rpc for $name {
+                type Response = $response;
 
                 fn request(self, token: u64) -> Request {
-                    let $question { $($field),* } = self;
-                    Request::$question { token $(, $field)* }
+                    let $name { $($field),* } = self;
+                    Request::$name { token $(, $field)* }
                 }
 
-                fn answer(reply: Reply) -> Result<$answer, Reply> {
+                fn response(reply: Reply) -> Result<$response, Reply> {
                     match reply {
-                        Reply::$reply { $($part,)* .. } => Ok($made),
+                        Reply::$reply { $($part,)* .. } => Ok($value),
                         other => Err(other),
                     }
                 }
@@ -79,13 +79,13 @@ pub struct Applied {
     /// Keeps what the outcome's ranges will find in the index.
     pub hold: Option<Hold>,
     /// For how long apply had had the batch to do.
-    pub applying: Duration,
+    pub apply_time: Duration,
 }
 
-questions! {
+rpcs! {
     /// Put this through the log.
     Propose { id: u64, payload: Bytes, quota_bytes: usize } -> Applied {
-        Applied { outcome, view, hold, applying } => Applied { outcome, view, hold, applying }
+        Applied { outcome, view, hold, apply_time } => Applied { outcome, view, hold, apply_time }
     }
     /// Renew a lease: for how many seconds, 0 if there is none; `None` where this member does not lead.
     Renew { id: i64 } -> (Option<i64>, Option<Renewer>) {
@@ -102,17 +102,17 @@ questions! {
     /// All leases.
     Leases {} -> Arc<[i64]> { Leases { ids } => ids }
     /// Who leads.
-    Leader {} -> Option<LeaderPlace> { Leader { leader } => leader }
+    Leader {} -> Option<LeaderAddress> { Leader { leader } => leader }
     /// The member's state.
     Status {} -> Box<super::messages::Status> { Status { status } => status }
     /// Is what is published recent enough?
-    ReadIndex {} -> () { Readable {} => () }
+    ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Change the membership: all members after it.
-    ChangeMembers { id: u64, change: MemberChange, answering: Option<Vec<u64>> } -> Result<Vec<Member>, MemberError> {
+    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> } -> Result<Vec<Member>, MemberError> {
         Members { result } => result
     }
     /// Make a checkpoint of what is applied, and a short file.
-    Checkpoint { shortens: bool } -> FileExtent { Stored { file } => file }
+    Checkpoint { shrink: bool } -> DbSize { Checkpointed { file } => file }
     /// Hand leadership to another member.
     MoveLeader { to: u64 } -> Result<(), MoveError> { LeaderMoved { result } => result }
 }

@@ -22,88 +22,88 @@ pub struct MemberAttributes {
 }
 
 impl MemberAttributes {
-    fn are_known(&self, members: &Members, member_id: u64) -> bool {
+    fn are_applied(&self, members: &Members, member_id: u64) -> bool {
         let member = members.get(member_id);
         member.is_some_and(|member| member.name == self.name && member.client_urls == self.client_urls)
     }
 }
 
 /// How far that has come.
-pub struct Introduction {
+pub struct AttributePublisher {
     member_id: u64,
     /// `None` when all of it is applied.
-    said: Option<MemberAttributes>,
+    pending: Option<MemberAttributes>,
     /// When it is said again.
-    again_at: Duration,
+    retry_at: Duration,
     /// How long a proposal is waited for.
     timeout: Duration,
 }
 
-impl Introduction {
+impl AttributePublisher {
     /// Nothing to say yet.
-    pub fn new(options: &Options, member_id: u64) -> Introduction {
-        Introduction {
+    pub fn new(options: &Options, member_id: u64) -> AttributePublisher {
+        AttributePublisher {
             member_id,
-            said: None,
-            again_at: Duration::ZERO,
+            pending: None,
+            retry_at: Duration::ZERO,
             timeout: options.proposal_timeout(),
         }
     }
 
     /// Has this said as soon as there is a leader.
     pub fn begin(&mut self, attributes: MemberAttributes) {
-        self.said = Some(attributes);
+        self.pending = Some(attributes);
     }
 
     /// Whether all that this member has to say is applied.
-    pub fn is_over(&self, members: &Members) -> bool {
-        let Some(said) = &self.said else { return true };
-        said.are_known(members, self.member_id) && !wants_version(members)
+    pub fn is_published(&self, members: &Members) -> bool {
+        let Some(pending) = &self.pending else { return true };
+        pending.are_applied(members, self.member_id) && !wants_version(members)
     }
 
     /// Says what is not known yet, if there is a leader, and not more often than a proposal takes at most.
-    /// `leads_surely`: as [`Leadership`](crate::log_core::replication::leadership::Leadership) has it.
-    pub fn go_on(
+    /// `is_established_leader`: as [`Leadership`](crate::log_core::replication::leadership::Leadership) has it.
+    pub fn poll(
         &mut self,
         members: &Members,
         node: &Node,
-        leads_surely: bool,
+        is_established_leader: bool,
         proposals: &mut Proposals,
         now: Duration,
     ) {
-        if self.said.is_none() || now < self.again_at || node.leader() == 0 {
+        if self.pending.is_none() || now < self.retry_at || node.leader() == 0 {
             return;
         }
-        if self.is_over(members) {
-            self.said = None;
+        if self.is_published(members) {
+            self.pending = None;
         }
         // A new leader looks first at what former ones have set.
-        if node.is_leader() && !leads_surely {
+        if node.is_leader() && !is_established_leader {
             return;
         }
-        let Some(said) = self.said.as_ref().filter(|_| members.get(self.member_id).is_some()) else {
+        let Some(pending) = self.pending.as_ref().filter(|_| members.get(self.member_id).is_some()) else {
             return;
         };
-        let is_known = said.are_known(members, self.member_id);
-        if wants_version(members) && leads_surely {
-            proposals.add_leaders(set_version(said.cluster_version.clone(), members), now);
-        } else if is_known {
+        let is_applied = pending.are_applied(members, self.member_id);
+        if wants_version(members) && is_established_leader {
+            proposals.add_leader_only(set_version(pending.cluster_version.clone(), members), now);
+        } else if is_applied {
             return;
         }
-        self.again_at = now + self.timeout;
-        if !is_known {
+        self.retry_at = now + self.timeout;
+        if !is_applied {
             let attributes = ClusterMemberAttrSetRequest {
                 member_id: self.member_id,
                 member_attributes: Some(Attributes {
-                    name: said.name.clone(),
-                    client_urls: said.client_urls.clone(),
+                    name: pending.name.clone(),
+                    client_urls: pending.client_urls.clone(),
                 }),
             };
             let request = InternalRaftRequest {
                 cluster_member_attr_set: Some(attributes.into()),
                 ..Default::default()
             };
-            proposals.add_own(request, now);
+            proposals.add_internal(request, now);
         }
     }
 }

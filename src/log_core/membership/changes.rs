@@ -8,7 +8,7 @@ use crate::log_core::counters::Counters;
 use crate::log_core::mailbox::messages::{Dropped, MemberChange, MemberError};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
-use crate::log_core::replication::connectivity::Connected;
+use crate::log_core::replication::connectivity::Connectivity;
 use crate::log_core::replication::proposals::{Proposal, Proposals};
 use crate::state::members::{Member, Members};
 use prost::Message as _;
@@ -44,8 +44,8 @@ impl MemberChanges {
             waiter: Some(waiter),
             id,
             payload: change.encode_to_vec().into(),
-            until: now + self.timeout,
-            leaders_only: false,
+            deadline: now + self.timeout,
+            leader_only: false,
         });
     }
 
@@ -60,17 +60,17 @@ impl MemberChanges {
     }
 
     /// Hands the next one to raft when none is under way.
-    pub fn hand_over(&mut self, node: &mut Node, proposals: &mut Proposals, replies: &mut Replies, now: Duration) {
+    pub fn submit(&mut self, node: &mut Node, proposals: &mut Proposals, replies: &mut Replies, now: Duration) {
         while let Some(next) = self.waiting.front() {
-            let is_late = next.until <= now;
-            let nobody = node.leader() == 0 || node.transferee().is_some() || node.has_pending_conf_change();
-            if nobody && !is_late {
+            let is_expired = next.deadline <= now;
+            let must_wait = node.leader() == 0 || node.transferee().is_some() || node.has_pending_conf_change();
+            if must_wait && !is_expired {
                 return;
             }
             let change = self.waiting.pop_front().expect("there is a first one");
-            match is_late {
-                true => replies.give_up_all(change.waiter, Dropped::Deadline),
-                false => proposals.hand_over_change(change, node, replies),
+            match is_expired {
+                true => replies.fail_all(change.waiter, Dropped::Deadline),
+                false => proposals.submit_conf_change(change, node, replies),
             }
         }
     }
@@ -79,10 +79,10 @@ impl MemberChanges {
     pub fn may_change(
         &self,
         change: &MemberChange,
-        answering: Option<&[u64]>,
+        reachable: Option<&[u64]>,
         node: &Node,
         members: &Members,
-        connected: &Connected,
+        connected: &Connectivity,
         now: Duration,
     ) -> Result<(), MemberError> {
         if let MemberChange::Promote(id) = change {
@@ -95,8 +95,8 @@ impl MemberChanges {
         let started = |member: &&Member| !member.name.is_empty();
         let (count, started_count) = (voters().count(), voters().filter(started).count());
         // What is known of a connection may be older than the request, and the member gone meanwhile.
-        let answers = |id| id == node.id() || answering.is_none_or(|answering| answering.contains(&id));
-        let is_active = |id| id == node.id() || answers(id) && connected.is_steady(id, now);
+        let is_reachable = |id| id == node.id() || reachable.is_none_or(|reachable| reachable.contains(&id));
+        let is_active = |id| id == node.id() || is_reachable(id) && connected.is_steady(id, now);
         let active = voters().filter(|member| is_active(member.id)).count();
         match change {
             MemberChange::Add(member) => {
@@ -118,8 +118,8 @@ impl MemberChanges {
                     return Err(MemberError::NotEnoughStarted);
                 }
                 // Only who is not connected at all is no part of the quorum.
-                let is_down = *id != node.id() && !connected.has(*id);
-                if !is_down && active < quorum(count - 1) + usize::from(answers(*id)) {
+                let is_down = *id != node.id() && !connected.is_connected(*id);
+                if !is_down && active < quorum(count - 1) + usize::from(is_reachable(*id)) {
                     return Err(MemberError::Unhealthy);
                 }
             }

@@ -96,9 +96,9 @@ pub struct Applied {
 /// Applies a change that is committed. An error when it is none of etcd's.
 pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max: usize) -> Result<Applied, String> {
     let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
-    let result = match check(&change, members, learners_max)? {
+    let result = match validate(&change, members, learners_max)? {
         Ok(context) => {
-            carry_out(&change, context, node, members)?;
+            apply_validated(&change, context, node, members)?;
             Ok(members.iter().cloned().collect())
         }
         Err(error) => {
@@ -120,7 +120,7 @@ pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max
 
 /// Whether a change can be made to the members applied so far; the outer error is one in the entry. Nobody can be
 /// member 0, so it is never found: clients may name it, and raft leaves out such a change by itself.
-fn check(
+fn validate(
     change: &ConfChange,
     members: &Members,
     learners_max: usize,
@@ -164,7 +164,7 @@ fn check(
 }
 
 /// Makes a checked change, in raft and in what clients are told.
-fn carry_out(
+fn apply_validated(
     change: &ConfChange,
     context: Option<Context>,
     node: &mut Node,

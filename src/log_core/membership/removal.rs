@@ -13,7 +13,7 @@ pub struct Removal {
     /// When it was seen.
     at: Option<Duration>,
     /// Who has said so.
-    told_by: BTreeSet<u64>,
+    reporters: BTreeSet<u64>,
 }
 
 impl Removal {
@@ -24,9 +24,9 @@ impl Removal {
     }
 
     /// Another member says that this one is no member any more.
-    pub fn told(&mut self, by: u64, now: Duration) {
+    pub fn reported_by(&mut self, by: u64, now: Duration) {
         self.at.get_or_insert(now);
-        self.told_by.insert(by);
+        self.reporters.insert(by);
     }
 
     /// Ends a member that was removed, once its clients can have heard of it and the others can do without its vote:
@@ -39,10 +39,10 @@ impl Removal {
         let voters = members
             .iter()
             .filter(|member| !member.is_learner && member.id != member_id);
-        let (knowing, others): (Vec<_>, Vec<_>) = voters.partition(|member| self.told_by.contains(&member.id));
-        let is_known = others.len() < quorum(knowing.len() + others.len());
-        let is_late = !self.told_by.is_empty() && now >= at + REMOVED_MEMBER_STAYS_MAX;
-        match is_late || is_known && now >= at + REMOVED_MEMBER_STAYS {
+        let (confirmed, others): (Vec<_>, Vec<_>) = voters.partition(|member| self.reporters.contains(&member.id));
+        let is_known = others.len() < quorum(confirmed.len() + others.len());
+        let is_overdue = !self.reporters.is_empty() && now >= at + REMOVED_MEMBER_STAYS_MAX;
+        match is_overdue || is_known && now >= at + REMOVED_MEMBER_STAYS {
             true => Err(Fatal::Removed),
             false => Ok(()),
         }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 /// The members that this one hears.
 #[derive(Default)]
-pub struct Connected {
+pub struct Connectivity {
     /// Since when, by id.
     since: BTreeMap<u64, Duration>,
-    /// [`Boot::ticks_ahead`](crate::log_core::boot::Boot::ticks_ahead), until they are gone.
-    ticks_ahead: usize,
+    /// [`Boot::initial_tick_advance`](crate::log_core::boot::Boot::ticks_ahead), until they are gone.
+    initial_tick_advance: usize,
 }
 
-impl Connected {
+impl Connectivity {
     /// Lets the first election come sooner once two others are heard.
-    pub fn set_ticks_ahead(&mut self, ticks: usize) {
-        self.ticks_ahead = ticks;
+    pub fn set_initial_tick_advance(&mut self, ticks: usize) {
+        self.initial_tick_advance = ticks;
     }
 
     /// Notes that messages of `id` come through from now on.
-    pub fn begins(&mut self, id: u64, node: &mut Node, now: Duration) {
+    pub fn on_connect(&mut self, id: u64, node: &mut Node, now: Duration) {
         self.since.insert(id, now);
         if self.since.len() > 1 {
-            let ticks = std::mem::take(&mut self.ticks_ahead);
+            let ticks = std::mem::take(&mut self.initial_tick_advance);
             // The second may come hours later, when there has been a leader for long.
             if node.leader() == 0 {
                 node.advance_ticks(ticks);
@@ -33,12 +33,12 @@ impl Connected {
     }
 
     /// Notes that they do not any more.
-    pub fn ends(&mut self, id: u64) {
+    pub fn on_disconnect(&mut self, id: u64) {
         self.since.remove(&id);
     }
 
     /// Whether they do.
-    pub fn has(&self, id: u64) -> bool {
+    pub fn is_connected(&self, id: u64) -> bool {
         self.since.contains_key(&id)
     }
 
@@ -49,7 +49,7 @@ impl Connected {
     }
 
     /// Whether they have done so ever since `began`.
-    pub fn is_since(&self, id: u64, began: Duration) -> bool {
+    pub fn is_connected_since(&self, id: u64, began: Duration) -> bool {
         self.since.get(&id).is_some_and(|since| *since <= began)
     }
 }

@@ -3,7 +3,7 @@
 //! Nothing reaches raft that the gate has not seen: raft-rs panics on what breaks its invariants. A follower that does
 //! not get on with applying takes no more entries, while heartbeats and votes go on (rule 19).
 
-use super::log_loss::Doubt;
+use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
 use crate::log_core::fatal::Fatal;
@@ -16,21 +16,21 @@ use std::time::Duration;
 /// What was learned from them beside what raft makes of them.
 pub struct Incoming {
     /// How many the gate has refused since the last line about them.
-    refused: u64,
+    rejected: u64,
     /// When the next line may be written.
     report_at: Duration,
     /// What some of them say of this member's log.
-    doubt: Doubt,
+    log_loss: LogLossDetector,
     unapplied_max: usize,
 }
 
 /// What the gate looks at.
-struct Guarded<'a> {
+struct RaftView<'a> {
     node: &'a Node,
     members: &'a Members,
 }
 
-impl RaftState for Guarded<'_> {
+impl RaftState for RaftView<'_> {
     fn id(&self) -> u64 {
         self.node.id()
     }
@@ -70,16 +70,16 @@ impl RaftState for Guarded<'_> {
 
 /// Whether the gate lets a message pass.
 pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), Refusal> {
-    gate::check(message, &Guarded { node, members })
+    gate::check(message, &RaftView { node, members })
 }
 
 impl Incoming {
     /// Nothing was heard yet.
     pub fn new(tick: Duration, unapplied_max: usize) -> Incoming {
         Incoming {
-            refused: 0,
+            rejected: 0,
             report_at: Duration::ZERO,
-            doubt: Doubt::new(tick),
+            log_loss: LogLossDetector::new(tick),
             unapplied_max,
         }
     }
@@ -92,30 +92,30 @@ impl Incoming {
             // The leader hears nothing of it and tries again, as after a loss.
             return;
         }
-        let judged = admit(&message, node, members);
-        self.doubt.note(&message, &judged, node, now);
-        match judged {
+        let validation = admit(&message, node, members);
+        self.log_loss.note(&message, &validation, node, now);
+        match validation {
             Ok(()) => node.step(message),
-            Err(refusal) => self.refuse(&message, &refusal, now),
+            Err(refusal) => self.reject(&message, &refusal, now),
         }
     }
 
-    fn refuse(&mut self, message: &Message, refusal: &Refusal, now: Duration) {
-        self.refused += 1;
+    fn reject(&mut self, message: &Message, refusal: &Refusal, now: Duration) {
+        self.rejected += 1;
         if now >= self.report_at {
             tracing::warn!(
                 from = format_args!("{:x}", message.from),
                 kind = ?message.get_msg_type(),
-                count = self.refused,
+                count = self.rejected,
                 "refused a message of a peer: {refusal}"
             );
-            self.refused = 0;
+            self.rejected = 0;
             self.report_at = now + RAFT_REFUSAL_REPORT;
         }
     }
 
     /// An error when something was learned with which this member can't go on.
     pub fn check(&self) -> Result<(), Fatal> {
-        Ok(self.doubt.check()?)
+        Ok(self.log_loss.check()?)
     }
 }

@@ -1,11 +1,11 @@
 //! Who leads: what this member knows of it, what it tells others, and how it hands leadership over.
 
-use super::connectivity::Connected;
+use super::connectivity::Connectivity;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::Replica;
 use crate::log_core::counters::Counters;
-use crate::log_core::mailbox::messages::{Dropped, LeaderPlace, MoveError, Reply};
-use crate::log_core::mailbox::raft_status::Standing;
+use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MoveError, Reply};
+use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use crate::state::members::Members;
@@ -26,17 +26,17 @@ pub struct Leadership {
     /// How long a transfer, or a proposal, is waited for.
     timeout: Duration,
     /// What serve cores see.
-    standing: Arc<Standing>,
+    raft_status: Arc<SharedRaftStatus>,
     /// The leader, 0 for nobody, and when that was learned.
     leader: u64,
     since: Duration,
     /// Whether this member leads and has applied an entry of its own term.
-    leads_surely: bool,
+    is_established_leader: bool,
     transfer: Option<Transfer>,
     /// Since when there has been no room for a checkpoint without which nothing more is applied.
     cannot_apply_since: Option<Duration>,
     /// Of a member that ends: until when it waits for another to lead.
-    leaves_until: Option<Duration>,
+    shutdown_deadline: Option<Duration>,
 }
 
 impl Leadership {
@@ -46,48 +46,48 @@ impl Leadership {
             member_id,
             election_timeout: options.election_timeout,
             timeout: options.proposal_timeout(),
-            standing: Arc::default(),
+            raft_status: Arc::default(),
             leader: 0,
             since: Duration::ZERO,
-            leads_surely: false,
+            is_established_leader: false,
             transfer: None,
             cannot_apply_since: None,
-            leaves_until: None,
+            shutdown_deadline: None,
         }
     }
 
     /// Goes on for a log core before this one, behind the leader that was known last.
-    pub fn inherit(&mut self, left: Leadership, leader: u64) {
+    pub fn inherit(&mut self, previous: Leadership, leader: u64) {
         *self = Leadership {
             leader,
-            leads_surely: self.leads_surely,
-            ..left
+            is_established_leader: self.is_established_leader,
+            ..previous
         };
     }
 
     /// Where serve cores see this member's place in the cluster.
-    pub fn standing(&self) -> &Arc<Standing> {
-        &self.standing
+    pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
+        &self.raft_status
     }
 
     /// Whether this member leads and has applied an entry of its own term: it knows what former leaders did (rule
     /// 15).
-    pub fn leads_surely(&self) -> bool {
-        self.leads_surely
+    pub fn is_established_leader(&self) -> bool {
+        self.is_established_leader
     }
 
     /// Looks who leads, and says so when it is another than before.
-    pub fn look(&mut self, node: &Node, members: &Members, counters: &mut Counters, now: Duration) {
+    pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut Counters, now: Duration) {
         let leader = node.leader();
         if leader != self.leader {
             counters.leader_changes += u64::from(leader != 0);
-            self.tell(leader, node.term(), members);
+            self.log_change(leader, node.term(), members);
             self.leader = leader;
             self.since = now;
         }
     }
 
-    fn tell(&self, leader: u64, term: u64, members: &Members) {
+    fn log_change(&self, leader: u64, term: u64, members: &Members) {
         let name = |id| members.get(id).map_or("", |member| &member.name);
         let (member, was) = (format_args!("{:x}", self.member_id), format_args!("{:x}", self.leader));
         match leader {
@@ -99,9 +99,9 @@ impl Leadership {
 
     /// Looks whether this member leads surely; `applied_term` is the term of the last entry applied. True when that has
     /// changed.
-    pub fn has_turned(&mut self, node: &Node, applied_term: u64) -> bool {
-        let leads_surely = node.is_leader() && applied_term == node.term();
-        std::mem::replace(&mut self.leads_surely, leads_surely) != leads_surely
+    pub fn update_established(&mut self, node: &Node, applied_term: u64) -> bool {
+        let is_established_leader = node.is_leader() && applied_term == node.term();
+        std::mem::replace(&mut self.is_established_leader, is_established_leader) != is_established_leader
     }
 
     /// How long there may have been no leader before this one: nobody could renew a lease meanwhile.
@@ -113,31 +113,31 @@ impl Leadership {
     }
 
     /// Lets serve cores see this member's place in the cluster.
-    pub fn note_standing(&self, node: &Node, members: &Members) {
+    pub fn publish_raft_status(&self, node: &Node, members: &Members) {
         let own = members.get(self.member_id);
         let is_learner = own.is_some_and(|member| member.is_learner);
-        self.standing.set(node.leader(), is_learner);
+        self.raft_status.set(node.leader(), is_learner);
     }
 
     /// Who leads, and where.
-    pub fn place(&self, node: &Node, members: &Members) -> Option<LeaderPlace> {
+    pub fn leader_address(&self, node: &Node, members: &Members) -> Option<LeaderAddress> {
         let leader = node.leader();
         let member = members.get(leader)?;
-        Some(LeaderPlace {
+        Some(LeaderAddress {
             is_self: leader == self.member_id,
             peer_urls: member.peer_urls.clone(),
         })
     }
 
     /// What etcd names as the likely reason that what was forwarded a time-out ago was not heard of.
-    pub fn reason_of_silence(&self, node: &Node, connected: &Connected, now: Duration) -> Dropped {
+    pub fn timeout_reason(&self, node: &Node, connected: &Connectivity, now: Duration) -> Dropped {
         let began = now.saturating_sub(self.timeout);
         let leader = node.leader();
         if leader == 0 {
             Dropped::TimedOut
         } else if began < self.since && self.since < began + 2 * self.election_timeout {
             Dropped::LeaderFailed
-        } else if leader != self.member_id && !connected.is_since(leader, began) {
+        } else if leader != self.member_id && !connected.is_connected_since(leader, began) {
             Dropped::ConnectionLost
         } else {
             Dropped::TimedOut
@@ -165,7 +165,7 @@ impl Leadership {
     }
 
     /// Answers who waits for a transfer once it is over.
-    pub fn watch_transfer(&mut self, node: &Node, replies: &mut Replies, now: Duration) {
+    pub fn poll_transfer(&mut self, node: &Node, replies: &mut Replies, now: Duration) {
         let leader = node.leader();
         let over = |transfer: &mut Transfer| transfer.to == leader || transfer.until <= now;
         if let Some(transfer) = self.transfer.take_if(over) {
@@ -191,8 +191,8 @@ impl Leadership {
 
     /// A leader whose log takes nothing while those of a majority get on without it hands leadership over: heartbeats
     /// do not wait for the disk, so nobody else would notice, and it can answer nobody.
-    pub fn leave_if_stalled(&self, replica: &mut Replica, now: Duration) {
-        let waited = replica.stands_still_for(now);
+    pub fn transfer_if_wal_stalled(&self, replica: &mut Replica, now: Duration) {
+        let waited = replica.stalled_for(now);
         let node = replica.node();
         if waited < self.election_timeout || !node.is_leader() || node.transferee().is_some() {
             return;
@@ -212,7 +212,7 @@ impl Leadership {
     /// A leader without room that has applied as much as it may until there is some hands leadership over: its log may
     /// have room for long, and what others pass on to it would gather here. To whom comes next by id, for that one may
     /// be no better off.
-    pub fn leave_if_full(&mut self, is_full: bool, node: &mut Node, now: Duration) {
+    pub fn transfer_if_out_of_space(&mut self, is_full: bool, node: &mut Node, now: Duration) {
         if !is_full {
             self.cannot_apply_since = None;
             return;
@@ -235,14 +235,14 @@ impl Leadership {
 
     /// Of a member that ends: if it leads, the one that has most of the log is asked to take over. True when another
     /// leads, nobody can, or it takes longer than an election would.
-    pub fn leave(&mut self, node: &mut Node, now: Duration) -> bool {
+    pub fn transfer_for_shutdown(&mut self, node: &mut Node, now: Duration) -> bool {
         if !node.is_leader() || node.is_sole_voter() {
             return true;
         }
-        if let Some(until) = self.leaves_until {
+        if let Some(until) = self.shutdown_deadline {
             return now >= until;
         }
-        self.leaves_until = Some(now + self.election_timeout);
+        self.shutdown_deadline = Some(now + self.election_timeout);
         let next = followers(node).max();
         match next {
             Some((_, to)) => {

@@ -12,7 +12,7 @@
 //!   of another term are of an earlier one, which raft ignores, or of a later one, with which the term is over.
 //! * A snapshot is installed only where the log lacks the entry at which it ends. It is of committed entries, which
 //!   every later leader has, so what was acknowledged ends before that one, and the log behind it
-//!   (`bootstrap::begin_behind`). While it is being installed, nothing that comes is looked at (`LogCore::handle_peer`).
+//!   (`bootstrap::restart_from_snapshot`). While it is being installed, nothing that comes is looked at (`LogCore::handle_peer`).
 //! * A start cuts off a torn tail, and nothing that was durable.
 //!
 //! Heartbeats of an earlier term are never judged, however late they come: the gate lets them through unseen, before
@@ -32,7 +32,7 @@ use std::time::Duration;
 
 /// Heartbeats in a row that speak of what the log does not have.
 #[derive(Clone, Copy, Debug)]
-struct Row {
+struct Streak {
     leader: u64,
     term: u64,
     count: u32,
@@ -42,18 +42,18 @@ struct Row {
 
 /// What speaks against this member's log.
 #[derive(Debug)]
-pub struct Doubt {
+pub struct LogLossDetector {
     tick: Duration,
-    row: Option<Row>,
+    streak: Option<Streak>,
     lost: Option<LogLost>,
 }
 
-impl Doubt {
+impl LogLossDetector {
     /// None.
-    pub fn new(tick: Duration) -> Doubt {
-        Doubt {
+    pub fn new(tick: Duration) -> LogLossDetector {
+        LogLossDetector {
             tick,
-            row: None,
+            streak: None,
             lost: None,
         }
     }
@@ -65,12 +65,14 @@ impl Doubt {
 
     /// Counts a heartbeat. True when the row is long enough.
     fn count(&mut self, leader: u64, term: u64, now: Duration) -> bool {
-        let row = self.row.filter(|row| (row.leader, row.term) == (leader, term));
-        let count = match row {
-            Some(row) if now < row.last_at + self.tick / 2 => return false,
-            row => row.map_or(0, |row| row.count) + 1,
+        let streak = self
+            .streak
+            .filter(|streak| (streak.leader, streak.term) == (leader, term));
+        let count = match streak {
+            Some(streak) if now < streak.last_at + self.tick / 2 => return false,
+            streak => streak.map_or(0, |streak| streak.count) + 1,
         };
-        self.row = Some(Row {
+        self.streak = Some(Streak {
             leader,
             term,
             count,
@@ -80,29 +82,29 @@ impl Doubt {
     }
 
     /// Notes what a message, of which the gate has judged and which raft has not seen yet, says of this member's log.
-    pub fn note(&mut self, message: &Message, judged: &Result<(), Refusal>, node: &Node, now: Duration) {
+    pub fn note(&mut self, message: &Message, validation: &Result<(), Refusal>, node: &Node, now: Duration) {
         if message.term < node.term() {
             return;
         }
-        let fits = match (message.msg_type(), judged) {
+        let is_consistent = match (message.msg_type(), validation) {
             (MessageType::MsgHeartbeat, Ok(())) => true,
             // It may also ask for what the log lacks.
             (MessageType::MsgAppend, Ok(())) => message.index <= node.last_index(),
             _ => false,
         };
-        if fits {
-            self.row = None;
+        if is_consistent {
+            self.streak = None;
             return;
         }
-        let Err(Refusal::BeyondLog { index, last }) = *judged else {
+        let Err(Refusal::BeyondLog { index, last }) = *validation else {
             return;
         };
         // In a term of which a member knows the leader, nobody else is believed to be it. One that has lost everything
         // is in no term yet, or has learned the term from an election.
         let (leader, known) = (message.from, node.leader());
         let may_lead = message.term > node.term() || known == 0 || known == leader;
-        let speaks = may_lead && message.msg_type() == MessageType::MsgHeartbeat;
-        if speaks && self.count(leader, message.term, now) {
+        let is_evidence = may_lead && message.msg_type() == MessageType::MsgHeartbeat;
+        if is_evidence && self.count(leader, message.term, now) {
             self.lost = Some(LogLost { leader, index, last });
         }
     }

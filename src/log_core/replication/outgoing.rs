@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Orders that the transport has not taken yet.
 pub struct Outgoing {
-    orders: Vec<ToPeers>,
+    commands: Vec<ToPeers>,
     /// When a heartbeat to each member last left, while this one leads.
     heartbeats: BTreeMap<u64, Duration>,
     /// The time between two of them that is no reason to worry.
@@ -24,7 +24,7 @@ impl Outgoing {
     /// Nothing yet.
     pub fn new(tick: Duration) -> Outgoing {
         Outgoing {
-            orders: Vec::new(),
+            commands: Vec::new(),
             heartbeats: BTreeMap::new(),
             heartbeats_expected: 2 * tick,
         }
@@ -32,7 +32,7 @@ impl Outgoing {
 
     /// Takes all orders.
     pub fn take(&mut self) -> std::vec::Drain<'_, ToPeers> {
-        self.orders.drain(..)
+        self.commands.drain(..)
     }
 
     /// Gives out what raft wants sent; a snapshot with the state that it stands for, which is `stored`.
@@ -42,7 +42,7 @@ impl Outgoing {
         let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<Message>, Vec<Message>) = messages.into_iter().partition(is_snapshot);
         if !messages.is_empty() {
-            self.orders.push(ToPeers::Messages(messages));
+            self.commands.push(ToPeers::Messages(messages));
         }
         for mut message in snapshots {
             let root = stored.clone();
@@ -58,7 +58,7 @@ impl Outgoing {
                 data: legacy::snapshot(members).into(),
                 metadata: Some(metadata),
             });
-            self.orders.push(ToPeers::Snapshot {
+            self.commands.push(ToPeers::Snapshot {
                 message: Box::new(message),
                 root,
             });
@@ -71,10 +71,10 @@ impl Outgoing {
             return self.heartbeats.clear();
         }
         let expected = self.heartbeats_expected;
-        let beats = messages
+        let heartbeats = messages
             .iter()
             .filter(|message| message.get_msg_type() == MessageType::MsgHeartbeat);
-        for message in beats {
+        for message in heartbeats {
             let before = self.heartbeats.insert(message.to, now);
             let late = before.map_or(Duration::ZERO, |before| now.saturating_sub(before + expected));
             if late > Duration::ZERO {
@@ -90,16 +90,16 @@ impl Outgoing {
     }
 
     /// Tells the transport who the members are beside this one.
-    pub fn tell_members(&mut self, members: &Members, member_id: u64) {
+    pub fn update_peers(&mut self, members: &Members, member_id: u64) {
         let others = members.iter().filter(|member| member.id != member_id);
-        self.orders.push(ToPeers::Members {
+        self.commands.push(ToPeers::Members {
             members: others.cloned().collect(),
             removed: members.removed().collect(),
         });
     }
 
     /// Says what is to become of the snapshot that was received last.
-    pub fn answer_snapshot(&mut self, taken: Result<Taken, String>) {
-        self.orders.push(ToPeers::SnapshotTaken(taken));
+    pub fn reply_to_snapshot(&mut self, taken: Result<Taken, String>) {
+        self.commands.push(ToPeers::SnapshotTaken(taken));
     }
 }

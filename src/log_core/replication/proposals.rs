@@ -22,20 +22,20 @@ pub struct Proposal {
     /// The encoded request.
     pub payload: Bytes,
     /// When it is given up.
-    pub until: Duration,
+    pub deadline: Duration,
     /// Whether only the leader may make it: it is dropped, not forwarded, when this member no longer leads.
-    pub leaders_only: bool,
+    pub leader_only: bool,
 }
 
 /// All of them.
 pub struct Proposals {
     /// Since the last message to raft.
-    gathered: Vec<Proposal>,
-    gathered_bytes: usize,
+    queued: Vec<Proposal>,
+    queued_bytes: usize,
     /// Who waits for those that are handed over now, with their lengths. Kept for its room, which is large.
     appending: Vec<(Option<Waiter>, usize)>,
     /// Those that raft has.
-    under_way: Waiters,
+    in_flight: Waiters,
     next_id: u64,
     /// How long one is waited for.
     timeout: Duration,
@@ -47,10 +47,10 @@ impl Proposals {
     /// None yet.
     pub fn new(options: &Options) -> Proposals {
         Proposals {
-            gathered: Vec::new(),
-            gathered_bytes: 0,
+            queued: Vec::new(),
+            queued_bytes: 0,
             appending: Vec::new(),
-            under_way: Waiters::default(),
+            in_flight: Waiters::default(),
             next_id: options.first_id,
             timeout: options.proposal_timeout(),
             bytes_max: options.memory.pending_max,
@@ -59,12 +59,12 @@ impl Proposals {
 
     /// How many are not applied yet.
     pub fn count(&self) -> usize {
-        self.gathered.len() + self.under_way.count()
+        self.queued.len() + self.in_flight.count()
     }
 
     /// Their bytes.
     pub fn bytes(&self) -> usize {
-        self.gathered_bytes + self.under_way.bytes()
+        self.queued_bytes + self.in_flight.bytes()
     }
 
     /// Whether so much waits that another one of `length` bytes is refused.
@@ -79,22 +79,22 @@ impl Proposals {
             waiter: Some(waiter),
             id,
             payload,
-            until: now + self.timeout,
-            leaders_only: false,
+            deadline: now + self.timeout,
+            leader_only: false,
         });
     }
 
     /// Proposes a request of the member itself, for which nobody waits, through whoever leads.
-    pub fn add_own(&mut self, request: InternalRaftRequest, now: Duration) {
-        self.add_of_member(request, now, false);
+    pub fn add_internal(&mut self, request: InternalRaftRequest, now: Duration) {
+        self.push_internal(request, now, false);
     }
 
     /// Proposes what only the leader may: nothing, if this member does not lead any more by then.
-    pub fn add_leaders(&mut self, request: InternalRaftRequest, now: Duration) {
-        self.add_of_member(request, now, true);
+    pub fn add_leader_only(&mut self, request: InternalRaftRequest, now: Duration) {
+        self.push_internal(request, now, true);
     }
 
-    fn add_of_member(&mut self, mut request: InternalRaftRequest, now: Duration, leaders_only: bool) {
+    fn push_internal(&mut self, mut request: InternalRaftRequest, now: Duration, leader_only: bool) {
         self.next_id = self.next_id.wrapping_add(1);
         let id = self.next_id;
         // etcd's members look at the header of every entry.
@@ -103,25 +103,25 @@ impl Proposals {
             waiter: None,
             id,
             payload: request.encode_to_vec().into(),
-            until: now + self.timeout,
-            leaders_only,
+            deadline: now + self.timeout,
+            leader_only,
         });
     }
 
     fn push(&mut self, proposal: Proposal) {
-        self.gathered_bytes += proposal.payload.len();
-        self.gathered.push(proposal);
+        self.queued_bytes += proposal.payload.len();
+        self.queued.push(proposal);
     }
 
     /// Takes all that were gathered.
-    fn take_gathered(&mut self) -> Vec<Proposal> {
-        self.gathered_bytes = 0;
-        std::mem::take(&mut self.gathered)
+    fn take_queued(&mut self) -> Vec<Proposal> {
+        self.queued_bytes = 0;
+        std::mem::take(&mut self.queued)
     }
 
     /// Hands what was gathered to raft, as one message where this member leads.
-    pub fn hand_over(&mut self, node: &mut Node, replies: &mut Replies, now: Duration) {
-        if self.gathered.is_empty() {
+    pub fn submit(&mut self, node: &mut Node, replies: &mut Replies, now: Duration) {
+        if self.queued.is_empty() {
             return;
         }
         if node.leader() == 0 || node.transferee().is_some() {
@@ -132,8 +132,8 @@ impl Proposals {
         }
         let mut message = Vec::new();
         let mut bytes = 0;
-        for proposal in self.take_gathered() {
-            if proposal.leaders_only {
+        for proposal in self.take_queued() {
+            if proposal.leader_only {
                 continue;
             }
             if bytes > 0 && bytes + proposal.payload.len() > RAFT_MESSAGE_BYTES_MAX as usize {
@@ -148,24 +148,24 @@ impl Proposals {
 
     /// Keeps what nobody can take now, as etcd does, until it is too late for it.
     fn hold(&mut self, replies: &mut Replies, now: Duration) {
-        for proposal in self.take_gathered() {
-            if !proposal.leaders_only && proposal.until > now {
+        for proposal in self.take_queued() {
+            if !proposal.leader_only && proposal.deadline > now {
                 self.push(proposal);
             } else if let Some(waiter) = proposal.waiter {
-                replies.give_up(waiter, Dropped::Deadline);
+                replies.fail(waiter, Dropped::Deadline);
             }
         }
     }
 
     fn append(&mut self, node: &mut Node, replies: &mut Replies) {
-        let mut proposals = self.take_gathered();
+        let mut proposals = self.take_queued();
         let mut waiters = std::mem::take(&mut self.appending);
         let payloads = proposals.drain(..).map(|proposal| {
             waiters.push((proposal.waiter, proposal.payload.len()));
             proposal.payload
         });
         let proposed = node.propose(payloads);
-        self.gathered = proposals;
+        self.queued = proposals;
         match proposed {
             Proposed::Appended(first) => {
                 let mut replaced = Vec::new();
@@ -174,13 +174,13 @@ impl Proposals {
                         index,
                         term: first.term,
                     };
-                    self.under_way.appended(position, waiter, bytes, &mut replaced);
+                    self.in_flight.appended(position, waiter, bytes, &mut replaced);
                 }
-                replies.give_up_all(replaced, Dropped::NoLeader);
+                replies.fail_all(replaced, Dropped::NoLeader);
             }
             Proposed::Forwarded | Proposed::Dropped => {
                 let waiters = waiters.drain(..).filter_map(|(waiter, _)| waiter);
-                replies.give_up_all(waiters, Dropped::NoLeader);
+                replies.fail_all(waiters, Dropped::NoLeader);
             }
         }
         self.appending = waiters;
@@ -193,68 +193,68 @@ impl Proposals {
         let payloads = proposals.iter().map(|proposal| proposal.payload.clone());
         if node.propose(payloads) != Proposed::Forwarded {
             let waiters = proposals.into_iter().filter_map(|proposal| proposal.waiter);
-            return replies.give_up_all(waiters, Dropped::NoLeader);
+            return replies.fail_all(waiters, Dropped::NoLeader);
         }
         let term = node.term();
         for proposal in proposals {
-            let until = now.max(proposal.until);
+            let deadline = now.max(proposal.deadline);
             let bytes = proposal.payload.len();
-            self.under_way
-                .forwarded(proposal.id, term, proposal.waiter, bytes, until);
+            self.in_flight
+                .forwarded(proposal.id, term, proposal.waiter, bytes, deadline);
         }
     }
 
     /// Hands a change of the membership to raft, alone.
-    pub fn hand_over_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
+    pub fn submit_conf_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
         let (waiter, bytes) = (change.waiter, change.payload.len());
         match node.propose_conf_change(change.payload) {
             Proposed::Appended(position) => {
                 let mut replaced = Vec::new();
-                self.under_way.appended(position, waiter, bytes, &mut replaced);
-                replies.give_up_all(replaced, Dropped::NoLeader);
+                self.in_flight.appended(position, waiter, bytes, &mut replaced);
+                replies.fail_all(replaced, Dropped::NoLeader);
             }
             Proposed::Forwarded => {
-                self.under_way
-                    .forwarded(change.id, node.term(), waiter, bytes, change.until);
+                self.in_flight
+                    .forwarded(change.id, node.term(), waiter, bytes, change.deadline);
             }
-            Proposed::Dropped => replies.give_up_all(waiter, Dropped::NoLeader),
+            Proposed::Dropped => replies.fail_all(waiter, Dropped::NoLeader),
         }
     }
 
     /// Who waits for the entry that is applied now, if this member appended it.
     pub fn take_appended(&mut self, applied: Position, replies: &mut Replies) -> Option<Waiter> {
         let mut replaced = Vec::new();
-        let waiter = self.under_way.take(applied, &mut replaced);
-        replies.give_up_all(replaced, Dropped::NoLeader);
+        let waiter = self.in_flight.take(applied, &mut replaced);
+        replies.fail_all(replaced, Dropped::NoLeader);
         waiter
     }
 
     /// Who waits for the request that is applied now, if it went to another leader.
     pub fn take_forwarded(&mut self, id: u64) -> Option<Waiter> {
-        self.under_way.take_forwarded(id)
+        self.in_flight.take_forwarded(id)
     }
 
     /// Who waits for what went to another leader and was not heard of in time.
-    pub fn take_late(&mut self, now: Duration) -> Vec<Waiter> {
-        self.under_way.expire(now)
+    pub fn take_expired(&mut self, now: Duration) -> Vec<Waiter> {
+        self.in_flight.expire(now)
     }
 
     /// Gives up what went to leaders before `term`, of which an entry is applied.
-    pub fn leader_is_of(&mut self, term: u64, replies: &mut Replies) {
-        replies.give_up_all(self.under_way.leader_is_of(term), Dropped::LeaderFailed);
+    pub fn expire_before_term(&mut self, term: u64, replies: &mut Replies) {
+        replies.fail_all(self.in_flight.expire_before_term(term), Dropped::LeaderFailed);
     }
 
     /// Takes out who waits for what this member appended as the leader.
     pub fn take_all_appended(&mut self) -> Vec<Waiter> {
-        self.under_way.take_appended()
+        self.in_flight.take_appended()
     }
 
     /// Takes out all who wait.
     pub fn take_waiters(&mut self) -> Vec<Waiter> {
-        let gathered = self.take_gathered().into_iter();
-        let mut waiting: Vec<Waiter> = gathered.filter_map(|proposal| proposal.waiter).collect();
-        waiting.extend(self.under_way.take_appended());
-        waiting.extend(self.under_way.take_all_forwarded());
+        let queued = self.take_queued().into_iter();
+        let mut waiting: Vec<Waiter> = queued.filter_map(|proposal| proposal.waiter).collect();
+        waiting.extend(self.in_flight.take_appended());
+        waiting.extend(self.in_flight.take_all_forwarded());
         waiting
     }
 }

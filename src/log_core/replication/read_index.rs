@@ -45,24 +45,24 @@ struct Round {
     contexts: Vec<(Bytes, Duration)>,
     waiting: Vec<Waiting>,
     /// Who led, in which term.
-    led: (u64, u64),
+    leader_and_term: (u64, u64),
 }
 
 impl Round {
     /// When raft was asked last.
-    fn asked_at(&self) -> Duration {
+    fn sent_at(&self) -> Duration {
         self.contexts.last().map_or(Duration::ZERO, |(_, at)| *at)
     }
 
     /// When raft was asked with this context, if it was.
-    fn asked_with(&self, context: &[u8]) -> Option<Duration> {
-        let asked = self.contexts.iter().find(|(found, _)| found == context);
-        asked.map(|(_, at)| *at)
+    fn sent_with(&self, context: &[u8]) -> Option<Duration> {
+        let sent = self.contexts.iter().find(|(found, _)| found == context);
+        sent.map(|(_, at)| *at)
     }
 }
 
 /// All rounds.
-pub struct Reads {
+pub struct ReadIndexRounds {
     member_id: u64,
     /// When raft is asked anew.
     retry: Duration,
@@ -80,10 +80,10 @@ pub struct Reads {
     next_context: u64,
 }
 
-impl Reads {
+impl ReadIndexRounds {
     /// None yet. Contexts are counted from a number that differs from one life of the member to the next.
-    pub fn new(options: &Options, member_id: u64) -> Reads {
-        Reads {
+    pub fn new(options: &Options, member_id: u64) -> ReadIndexRounds {
+        ReadIndexRounds {
             member_id,
             retry: RAFT_READ_RETRY_TICKS * options.tick,
             timeout: options.proposal_timeout(),
@@ -103,12 +103,12 @@ impl Reads {
     }
 
     /// Begins a round even if nobody waits.
-    pub fn want_confirmation(&mut self) {
+    pub fn request_round(&mut self) {
         self.wanted = true;
     }
 
     /// Whether a round is under way, or has to begin.
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_in_flight(&self) -> bool {
         self.wanted || self.round.is_some()
     }
 
@@ -133,35 +133,41 @@ impl Reads {
 
     /// Takes confirmations and begins the next round if there is need for one. `applied_term` is the term of the last
     /// entry applied.
-    pub fn hand_over(&mut self, node: &mut Node, applied_term: u64, counters: &mut Counters, now: Duration) {
-        let (leads, term) = (node.is_leader(), node.term());
-        let led = (node.leader(), term);
+    pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut Counters, now: Duration) {
+        let (is_leader, term) = (node.is_leader(), node.term());
+        let leader_and_term = (node.leader(), term);
         for read_index in node.take_read_indexes() {
-            let Some(asked_at) = self
+            let Some(sent_at) = self
                 .round
                 .as_ref()
-                .and_then(|round| round.asked_with(&read_index.context))
+                .and_then(|round| round.sent_with(&read_index.context))
             else {
                 continue;
             };
             let round = self.round.take().expect("there is one");
-            if leads && round.led == led {
-                (self.confirmed_at, self.confirmed_term) = (asked_at, term);
+            if is_leader && round.leader_and_term == leader_and_term {
+                (self.confirmed_at, self.confirmed_term) = (sent_at, term);
             }
             self.confirmed.push_back((read_index.index, round.waiting));
         }
-        let is_overdue = |round: &Round| now >= round.asked_at() + self.retry;
-        let is_over = |round: &mut Round| round.led != led || (round.waiting.is_empty() && is_overdue(round));
-        if let Some(mut round) = self.round.take_if(is_over) {
-            counters.reads_failed += u64::from(round.led != led);
+        let is_overdue = |round: &Round| now >= round.sent_at() + self.retry;
+        let is_abandoned = |round: &mut Round| {
+            round.leader_and_term != leader_and_term || (round.waiting.is_empty() && is_overdue(round))
+        };
+        if let Some(mut round) = self.round.take_if(is_abandoned) {
+            counters.reads_failed += u64::from(round.leader_and_term != leader_and_term);
             round.waiting.append(&mut self.waiting);
             self.waiting = round.waiting;
         }
-        let needed = !self.waiting.is_empty() || (self.wanted && leads);
+        let needed = !self.waiting.is_empty() || (self.wanted && is_leader);
         // A leader confirms nothing before it has committed an entry of its own term.
-        let can = if leads { applied_term == term } else { led.0 != 0 };
+        let can_send = if is_leader {
+            applied_term == term
+        } else {
+            leader_and_term.0 != 0
+        };
         let is_due = self.round.as_ref().map_or(needed, is_overdue);
-        if !is_due || !can {
+        if !is_due || !can_send {
             return;
         }
         let context = self.context();
@@ -175,22 +181,25 @@ impl Reads {
             self.round = Some(Round {
                 contexts: vec![(context.clone(), now)],
                 waiting: std::mem::take(&mut self.waiting),
-                led,
+                leader_and_term,
             });
         }
         node.read_index(context);
     }
 
     /// Gives up those who have waited for a leader, or a majority, for too long.
-    pub fn give_up_late(&mut self, replies: &mut Replies, counters: &mut Counters, now: Duration) {
+    pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut Counters, now: Duration) {
         let timeout = self.timeout;
-        let is_late = |(since, _): &mut Waiting| *since + timeout <= now;
-        let mut late: Vec<Waiting> = self.waiting.extract_if(.., is_late).collect();
+        let is_expired = |(since, _): &mut Waiting| *since + timeout <= now;
+        let mut expired: Vec<Waiting> = self.waiting.extract_if(.., is_expired).collect();
         if let Some(round) = &mut self.round {
-            late.extend(round.waiting.extract_if(.., is_late));
+            expired.extend(round.waiting.extract_if(.., is_expired));
         }
-        counters.reads_timed_out += u64::from(!late.is_empty());
-        replies.give_up_all(late.into_iter().map(|(_, waiter)| waiter.waiter()), Dropped::TimedOut);
+        counters.reads_timed_out += u64::from(!expired.is_empty());
+        replies.fail_all(
+            expired.into_iter().map(|(_, waiter)| waiter.waiter()),
+            Dropped::TimedOut,
+        );
     }
 
     /// A time up to which this member is known to have led; nothing that ended before it can have been renewed by
@@ -213,6 +222,6 @@ impl Reads {
 
     /// When an unanswered round begins anew.
     pub fn deadline(&self) -> Option<Duration> {
-        Some(self.round.as_ref()?.asked_at() + self.retry)
+        Some(self.round.as_ref()?.sent_at() + self.retry)
     }
 }

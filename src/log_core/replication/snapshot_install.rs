@@ -10,30 +10,30 @@ use crate::peers::messages::Placed;
 
 /// How far it is.
 #[derive(Default)]
-pub struct Installation {
+pub struct SnapshotInstall {
     /// Whether another member's state is to take the place of this one, which is not used any more then.
-    is_under_way: bool,
+    is_in_progress: bool,
     /// Whether it can, once that is known.
     placed: Option<Placed>,
 }
 
-impl Installation {
+impl SnapshotInstall {
     /// Whether this member's state is not used any more.
-    pub fn is_under_way(&self) -> bool {
-        self.is_under_way
+    pub fn is_in_progress(&self) -> bool {
+        self.is_in_progress
     }
 
     /// This member's life on its old state is over: it does nothing from here on.
     pub fn begin(&mut self, index: u64) {
         tracing::info!(index, "takes the state over from another member");
-        self.is_under_way = true;
+        self.is_in_progress = true;
     }
 
     /// The page file that replaces this state is where a start finds it, or not.
     pub fn placed(&mut self, placed: Placed) {
         if let Placed::No(reason) = &placed {
             tracing::warn!("a snapshot is not installed: {reason}");
-            self.is_under_way = false;
+            self.is_in_progress = false;
         }
         self.placed = Some(placed);
     }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 /// When the next tick is.
-pub struct Clock {
+pub struct Ticker {
     tick: Duration,
     next: Duration,
 }
 
-impl Clock {
+impl Ticker {
     /// One that ticks at once.
-    pub fn new(tick: Duration) -> Clock {
-        Clock {
+    pub fn new(tick: Duration) -> Ticker {
+        Ticker {
             tick,
             next: Duration::ZERO,
         }
@@ -23,7 +23,7 @@ impl Clock {
     }
 
     /// Passes the next tick, if its time has come. One that jumped is not made up for tick by tick.
-    pub fn ticks(&mut self, now: Duration) -> bool {
+    pub fn try_tick(&mut self, now: Duration) -> bool {
         if self.next > now {
             return false;
         }

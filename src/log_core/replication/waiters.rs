@@ -25,7 +25,7 @@ struct Forwarded {
     waiter: Option<Waiter>,
     bytes: usize,
     /// When it is given up: it, or its answer, was lost.
-    until: Duration,
+    deadline: Duration,
     /// The term of the leader it went to.
     term: u64,
 }
@@ -60,13 +60,13 @@ impl Waiters {
         });
     }
 
-    /// Adds a proposal that went to the leader of `term` under the request's `id`, to be given up at `until`.
-    pub fn forwarded(&mut self, id: u64, term: u64, waiter: Option<Waiter>, bytes: usize, until: Duration) {
+    /// Adds a proposal that went to the leader of `term` under the request's `id`, to be given up at `deadline`.
+    pub fn forwarded(&mut self, id: u64, term: u64, waiter: Option<Waiter>, bytes: usize, deadline: Duration) {
         self.bytes += bytes;
         let forwarded = Forwarded {
             waiter,
             bytes,
-            until,
+            deadline,
             term,
         };
         let before = self.forwarded.insert(id, forwarded);
@@ -99,7 +99,7 @@ impl Waiters {
 
     /// Takes out who waits for what went to other leaders.
     pub fn take_all_forwarded(&mut self) -> Vec<Waiter> {
-        self.give_up(|_| true)
+        self.remove_forwarded(|_| true)
     }
 
     /// Who waits for a request that went to another leader.
@@ -114,15 +114,15 @@ impl Waiters {
 
     /// Gives up what was forwarded and not heard of in time; whoever waited for it.
     pub fn expire(&mut self, now: Duration) -> Vec<Waiter> {
-        self.give_up(|forwarded| forwarded.until <= now)
+        self.remove_forwarded(|forwarded| forwarded.deadline <= now)
     }
 
     /// Gives up what went to leaders before `term`: they can commit nothing any more, so it is most likely lost.
-    pub fn leader_is_of(&mut self, term: u64) -> Vec<Waiter> {
-        self.give_up(|forwarded| forwarded.term < term)
+    pub fn expire_before_term(&mut self, term: u64) -> Vec<Waiter> {
+        self.remove_forwarded(|forwarded| forwarded.term < term)
     }
 
-    fn give_up(&mut self, is_lost: impl Fn(&Forwarded) -> bool) -> Vec<Waiter> {
+    fn remove_forwarded(&mut self, is_lost: impl Fn(&Forwarded) -> bool) -> Vec<Waiter> {
         let mut lost: Vec<(u64, Forwarded)> = self.forwarded.extract_if(|_, forwarded| is_lost(forwarded)).collect();
         // In the order in which they were asked for, not in a hash map's.
         lost.sort_unstable_by_key(|(id, _)| *id);
@@ -200,17 +200,17 @@ mod tests {
     #[test]
     fn what_was_forwarded_is_found_by_its_id_or_given_up() {
         let mut waiters = Waiters::default();
-        let until = Duration::from_secs(5);
+        let deadline = Duration::from_secs(5);
         for id in 1..4 {
-            waiters.forwarded(id, id, Some(waiter(id)), 10, until * id as u32);
+            waiters.forwarded(id, id, Some(waiter(id)), 10, deadline * id as u32);
         }
         assert_eq!(waiters.take_forwarded(2), Some(waiter(2)));
         assert_eq!(waiters.take_forwarded(2), None);
-        assert_eq!(waiters.expire(until), [waiter(1)]);
+        assert_eq!(waiters.expire(deadline), [waiter(1)]);
         assert_eq!(waiters.take_forwarded(1), None);
         assert_eq!((waiters.count(), waiters.bytes()), (1, 10));
-        assert_eq!(waiters.leader_is_of(3), []);
-        assert_eq!(waiters.leader_is_of(4), [waiter(3)]);
+        assert_eq!(waiters.expire_before_term(3), []);
+        assert_eq!(waiters.expire_before_term(4), [waiter(3)]);
         assert_eq!(waiters.bytes(), 0);
     }
 }

@@ -89,20 +89,20 @@ pub struct Checkpoints {
     dirty_bytes: u64,
     cut_bytes: u64,
     /// Since when entries wait for the next checkpoint to become durable.
-    waited_for_since: Option<Duration>,
+    apply_blocked_since: Option<Duration>,
     /// Whether a checkpoint is wanted before it is due: a member waits for it to be sent, or there is time for it.
     is_wanted: bool,
     /// Who waits for the next checkpoint, and for the one that is under way.
-    asked: Vec<Waiter>,
-    answering: Vec<Waiter>,
+    next_waiters: Vec<Waiter>,
+    running_waiters: Vec<Waiter>,
     /// Whether the next one is to make the file shorter, however little that is.
-    shortens: bool,
+    shrink: bool,
     pending: Option<Pending>,
     running: Option<Position>,
     deletions: Deletions,
     compression: Compression,
     /// A cut whose checkpoint was given up: it is part of the next one.
-    given_up: Option<Changes>,
+    uncommitted: Option<Changes>,
     last_at: Duration,
     /// When the last write of the running checkpoint was handed to the disk.
     committing_since: Option<Duration>,
@@ -133,16 +133,16 @@ impl Checkpoints {
             memory: options.memory,
             dirty_bytes: 0,
             cut_bytes: 0,
-            waited_for_since: None,
+            apply_blocked_since: None,
             is_wanted: false,
-            asked: Vec::new(),
-            answering: Vec::new(),
-            shortens: false,
+            next_waiters: Vec::new(),
+            running_waiters: Vec::new(),
+            shrink: false,
             pending: None,
             running: None,
             deletions: Deletions::default(),
             compression: Compression::default(),
-            given_up: None,
+            uncommitted: None,
             last_at: Duration::ZERO,
             committing_since: None,
             retry_at: Duration::ZERO,
@@ -231,33 +231,33 @@ impl Checkpoints {
     }
 
     /// Notes that entries wait for that.
-    pub fn wait(&mut self, now: Duration) {
-        self.waited_for_since.get_or_insert(now);
+    pub fn mark_apply_blocked(&mut self, now: Duration) {
+        self.apply_blocked_since.get_or_insert(now);
     }
 
     /// Makes one as soon as it can be, for whom it is answered.
-    pub fn ask(&mut self, waiter: Waiter, shortens: bool) {
-        self.asked.push(waiter);
-        self.shortens |= shortens;
+    pub fn request(&mut self, waiter: Waiter, shrink: bool) {
+        self.next_waiters.push(waiter);
+        self.shrink |= shrink;
     }
 
     /// Takes those who wait for one: it does not come.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
-        self.asked.drain(..).chain(self.answering.drain(..))
+        self.next_waiters.drain(..).chain(self.running_waiters.drain(..))
     }
 
     /// Has what is in memory only stored soon: there is time for it, and it need not be held any longer.
-    pub fn store_soon(&mut self, state: &State) {
-        self.is_wanted |= !self.holds(state);
+    pub fn request_checkpoint(&mut self, state: &State) {
+        self.is_wanted |= !self.covers(state);
     }
 
     /// Whether that has been done, or given up.
-    pub fn is_stored(&self) -> bool {
+    pub fn is_checkpoint_done(&self) -> bool {
         !self.is_wanted && !self.is_active()
     }
 
     /// Whether the last durable checkpoint has all of the state.
-    pub fn holds(&self, state: &State) -> bool {
+    pub fn covers(&self, state: &State) -> bool {
         self.store.root().fields().applied_index >= state.applied_index()
     }
 
@@ -268,8 +268,8 @@ impl Checkpoints {
 
     /// Whether there is room again after a checkpoint was given up for want of it: a later one is durable, and the next
     /// need not be urgent.
-    pub fn has_room(&self) -> bool {
-        !self.is_active() && self.given_up.is_none() && self.store.is_idle() && self.store.has_room()
+    pub fn has_space(&self) -> bool {
+        !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_room()
     }
 
     /// Whether now is the time for one: enough in the window that the store lacks, or enough records removed, or
@@ -281,7 +281,7 @@ impl Checkpoints {
             return false;
         }
         match pressure {
-            _ if !self.asked.is_empty() => return true,
+            _ if !self.next_waiters.is_empty() => return true,
             _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
             Pressure::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => return true,
             Pressure::Quota
@@ -292,7 +292,7 @@ impl Checkpoints {
             _ => {}
         }
         let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
-        (!self.holds(state) || self.has_removed(state))
+        (!self.covers(state) || self.has_removed(state))
             && (self.dirty_bytes >= due_bytes
                 || self.deletions.queued() >= CHECKPOINT_REMOVED_MAX
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
@@ -304,7 +304,7 @@ impl Checkpoints {
     }
 
     /// Whether there will soon be more room by the quota, without anybody's doing.
-    pub fn is_making_room(&self, state: &State) -> bool {
+    pub fn is_reclaiming_space(&self, state: &State) -> bool {
         let is_pending = |pending: &Pending| !pending.changes.removed.is_empty();
         let is_removing = self.pending.as_ref().is_some_and(is_pending) || self.deletions.is_in_flight();
         self.fruitless < CHECKPOINT_FRUITLESS_MAX && (is_removing || self.has_garbage(state, 0))
@@ -329,18 +329,18 @@ impl Checkpoints {
         self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
     }
 
-    /// Cuts the state if it is time for that. `is_whole`: no entry is half applied.
+    /// Cuts the state if it is time for that. `is_apply_idle`: no entry is half applied.
     pub fn cut_if_due<D: Disk>(
         &mut self,
         disk: &mut D,
         replica: &mut Replica,
         state: &mut State,
-        is_whole: bool,
+        is_apply_idle: bool,
         pressure: Pressure,
         now: Duration,
     ) {
         self.is_wanted |= replica.node_ref().take_snapshot_wanted();
-        if is_whole && self.is_due(now, state, pressure) {
+        if is_apply_idle && self.is_due(now, state, pressure) {
             self.is_wanted = false;
             self.cut(replica, state);
             replica.pump(disk, now);
@@ -350,12 +350,12 @@ impl Checkpoints {
     /// Cuts the state now; what it holds is stored once the log has its commit index.
     pub fn cut(&mut self, replica: &mut Replica, state: &mut State) {
         assert!(!self.is_active());
-        self.answering.append(&mut self.asked);
+        self.running_waiters.append(&mut self.next_waiters);
         let ticket = replica.save_commit();
         let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
         self.cut_bytes = std::mem::take(&mut self.dirty_bytes);
         let mut changes = state.take_changes();
-        if let Some(mut earlier) = self.given_up.take() {
+        if let Some(mut earlier) = self.uncommitted.take() {
             earlier.updates.append(&mut changes.updates);
             earlier.removed.append(&mut changes.removed);
             changes.updates = earlier.updates;
@@ -413,7 +413,7 @@ impl Checkpoints {
     }
 
     fn begin(&mut self, pending: Pending, now: Duration, pressure: Pressure) {
-        self.note_extent(pressure);
+        self.track_reclaimed_space(pressure);
         let (changes, stored_main) = (pending.changes, self.store.root().fields().revision);
         // Either way may be the one that fits, so they take turns.
         let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
@@ -423,13 +423,13 @@ impl Checkpoints {
         cut.urgent = pressure == Pressure::Disk;
         let migrates = self.migrates(pressure);
         self.compression.begin(&mut cut, migrates);
-        cut.shortens = std::mem::take(&mut self.shortens);
+        cut.shortens = std::mem::take(&mut self.shrink);
         cut.now_ms = now.as_millis() as u64;
         self.running = Some(Position {
             index: changes.applied_index,
             term: changes.applied_term,
         });
-        self.given_up = Some(changes);
+        self.uncommitted = Some(changes);
         self.store
             .set_extra_reserve(pending.tombstone_bytes.min(RESERVE_TOMBSTONES_BYTES_MAX));
         if let Err(error) = self.store.begin(cut) {
@@ -439,7 +439,7 @@ impl Checkpoints {
 
     /// Notes whether the checkpoint before this one helped: whether the file, what of it is in use, or what is to be
     /// deleted is less than before.
-    fn note_extent(&mut self, pressure: Pressure) {
+    fn track_reclaimed_space(&mut self, pressure: Pressure) {
         let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
         self.fruitless = match pressure {
             Pressure::Quota | Pressure::Disk if extent >= self.extent => self.fruitless.saturating_add(1),
@@ -449,10 +449,10 @@ impl Checkpoints {
     }
 
     fn committed(&mut self, commit: Commit, now: Duration) -> Event {
-        let since = [self.committing_since.take(), self.waited_for_since.take()];
+        let since = [self.committing_since.take(), self.apply_blocked_since.take()];
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
         self.cut_bytes = 0;
-        self.given_up = None;
+        self.uncommitted = None;
         self.compression.committed();
         self.deletions.committed(commit.remaining_deletes);
         self.last_at = now;
@@ -462,7 +462,7 @@ impl Checkpoints {
         Event::Committed(Committed {
             root: commit.root,
             position,
-            waiters: std::mem::take(&mut self.answering),
+            waiters: std::mem::take(&mut self.running_waiters),
             took,
         })
     }
@@ -490,26 +490,26 @@ impl Checkpoints {
         self.is_wanted &= state.applied_index() > position.index;
         let stored_bytes = self.store.size_in_use();
         let is_full = pressure == Pressure::Disk;
-        let kept = self
+        let retained = self
             .retention
-            .kept_behind(position.index, stored_bytes, is_full, replica, now);
-        replica.checkpointed(*position, conf_state, kept);
+            .retained_after(position.index, stored_bytes, is_full, replica, now);
+        replica.checkpointed(*position, conf_state, retained);
         // The older of the two meta pages may have to be fallen back to (rule 6).
         replica
             .wal()
-            .release_to(self.store.log_needed_after(), kept.on_disk_after);
+            .release_to(self.store.log_needed_after(), retained.on_disk_after);
         Ok(())
     }
 
     /// Notes whom snapshots are on their way to: they need what follows in the log.
-    pub fn note_snapshots(&mut self, node: &Node, now: Duration) {
-        self.retention.note_snapshots(node, now);
+    pub fn track_snapshots(&mut self, node: &Node, now: Duration) {
+        self.retention.track_snapshots(node, now);
     }
 
     /// Removes what the log keeps without needing it: somebody wants the room.
-    pub fn give_back_log(&self, replica: &mut Replica) {
+    pub fn release_spare_wal(&self, replica: &mut Replica) {
         replica.wal().release_to(self.store.log_needed_after(), u64::MAX);
-        replica.wal().make_room();
+        replica.wal().free_space();
     }
 
     /// Readers that hold an old state for too long, or too much of the file by it, are ended (rule 8).
@@ -530,7 +530,7 @@ impl Checkpoints {
     fn aborted(&mut self, reason: Aborted, now: Duration) -> Event {
         self.dirty_bytes += std::mem::take(&mut self.cut_bytes);
         self.running = None;
-        self.asked.append(&mut self.answering);
+        self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
         if matches!(reason, Aborted::Corrupt(_)) {
             self.compression.skip_migrating();

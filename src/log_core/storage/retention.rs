@@ -10,14 +10,14 @@
 
 use crate::consensus::node::Node;
 use crate::consensus::replica::Replica;
-use crate::consensus::storage::Kept;
+use crate::consensus::storage::Retained;
 use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Of a leader: a member that gets a snapshot, or has got one and lags still.
 #[derive(Clone, Copy, Debug)]
-struct Joining {
+struct CatchUp {
     /// The entry that the snapshot stands for, or that the member has reached; entries behind it are kept.
     index: u64,
     /// Until when, if it does not get on.
@@ -26,7 +26,7 @@ struct Joining {
 
 /// All of them.
 pub struct Retention {
-    joining: BTreeMap<u64, Joining>,
+    catching_up: BTreeMap<u64, CatchUp>,
     /// Entries that are kept anyway.
     entries: u64,
     /// Bytes of them that stay in memory.
@@ -37,54 +37,54 @@ impl Retention {
     /// Keeps so many entries for members that lag a little.
     pub fn new(entries: u64, bytes_max: usize) -> Retention {
         Retention {
-            joining: BTreeMap::new(),
+            catching_up: BTreeMap::new(),
             entries,
             bytes_max,
         }
     }
 
     /// Notes who gets a snapshot now, and how far those have come who have got one.
-    pub fn note_snapshots(&mut self, node: &Node, now: Duration) {
-        let joining = &mut self.joining;
+    pub fn track_snapshots(&mut self, node: &Node, now: Duration) {
+        let catching_up = &mut self.catching_up;
         let until = now + SNAPSHOT_CATCHUP_TIME;
-        for (id, index) in node.snapshots_under_way() {
-            joining.insert(id, Joining { index, until });
+        for (id, index) in node.snapshots_in_flight() {
+            catching_up.insert(id, CatchUp { index, until });
         }
         let near = node.commit_index().saturating_sub(self.entries);
-        joining.retain(|id, noted| {
+        catching_up.retain(|id, member| {
             // Nobody's on others than the leader.
             let Some((matched, _)) = node.progress(*id) else {
                 return false;
             };
-            if matched > noted.index {
-                *noted = Joining { index: matched, until };
+            if matched > member.index {
+                *member = CatchUp { index: matched, until };
             }
             // Who has not answered since reads what it was sent.
-            now < noted.until && (matched < noted.index || matched < near)
+            now < member.until && (matched < member.index || matched < near)
         });
     }
 
     /// What to keep behind a checkpoint at `index` that takes `stored_bytes`: nothing if the member is short of room,
     /// and nothing in memory if it is alone.
-    pub fn kept_behind(
+    pub fn retained_after(
         &mut self,
         index: u64,
         stored_bytes: u64,
         is_full: bool,
         replica: &Replica,
         now: Duration,
-    ) -> Kept {
-        self.note_snapshots(replica.node_ref(), now);
+    ) -> Retained {
+        self.track_snapshots(replica.node_ref(), now);
         if is_full {
-            return Kept::NOTHING;
+            return Retained::NOTHING;
         }
         let wal = replica.wal_ref();
-        let slowest = self.joining.values().map(|noted| noted.index).min();
+        let slowest = self.catching_up.values().map(|member| member.index).min();
         let followed = slowest.map(|index| index.max(wal.last_before(SNAPSHOT_CATCHUP_BYTES_MAX)));
         let cheaper = wal.last_before(stored_bytes.min(wal.bytes_kept()));
-        let is_alone = replica.node_ref().is_alone();
-        Kept {
-            entries: if is_alone { 0 } else { self.entries },
+        let is_only_member = replica.node_ref().is_only_member();
+        Retained {
+            entries: if is_only_member { 0 } else { self.entries },
             bytes_max: self.bytes_max,
             on_disk_after: index
                 .saturating_sub(self.entries)

@@ -17,13 +17,13 @@ use std::time::Duration;
 
 /// Whether there is room for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum Admission {
     /// There is.
-    Enough,
+    Accepted,
     /// There is none, and that is known, or passes by itself.
     Refused,
     /// There is none, and the cluster is to know: NOSPACE is to be raised.
-    UsedUp,
+    Exhausted,
 }
 
 /// What is known of the room that there is.
@@ -35,7 +35,7 @@ pub struct Space {
     /// Until when a NOSPACE alarm of this member that was proposed is waited for.
     alarm_proposed: Option<Duration>,
     /// Whether this member was found to have no room since the alarm was last taken back.
-    was_used_up: bool,
+    was_exhausted: bool,
     /// Whether NOSPACE was disarmed and room by the quota was on its way ever since.
     disarmed: bool,
     /// Whether the quota has refused the latest write, since the last change of the alarm.
@@ -54,7 +54,7 @@ impl Space {
             memory: options.memory,
             alarm_timeout: options.proposal_timeout(),
             alarm_proposed: None,
-            was_used_up: false,
+            was_exhausted: false,
             disarmed: false,
             has_refused: false,
             pages_are_full: false,
@@ -63,23 +63,23 @@ impl Space {
     }
 
     /// Whether disk, quota and memory budget leave room for `quota_bytes` more.
-    pub fn room_for(
+    pub fn admit_write(
         &mut self,
         quota_bytes: usize,
-        log: &wal::Writer,
+        wal: &wal::Writer,
         state: &State,
         checkpoints: &Checkpoints,
         now: Duration,
-    ) -> Room {
-        if (log.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
-            return Room::Refused;
+    ) -> Admission {
+        if (wal.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
+            return Admission::Refused;
         }
         let (size, index) = (size(state, checkpoints), index_bytes(state));
         let over_quota = |quota: u64| size + quota_bytes as u64 >= quota;
         self.has_refused = true;
         let reason = if self.quota_bytes.is_some_and(over_quota) {
-            if self.is_making_room(state, checkpoints) {
-                return Room::Refused;
+            if self.is_reclaiming_space(state, checkpoints) {
+                return Admission::Refused;
             }
             "the quota is used up".to_string()
         } else if let Some(overflow) = self.memory.index_overflow(index)
@@ -87,32 +87,32 @@ impl Space {
         {
             overflow
         } else {
-            self.disarmed &= checkpoints.is_making_room(state);
+            self.disarmed &= checkpoints.is_reclaiming_space(state);
             self.has_refused = false;
-            return Room::Enough;
+            return Admission::Accepted;
         };
-        self.was_used_up = true;
+        self.was_exhausted = true;
         let is_proposed = self.alarm_proposed.is_some_and(|until| until > now);
         if is_proposed || state.alarms().is_raised(AlarmType::Nospace) {
-            return Room::Refused;
+            return Admission::Refused;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
         let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
         tracing::warn!(quota, size, index, index_max, "{reason}; raising the NOSPACE alarm");
-        Room::UsedUp
+        Admission::Exhausted
     }
 
     /// Whether the alarm was disarmed while what was deleted and compacted is on its way out of the page file. What the
     /// quota refuses until then raises no alarm, so that there is nothing to be disarmed twice.
-    pub fn is_making_room(&self, state: &State, checkpoints: &Checkpoints) -> bool {
-        self.disarmed && checkpoints.is_making_room(state)
+    pub fn is_reclaiming_space(&self, state: &State, checkpoints: &Checkpoints) -> bool {
+        self.disarmed && checkpoints.is_reclaiming_space(state)
     }
 
     /// Whether a write was refused and no alarm shows it: NOSPACE is still in flight, or is not raised because space is
     /// being freed.
     pub fn is_over_quota(&self, state: &State, checkpoints: &Checkpoints, now: Duration) -> bool {
-        let is_proposed = self.was_used_up && self.alarm_proposed.is_some_and(|until| until > now);
-        is_proposed || self.has_refused && self.is_making_room(state, checkpoints)
+        let is_proposed = self.was_exhausted && self.alarm_proposed.is_some_and(|until| until > now);
+        is_proposed || self.has_refused && self.is_reclaiming_space(state, checkpoints)
     }
 
     /// The request that takes this member's NOSPACE back once there is room again, and some to spare. One that somebody
@@ -124,14 +124,14 @@ impl Space {
         checkpoints: &Checkpoints,
         now: Duration,
     ) -> Option<InternalRaftRequest> {
-        if !self.was_used_up || self.alarm_proposed.is_some_and(|until| until > now) {
+        if !self.was_exhausted || self.alarm_proposed.is_some_and(|until| until > now) {
             return None;
         }
-        let has_room = self
+        let has_space = self
             .quota_bytes
             .is_none_or(|quota| size(state, checkpoints) < quota - quota / CHECKPOINT_QUOTA_MARGIN)
             && index_bytes(state) < self.memory.index_max - self.memory.index_max / CHECKPOINT_QUOTA_MARGIN as usize;
-        if !has_room || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
+        if !has_space || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
             return None;
         }
         tracing::info!("there is room by the quota again; taking the NOSPACE alarm back");
@@ -139,20 +139,20 @@ impl Space {
         Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
     }
 
-    /// An alarm is about to be applied: the one that `room_for` called for, or another.
+    /// An alarm is about to be applied: the one that `admit_write` called for, or another.
     pub fn alarm_applied(&mut self, request: &AlarmRequest) {
         self.alarm_proposed = None;
         if request.alarm == AlarmType::Nospace as i32 {
             self.disarmed = request.action == AlarmAction::Deactivate as i32;
-            self.was_used_up &= !self.disarmed;
+            self.was_exhausted &= !self.disarmed;
             self.has_refused = false;
         }
     }
 
     /// A checkpoint found no room.
-    pub fn ran_out(&mut self, reason: String) {
+    pub fn on_checkpoint_no_space(&mut self, reason: String) {
         self.pages_are_full = true;
-        self.is_short_of(reason);
+        self.set_shortage(reason);
     }
 
     /// Whether the page store found no room at its last checkpoint.
@@ -166,23 +166,23 @@ impl Space {
     }
 
     /// Looks whether the disks have room, which the log finds out by itself, and the page file by its checkpoints.
-    pub fn look(&mut self, log: &wal::Writer, checkpoints: &Checkpoints) {
-        if self.pages_are_full && checkpoints.has_room() {
+    pub fn update(&mut self, wal: &wal::Writer, checkpoints: &Checkpoints) {
+        if self.pages_are_full && checkpoints.has_space() {
             self.pages_are_full = false;
         }
-        if !log.no_space() {
+        if !wal.no_space() {
             if !self.pages_are_full && self.shortage.take().is_some() {
                 tracing::warn!("there is room again: writes are taken");
             }
         } else if self.shortage.is_none() {
-            let directory = log.directory().display();
+            let directory = wal.directory().display();
             let reason = format!("the file system of {directory} is full: no room for the log's next segment");
-            self.is_short_of(reason);
+            self.set_shortage(reason);
         }
     }
 
     /// Says once why writes are refused from now on, however many disks are full.
-    fn is_short_of(&mut self, reason: String) {
+    fn set_shortage(&mut self, reason: String) {
         if self.shortage.is_none() {
             tracing::warn!("{reason}; writes are refused until there is room");
             self.shortage = Some(reason);
@@ -191,10 +191,10 @@ impl Space {
 
     /// What there is too little of. A full disk shows at the log or at the page file first; both get out of it by
     /// checkpoints.
-    pub fn pressure(&self, log: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> Pressure {
+    pub fn pressure(&self, wal: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> Pressure {
         let size = size(state, checkpoints);
         let nearly_full = |quota: u64| size >= quota - quota / CHECKPOINT_QUOTA_MARGIN;
-        if self.pages_are_full || log.no_space() {
+        if self.pages_are_full || wal.no_space() {
             Pressure::Disk
         } else if self.quota_bytes.is_some_and(nearly_full) || state.alarms().is_raised(AlarmType::Nospace) {
             Pressure::Quota
@@ -243,7 +243,7 @@ pub fn is_remedy(payload: &Bytes) -> bool {
 }
 
 /// Logs at startup what already refuses writes: stored alarms, and an index beyond its share of the memory budget.
-pub fn log_obstacles(state: &State, memory: &Memory) {
+pub fn log_write_blockers(state: &State, memory: &Memory) {
     for alarm in state.alarms().list(AlarmType::None as i32) {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);
         tracing::warn!(

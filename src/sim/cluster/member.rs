@@ -139,7 +139,7 @@ impl Member {
             member_id: id,
         });
         boot.member = described(id);
-        boot.founders = founders.iter().copied().map(described).collect();
+        boot.initial_members = founders.iter().copied().map(described).collect();
         boot.readers = Readers::new(1);
         boot.replica.pre_vote = plan.pre_vote;
         boot.replica.catchup_entries = plan.catchup_entries;
@@ -210,7 +210,7 @@ impl Member {
 
     /// Goes on with the state that it was given, in the same process: whoever waits, asks or watches sees a pause.
     pub fn go_on(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
-        let left = self.core.take().expect("it is up").end();
+        let left = self.core.take().expect("it is up").into_handoff();
         self.disk.close_in_order();
         // What is being received meanwhile comes to nothing: the start removes it.
         self.inbox.retain(|event| !matches!(event, FromPeers::Snapshot(_)));
@@ -218,7 +218,7 @@ impl Member {
         self.lives += 1;
         self.disk.set_now(true_us);
         self.disk.set_delay_us(10..200);
-        self.boot.begin_again();
+        self.boot.prepare_restart();
         let now = self.now(true_us);
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))?;
         core.inherit(left);

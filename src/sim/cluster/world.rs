@@ -180,7 +180,7 @@ impl World {
     /// Members that believe to lead.
     pub(super) fn leading(&mut self) -> Vec<u64> {
         let up = self.members.values_mut();
-        let leading = up.filter_map(|member| member.core.as_mut()?.leads().then_some(member.id));
+        let leading = up.filter_map(|member| member.core.as_mut()?.is_leader().then_some(member.id));
         leading.collect()
     }
 
@@ -420,7 +420,7 @@ impl World {
         let clocks = self.clocks();
         let member = self.members.get_mut(&id).expect("there is such a member");
         let core = member.core.as_mut().expect("it is up");
-        let (leads, term, last) = (core.leads(), core.node().term(), core.last_index());
+        let (leads, term, last) = (core.is_leader(), core.node().term(), core.last_index());
         if leads {
             let leader = *self.leaders.entry(term).or_insert(id);
             if leader != id {

@@ -59,8 +59,8 @@ impl Run {
                 return self.rest(core);
             }
             if requested_after.replace(root.generation()) != Some(root.generation()) {
-                let (token, shortens) = (NOBODY, false);
-                core.handle(0, Request::Checkpoint { token, shortens }, self.now());
+                let (token, shrink) = (NOBODY, false);
+                core.handle(0, Request::Checkpoint { token, shrink }, self.now());
             }
             self.turn(core)?;
         }

@@ -137,7 +137,7 @@ impl Run {
                 lease_revoke,
                 ..Default::default()
             };
-            core.propose_own(request, now);
+            core.propose_internal(request, now);
             return Ok(());
         }
         self.next_token += 1;

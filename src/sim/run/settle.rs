@@ -166,7 +166,7 @@ impl Run {
     /// An orderly end: everything is in the page store afterwards.
     pub(in crate::sim) fn finish(&mut self, core: &mut LogCore) -> Result<(), String> {
         for _ in 0..SETTLE_TURNS {
-            if core.finish() {
+            if core.finish_shutdown() {
                 let held = core.pages().root().fields().applied_index;
                 let applied = core.state().applied_index();
                 return if held == applied {

@@ -8,7 +8,7 @@ use crate::io::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use crate::io::disk::{Disk, FileId, OpenMode};
 use crate::limits::{WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
 use crate::wal::record::RecordKind;
-use crate::wal::segment::{Place, Scanned, Scanner, SegmentName, Window};
+use crate::wal::segment::{FramePosition, ScanResult, Scanner, SegmentName, Window};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -95,8 +95,8 @@ impl Segment {
         &mut self,
         disk: &mut D,
         previous_crc: Option<u32>,
-        mut visit: impl FnMut(Place, RecordKind, &[u8]) -> Result<(), Error>,
-    ) -> Result<Scanned, Error> {
+        mut visit: impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), Error>,
+    ) -> Result<ScanResult, Error> {
         let mut scanner = Scanner::new(self.name.sequence, previous_crc);
         while !scanner.records(self.window(), &mut visit)? {
             self.slide(disk, scanner.last_mark().unwrap_or(0))?;

@@ -11,7 +11,7 @@ use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::{WAL_CUT_BYTES_MAX, WAL_PIECE_BYTES};
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
-use crate::wal::segment::{Scanned, Window};
+use crate::wal::segment::{ScanResult, Window};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -33,24 +33,24 @@ pub struct Repair {
 }
 
 /// The torn tail of the last segment, if it has one; an error if its damage is not a torn write.
-pub fn cut(segment: &Segment, scanned: &Scanned, options: &Options) -> Result<Option<Repair>, Error> {
-    let Some(damage) = &scanned.damage else {
+pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> Result<Option<Repair>, Error> {
+    let Some(corruption) = &scanned.corruption else {
         return Ok(None);
     };
     // A record without any head before it: the head is synced before the segment gets its name.
     let headless = scanned.end == 0;
     // Etcd truncates files; a frame that reaches beyond the end of one of its files is a tear like any other.
-    let beyond_end = scanned.key.is_none() && is_torn_at_end(segment.window(), damage.offset);
-    let torn = damage.torn || beyond_end || options.pad_batches;
-    if headless || damage.mark_behind.is_some() || !torn {
-        return Err(corrupt(segment, damage));
+    let beyond_end = scanned.key.is_none() && is_torn_at_end(segment.window(), corruption.offset);
+    let torn = corruption.torn || beyond_end || options.pad_batches;
+    if headless || corruption.later_mark.is_some() || !torn {
+        return Err(corrupt(segment, corruption));
     }
-    assert_eq!(damage.offset, scanned.end);
+    assert_eq!(corruption.offset, scanned.end);
     Ok(Some(Repair {
         path: segment.path.clone(),
-        offset: damage.offset,
-        bytes: damage.bytes,
-        reason: damage.reason.clone(),
+        offset: corruption.offset,
+        bytes: corruption.bytes,
+        reason: corruption.reason.clone(),
     }))
 }
 
@@ -62,11 +62,11 @@ fn is_torn_at_end(window: Window<'_>, offset: u64) -> bool {
 }
 
 /// Writes the log's end again and syncs it; afterwards what was read of the last segment is what is on the medium.
-pub fn write_again<D: Disk + ?Sized>(
+pub fn rewrite_tail<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
     segment: &mut Segment,
-    scanned: &Scanned,
+    scanned: &ScanResult,
     repair: Option<&Repair>,
     options: &Options,
 ) -> Result<(), Error> {
@@ -87,7 +87,7 @@ pub fn write_again<D: Disk + ?Sized>(
         (None, _) => length,
         (Some(_), repair) => {
             let reach = WAL_CUT_BYTES_MAX.max(options.entry_bytes_max.saturating_add(ENTRY_OVERHEAD));
-            end.saturating_add(repair.map_or(0, |cut| cut.bytes as usize).max(reach))
+            end.saturating_add(repair.map_or(0, |repair| repair.bytes as usize).max(reach))
         }
     };
     let from = from / ALIGNMENT * ALIGNMENT;

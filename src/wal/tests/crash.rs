@@ -52,7 +52,7 @@ impl Model {
 
 /// A run that knows what it appended and what was acknowledged.
 struct Run {
-    bench: Bench,
+    harness: Harness,
     random: Random,
     records: Vec<Record>,
     /// How many records each ticket, by position, completes.
@@ -69,7 +69,7 @@ impl Run {
         let mut disk = FaultyDisk::new(seed);
         disk.set_delay_us(1..400);
         Run {
-            bench: Bench::new(disk, options.clone()),
+            harness: Harness::new(disk, options.clone()),
             random: Random::new(seed),
             records: Vec::new(),
             tickets: vec![0],
@@ -111,7 +111,7 @@ impl Run {
             hard_state = Some(state);
             records.push(Record::State(state));
         }
-        let ticket = self.bench.writer.append(entries.iter().cloned(), hard_state.as_ref());
+        let ticket = self.harness.writer.append(entries.iter().cloned(), hard_state.as_ref());
         self.note(ticket, records);
         if self.random.below(10) == 0 {
             self.checkpoint();
@@ -135,9 +135,9 @@ impl Run {
             term: durable.entries[index as usize - 1].term,
             conf_state,
         };
-        let ticket = self.bench.writer.save_snapshot(&snapshot);
+        let ticket = self.harness.writer.save_snapshot(&snapshot);
         self.note(ticket, vec![Record::Snapshot(snapshot)]);
-        self.bench.writer.release_to(index, u64::MAX);
+        self.harness.writer.release_to(index, u64::MAX);
     }
 
     fn note(&mut self, ticket: Ticket, records: Vec<Record>) {
@@ -157,7 +157,7 @@ impl Run {
     }
 
     fn step(&mut self) {
-        for persisted in self.bench.step().unwrap() {
+        for persisted in self.harness.step().unwrap() {
             let records = self.tickets[persisted.through.0 as usize];
             assert!(records >= self.acknowledged);
             self.acknowledged = records;
@@ -185,9 +185,9 @@ impl Run {
     }
 
     /// Looks at some power cuts that could happen now; each recovery must itself survive the next power cut.
-    fn look(&mut self, cuts: u64) -> Result<(), String> {
+    fn check_crashes(&mut self, cuts: u64) -> Result<(), String> {
         for _ in 0..cuts {
-            let mut disk = self.bench.disk.clone();
+            let mut disk = self.harness.disk.clone();
             if self.random.below(3) == 0 {
                 disk.kill(self.random.bits());
             } else {
@@ -225,14 +225,14 @@ impl Run {
 
     /// Goes on after a power cut, or after the process was killed.
     fn restart(&mut self) -> Result<(), String> {
-        let mut disk = self.bench.disk.clone();
+        let mut disk = self.harness.disk.clone();
         if self.random.coin() {
             disk.power_cut(self.random.bits());
         } else {
             disk.kill(self.random.bits());
         }
         let (recovered, survived) = self.recover(&mut disk)?;
-        self.bench = Bench {
+        self.harness = Harness {
             disk,
             writer: recovered.writer,
         };
@@ -247,13 +247,13 @@ impl Run {
 /// Runs a log; says how many segments it went through.
 fn run(seed: u64, options: Options, syncs_lie: bool) -> Result<u64, String> {
     let mut run = Run::new(seed, options);
-    run.bench.disk.set_syncs_lie(syncs_lie);
+    run.harness.disk.set_syncs_lie(syncs_lie);
     for step in 0..120 {
         for _ in 0..run.random.below(4) {
             run.append();
         }
-        run.bench.submit();
-        run.look(1)
+        run.harness.submit();
+        run.check_crashes(1)
             .map_err(|error| format!("seed {seed}, step {step}: {error}"))?;
         run.step();
         if run.random.below(40) == 0 {
@@ -261,8 +261,8 @@ fn run(seed: u64, options: Options, syncs_lie: bool) -> Result<u64, String> {
                 .map_err(|error| format!("seed {seed}, restart at {step}: {error}"))?;
         }
     }
-    assert!(run.bench.disk.violations().is_empty());
-    Ok(run.bench.writer.segments().last().map_or(0, |name| name.sequence))
+    assert!(run.harness.disk.violations().is_empty());
+    Ok(run.harness.writer.segments().last().map_or(0, |name| name.sequence))
 }
 
 #[test]

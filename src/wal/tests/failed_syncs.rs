@@ -10,7 +10,7 @@ use crate::wal::segment::{SegmentName, write_head};
 
 /// A start that dies of a failed sync, the first behind `skip` of the log's, in its process only: what the sync dropped
 /// still shows.
-fn die_of_a_failed_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed: u64) {
+fn fail_recovery_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed: u64) {
     disk.add_fault(Fault {
         operation: "sync",
         path: ".wal".into(),
@@ -26,7 +26,7 @@ fn die_of_a_failed_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, see
 
 /// Writes one more entry behind what a start found, cuts the power, and starts again: what was acknowledged by then,
 /// and what is found.
-fn go_on(
+fn append_and_recover(
     disk: FaultyDisk,
     recovered: Recovered,
     options: &Options,
@@ -34,15 +34,15 @@ fn go_on(
 ) -> (Vec<Entry>, Result<Recovered, Error>) {
     let mut expected = recovered.entries;
     let next = expected.len() as u64 + 1;
-    let mut bench = Bench {
+    let mut harness = Harness {
         writer: recovered.writer,
         disk,
     };
-    bench.put(2, next, 100);
-    bench.flush();
+    harness.put(2, next, 100);
+    harness.flush();
     expected.push(entry(2, next, 100));
-    bench.disk.power_cut(seed);
-    let again = recover(&mut bench.disk, Path::new(DIRECTORY), options.clone(), 0, 0);
+    harness.disk.power_cut(seed);
+    let again = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0);
     (expected, again)
 }
 
@@ -55,16 +55,16 @@ fn rule_1_what_a_failed_sync_dropped_is_written_again_before_anything_follows_it
         };
         let mut survived = 0;
         for seed in 0..60 {
-            let mut bench = Bench::new(FaultyDisk::new(seed), options.clone());
-            bench.put(1, 1, 3000);
-            bench.flush();
-            bench.put(1, 2, 6000);
-            bench.submit();
-            bench.disk.kill(seed);
-            die_of_a_failed_sync(&mut bench.disk, &options, 0, seed);
-            let recovered = recover(&mut bench.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
+            let mut harness = Harness::new(FaultyDisk::new(seed), options.clone());
+            harness.put(1, 1, 3000);
+            harness.flush();
+            harness.put(1, 2, 6000);
+            harness.submit();
+            harness.disk.kill(seed);
+            fail_recovery_sync(&mut harness.disk, &options, 0, seed);
+            let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
             survived += usize::from(recovered.entries.len() == 2);
-            let (expected, again) = go_on(bench.disk, recovered, &options, seed);
+            let (expected, again) = append_and_recover(harness.disk, recovered, &options, seed);
             let again = again.unwrap_or_else(|error| panic!("padded {pad_batches}, seed {seed}: {error}"));
             assert_eq!(again.entries, expected);
         }
@@ -83,23 +83,23 @@ fn rule_1_a_cut_that_was_never_durable_is_made_again() {
     };
     let mut cuts = 0;
     for seed in 0..12 {
-        let mut bench = Bench::new(FaultyDisk::new(seed), options.clone());
-        bench.put(1, 1, 3000);
-        bench.flush();
-        bench.put(1, 2, LARGE);
-        bench.submit();
-        bench.disk.power_cut(seed);
+        let mut harness = Harness::new(FaultyDisk::new(seed), options.clone());
+        harness.put(1, 1, 3000);
+        harness.flush();
+        harness.put(1, 2, LARGE);
+        harness.submit();
+        harness.disk.power_cut(seed);
         // The first sync is of what is read, the second of what is cut.
-        die_of_a_failed_sync(&mut bench.disk, &options, 1, seed);
-        let recovered = recover(&mut bench.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
+        fail_recovery_sync(&mut harness.disk, &options, 1, seed);
+        let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
         if recovered.entries.len() > 1 {
             continue;
         }
         cuts += 1;
-        bench.disk.power_cut(seed);
-        let inode = bench.disk.volume().resolve(&bench.segment_path(0)).unwrap();
+        harness.disk.power_cut(seed);
+        let inode = harness.disk.volume().resolve(&harness.segment_path(0)).unwrap();
         let mut behind = vec![0; options.segment_bytes as usize];
-        bench.disk.volume().contents(inode).unwrap().read(8192, &mut behind);
+        harness.disk.volume().contents(inode).unwrap().read(8192, &mut behind);
         assert!(behind.iter().all(|&byte| byte == 0), "seed {seed}: some of it is back");
     }
     assert!(cuts > 5, "{cuts}");
@@ -108,9 +108,9 @@ fn rule_1_a_cut_that_was_never_durable_is_made_again() {
 #[test]
 fn rule_1_of_a_segment_of_etcds_all_is_written_again() {
     for seed in 0..20 {
-        let mut bench = Bench::new(FaultyDisk::new(seed), options());
+        let mut harness = Harness::new(FaultyDisk::new(seed), options());
         let name = SegmentName::default();
-        let path = bench.segment_path(0);
+        let path = harness.segment_path(0);
         let mut bytes = vec![0; SEGMENT as usize];
         let (head, crc) = write_head(&mut bytes, name, 0, &METADATA, &HardState::default(), MarkKey(1));
         // The head without the format record, then entries that nobody synced.
@@ -124,8 +124,8 @@ fn rule_1_of_a_segment_of_etcds_all_is_written_again() {
             entry.encode_head(&mut scratch);
             writer.put(RecordKind::Entry, &scratch, &entry.data);
         }
-        bench.disk.kill(seed);
-        let (file, _) = bench.disk.open(&path, OpenMode::Existing).unwrap();
+        harness.disk.kill(seed);
+        let (file, _) = harness.disk.open(&path, OpenMode::Existing).unwrap();
         let mut buffer = AlignedBuffer::zeroed(bytes.len());
         buffer.copy_from_slice(&bytes);
         let (offset, durable) = (0, false);
@@ -135,20 +135,20 @@ fn rule_1_of_a_segment_of_etcds_all_is_written_again() {
             buffer,
             durable,
         };
-        bench.disk.call(write).unwrap();
-        bench.disk.kill(seed);
-        die_of_a_failed_sync(&mut bench.disk, &options(), 0, seed);
-        let recovered = reopen(&mut bench.disk, 0).unwrap();
+        harness.disk.call(write).unwrap();
+        harness.disk.kill(seed);
+        fail_recovery_sync(&mut harness.disk, &options(), 0, seed);
+        let recovered = reopen(&mut harness.disk, 0).unwrap();
         assert_eq!((recovered.entries.len(), recovered.repair), (8, None));
-        let mut bench = Bench {
+        let mut harness = Harness {
             writer: recovered.writer,
-            disk: bench.disk,
+            disk: harness.disk,
         };
-        bench.put(2, 9, 100);
-        bench.flush();
-        assert_eq!(bench.writer.segments().len(), 2);
-        bench.disk.power_cut(seed);
-        assert_eq!(reopen(&mut bench.disk, 0).unwrap().entries.len(), 9);
+        harness.put(2, 9, 100);
+        harness.flush();
+        assert_eq!(harness.writer.segments().len(), 2);
+        harness.disk.power_cut(seed);
+        assert_eq!(reopen(&mut harness.disk, 0).unwrap().entries.len(), 9);
     }
 }
 
@@ -156,26 +156,26 @@ fn rule_1_of_a_segment_of_etcds_all_is_written_again() {
 fn rule_2_a_cut_whose_sync_failed_is_zeroed_again() {
     let mut cut = 0;
     for seed in 0..60 {
-        let mut bench = Bench::new(FaultyDisk::new(seed), options());
-        bench.put(1, 1, 3000);
-        bench.flush();
-        bench.put(1, 2, 9000);
-        bench.submit();
-        bench.disk.power_cut(seed);
-        let probe = reopen(&mut bench.disk.clone(), 0).unwrap();
+        let mut harness = Harness::new(FaultyDisk::new(seed), options());
+        harness.put(1, 1, 3000);
+        harness.flush();
+        harness.put(1, 2, 9000);
+        harness.submit();
+        harness.disk.power_cut(seed);
+        let probe = reopen(&mut harness.disk.clone(), 0).unwrap();
         if probe.repair.is_none() {
             continue;
         }
         cut += 1;
-        die_of_a_failed_sync(&mut bench.disk, &options(), 1, seed);
-        let recovered = reopen(&mut bench.disk, 0).unwrap();
+        fail_recovery_sync(&mut harness.disk, &options(), 1, seed);
+        let recovered = reopen(&mut harness.disk, 0).unwrap();
         assert_eq!(recovered.entries, [entry(1, 1, 3000)]);
-        let path = bench.segment_path(0);
-        let durable = bench.disk.durable_contents(&path).unwrap().to_vec();
-        let bytes = bench
+        let path = harness.segment_path(0);
+        let durable = harness.disk.durable_contents(&path).unwrap().to_vec();
+        let bytes = harness
             .disk
             .volume()
-            .contents(bench.disk.volume().resolve(&path).unwrap())
+            .contents(harness.disk.volume().resolve(&path).unwrap())
             .unwrap()
             .to_vec();
         assert!(durable == bytes, "seed {seed}: what shows is on the medium");
@@ -191,18 +191,18 @@ fn on_a_full_disk_a_log_with_padding_starts_without_the_copy() {
     };
     let mut torn = 0;
     for seed in 0..20 {
-        let mut bench = Bench::new(FaultyDisk::new(seed), options.clone());
-        bench.put(1, 1, 3000);
-        bench.flush();
-        bench.put(1, 2, 9000);
-        bench.submit();
-        bench.disk.power_cut(seed);
-        let room = bench.disk.volume().allocated() + SEGMENT / 2;
-        bench.disk.set_capacity(Some(room));
-        let recovered = recover(&mut bench.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
+        let mut harness = Harness::new(FaultyDisk::new(seed), options.clone());
+        harness.put(1, 1, 3000);
+        harness.flush();
+        harness.put(1, 2, 9000);
+        harness.submit();
+        harness.disk.power_cut(seed);
+        let room = harness.disk.volume().allocated() + SEGMENT / 2;
+        harness.disk.set_capacity(Some(room));
+        let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
         torn += usize::from(recovered.repair.is_some());
-        assert_eq!(bench.disk.list(Path::new(DIRECTORY)).unwrap().len(), 1);
-        let (expected, again) = go_on(bench.disk, recovered, &options, seed);
+        assert_eq!(harness.disk.list(Path::new(DIRECTORY)).unwrap().len(), 1);
+        let (expected, again) = append_and_recover(harness.disk, recovered, &options, seed);
         let again = again.unwrap();
         assert_eq!((again.entries, again.repair), (expected, None));
     }

@@ -24,15 +24,15 @@ const ETCD_STATE: [u8; 24] = [
     0x01, 0x10, 0x07, 0x18, 0x00,
 ];
 
-fn segment_bytes(bench: &Bench, position: usize) -> Vec<u8> {
-    let volume = bench.disk.volume();
-    let inode = volume.resolve(&bench.segment_path(position)).unwrap();
+fn segment_bytes(harness: &Harness, position: usize) -> Vec<u8> {
+    let volume = harness.disk.volume();
+    let inode = volume.resolve(&harness.segment_path(position)).unwrap();
     volume.contents(inode).unwrap().to_vec()
 }
 
 #[test]
 fn the_bytes_are_etcds_with_a_format_record_and_marks_between() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     let data: Vec<u8> = (0..97u8).map(|place| b'&' + place).collect();
     let entry = Entry {
         kind: 1,
@@ -40,7 +40,7 @@ fn the_bytes_are_etcds_with_a_format_record_and_marks_between() {
         index: 1,
         data: data.clone().into(),
     };
-    bench.writer.append(
+    harness.writer.append(
         [entry],
         Some(&HardState {
             term: 1,
@@ -48,8 +48,8 @@ fn the_bytes_are_etcds_with_a_format_record_and_marks_between() {
             commit: 0,
         }),
     );
-    bench.flush();
-    let bytes = segment_bytes(&bench, 0);
+    harness.flush();
+    let bytes = segment_bytes(&harness, 0);
     assert_eq!(bytes.len() as u64, SEGMENT);
     let format = [
         0x14, 0, 0, 0, 0, 0, 0, 0x84, 0x08, 4, 0x10, 0xc0, 0x81, 0x8f, 0x84, 0x03, 0x1a, 10, b'F', 1, 0xed, 0x5e, 0, 0,
@@ -74,19 +74,19 @@ fn the_bytes_are_etcds_with_a_format_record_and_marks_between() {
 
 #[test]
 fn a_new_log_is_empty_and_says_whose_it_is() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
-    assert_eq!(bench.disk.list(Path::new("/")).unwrap(), ["wal"]);
-    bench.disk.power_cut(3);
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    assert_eq!(harness.disk.list(Path::new("/")).unwrap(), ["wal"]);
+    harness.disk.power_cut(3);
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(
         (recovered.metadata, recovered.hard_state),
         (METADATA, HardState::default())
     );
     assert_eq!(recovered.snapshots, [Snapshot::default()]);
     assert!(recovered.entries.is_empty());
-    let again = create(&mut bench.disk, Path::new(DIRECTORY), METADATA, options());
+    let again = create(&mut harness.disk, Path::new(DIRECTORY), METADATA, options());
     assert_eq!(again.err().unwrap().to_string(), "log: /wal holds a log already");
-    let missing = recover(&mut bench.disk, Path::new("/other"), options(), 0, 0);
+    let missing = recover(&mut harness.disk, Path::new("/other"), options(), 0, 0);
     assert_eq!(missing.err().unwrap().to_string(), "log: no segment in /other");
 }
 
@@ -125,14 +125,14 @@ fn creating_is_atomic_with_and_without_the_directory() {
 
 #[test]
 fn an_entry_may_be_longer_than_a_batch_and_than_a_segment() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     let lengths = [100, 20_000, 70_000, 3_000_000, 5];
     for (index, length) in (1..).zip(lengths) {
-        bench.put(1, index, length);
+        harness.put(1, index, length);
     }
-    bench.flush();
-    bench.disk.power_cut(1);
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    harness.flush();
+    harness.disk.power_cut(1);
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     let read: Vec<usize> = recovered.entries.iter().map(|entry| entry.data.len()).collect();
     assert_eq!(read, lengths);
     assert_eq!(recovered.entries[3], entry(1, 4, 3_000_000));
@@ -140,12 +140,14 @@ fn an_entry_may_be_longer_than_a_batch_and_than_a_segment() {
 
 #[test]
 fn segments_are_named_by_the_index_that_follows_and_open_with_the_hard_state() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=40 {
-        bench.writer.append([entry(1, index, 2000)], Some(&state(1, index - 1)));
-        bench.flush();
+        harness
+            .writer
+            .append([entry(1, index, 2000)], Some(&state(1, index - 1)));
+        harness.flush();
     }
-    let names: Vec<SegmentName> = bench.writer.segments().collect();
+    let names: Vec<SegmentName> = harness.writer.segments().collect();
     assert_eq!(names.len(), 3);
     assert_eq!(
         names[1],
@@ -161,27 +163,27 @@ fn segments_are_named_by_the_index_that_follows_and_open_with_the_hard_state() {
             first_index: 31
         }
     );
-    let recovered = reopen(&mut bench.disk, 30).unwrap();
+    let recovered = reopen(&mut harness.disk, 30).unwrap();
     assert_eq!(recovered.entries_after, 30);
     assert_eq!(recovered.term_after, Some(1));
     assert_eq!(recovered.entries.first(), Some(&entry(1, 31, 2000)));
     assert_eq!(recovered.hard_state, state(1, 39));
-    let with_margin = recover(&mut bench.disk, Path::new(DIRECTORY), options(), 30, 7).unwrap();
+    let with_margin = recover(&mut harness.disk, Path::new(DIRECTORY), options(), 30, 7).unwrap();
     assert_eq!((with_margin.entries_after, with_margin.entries.len()), (23, 17));
 }
 
 #[test]
 fn an_entry_at_an_old_index_ends_the_log_there() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=9 {
-        bench.put(1, index, 10);
+        harness.put(1, index, 10);
     }
-    bench.flush();
-    bench
+    harness.flush();
+    harness
         .writer
         .append([entry(2, 4, 10), entry(2, 5, 10)], Some(&state(2, 3)));
-    bench.flush();
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    harness.flush();
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     let log: Vec<(u64, u64)> = recovered
         .entries
         .iter()
@@ -193,9 +195,9 @@ fn an_entry_at_an_old_index_ends_the_log_there() {
 
 #[test]
 fn an_installed_snapshot_stands_for_the_entries_below_it() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=5 {
-        bench.put(1, index, 10);
+        harness.put(1, index, 10);
     }
     let conf_state = Some(ConfState {
         voters: vec![1],
@@ -206,62 +208,62 @@ fn an_installed_snapshot_stands_for_the_entries_below_it() {
         term: 3,
         conf_state,
     };
-    bench.writer.save_snapshot(&snapshot);
-    bench.flush();
-    let uncommitted = reopen(&mut bench.disk, 0).unwrap();
+    harness.writer.save_snapshot(&snapshot);
+    harness.flush();
+    let uncommitted = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(
         (uncommitted.entries_after, uncommitted.entries.len()),
         (0, 5),
         "nobody knows it to be committed"
     );
 
-    let mut bench = Bench {
+    let mut harness = Harness {
         writer: uncommitted.writer,
-        disk: bench.disk,
+        disk: harness.disk,
     };
-    bench.writer.append([], Some(&state(3, 100)));
-    bench.flush();
-    let installed = reopen(&mut bench.disk, 0).unwrap();
+    harness.writer.append([], Some(&state(3, 100)));
+    harness.flush();
+    let installed = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(
         (installed.entries_after, installed.term_after, installed.entries.len()),
         (100, Some(3), 0)
     );
     assert_eq!(installed.snapshots.last(), Some(&snapshot));
 
-    let mut bench = Bench {
+    let mut harness = Harness {
         writer: installed.writer,
-        disk: bench.disk,
+        disk: harness.disk,
     };
-    bench.put(3, 101, 10);
-    bench.flush();
-    let continued = reopen(&mut bench.disk, 0).unwrap();
+    harness.put(3, 101, 10);
+    harness.flush();
+    let continued = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!((continued.entries_after, continued.entries.len()), (100, 1));
 }
 
 #[test]
 fn gathers_while_a_batch_is_in_flight_and_never_waits_when_none_is() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
-    bench.settle();
-    bench.disk.set_delay_us(100..101);
-    bench.disk.clear_events();
-    let first = bench.put(1, 1, 10);
-    bench.submit();
-    assert_eq!(bench.disk.in_flight(), 1, "a lone append is written at once");
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    harness.settle();
+    harness.disk.set_delay_us(100..101);
+    harness.disk.clear_events();
+    let first = harness.put(1, 1, 10);
+    harness.submit();
+    assert_eq!(harness.disk.in_flight(), 1, "a lone append is written at once");
     for index in 2..=20 {
-        bench.put(1, index, 10);
-        bench.submit();
+        harness.put(1, index, 10);
+        harness.submit();
     }
-    assert_eq!(bench.disk.in_flight(), 1, "one batch is in flight");
-    let persisted = bench.step().unwrap();
+    assert_eq!(harness.disk.in_flight(), 1, "one batch is in flight");
+    let persisted = harness.step().unwrap();
     assert_eq!(
         (persisted.len(), persisted[0].through, persisted[0].entries),
         (1, first, 1)
     );
-    let persisted = bench.step().unwrap();
+    let persisted = harness.step().unwrap();
     assert_eq!((persisted[0].entries, persisted[0].last_index), (19, 20));
-    assert!(bench.writer.is_idle());
+    assert!(harness.writer.is_idle());
     assert_eq!(
-        bench
+        harness
             .disk
             .events()
             .iter()
@@ -270,8 +272,8 @@ fn gathers_while_a_batch_is_in_flight_and_never_waits_when_none_is() {
         2
     );
     assert_eq!(
-        bench.writer.append([], None),
-        bench.writer.durable(),
+        harness.writer.append([], None),
+        harness.writer.durable(),
         "nothing to write is durable"
     );
 }
@@ -282,13 +284,13 @@ fn a_batch_is_bounded_and_an_append_is_durable_when_all_of_it_is() {
         segment_bytes: 64 << 20,
         ..options()
     };
-    let mut bench = Bench::new(FaultyDisk::new(1), options);
+    let mut harness = Harness::new(FaultyDisk::new(1), options);
     let entries: Vec<Entry> = (1..=30).map(|index| entry(1, index, 100_000)).collect();
-    let ticket = bench.writer.append(entries.iter().cloned(), None);
+    let ticket = harness.writer.append(entries.iter().cloned(), None);
     let mut through = Ticket(0);
     let mut batches = 0;
-    while !bench.writer.is_idle() {
-        for persisted in bench.step().unwrap() {
+    while !harness.writer.is_idle() {
+        for persisted in harness.step().unwrap() {
             assert!(persisted.bytes <= crate::limits::WAL_BATCH_BYTES_MAX);
             assert!(through < ticket);
             through = persisted.through;
@@ -296,7 +298,7 @@ fn a_batch_is_bounded_and_an_append_is_durable_when_all_of_it_is() {
         }
     }
     assert_eq!((batches, through), (3, ticket));
-    assert_eq!(bench.writer.queued_bytes(), 0);
+    assert_eq!(harness.writer.queued_bytes(), 0);
 }
 
 proptest! {
@@ -312,12 +314,12 @@ proptest! {
     ) {
         static SEGMENT: std::sync::OnceLock<Vec<u8>> = std::sync::OnceLock::new();
         let segment = SEGMENT.get_or_init(|| {
-            let mut bench = Bench::new(FaultyDisk::new(1), options());
+            let mut harness = Harness::new(FaultyDisk::new(1), options());
             for index in 1..=20 {
-                bench.writer.append([entry(1, index, 100)], Some(&state(1, index)));
-                bench.flush();
+                harness.writer.append([entry(1, index, 100)], Some(&state(1, index)));
+                harness.flush();
             }
-            segment_bytes(&bench, 0)
+            segment_bytes(&harness, 0)
         });
         let mut bytes = segment.clone();
         for (at, byte) in changes {
@@ -329,12 +331,12 @@ proptest! {
 }
 
 /// All entries from `low` on, read back from the log.
-fn read_back(bench: &mut Bench, low: u64) -> Vec<Entry> {
+fn read_back(harness: &mut Harness, low: u64) -> Vec<Entry> {
     let mut entries: Vec<Entry> = Vec::new();
-    while let Some(mut reading) = bench.writer.read_back(low + entries.len() as u64, u64::MAX) {
+    while let Some(mut reading) = harness.writer.read_back(low + entries.len() as u64, u64::MAX) {
         let before = entries.len();
         while let Some(operation) = reading.operation() {
-            let result = bench.disk.call(operation);
+            let result = harness.disk.call(operation);
             entries.extend(reading.completed(result).unwrap().into_iter().flatten());
         }
         if entries.len() == before {
@@ -350,7 +352,7 @@ fn entries_are_read_back_as_they_count_now() {
         segment_bytes: 256 << 10,
         ..options()
     };
-    let mut bench = Bench::new(FaultyDisk::new(1), options.clone());
+    let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
     let mut model: Vec<Entry> = Vec::new();
     let mut random = Random::new(9);
     for round in 1..400 {
@@ -363,47 +365,47 @@ fn entries_are_read_back_as_they_count_now() {
             .map(|index| entry(round, index, random.below(9000) as usize))
             .collect();
         model.extend_from_slice(&entries);
-        bench.writer.append(entries.iter().cloned(), Some(&state(round, 0)));
-        bench.flush();
+        harness.writer.append(entries.iter().cloned(), Some(&state(round, 0)));
+        harness.flush();
         if round % 20 == 0 {
             let low = 1 + random.below(model.len() as u64);
             assert!(
-                read_back(&mut bench, low) == model[low as usize - 1..],
+                read_back(&mut harness, low) == model[low as usize - 1..],
                 "round {round}, from {low}"
             );
         }
     }
-    assert!(bench.writer.segments().len() > 10);
-    let recovered = recover(&mut bench.disk, Path::new(DIRECTORY), options, 0, 0).unwrap();
-    let mut bench = Bench {
+    assert!(harness.writer.segments().len() > 10);
+    let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options, 0, 0).unwrap();
+    let mut harness = Harness {
         writer: recovered.writer,
-        disk: bench.disk,
+        disk: harness.disk,
     };
-    assert!(read_back(&mut bench, 1) == model);
+    assert!(read_back(&mut harness, 1) == model);
     assert!(
-        bench
+        harness
             .writer
             .read_back(model.len() as u64 + 1, u64::MAX)
             .is_some_and(|mut reading| {
-                let opened = bench.disk.call(reading.operation().unwrap());
+                let opened = harness.disk.call(reading.operation().unwrap());
                 reading.completed(opened).unwrap();
-                let read = bench.disk.call(reading.operation().unwrap());
+                let read = harness.disk.call(reading.operation().unwrap());
                 reading.completed(read).unwrap();
-                let closed = bench.disk.call(reading.operation().unwrap());
+                let closed = harness.disk.call(reading.operation().unwrap());
                 reading.completed(closed).unwrap() == Some(vec![])
             })
     );
 
-    let path = bench.segment_path(bench.writer.segments().len() - 1);
-    bench
+    let path = harness.segment_path(harness.writer.segments().len() - 1);
+    harness
         .disk
         .tamper(&path, |contents| contents.write(600, &[0xee; 100_000]));
-    let mut reading = bench.writer.read_back(model.len() as u64, u64::MAX).unwrap();
-    let opened = bench.disk.call(reading.operation().unwrap());
+    let mut reading = harness.writer.read_back(model.len() as u64, u64::MAX).unwrap();
+    let opened = harness.disk.call(reading.operation().unwrap());
     reading.completed(opened).unwrap();
-    let read = bench.disk.call(reading.operation().unwrap());
+    let read = harness.disk.call(reading.operation().unwrap());
     assert!(reading.completed(read).unwrap().is_none(), "the file is closed first");
-    let closed = bench.disk.call(reading.operation().unwrap());
+    let closed = harness.disk.call(reading.operation().unwrap());
     let error = reading.completed(closed).err().unwrap().to_string();
     assert!(reading.operation().is_none());
     assert!(error.contains(&path.display().to_string()), "{error}");
@@ -416,16 +418,16 @@ fn a_last_segment_that_lacks_its_end_is_refused_wherever_it_ends() {
             pad_batches,
             ..options()
         };
-        let mut bench = Bench::new(FaultyDisk::new(1), options.clone());
+        let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
         for index in 1..=3 {
-            bench.put(1, index, 3000);
-            bench.flush();
+            harness.put(1, index, 3000);
+            harness.flush();
         }
-        bench.settle();
+        harness.settle();
         for length in (512..SEGMENT).step_by(512) {
-            let mut disk = bench.disk.clone();
+            let mut disk = harness.disk.clone();
             let (file, _) = disk
-                .open(&bench.segment_path(0), crate::io::disk::OpenMode::Existing)
+                .open(&harness.segment_path(0), crate::io::disk::OpenMode::Existing)
                 .unwrap();
             disk.call(Operation::Truncate { file, length }).unwrap();
             let recovered = recover(&mut disk, Path::new(DIRECTORY), options.clone(), 0, 0);

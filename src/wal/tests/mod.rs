@@ -30,16 +30,16 @@ fn options() -> Options {
 }
 
 /// A writer on a faulty disk.
-struct Bench {
+struct Harness {
     disk: FaultyDisk,
     writer: Writer,
 }
 
-impl Bench {
-    fn new(disk: FaultyDisk, options: Options) -> Bench {
+impl Harness {
+    fn new(disk: FaultyDisk, options: Options) -> Harness {
         let mut disk = disk;
         let writer = create(&mut disk, Path::new(DIRECTORY), METADATA, options).unwrap();
-        Bench { disk, writer }
+        Harness { disk, writer }
     }
 
     fn submit(&mut self) {

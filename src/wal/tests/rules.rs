@@ -9,26 +9,26 @@ use crate::wal::record::Metadata;
 use crate::wal::segment::{SegmentName, write_head};
 
 /// Three batches of one entry each; where each begins, and where the last ends.
-fn three_batches(length: usize) -> (Bench, [u64; 4]) {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
-    let mut ends = [end(&bench); 4];
+fn three_batches(length: usize) -> (Harness, [u64; 4]) {
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut ends = [end(&harness); 4];
     for (place, index) in (1..=3).enumerate() {
-        bench.put(1, index, length);
-        bench.flush();
-        ends[place + 1] = end(&bench);
+        harness.put(1, index, length);
+        harness.flush();
+        ends[place + 1] = end(&harness);
     }
-    (bench, ends)
+    (harness, ends)
 }
 
 /// Where the last segment's records end.
-fn end(bench: &Bench) -> u64 {
-    let bytes = contents(&bench.disk, &last_path(bench)).to_vec();
+fn end(harness: &Harness) -> u64 {
+    let bytes = contents(&harness.disk, &last_path(harness)).to_vec();
     let last = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     last.next_multiple_of(8) as u64
 }
 
-fn last_path(bench: &Bench) -> std::path::PathBuf {
-    bench.segment_path(bench.writer.segments().len() - 1)
+fn last_path(harness: &Harness) -> std::path::PathBuf {
+    harness.segment_path(harness.writer.segments().len() - 1)
 }
 
 fn contents<'a>(disk: &'a FaultyDisk, path: &Path) -> &'a Contents {
@@ -65,13 +65,13 @@ fn rule_1_what_was_only_in_the_cache_is_synced_before_it_is_believed() {
         };
         let mut lost = 0;
         for seed in 0..100 {
-            let mut bench = Bench::new(FaultyDisk::new(seed), super::options());
-            bench.put(1, 1, 3000);
-            bench.submit();
-            bench.disk.kill(seed);
-            let recovered = recover(&mut bench.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
-            bench.disk.power_cut(seed);
-            let again = reopen(&mut bench.disk, 0).unwrap();
+            let mut harness = Harness::new(FaultyDisk::new(seed), super::options());
+            harness.put(1, 1, 3000);
+            harness.submit();
+            harness.disk.kill(seed);
+            let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
+            harness.disk.power_cut(seed);
+            let again = reopen(&mut harness.disk, 0).unwrap();
             lost += usize::from(again.entries != recovered.entries);
         }
         lost
@@ -85,39 +85,39 @@ fn rule_1_what_was_only_in_the_cache_is_synced_before_it_is_believed() {
 
 #[test]
 fn rule_1_a_name_that_was_only_in_the_cache_is_synced_before_anything_is_acknowledged_under_it() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
-    bench.disk.set_delay_us(1..50);
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    harness.disk.set_delay_us(1..50);
     let mut index = 0;
-    while !bench
+    while !harness
         .disk
         .events()
         .iter()
         .any(|event| event.operation == "rename" && event.path.ends_with("wal/0.tmp"))
     {
         index += 1;
-        bench.put(1, index, 3000);
-        bench.step().unwrap();
+        harness.put(1, index, 3000);
+        harness.step().unwrap();
     }
-    bench.disk.kill(1);
-    bench.disk.clear_events();
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    harness.disk.kill(1);
+    harness.disk.clear_events();
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(recovered.writer.segments().len(), 2, "the name is there");
     let last = recovered.writer.last_index();
-    let mut bench = Bench {
+    let mut harness = Harness {
         writer: recovered.writer,
-        disk: bench.disk,
+        disk: harness.disk,
     };
-    bench.put(1, last + 1, 100);
-    bench.flush();
+    harness.put(1, last + 1, 100);
+    harness.flush();
     for seed in 0..30 {
-        let recovered = reopen(&mut bench.disk.after_power_cut(seed), 0).unwrap();
+        let recovered = reopen(&mut harness.disk.after_power_cut(seed), 0).unwrap();
         assert_eq!(recovered.writer.last_index(), last + 1);
     }
 }
 
 #[test]
 fn rule_2_damage_before_a_mark_refuses_the_start_and_names_file_and_offset() {
-    let (bench, starts) = three_batches(2000);
+    let (harness, starts) = three_batches(2000);
     for batch in 0..2 {
         // A flipped bit, and a sector of zeros as a tear would leave it.
         let changes: [fn(&mut Contents, u64); 2] = [
@@ -125,10 +125,10 @@ fn rule_2_damage_before_a_mark_refuses_the_start_and_names_file_and_offset() {
             |contents, start| contents.write((start + 1000) / 512 * 512, &[0; 512]),
         ];
         for change in changes {
-            let mut disk = bench.disk.clone();
-            disk.tamper(&last_path(&bench), |contents| change(contents, starts[batch]));
+            let mut disk = harness.disk.clone();
+            disk.tamper(&last_path(&harness), |contents| change(contents, starts[batch]));
             let (path, offset, reason) = refusal(&mut disk);
-            assert_eq!(path, last_path(&bench));
+            assert_eq!(path, last_path(&harness));
             assert!(offset >= starts[batch] && offset < starts[batch + 1]);
             assert!(
                 reason.contains(&format!("a later batch begins at offset {}", starts[batch + 1])),
@@ -141,11 +141,11 @@ fn rule_2_damage_before_a_mark_refuses_the_start_and_names_file_and_offset() {
 
 #[test]
 fn rule_2_a_lost_mark_with_marks_behind_it_refuses_the_start() {
-    let (mut bench, starts) = three_batches(2000);
-    bench.disk.tamper(&last_path(&bench), |contents| {
+    let (mut harness, starts) = three_batches(2000);
+    harness.disk.tamper(&last_path(&harness), |contents| {
         contents.write(starts[1] / 8 * 8, &[0; 1024])
     });
-    let (_, offset, reason) = refusal(&mut bench.disk);
+    let (_, offset, reason) = refusal(&mut harness.disk);
     assert_eq!(offset, starts[1]);
     assert!(
         reason.starts_with("a record's beginning is missing; a later batch begins"),
@@ -155,63 +155,63 @@ fn rule_2_a_lost_mark_with_marks_behind_it_refuses_the_start() {
 
 #[test]
 fn rule_2_a_torn_tail_is_cut_and_a_rotten_one_is_not() {
-    let (bench, starts) = three_batches(2000);
-    let mut torn = bench.disk.clone();
-    torn.tamper(&last_path(&bench), |contents| {
+    let (harness, starts) = three_batches(2000);
+    let mut torn = harness.disk.clone();
+    torn.tamper(&last_path(&harness), |contents| {
         contents.write((starts[2] + 1000) / 512 * 512, &[0; 512])
     });
     let recovered = reopen(&mut torn, 0).unwrap();
     assert_eq!(recovered.entries.len(), 2);
     let repair = recovered.repair.unwrap();
     assert!(repair.offset > starts[2] && repair.offset < starts[3]);
-    assert_eq!(repair.path, last_path(&bench));
+    assert_eq!(repair.path, last_path(&harness));
 
-    let mut rotten = bench.disk.clone();
-    rotten.tamper(&last_path(&bench), |contents| flip(contents, starts[2] + 1000));
+    let mut rotten = harness.disk.clone();
+    rotten.tamper(&last_path(&harness), |contents| flip(contents, starts[2] + 1000));
     assert!(refusal(&mut rotten).2.starts_with("checksum is 0x"));
 }
 
 #[test]
 fn rule_2_the_cut_is_zeroed_to_the_end_and_synced_before_the_first_append() {
-    let (mut bench, starts) = three_batches(9_000);
-    bench.disk.tamper(&last_path(&bench), |contents| {
+    let (mut harness, starts) = three_batches(9_000);
+    harness.disk.tamper(&last_path(&harness), |contents| {
         contents.write((starts[1] + 600) / 512 * 512, &[0; 512])
     });
-    bench.disk.tamper(&last_path(&bench), |contents| {
+    harness.disk.tamper(&last_path(&harness), |contents| {
         // The third batch was never written; the second's torn part reaches over many blocks.
         contents.write(starts[2], &vec![0; (starts[3] - starts[2]) as usize]);
     });
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     let cut = recovered.repair.as_ref().unwrap().offset;
-    let durable = bench.disk.durable_contents(&last_path(&bench)).unwrap().to_vec();
+    let durable = harness.disk.durable_contents(&last_path(&harness)).unwrap().to_vec();
     assert!(
         durable[cut as usize..].iter().all(|&byte| byte == 0),
         "zeros, and durable"
     );
 
-    let mut bench = Bench {
+    let mut harness = Harness {
         writer: recovered.writer,
-        disk: bench.disk,
+        disk: harness.disk,
     };
-    bench.put(2, 2, 100);
-    bench.flush();
-    bench.disk.power_cut(1);
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    harness.put(2, 2, 100);
+    harness.flush();
+    harness.disk.power_cut(1);
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(recovered.repair, None);
     assert_eq!(recovered.entries[1..], [entry(2, 2, 100)]);
 }
 
 #[test]
 fn rule_2_what_clients_store_never_looks_like_a_mark() {
-    let (mut bench, starts) = three_batches(100);
+    let (mut harness, starts) = three_batches(100);
     // A client stores what it read of the log itself, at every alignment.
-    let log = contents(&bench.disk, &last_path(&bench)).to_vec();
+    let log = contents(&harness.disk, &last_path(&harness)).to_vec();
     let mut data = Vec::new();
     for shift in 0..8 {
         data.extend_from_slice(&log[..starts[3] as usize]);
         data.resize(data.len() + shift, 7);
     }
-    bench.writer.append(
+    harness.writer.append(
         [Entry {
             kind: 0,
             term: 1,
@@ -220,11 +220,11 @@ fn rule_2_what_clients_store_never_looks_like_a_mark() {
         }],
         None,
     );
-    bench.flush();
-    bench.disk.tamper(&last_path(&bench), |contents| {
+    harness.flush();
+    harness.disk.tamper(&last_path(&harness), |contents| {
         contents.write((starts[3] / 512 + 1) * 512, &[0; 512])
     });
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
     assert_eq!(
         recovered.entries.len(),
         3,
@@ -234,13 +234,13 @@ fn rule_2_what_clients_store_never_looks_like_a_mark() {
 
 #[test]
 fn rule_3_the_tail_block_is_rewritten_with_an_identical_prefix() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
-    let mut before = contents(&bench.disk, &last_path(&bench)).to_vec();
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    let mut before = contents(&harness.disk, &last_path(&harness)).to_vec();
     for index in 1..40 {
-        let end = end(&bench) as usize;
-        bench.put(1, index, index as usize * 5);
-        bench.flush();
-        let after = contents(&bench.disk, &last_path(&bench)).to_vec();
+        let end = end(&harness) as usize;
+        harness.put(1, index, index as usize * 5);
+        harness.flush();
+        let after = contents(&harness.disk, &last_path(&harness)).to_vec();
         assert_eq!(after[..end], before[..end]);
         before = after;
     }
@@ -253,15 +253,21 @@ fn after_a_shorn_block(pad_batches: bool) -> Result<Recovered, Error> {
         pad_batches,
         ..options()
     };
-    let mut bench = Bench::new(FaultyDisk::new(1), options.clone());
-    bench.put(1, 1, 100);
-    bench.flush();
-    let path = last_path(&bench);
-    bench.disk.clear_events();
-    bench.put(1, 2, 100);
-    let mut in_flight = bench.disk.clone();
-    bench.flush();
-    let write = bench.disk.events().iter().find(|event| event.durable).unwrap().clone();
+    let mut harness = Harness::new(FaultyDisk::new(1), options.clone());
+    harness.put(1, 1, 100);
+    harness.flush();
+    let path = last_path(&harness);
+    harness.disk.clear_events();
+    harness.put(1, 2, 100);
+    let mut in_flight = harness.disk.clone();
+    harness.flush();
+    let write = harness
+        .disk
+        .events()
+        .iter()
+        .find(|event| event.durable)
+        .unwrap()
+        .clone();
     in_flight.tamper(&path, |contents| {
         contents.write(write.offset, &vec![0xa5; write.length as usize])
     });
@@ -279,16 +285,16 @@ fn rule_3_a_medium_that_shears_blocks_needs_padded_batches() {
 
 #[test]
 fn rule_4_a_segment_is_made_zeroed_synced_headed_named_and_synced_before_its_first_batch() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
-    bench.disk.clear_events();
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
+    harness.disk.clear_events();
     for index in 1..=12 {
-        bench.put(1, index, 3000);
-        bench.flush();
+        harness.put(1, index, 3000);
+        harness.flush();
     }
-    assert_eq!(bench.writer.segments().len(), 2);
-    let events: Vec<Event> = bench.disk.events().iter().cloned().collect();
+    assert_eq!(harness.writer.segments().len(), 2);
+    let events: Vec<Event> = harness.disk.events().iter().cloned().collect();
     let temporary = Path::new(DIRECTORY).join("0.tmp");
-    let (old, new) = (bench.segment_path(0), bench.segment_path(1));
+    let (old, new) = (harness.segment_path(0), harness.segment_path(1));
     let on = |path: &Path, operation: &'static str| {
         let path = path.to_path_buf();
         move |event: &Event| event.path == path && event.operation == operation
@@ -319,51 +325,51 @@ fn rule_4_a_segment_is_made_zeroed_synced_headed_named_and_synced_before_its_fir
 #[test]
 fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again() {
     for length in [0, SEGMENT] {
-        let (mut bench, _) = three_batches(100);
+        let (mut harness, _) = three_batches(100);
         let name = SegmentName {
             sequence: 1,
             first_index: 4,
         };
         let path = Path::new(DIRECTORY).join(name.file_name());
         let mode = crate::io::disk::OpenMode::CreateNew;
-        let (file, _) = bench.disk.open(&path, mode).unwrap();
-        bench.disk.call(Operation::Truncate { file, length }).unwrap();
+        let (file, _) = harness.disk.open(&path, mode).unwrap();
+        harness.disk.call(Operation::Truncate { file, length }).unwrap();
         if length == 0 {
             // No crash leaves that, but a copy to a full disk does.
-            assert_eq!(refusal(&mut bench.disk).0, path);
+            assert_eq!(refusal(&mut harness.disk).0, path);
             continue;
         }
-        let recovered = reopen(&mut bench.disk, 0).unwrap();
+        let recovered = reopen(&mut harness.disk, 0).unwrap();
         assert_eq!(recovered.entries.len(), 3);
         assert!(
-            bench
+            harness
                 .disk
                 .open(&path, crate::io::disk::OpenMode::Existing)
                 .unwrap_err()
                 .is_not_found()
         );
-        let mut bench = Bench {
+        let mut harness = Harness {
             writer: recovered.writer,
-            disk: bench.disk,
+            disk: harness.disk,
         };
-        bench.put_all(4..=20, 3000);
-        bench.flush();
-        assert_eq!(reopen(&mut bench.disk, 0).unwrap().entries.len(), 20);
+        harness.put_all(4..=20, 3000);
+        harness.flush();
+        assert_eq!(reopen(&mut harness.disk, 0).unwrap().entries.len(), 20);
     }
 }
 
 #[test]
 fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     (1..=60).for_each(|index| {
-        bench.put(1, index, 2000);
-        bench.flush();
+        harness.put(1, index, 2000);
+        harness.flush();
     });
-    assert!(bench.writer.segments().len() >= 4);
-    let (first, second) = (bench.segment_path(0), bench.segment_path(1));
-    let names: Vec<SegmentName> = bench.writer.segments().collect();
+    assert!(harness.writer.segments().len() >= 4);
+    let (first, second) = (harness.segment_path(0), harness.segment_path(1));
+    let names: Vec<SegmentName> = harness.writer.segments().collect();
 
-    let mut missing = bench.disk.clone();
+    let mut missing = harness.disk.clone();
     missing.call(Operation::Remove { path: second.clone() }).unwrap();
     let error = reopen(&mut missing, 0).err().unwrap();
     let expected = format!(
@@ -376,12 +382,12 @@ fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
         "what lies before the gap is not needed"
     );
 
-    let mut cut_short = bench.disk.clone();
+    let mut cut_short = harness.disk.clone();
     cut_short.tamper(&first, |contents| contents.write(SEGMENT - 8192, &[0; 8192]));
     let (path, offset, reason) = refusal(&mut cut_short);
     assert!(path == first || (path == second && offset == 0), "{reason}");
 
-    let mut foreign = bench.disk.clone();
+    let mut foreign = harness.disk.clone();
     let mut head = vec![0; 4096];
     let other = Metadata { node_id: 1, ..METADATA };
     let crc = {
@@ -398,7 +404,7 @@ fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
         "the log belongs to member abc of cluster def, this segment to member 1 of cluster def"
     );
 
-    let mut unchained = bench.disk.clone();
+    let mut unchained = harness.disk.clone();
     write_head(
         &mut head,
         names[1],
@@ -417,20 +423,20 @@ fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
 
 #[test]
 fn damage_in_a_segment_that_is_not_the_last_refuses_the_start() {
-    let mut bench = Bench::new(FaultyDisk::new(1), options());
+    let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=20 {
-        bench.put(1, index, 2500);
-        bench.flush();
+        harness.put(1, index, 2500);
+        harness.flush();
     }
-    let path = bench.segment_path(0);
-    let length = contents(&bench.disk, &path).length();
-    let bytes = contents(&bench.disk, &path).to_vec();
+    let path = harness.segment_path(0);
+    let length = contents(&harness.disk, &path).length();
+    let bytes = contents(&harness.disk, &path).to_vec();
     let end = bytes.iter().rposition(|&byte| byte != 0).unwrap() as u64;
-    bench
+    harness
         .disk
         .tamper(&path, |contents| contents.write(end / 512 * 512, &[0; 512]));
-    assert_eq!(contents(&bench.disk, &path).length(), length);
-    assert_eq!(refusal(&mut bench.disk).0, path);
+    assert_eq!(contents(&harness.disk, &path).length(), length);
+    assert_eq!(refusal(&mut harness.disk).0, path);
 }
 
 #[test]
@@ -445,9 +451,9 @@ fn a_failed_operation_is_fatal_and_nothing_is_tried_again() {
         ("write", "0000000000000001", libc::EIO),
     ];
     for (operation, path, errno) in cases {
-        let mut bench = Bench::new(FaultyDisk::new(1), options());
-        bench.disk.set_delay_us(1..50);
-        bench.disk.add_fault(Fault {
+        let mut harness = Harness::new(FaultyDisk::new(1), options());
+        harness.disk.set_delay_us(1..50);
+        harness.disk.add_fault(Fault {
             operation,
             path: path.into(),
             skip: 0,
@@ -457,8 +463,8 @@ fn a_failed_operation_is_fatal_and_nothing_is_tried_again() {
         let mut index = 0;
         let error = loop {
             index += 1;
-            bench.put(1, index, 3000);
-            match bench.step() {
+            harness.put(1, index, 3000);
+            match harness.step() {
                 Ok(_) => assert!(index < 1000, "{operation} {path} was never tried"),
                 Err(error) => break error,
             }
@@ -469,30 +475,30 @@ fn a_failed_operation_is_fatal_and_nothing_is_tried_again() {
             "{text}"
         );
         assert!(text.contains(&format!("os error {errno}")), "{text}");
-        assert!(bench.writer.has_failed());
-        while bench.disk.in_flight() > 0 {
-            let _ = bench.step();
+        assert!(harness.writer.has_failed());
+        while harness.disk.in_flight() > 0 {
+            let _ = harness.step();
         }
-        bench.put(1, index + 1, 10);
-        bench.submit();
-        assert_eq!(bench.disk.in_flight(), 0);
-        assert!(bench.disk.violations().is_empty());
-        assert_eq!(bench.writer.deadline(), None);
+        harness.put(1, index + 1, 10);
+        harness.submit();
+        assert_eq!(harness.disk.in_flight(), 0);
+        assert!(harness.disk.violations().is_empty());
+        assert_eq!(harness.writer.deadline(), None);
     }
 }
 
 #[test]
 fn leftovers_of_an_earlier_life_are_removed() {
-    let (mut bench, _) = three_batches(100);
-    while bench.disk.list(Path::new(DIRECTORY)).unwrap().len() < 2 {
-        bench.step().unwrap();
+    let (mut harness, _) = three_batches(100);
+    while harness.disk.list(Path::new(DIRECTORY)).unwrap().len() < 2 {
+        harness.step().unwrap();
     }
-    bench.disk.kill(1);
-    let recovered = reopen(&mut bench.disk, 0).unwrap();
-    assert_eq!(bench.disk.list(Path::new(DIRECTORY)).unwrap().len(), 1);
-    let mut bench = Bench {
+    harness.disk.kill(1);
+    let recovered = reopen(&mut harness.disk, 0).unwrap();
+    assert_eq!(harness.disk.list(Path::new(DIRECTORY)).unwrap().len(), 1);
+    let mut harness = Harness {
         writer: recovered.writer,
-        disk: bench.disk,
+        disk: harness.disk,
     };
-    bench.settle();
+    harness.settle();
 }

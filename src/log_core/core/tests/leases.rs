@@ -4,9 +4,9 @@ use super::*;
 
 #[test]
 fn leases_expire_through_the_log() {
-    let mut bench = Bench::new(boot());
+    let mut harness = Harness::new(boot());
     let grant = LeaseGrantRequest { ttl: 5, id: 77 };
-    bench.apply(InternalRaftRequest {
+    harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
         ..Default::default()
     });
@@ -15,13 +15,15 @@ fn leases_expire_through_the_log() {
         lease: 77,
         ..Default::default()
     };
-    bench.apply(InternalRaftRequest {
+    harness.apply(InternalRaftRequest {
         put: Some(put),
         ..Default::default()
     });
-    bench.now += Duration::from_secs(4);
-    bench.core.handle(0, Request::Renew { token: 900, id: 77 }, bench.now);
-    let replies = bench.settle();
+    harness.now += Duration::from_secs(4);
+    harness
+        .core
+        .handle(0, Request::Renew { token: 900, id: 77 }, harness.now);
+    let replies = harness.settle();
     assert!(
         replies.iter().any(|reply| matches!(
             reply,
@@ -33,13 +35,13 @@ fn leases_expire_through_the_log() {
         )),
         "{replies:?}"
     );
-    bench.now += Duration::from_secs(4);
-    bench.settle();
-    assert!(bench.revision_of("leased").is_some());
-    bench.now += Duration::from_secs(2);
-    bench.settle();
-    assert_eq!(bench.revision_of("leased"), None);
-    assert_eq!(bench.core.state().readable().revision, 3);
+    harness.now += Duration::from_secs(4);
+    harness.settle();
+    assert!(harness.revision_of("leased").is_some());
+    harness.now += Duration::from_secs(2);
+    harness.settle();
+    assert_eq!(harness.revision_of("leased"), None);
+    assert_eq!(harness.core.state().readable().revision, 3);
 }
 
 #[test]
@@ -51,23 +53,23 @@ fn what_is_left_of_a_lease_outlives_a_restart_and_a_renewal_gives_all_of_it() {
         },
         ..boot()
     };
-    let mut bench = Bench::new(boot());
+    let mut harness = Harness::new(boot());
     let grant = LeaseGrantRequest { id: 5, ttl: 1000 };
-    bench.apply(InternalRaftRequest {
+    harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
         ..Default::default()
     });
-    bench.now = Duration::from_secs(301);
-    bench.settle();
-    let left = |bench: &Bench| {
-        let lease = bench.core.state().lessor().time_to_live(5, false, bench.now);
+    harness.now = Duration::from_secs(301);
+    harness.settle();
+    let left = |harness: &Harness| {
+        let lease = harness.core.state().lessor().time_to_live(5, false, harness.now);
         lease.expect("the lease").remaining_s.expect("a leader knows")
     };
-    assert_eq!(left(&bench), 699);
-    let mut bench = bench.restart(boot());
-    assert_eq!(left(&bench), 699);
-    bench.core.handle(0, Request::Renew { token: 9, id: 5 }, bench.now);
-    let replies = bench.settle();
+    assert_eq!(left(&harness), 699);
+    let mut harness = harness.restart(boot());
+    assert_eq!(left(&harness), 699);
+    harness.core.handle(0, Request::Renew { token: 9, id: 5 }, harness.now);
+    let replies = harness.settle();
     let renewed = |reply: &Reply| {
         matches!(
             reply,
@@ -79,7 +81,7 @@ fn what_is_left_of_a_lease_outlives_a_restart_and_a_renewal_gives_all_of_it() {
         )
     };
     assert!(replies.iter().any(renewed), "{replies:?}");
-    assert_eq!(left(&bench), 1000);
-    let bench = bench.restart(boot());
-    assert_eq!(left(&bench), 1000);
+    assert_eq!(left(&harness), 1000);
+    let harness = harness.restart(boot());
+    assert_eq!(left(&harness), 1000);
 }

@@ -7,19 +7,19 @@ use crate::logged::logged;
 
 #[test]
 fn a_start_that_falls_back_from_a_torn_meta_is_logged() {
-    let mut bench = Bench::start(FaultyDisk::new(6), frugal());
-    put_all(&mut bench, 0..100);
+    let mut harness = Harness::start(FaultyDisk::new(6), frugal());
+    put_all(&mut harness, 0..100);
     let logs = [0, 1].map(|slot| {
         logged(|| {
-            let mut disk = bench.disk.after_power_cut(slot as u64);
+            let mut disk = harness.disk.after_power_cut(slot as u64);
             tear_meta(&mut disk, slot);
             // One of the two is the older meta, without which nothing starts.
             let _ = start(&mut disk, frugal(), || Duration::ZERO);
         })
     });
     let line = format!("page file {PAGE_FILE}: meta page ");
-    let told = |log: &&String| log.contains(&line) && log.contains("is a torn write of commit");
-    assert_eq!(logs.iter().filter(told).count(), 1, "{logs:?}");
+    let recorded = |log: &&String| log.contains(&line) && log.contains("is a torn write of commit");
+    assert_eq!(logs.iter().filter(recorded).count(), 1, "{logs:?}");
 }
 
 #[test]
@@ -34,6 +34,6 @@ fn a_file_system_that_gives_no_space_back_is_logged_once() {
             errno: libc::EOPNOTSUPP,
         });
     }
-    let log = logged(|| put_all(&mut Bench::start(disk, frugal()), 0..300));
+    let log = logged(|| put_all(&mut Harness::start(disk, frugal()), 0..300));
     assert_eq!(log.matches("no space is given back").count(), 1, "{log}");
 }

@@ -16,7 +16,7 @@ fn put(key: &str, value: usize) -> InternalRaftRequest {
     }
 }
 
-fn propose(bench: &mut Bench, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
+fn propose(harness: &mut Harness, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
     let payload = request.encode_to_vec().into();
     let request = Request::Propose {
         token,
@@ -24,7 +24,7 @@ fn propose(bench: &mut Bench, token: u64, request: &InternalRaftRequest, quota_b
         payload,
         quota_bytes,
     };
-    bench.core.handle(0, request, bench.now);
+    harness.core.handle(0, request, harness.now);
 }
 
 fn applied(replies: &[Reply]) -> usize {
@@ -39,26 +39,26 @@ fn applied(replies: &[Reply]) -> usize {
 fn apply_waits_when_too_much_is_not_stored() {
     let mut boot = boot();
     (boot.options.memory.checkpoint_at, boot.options.memory.unstored_max) = (1 << 30, 10_000);
-    let mut bench = Bench::new(boot);
+    let mut harness = Harness::new(boot);
     for token in 1..=9 {
-        propose(&mut bench, token, &put(&format!("key {token}"), 4000), 1);
+        propose(&mut harness, token, &put(&format!("key {token}"), 4000), 1);
     }
-    let mut answered = applied(&bench.settle());
+    let mut answered = applied(&harness.settle());
     assert_eq!(answered, 3, "the third goes beyond 10 000 bytes");
     for round in 2..=3 {
-        bench.core.handle(0, Request::Status { token: 100 }, bench.now);
-        let replies = bench.settle();
-        let told = |reply: &Reply| matches!(reply, Reply::Status { status, .. } if status.pending == 9 - answered);
-        assert!(replies.iter().any(told), "{replies:?}");
+        harness.core.handle(0, Request::Status { token: 100 }, harness.now);
+        let replies = harness.settle();
+        let recorded = |reply: &Reply| matches!(reply, Reply::Status { status, .. } if status.pending == 9 - answered);
+        assert!(replies.iter().any(recorded), "{replies:?}");
         assert_eq!(applied(&replies), 0);
-        bench.now += CHECKPOINT_INTERVAL;
-        answered += applied(&bench.settle());
+        harness.now += CHECKPOINT_INTERVAL;
+        answered += applied(&harness.settle());
         assert_eq!(answered, 3 * round, "a checkpoint makes room for as much again");
     }
-    assert_eq!(bench.revision_of("key 9"), Some(10));
+    assert_eq!(harness.revision_of("key 9"), Some(10));
     let waited = (2 * CHECKPOINT_INTERVAL).as_secs_f64();
     assert_eq!(
-        bench.core.counters.commits.buckets().sum,
+        harness.core.counters.commits.buckets().sum,
         waited,
         "writes waited for two commits"
     );
@@ -69,25 +69,25 @@ fn apply_waits_when_too_much_is_not_stored() {
 fn a_commit_is_as_slow_as_its_last_write() {
     let turn = Duration::from_millis(10);
     for slow in [false, true] {
-        let mut bench = Bench::new(boot());
+        let mut harness = Harness::new(boot());
         for key in 0..300 {
-            bench.put(&format!("key {key}"), &[b'v'; 100_000]);
+            harness.put(&format!("key {key}"), &[b'v'; 100_000]);
         }
-        bench.now += CHECKPOINT_INTERVAL;
-        let began = bench.now;
+        harness.now += CHECKPOINT_INTERVAL;
+        let began = harness.now;
         let mut completions = Vec::new();
-        while bench.core.counters.commits.buckets().count == 0 {
-            bench.core.turn(&mut bench.disk, bench.now).unwrap();
-            bench.now += match slow && bench.core.pages().is_committing() {
+        while harness.core.counters.commits.buckets().count == 0 {
+            harness.core.turn(&mut harness.disk, harness.now).unwrap();
+            harness.now += match slow && harness.core.pages().is_committing() {
                 true => 30 * turn,
                 false => turn,
             };
-            bench.disk.poll(&mut completions);
+            harness.disk.poll(&mut completions);
             for completion in completions.drain(..) {
-                bench.core.completed(completion).unwrap();
+                harness.core.completed(completion).unwrap();
             }
         }
-        let (whole, commit) = (bench.now - began, bench.core.counters.commits.buckets().sum);
+        let (whole, commit) = (harness.now - began, harness.core.counters.commits.buckets().sum);
         assert!(whole > 30 * turn, "{whole:?}");
         assert_eq!(commit, if slow { 0.3 } else { 0.01 }, "of {whole:?}");
     }
@@ -96,21 +96,21 @@ fn a_commit_is_as_slow_as_its_last_write() {
 /// A checkpoint long before it is due, once, when there is time for it.
 #[test]
 fn what_is_in_memory_only_is_stored_soon_when_asked() {
-    let mut bench = Bench::new(boot());
-    bench.settle();
-    let stored = |bench: &Bench| bench.core.pages().root().fields().revision;
-    bench.put("key", b"value");
-    bench.settle();
-    assert_eq!(stored(&bench), 0);
-    bench.core.store_soon();
-    assert!(!bench.core.is_stored());
-    bench.settle();
-    assert_eq!(stored(&bench), 2);
-    bench.core.store_soon();
-    assert!(bench.core.is_stored(), "nothing was left to store");
-    bench.put("key", b"value");
-    bench.settle();
-    assert_eq!(stored(&bench), 2);
+    let mut harness = Harness::new(boot());
+    harness.settle();
+    let stored = |harness: &Harness| harness.core.pages().root().fields().revision;
+    harness.put("key", b"value");
+    harness.settle();
+    assert_eq!(stored(&harness), 0);
+    harness.core.request_checkpoint();
+    assert!(!harness.core.is_checkpoint_done());
+    harness.settle();
+    assert_eq!(stored(&harness), 2);
+    harness.core.request_checkpoint();
+    assert!(harness.core.is_checkpoint_done(), "nothing was left to store");
+    harness.put("key", b"value");
+    harness.settle();
+    assert_eq!(stored(&harness), 2);
 }
 
 /// A put that keeps the value of its key: a few bytes of log, a whole record in the window.
@@ -146,22 +146,22 @@ fn kept_values_are_counted_as_what_they_take() {
         (memory.checkpoint_at, memory.unstored_max) = (checkpoint_at, 10_000);
         boot
     };
-    let mut bench = Bench::new(small(1 << 30));
-    bench.put("key", &[b'v'; VALUE]);
-    bench.now += CHECKPOINT_INTERVAL;
-    bench.settle();
+    let mut harness = Harness::new(small(1 << 30));
+    harness.put("key", &[b'v'; VALUE]);
+    harness.now += CHECKPOINT_INTERVAL;
+    harness.settle();
     for token in 11..20 {
         let request = InternalRaftRequest {
             put: Some(keep("key")),
             ..Default::default()
         };
-        propose(&mut bench, token, &request, 1);
+        propose(&mut harness, token, &request, 1);
     }
-    assert_eq!(applied(&bench.settle()), 3, "the third goes beyond 10 000 bytes");
-    let stored = bench.core.pages().root().fields().revision;
-    let bench = bench.restart(small(5_000));
-    assert_eq!(bench.revision_of("key"), Some(11), "all is replayed");
-    let fields = bench.core.pages().root().fields().clone();
+    assert_eq!(applied(&harness.settle()), 3, "the third goes beyond 10 000 bytes");
+    let stored = harness.core.pages().root().fields().revision;
+    let harness = harness.restart(small(5_000));
+    assert_eq!(harness.revision_of("key"), Some(11), "all is replayed");
+    let fields = harness.core.pages().root().fields().clone();
     assert!(
         fields.revision >= stored + 6,
         "and most of it stored as it was: {fields:?}"
@@ -173,69 +173,69 @@ fn kept_values_are_counted_as_what_they_take() {
 fn a_transaction_of_kept_values_is_applied_in_slices() {
     const VALUE: usize = 1 << 20;
     const KEYS: usize = 24;
-    let mut bench = Bench::new(boot());
+    let mut harness = Harness::new(boot());
     let key = |number: usize| format!("key{number:02}");
     for number in 0..KEYS {
-        bench.apply(put(&key(number), VALUE));
+        harness.apply(put(&key(number), VALUE));
     }
-    bench.now += CHECKPOINT_INTERVAL;
-    bench.settle();
-    let appended = |bench: &Bench| bench.core.state().window().appended_bytes();
-    let begun = appended(&bench);
+    harness.now += CHECKPOINT_INTERVAL;
+    harness.settle();
+    let appended = |harness: &Harness| harness.core.state().window().appended_bytes();
+    let begun = appended(&harness);
     let request = keep_all((0..KEYS).map(key));
     assert!(request.encoded_len() < 1000);
-    propose(&mut bench, 100, &request, 1);
+    propose(&mut harness, 100, &request, 1);
     let mut completions = Vec::new();
     let mut answered = 0;
     while answered == 0 {
-        let before = appended(&bench);
-        bench.core.turn(&mut bench.disk, bench.now).unwrap();
-        let written = appended(&bench) - before;
+        let before = appended(&harness);
+        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        let written = appended(&harness) - before;
         assert!(
             written <= APPLY_SLICE_BYTES + 2 * VALUE as u64,
             "{written} bytes in one turn"
         );
-        let unstored = bench.core.checkpoints.unstored_bytes();
-        assert!(unstored >= appended(&bench) - begun, "{unstored} bytes are counted");
-        let replies: Vec<Reply> = bench.core.take_replies().map(|(_, reply)| reply).collect();
+        let unstored = harness.core.checkpoints.unstored_bytes();
+        assert!(unstored >= appended(&harness) - begun, "{unstored} bytes are counted");
+        let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
         answered += applied(&replies);
-        bench.disk.poll(&mut completions);
+        harness.disk.poll(&mut completions);
         for completion in completions.drain(..) {
-            bench.core.completed(completion).unwrap();
+            harness.core.completed(completion).unwrap();
         }
     }
-    assert!(appended(&bench) - begun > (KEYS * VALUE) as u64);
+    assert!(appended(&harness) - begun > (KEYS * VALUE) as u64);
 }
 
 /// Entries that each make much are applied few at a time.
 #[test]
 fn puts_that_keep_values_share_turns_by_their_bytes() {
     const VALUE: usize = 1 << 20;
-    let mut bench = Bench::new(boot());
-    bench.put("key", &vec![b'v'; VALUE]);
-    bench.now += CHECKPOINT_INTERVAL;
-    bench.settle();
+    let mut harness = Harness::new(boot());
+    harness.put("key", &vec![b'v'; VALUE]);
+    harness.now += CHECKPOINT_INTERVAL;
+    harness.settle();
     for token in 11..31 {
         let request = InternalRaftRequest {
             put: Some(keep("key")),
             ..Default::default()
         };
-        propose(&mut bench, token, &request, 1);
+        propose(&mut harness, token, &request, 1);
     }
     let (mut completions, mut answered) = (Vec::new(), 0);
     while answered < 20 {
-        let before = bench.core.state().window().appended_bytes();
-        bench.core.turn(&mut bench.disk, bench.now).unwrap();
-        let written = bench.core.state().window().appended_bytes() - before;
+        let before = harness.core.state().window().appended_bytes();
+        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        let written = harness.core.state().window().appended_bytes() - before;
         assert!(
             written <= APPLY_SLICE_BYTES + 2 * VALUE as u64,
             "{written} bytes in one turn"
         );
-        let replies: Vec<Reply> = bench.core.take_replies().map(|(_, reply)| reply).collect();
+        let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
         answered += applied(&replies);
-        bench.disk.poll(&mut completions);
+        harness.disk.poll(&mut completions);
         for completion in completions.drain(..) {
-            bench.core.completed(completion).unwrap();
+            harness.core.completed(completion).unwrap();
         }
     }
 }
@@ -245,8 +245,8 @@ fn puts_that_keep_values_share_turns_by_their_bytes() {
 fn kept_values_use_up_the_quota() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(8 << 20);
-    let mut bench = Bench::new(boot);
-    bench.put("key", &vec![b'v'; 1 << 20]);
+    let mut harness = Harness::new(boot);
+    harness.put("key", &vec![b'v'; 1 << 20]);
     let mut taken = 0;
     let refused = |reply: &Reply| {
         matches!(
@@ -262,8 +262,8 @@ fn kept_values_use_up_the_quota() {
             put: Some(keep("key")),
             ..Default::default()
         };
-        propose(&mut bench, 100 + taken, &request, 1);
-        if bench.settle().iter().any(refused) {
+        propose(&mut harness, 100 + taken, &request, 1);
+        if harness.settle().iter().any(refused) {
             break;
         }
         taken += 1;
@@ -275,16 +275,16 @@ fn kept_values_use_up_the_quota() {
 fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
     let mut boot = boot();
     boot.options.memory.index_max = 30_000;
-    let mut bench = Bench::new(boot);
+    let mut harness = Harness::new(boot);
     let mut added = 0;
     let refused = loop {
         propose(
-            &mut bench,
+            &mut harness,
             added,
             &put(&format!("a key of some length, number {added}"), 0),
             1,
         );
-        let replies = bench.settle();
+        let replies = harness.settle();
         if applied(&replies) == 0 {
             break replies;
         }
@@ -302,7 +302,7 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
         )
     };
     assert!(refused.iter().any(no_space), "{refused:?}");
-    assert_eq!(bench.core.state().alarms().list(0).len(), 1);
+    assert_eq!(harness.core.state().alarms().list(0).len(), 1);
     let delete = InternalRaftRequest {
         delete_range: Some(DeleteRangeRequest {
             key: "a".into(),
@@ -311,19 +311,24 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
         }),
         ..Default::default()
     };
-    propose(&mut bench, 2000, &delete, 0);
-    assert_eq!(applied(&bench.settle()), 1, "what makes room goes on");
+    propose(&mut harness, 2000, &delete, 0);
+    assert_eq!(applied(&harness.settle()), 1, "what makes room goes on");
 }
 
 #[test]
 fn proposals_that_wait_are_bounded_and_one_always_may() {
     let mut boot = boot();
     boot.options.memory.pending_max = 1000;
-    let mut bench = Bench::new(boot);
+    let mut harness = Harness::new(boot);
     for token in 1..=3 {
-        propose(&mut bench, token, &put("key", [5000, 900, 900][token as usize - 1]), 1);
+        propose(
+            &mut harness,
+            token,
+            &put("key", [5000, 900, 900][token as usize - 1]),
+            1,
+        );
     }
-    let replies = bench.settle();
+    let replies = harness.settle();
     let dropped = |reply: &&Reply| {
         matches!(
             reply,
@@ -334,8 +339,8 @@ fn proposals_that_wait_are_bounded_and_one_always_may() {
         )
     };
     assert_eq!((applied(&replies), replies.iter().filter(dropped).count()), (1, 2));
-    propose(&mut bench, 4, &put("key", 900), 1);
-    assert_eq!(applied(&bench.settle()), 1);
+    propose(&mut harness, 4, &put("key", 900), 1);
+    assert_eq!(applied(&harness.settle()), 1);
 }
 
 /// Of records that are only compared nothing is kept; of one that is put again its value is.
@@ -345,13 +350,13 @@ fn a_compare_of_all_values_holds_none_of_them() {
     const VALUE: usize = 100_000;
     let mut boot = boot();
     boot.options.memory.window = 1;
-    let mut bench = Bench::new(boot);
+    let mut harness = Harness::new(boot);
     for key in 0..KEYS {
-        bench.apply(put(&format!("key{key:03}"), VALUE));
+        harness.apply(put(&format!("key{key:03}"), VALUE));
     }
     for _ in 0..3 {
-        bench.now += CHECKPOINT_INTERVAL;
-        bench.put("other", b"1");
+        harness.now += CHECKPOINT_INTERVAL;
+        harness.put("other", b"1");
     }
     let compare = |result: compare::CompareResult, value: Vec<u8>| Compare {
         key: "key".into(),
@@ -381,12 +386,12 @@ fn a_compare_of_all_values_holds_none_of_them() {
             txn: Some(txn.clone()),
             ..Default::default()
         };
-        let (outcome, _) = bench.apply(request);
+        let (outcome, _) = harness.apply(request);
         assert!(
             matches!(outcome.answer, Ok(Answer::Txn(ref txn)) if txn.succeeded == holds),
             "{outcome:?}"
         );
-        let found = bench.core.loader.found();
+        let found = harness.core.loader.found();
         assert!(
             found.len() >= KEYS / 2,
             "{} records were not in the window",
@@ -401,33 +406,33 @@ fn a_compare_of_all_values_holds_none_of_them() {
         txn.compare
             .push(compare(compare::CompareResult::NotEqual, vec![b'v'; VALUE]));
     }
-    assert_eq!(bench.core.state().readable().revision, KEYS as i64 + 5);
+    assert_eq!(harness.core.state().readable().revision, KEYS as i64 + 5);
 }
 
 /// A disk that counts how many reads are handed in between two polls.
 #[derive(Default)]
 struct ReadCounter {
     disk: MemoryDisk,
-    together: usize,
+    batch: usize,
     most: usize,
 }
 
 impl Disk for ReadCounter {
     fn submit(&mut self, token: u64, operation: Operation) {
         if matches!(operation, Operation::Read { .. }) {
-            self.together += 1;
-            self.most = self.most.max(self.together);
+            self.batch += 1;
+            self.most = self.most.max(self.batch);
         }
         self.disk.submit(token, operation);
     }
 
     fn poll(&mut self, completions: &mut Vec<Completion>) {
-        self.together = 0;
+        self.batch = 0;
         self.disk.poll(completions);
     }
 
     fn wait(&mut self, completions: &mut Vec<Completion>) {
-        self.together = 0;
+        self.batch = 0;
         self.disk.wait(completions);
     }
 }
@@ -438,18 +443,18 @@ impl Disk for ReadCounter {
 fn records_that_decide_are_read_together() {
     const KEYS: usize = 150;
     const VALUE: usize = 8000;
-    for (cache, together) in [(8 << 20, LOADER_READS as usize..=LOADER_READS as usize), (1, 1..=1)] {
+    for (cache, batch) in [(8 << 20, LOADER_READS as usize..=LOADER_READS as usize), (1, 1..=1)] {
         let mut boot = boot();
         (boot.options.memory.window, boot.options.memory.cache) = (1, cache);
-        let mut bench = Bench::start(ReadCounter::default(), boot);
+        let mut harness = Harness::start(ReadCounter::default(), boot);
         for key in 0..KEYS {
-            bench.apply(put(&format!("key{key:03}"), VALUE));
+            harness.apply(put(&format!("key{key:03}"), VALUE));
         }
         for _ in 0..3 {
-            bench.now += CHECKPOINT_INTERVAL;
-            bench.put("other", b"1");
+            harness.now += CHECKPOINT_INTERVAL;
+            harness.put("other", b"1");
         }
-        bench.disk.most = 0;
+        harness.disk.most = 0;
         let equal = Compare {
             key: "key".into(),
             range_end: "kez".into(),
@@ -464,16 +469,19 @@ fn records_that_decide_are_read_together() {
             }),
             ..Default::default()
         };
-        let (outcome, _) = bench.apply(request);
+        let (outcome, _) = harness.apply(request);
         assert!(
             matches!(outcome.answer, Ok(Answer::Txn(ref txn)) if txn.succeeded),
             "{outcome:?}"
         );
-        assert!(bench.core.loader.found().len() > KEYS / 2, "most are not in the window");
         assert!(
-            together.contains(&bench.disk.most),
+            harness.core.loader.found().len() > KEYS / 2,
+            "most are not in the window"
+        );
+        assert!(
+            batch.contains(&harness.disk.most),
             "{} reads together",
-            bench.disk.most
+            harness.disk.most
         );
     }
 }

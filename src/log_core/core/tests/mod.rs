@@ -50,7 +50,7 @@ fn boot() -> Boot {
         heartbeat_ticks: 1,
         pre_vote: true,
         catchup_entries: 10,
-        alone: false,
+        force_new_cluster: false,
         wal,
         read_token: wal::TOKENS,
     };
@@ -77,9 +77,9 @@ fn boot() -> Boot {
             auto_compaction: Default::default(),
         },
         lessor: LessorConfig::default(),
-        founders: vec![member(7)],
+        initial_members: vec![member(7)],
         member: member(7),
-        ticks_ahead: 0,
+        initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
         readers: Readers::new(1),
     }
@@ -95,7 +95,7 @@ fn member(id: u64) -> Member {
 }
 
 /// A log core, its disk and its clock.
-struct Bench<D = MemoryDisk> {
+struct Harness<D = MemoryDisk> {
     core: LogCore,
     disk: D,
     now: Duration,
@@ -104,16 +104,16 @@ struct Bench<D = MemoryDisk> {
     is_stalled: bool,
 }
 
-impl Bench {
-    fn new(boot: Boot) -> Bench {
-        Bench::start(MemoryDisk::new(), boot)
+impl Harness {
+    fn new(boot: Boot) -> Harness {
+        Harness::start(MemoryDisk::new(), boot)
     }
 }
 
-impl<D: Disk> Bench<D> {
-    fn start(mut disk: D, boot: Boot) -> Bench<D> {
+impl<D: Disk> Harness<D> {
+    fn start(mut disk: D, boot: Boot) -> Harness<D> {
         let core = start(&mut disk, boot, || Duration::ZERO).unwrap();
-        Bench {
+        Harness {
             core,
             disk,
             now: Duration::ZERO,
@@ -122,8 +122,8 @@ impl<D: Disk> Bench<D> {
         }
     }
 
-    fn restart(self, boot: Boot) -> Bench<D> {
-        Bench::start(self.disk, boot)
+    fn restart(self, boot: Boot) -> Harness<D> {
+        Harness::start(self.disk, boot)
     }
 
     /// Turns until nothing more happens at this time; what was answered.
@@ -201,39 +201,39 @@ impl<D: Disk> Bench<D> {
 
 #[test]
 fn puts_are_applied_published_and_survive_a_restart() {
-    let mut bench = Bench::new(boot());
-    assert_eq!(bench.put("a", b"1"), 2);
-    assert_eq!(bench.put("b", b"2"), 3);
-    assert_eq!(bench.put("a", b"3"), 4);
-    let mut bench = bench.restart(boot());
-    assert_eq!(bench.revision_of("a"), Some(4));
-    assert_eq!(bench.revision_of("b"), Some(3));
-    assert_eq!(bench.put("c", b"4"), 5);
-    assert_eq!(bench.core.state().members().get(7).unwrap().name, "m");
-    assert_eq!(bench.core.state().members().version(), Some("3.7.0"));
+    let mut harness = Harness::new(boot());
+    assert_eq!(harness.put("a", b"1"), 2);
+    assert_eq!(harness.put("b", b"2"), 3);
+    assert_eq!(harness.put("a", b"3"), 4);
+    let mut harness = harness.restart(boot());
+    assert_eq!(harness.revision_of("a"), Some(4));
+    assert_eq!(harness.revision_of("b"), Some(3));
+    assert_eq!(harness.put("c", b"4"), 5);
+    assert_eq!(harness.core.state().members().get(7).unwrap().name, "m");
+    assert_eq!(harness.core.state().members().version(), Some("3.7.0"));
 }
 
 /// A checkpoint takes what is in the window; the log before it is not needed any more; decisions that depend on a value
 /// that only the page store has are made all the same.
 #[test]
 fn checkpoints_carry_the_state_over_a_restart() {
-    let mut bench = Bench::new(boot());
+    let mut harness = Harness::new(boot());
     let value = vec![b'v'; 100_000];
     for round in 0..600 {
-        bench.put(&format!("key{}", round % 50), &value);
+        harness.put(&format!("key{}", round % 50), &value);
     }
-    bench.put("small", b"decides");
-    bench.now += Duration::from_secs(40);
-    bench.settle();
-    let held = bench.core.checkpoints.store().root().fields().clone();
+    harness.put("small", b"decides");
+    harness.now += Duration::from_secs(40);
+    harness.settle();
+    let held = harness.core.checkpoints.store().root().fields().clone();
     assert_eq!(held.revision, 602, "everything is in the page store");
     for round in 0..30 {
-        bench.put(&format!("later{round}"), &value);
+        harness.put(&format!("later{round}"), &value);
     }
-    let mut bench = bench.restart(boot());
-    assert!(bench.core.checkpoints.store().root().fields().applied_index >= held.applied_index);
-    assert_eq!(bench.core.state().readable().revision, 632);
-    assert_eq!(bench.revision_of("small"), Some(602));
+    let mut harness = harness.restart(boot());
+    assert!(harness.core.checkpoints.store().root().fields().applied_index >= held.applied_index);
+    assert_eq!(harness.core.state().readable().revision, 632);
+    assert_eq!(harness.revision_of("small"), Some(602));
     let compare = Compare {
         key: "small".into(),
         target: compare::CompareTarget::Value as i32,
@@ -252,7 +252,7 @@ fn checkpoints_carry_the_state_over_a_restart() {
         success,
         failure: vec![],
     };
-    let (outcome, _) = bench.apply(InternalRaftRequest {
+    let (outcome, _) = harness.apply(InternalRaftRequest {
         txn: Some(txn),
         ..Default::default()
     });
@@ -260,19 +260,19 @@ fn checkpoints_carry_the_state_over_a_restart() {
         matches!(outcome.answer, Ok(Answer::Txn(ref txn)) if txn.succeeded),
         "{outcome:?}"
     );
-    assert_eq!(bench.revision_of("decided"), Some(633));
+    assert_eq!(harness.revision_of("decided"), Some(633));
 }
 
 #[test]
 fn compaction_removes_history_from_window_and_page_store() {
-    let mut bench = Bench::new(boot());
+    let mut harness = Harness::new(boot());
     for round in 0..200 {
-        bench.put(&format!("key{}", round % 10), b"value");
+        harness.put(&format!("key{}", round % 10), b"value");
     }
-    bench.now += Duration::from_secs(40);
-    bench.settle();
+    harness.now += Duration::from_secs(40);
+    harness.settle();
     for round in 0..200 {
-        bench.put(&format!("key{}", round % 10), b"value");
+        harness.put(&format!("key{}", round % 10), b"value");
     }
     let compaction = CompactionRequest {
         revision: 350,
@@ -282,24 +282,24 @@ fn compaction_removes_history_from_window_and_page_store() {
         compaction: Some(compaction),
         ..Default::default()
     };
-    let (outcome, view) = bench.apply(request.clone());
+    let (outcome, view) = harness.apply(request.clone());
     assert_eq!(outcome.answer, Ok(Answer::Compaction));
     assert_eq!(view.compact_revision, 350);
-    assert_eq!(bench.core.state().keys().revisions(), 10 + 401 - 350);
-    let (outcome, _) = bench.apply(request);
+    assert_eq!(harness.core.state().keys().revisions(), 10 + 401 - 350);
+    let (outcome, _) = harness.apply(request);
     assert_eq!(outcome.answer, Err(StateError::Compacted));
-    bench.now += Duration::from_secs(40);
-    bench.settle();
-    let before = bench.core.state().keys().revisions();
-    let bench = bench.restart(boot());
-    assert_eq!(bench.core.state().keys().revisions(), before);
-    assert_eq!(bench.core.state().readable().compact_revision, 350);
+    harness.now += Duration::from_secs(40);
+    harness.settle();
+    let before = harness.core.state().keys().revisions();
+    let harness = harness.restart(boot());
+    assert_eq!(harness.core.state().keys().revisions(), before);
+    assert_eq!(harness.core.state().readable().compact_revision, 350);
 }
 
 /// A checkpoint that becomes durable while an entry has stopped on its budget does not publish half of that entry.
 #[test]
 fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
-    let mut bench = Bench::new(boot());
+    let mut harness = Harness::new(boot());
     for transaction in 0..100 {
         let puts = (0..100).map(|key| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
@@ -311,17 +311,17 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
             success: puts.collect(),
             ..Default::default()
         });
-        bench.apply(InternalRaftRequest {
+        harness.apply(InternalRaftRequest {
             txn,
             ..Default::default()
         });
     }
     // The checkpoint is ahead of the deletion by all but its last steps.
-    bench.now += Duration::from_secs(40);
+    harness.now += Duration::from_secs(40);
     let mut completions = Vec::new();
     let mut steps = 0;
-    while bench.core.checkpoints.store().root().generation() == 1 {
-        bench.core.turn(&mut bench.disk, bench.now).unwrap();
+    while harness.core.checkpoints.store().root().generation() == 1 {
+        harness.core.turn(&mut harness.disk, harness.now).unwrap();
         if steps == CHECKPOINT_STEPS_AHEAD {
             let delete_range = Some(DeleteRangeRequest {
                 key: "0".into(),
@@ -338,19 +338,19 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
                 payload: payload.encode_to_vec().into(),
                 quota_bytes: 0,
             };
-            bench.core.handle(0, propose, bench.now);
+            harness.core.handle(0, propose, harness.now);
         }
         steps += 1;
-        bench.disk.poll(&mut completions);
+        harness.disk.poll(&mut completions);
         for completion in completions.drain(..) {
-            bench.core.completed(completion).unwrap();
+            harness.core.completed(completion).unwrap();
         }
     }
     assert!(
-        !bench.core.applier.is_idle(),
+        !harness.core.applier.is_idle(),
         "after {steps} steps the entry is not under way"
     );
-    let replies = bench.settle();
+    let replies = harness.settle();
     let answered = replies.iter().find_map(|reply| match reply {
         Reply::Applied {
             token: 5,
@@ -372,7 +372,7 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
 fn a_full_quota_raises_nospace_and_refuses_writes() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(1);
-    let mut bench = Bench::new(boot);
+    let mut harness = Harness::new(boot);
     let put = PutRequest {
         key: "k".into(),
         ..Default::default()
@@ -383,7 +383,7 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
     }
     .encode_to_vec()
     .into();
-    bench.core.handle(
+    harness.core.handle(
         0,
         Request::Propose {
             token: 1,
@@ -391,9 +391,9 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
             payload,
             quota_bytes: 300,
         },
-        bench.now,
+        harness.now,
     );
-    let replies = bench.settle();
+    let replies = harness.settle();
     let dropped = |reply: &Reply| {
         matches!(
             reply,
@@ -404,7 +404,7 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
         )
     };
     assert!(replies.iter().any(dropped), "{replies:?}");
-    assert_eq!(bench.core.state().alarms().list(0).len(), 1);
+    assert_eq!(harness.core.state().alarms().list(0).len(), 1);
 }
 
 #[test]
@@ -463,20 +463,20 @@ fn overwrite(disk: &mut impl Disk, file: crate::io::disk::FileId, bytes: &[u8]) 
 #[test]
 fn etcd_finds_no_database_in_our_directory_and_we_touch_none_of_its() {
     let guard = "/data/member/snap/db";
-    let mut bench = Bench::new(boot());
-    bench.put("a", b"1");
+    let mut harness = Harness::new(boot());
+    harness.put("a", b"1");
     assert!(
-        files(&bench.disk)
+        files(&harness.disk)
             .iter()
             .any(|(name, text)| name == guard && text.starts_with(b"ringd data directory"))
     );
     // One that was lost is made again.
-    bench.settle();
-    bench.disk.call(Operation::Remove { path: guard.into() }).unwrap();
-    let mut bench = bench.restart(boot());
-    assert!(files(&bench.disk).iter().any(|(name, _)| name == guard));
-    bench.settle();
-    let Bench { core, mut disk, .. } = bench;
+    harness.settle();
+    harness.disk.call(Operation::Remove { path: guard.into() }).unwrap();
+    let mut harness = harness.restart(boot());
+    assert!(files(&harness.disk).iter().any(|(name, _)| name == guard));
+    harness.settle();
+    let Harness { core, mut disk, .. } = harness;
     drop(core);
     for path in ["/data/member/snap/db.ringd", guard] {
         if path == guard {
@@ -502,24 +502,24 @@ fn etcd_finds_no_database_in_our_directory_and_we_touch_none_of_its() {
 fn the_leader_compacts_by_itself() {
     let mut options = boot();
     options.options.auto_compaction = AutoCompaction::Revision(2);
-    let mut bench = Bench::new(options);
-    bench.settle();
+    let mut harness = Harness::new(options);
+    harness.settle();
     for value in 0..10u8 {
-        bench.put("a", &[value]);
+        harness.put("a", &[value]);
     }
-    let compacted = |bench: &Bench| bench.core.state().readable().compact_revision;
-    assert_eq!(compacted(&bench), -1);
-    bench.now = Duration::from_secs(301);
-    bench.settle();
-    assert_eq!(bench.core.state().readable().revision, 11);
-    assert_eq!(compacted(&bench), 9);
+    let compacted = |harness: &Harness| harness.core.state().readable().compact_revision;
+    assert_eq!(compacted(&harness), -1);
+    harness.now = Duration::from_secs(301);
+    harness.settle();
+    assert_eq!(harness.core.state().readable().revision, 11);
+    assert_eq!(compacted(&harness), 9);
     // Not again before there is something new.
-    bench.now = Duration::from_secs(602);
-    let applied = bench.core.state().applied_index();
-    bench.settle();
-    assert_eq!(bench.core.state().applied_index(), applied);
-    bench.put("a", b"new");
-    bench.now = Duration::from_secs(903);
-    bench.settle();
-    assert_eq!(compacted(&bench), 10);
+    harness.now = Duration::from_secs(602);
+    let applied = harness.core.state().applied_index();
+    harness.settle();
+    assert_eq!(harness.core.state().applied_index(), applied);
+    harness.put("a", b"new");
+    harness.now = Duration::from_secs(903);
+    harness.settle();
+    assert_eq!(compacted(&harness), 10);
 }

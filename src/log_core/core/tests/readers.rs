@@ -9,17 +9,17 @@ use crate::state::outcome::{OperationOutcome, RangeOutcome};
 const VERSIONS: i64 = 10;
 
 /// A log core with some versions of one key, and its readers' words.
-fn bench_with_history() -> (Bench, Readers) {
+fn harness_with_history() -> (Harness, Readers) {
     let boot = boot();
     let readers = boot.readers.clone();
-    let mut bench = Bench::new(boot);
+    let mut harness = Harness::new(boot);
     for version in 0..VERSIONS {
-        assert_eq!(bench.put("key", b"value"), 2 + version);
+        assert_eq!(harness.put("key", b"value"), 2 + version);
     }
-    (bench, readers)
+    (harness, readers)
 }
 
-impl Bench {
+impl Harness {
     /// Proposes a request of which the answer is looked for later.
     fn propose(&mut self, request: &InternalRaftRequest) -> u64 {
         self.next_token += 1;
@@ -109,46 +109,50 @@ fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<Hold>, i64) {
 
 #[test]
 fn rule_10_a_compaction_waits_for_readers_below_it() {
-    let (mut bench, readers) = bench_with_history();
+    let (mut harness, readers) = harness_with_history();
     readers.set(0, 5);
-    let compaction = bench.propose_compaction(10);
-    let replies = bench.settle();
+    let compaction = harness.propose_compaction(10);
+    let replies = harness.settle();
     assert!(!is_answered(&replies, compaction), "it removes what is being read");
     assert_eq!(
-        bench.core.state().readable().compact_revision,
+        harness.core.state().readable().compact_revision,
         10,
         "nobody new reads below it"
     );
     for _ in 0..50 {
-        assert!(!is_answered(&bench.pass_tick(), compaction));
-        assert_eq!(bench.read_at(5), Some(5), "each slice seeks again, in the newest root");
+        assert!(!is_answered(&harness.pass_tick(), compaction));
+        assert_eq!(
+            harness.read_at(5),
+            Some(5),
+            "each slice seeks again, in the newest root"
+        );
     }
     // Another reader at the compact revision itself is in nobody's way.
     readers.set(0, 10);
-    assert!(is_answered(&bench.pass_tick(), compaction));
-    assert_eq!(bench.read_at(5), None);
-    assert_eq!(bench.read_at(10), Some(10));
+    assert!(is_answered(&harness.pass_tick(), compaction));
+    assert_eq!(harness.read_at(5), None);
+    assert_eq!(harness.read_at(10), Some(10));
 }
 
 #[test]
 fn rule_13_a_compaction_waits_for_ranges_of_answers_on_their_way() {
-    let (mut bench, _) = bench_with_history();
+    let (mut harness, _) = harness_with_history();
     // All of it may be applied in one batch: the compaction is due before the serve core has seen the answer.
-    let txn = bench.propose(&range_in_txn(6));
+    let txn = harness.propose(&range_in_txn(6));
     for version in 0..VERSIONS {
         let put = PutRequest {
             key: "key".into(),
             value: vec![version as u8].into(),
             ..Default::default()
         };
-        bench.propose(&InternalRaftRequest {
+        harness.propose(&InternalRaftRequest {
             put: Some(put),
             ..Default::default()
         });
     }
-    let harmless = bench.propose_compaction(6);
-    let compaction = bench.propose_compaction(20);
-    let replies = bench.settle();
+    let harmless = harness.propose_compaction(6);
+    let compaction = harness.propose_compaction(20);
+    let replies = harness.settle();
     assert!(
         is_answered(&replies, harmless),
         "what is read at a compact revision stays"
@@ -160,10 +164,10 @@ fn rule_13_a_compaction_waits_for_ranges_of_answers_on_their_way() {
     let (hold, at_main) = late_range(replies, txn);
     assert_eq!((hold.is_some(), at_main), (true, 6));
     for _ in 0..5 {
-        bench.pass_tick();
-        assert_eq!(bench.read_at(at_main), Some(6), "what the range has to find");
+        harness.pass_tick();
+        assert_eq!(harness.read_at(at_main), Some(6), "what the range has to find");
     }
     drop(hold);
-    assert!(is_answered(&bench.pass_tick(), compaction));
-    assert_eq!(bench.read_at(at_main), None);
+    assert!(is_answered(&harness.pass_tick(), compaction));
+    assert_eq!(harness.read_at(at_main), None);
 }

@@ -20,11 +20,11 @@ pub(super) fn frugal() -> Boot {
 }
 
 /// Puts keys in turn, each of 4000 bytes, with time for checkpoints.
-pub(super) fn put_all(bench: &mut Bench<FaultyDisk>, numbers: Range<i64>) {
+pub(super) fn put_all(harness: &mut Harness<FaultyDisk>, numbers: Range<i64>) {
     for number in numbers {
-        bench.now += Duration::from_millis(20);
-        bench.settle();
-        bench.put(&format!("key {number}"), &[number as u8; 4000]);
+        harness.now += Duration::from_millis(20);
+        harness.settle();
+        harness.put(&format!("key {number}"), &[number as u8; 4000]);
     }
 }
 
@@ -39,10 +39,10 @@ pub(super) fn tear_meta(disk: &mut FaultyDisk, slot: usize) {
 }
 
 /// Starts from what is left by a power cut that tore the newer meta. Everything has to be there.
-fn fall_back(bench: &Bench<FaultyDisk>, puts: i64) {
-    let newest = bench.core.pages().root().generation();
+fn fall_back(harness: &Harness<FaultyDisk>, puts: i64) {
+    let newest = harness.core.pages().root().generation();
     let mut started = [0, 1].into_iter().filter_map(|slot| {
-        let mut disk = bench.disk.after_power_cut(slot as u64);
+        let mut disk = harness.disk.after_power_cut(slot as u64);
         tear_meta(&mut disk, slot);
         // The older one was whole when the newer was begun: that it is not is damage, and refused.
         start(&mut disk, frugal(), || Duration::ZERO).ok()
@@ -60,39 +60,39 @@ fn fall_back(bench: &Bench<FaultyDisk>, puts: i64) {
 
 #[test]
 fn rule_6_the_log_reaches_back_to_the_older_meta() {
-    let mut bench = Bench::start(FaultyDisk::new(6), frugal());
-    put_all(&mut bench, 0..PUTS);
+    let mut harness = Harness::start(FaultyDisk::new(6), frugal());
+    put_all(&mut harness, 0..PUTS);
     assert!(
-        bench.disk.volume().resolve(Path::new(FIRST_SEGMENT)).is_err(),
+        harness.disk.volume().resolve(Path::new(FIRST_SEGMENT)).is_err(),
         "the log is released"
     );
     // A segment may end anywhere between two checkpoints.
     for more in 1..30 {
         let puts = PUTS + 5 * more;
-        put_all(&mut bench, puts - 5..puts);
-        fall_back(&bench, puts);
+        put_all(&mut harness, puts - 5..puts);
+        fall_back(&harness, puts);
     }
 }
 
 #[test]
 fn rule_8_a_reader_that_keeps_too_much_from_reuse_is_ended() {
     for (pin_bytes_max, ended) in [(1 << 20, true), (u64::MAX, false)] {
-        let mut bench = Bench::start(FaultyDisk::new(8), frugal());
-        bench.core.checkpoints.pin_bytes_max = pin_bytes_max;
-        put_all(&mut bench, 0..PUTS);
-        let held = bench.core.state().index().clone().pin().view().clone();
+        let mut harness = Harness::start(FaultyDisk::new(8), frugal());
+        harness.core.checkpoints.pin_bytes_max = pin_bytes_max;
+        put_all(&mut harness, 0..PUTS);
+        let held = harness.core.state().index().clone().pin().view().clone();
         for _ in 0..2 {
-            put_all(&mut bench, 0..PUTS);
+            put_all(&mut harness, 0..PUTS);
             let compaction = Some(CompactionRequest {
-                revision: bench.core.state().readable().revision,
+                revision: harness.core.state().readable().revision,
                 physical: true,
             });
-            bench.apply(InternalRaftRequest {
+            harness.apply(InternalRaftRequest {
                 compaction,
                 ..Default::default()
             });
-            bench.now += Duration::from_secs(40);
-            bench.settle();
+            harness.now += Duration::from_secs(40);
+            harness.settle();
         }
         assert_eq!(held.pages.is_expired(), ended);
     }

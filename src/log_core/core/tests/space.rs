@@ -27,20 +27,20 @@ fn small() -> Boot {
     boot
 }
 
-impl Bench<FaultyDisk> {
-    pub(super) fn ask(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, Dropped> {
+impl Harness<FaultyDisk> {
+    pub(super) fn request(&mut self, request: InternalRaftRequest, quota_bytes: usize) -> Result<Outcome, Dropped> {
         self.next_token += 1;
-        let (asked, payload) = (self.next_token, request.encode_to_vec().into());
+        let (wanted, payload) = (self.next_token, request.encode_to_vec().into());
         let propose = Request::Propose {
-            token: asked,
-            id: asked,
+            token: wanted,
+            id: wanted,
             payload,
             quota_bytes,
         };
         self.core.handle(0, propose, self.now);
         let answered = self.settle().into_iter().find_map(|reply| match reply {
-            Reply::Applied { token, outcome, .. } if token == asked => Some(Ok(outcome)),
-            Reply::Dropped { token, reason } if token == asked => Some(Err(reason)),
+            Reply::Applied { token, outcome, .. } if token == wanted => Some(Ok(outcome)),
+            Reply::Dropped { token, reason } if token == wanted => Some(Err(reason)),
             _ => None,
         });
         answered.expect("an answer")
@@ -56,7 +56,7 @@ impl Bench<FaultyDisk> {
             put: Some(put),
             ..Default::default()
         };
-        self.ask(request, VALUE_BYTES)
+        self.request(request, VALUE_BYTES)
     }
 
     /// Puts new keys until one is refused; the first key that is not there.
@@ -81,7 +81,7 @@ impl Bench<FaultyDisk> {
             alarm,
             ..Default::default()
         };
-        self.ask(request, 0)
+        self.request(request, 0)
             .expect("an alarm can be disarmed")
             .answer
             .expect("as usual");
@@ -102,7 +102,7 @@ impl Bench<FaultyDisk> {
     }
 
     /// Lets time pass until a put is taken.
-    pub(super) fn await_room(&mut self, key: usize) {
+    pub(super) fn await_space(&mut self, key: usize) {
         let until = self.now + SOON;
         while !self.try_put(key).is_ok_and(|outcome| outcome.answer.is_ok()) {
             let store = self.core.pages();
@@ -128,7 +128,7 @@ impl Bench<FaultyDisk> {
             delete_range,
             ..Default::default()
         };
-        let outcome = self.ask(request, 0).expect("deletes go on");
+        let outcome = self.request(request, 0).expect("deletes go on");
         assert!(matches!(outcome.answer, Ok(Answer::Delete(ref delete)) if delete.deleted == (to - from) as i64));
     }
 
@@ -141,7 +141,7 @@ impl Bench<FaultyDisk> {
             compaction,
             ..Default::default()
         };
-        self.ask(request, 0)
+        self.request(request, 0)
     }
 
     fn renew(&mut self, id: i64) -> bool {
@@ -158,39 +158,39 @@ impl Bench<FaultyDisk> {
 
 /// Everything but writes goes on without room; deletes and a compaction make some, and it is used. Gives what was said
 /// of it.
-fn goes_through_a_full_disk(bench: &mut Bench<FaultyDisk>) -> (usize, String) {
+fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
     let grant = LeaseGrantRequest { ttl: 100, id: 5 };
-    bench.apply(InternalRaftRequest {
+    harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
         ..Default::default()
     });
-    let full_at = bench.fill(0);
+    let full_at = harness.fill(0);
     assert!(full_at > 300, "refused after {full_at}");
     for _ in 0..5 {
-        bench.pass(Duration::from_secs(5));
+        harness.pass(Duration::from_secs(5));
         assert_eq!(
-            bench.try_put(KEYS).err(),
+            harness.try_put(KEYS).err(),
             Some(Dropped::NoSpace),
             "there is no room yet"
         );
-        assert!(bench.renew(5), "leases are kept alive");
+        assert!(harness.renew(5), "leases are kept alive");
     }
-    let shortage = bench
+    let shortage = harness
         .core
         .space
         .shortage()
         .cloned()
         .expect("it is said why writes are refused");
-    assert!(bench.alarms().is_empty(), "a full disk passes; the alarm would stay");
+    assert!(harness.alarms().is_empty(), "a full disk passes; the alarm would stay");
     assert!(
-        bench.revision_of(&format!("key {:06}", full_at - 1)).is_some(),
+        harness.revision_of(&format!("key {:06}", full_at - 1)).is_some(),
         "reads go on"
     );
-    bench.delete(0, full_at - 10);
-    bench.compact().expect("compactions go on").answer.expect("as usual");
-    bench.await_room(0);
-    assert_eq!(bench.core.space.shortage(), None);
-    bench.delete(0, 1);
+    harness.delete(0, full_at - 10);
+    harness.compact().expect("compactions go on").answer.expect("as usual");
+    harness.await_space(0);
+    assert_eq!(harness.core.space.shortage(), None);
+    harness.delete(0, 1);
     (full_at, shortage)
 }
 
@@ -198,217 +198,221 @@ fn goes_through_a_full_disk(bench: &mut Bench<FaultyDisk>) -> (usize, String) {
 fn a_full_disk_refuses_writes_until_a_compaction_makes_room() {
     let mut disk = FaultyDisk::new(1);
     disk.set_capacity(None);
-    let mut bench = Bench::start(disk, small());
+    let mut harness = Harness::start(disk, small());
     // So that both segments of the log are there, and the page file's reserve.
-    bench.pass(Duration::from_secs(100));
-    bench.pass(Duration::from_secs(100));
-    let capacity = bench.disk.volume().allocated() + (8 << 20);
-    bench.disk.set_capacity(Some(capacity));
-    let (full_at, shortage) = goes_through_a_full_disk(&mut bench);
+    harness.pass(Duration::from_secs(100));
+    harness.pass(Duration::from_secs(100));
+    let capacity = harness.disk.volume().allocated() + (8 << 20);
+    harness.disk.set_capacity(Some(capacity));
+    let (full_at, shortage) = fill_and_recover(&mut harness);
     assert!(shortage.starts_with("the file system of /data/member/"), "{shortage}");
     // Room that others leave is found, too.
-    let again = bench.fill(KEYS / 2);
-    bench.pass(Duration::from_secs(30));
-    assert_eq!(bench.try_put(KEYS).err(), Some(Dropped::NoSpace));
-    bench.disk.set_capacity(None);
-    bench.await_room(KEYS);
-    let revision = bench.core.state().readable().revision;
-    let bench = bench.restart(small());
-    assert_eq!(bench.core.state().readable().revision, revision);
+    let again = harness.fill(KEYS / 2);
+    harness.pass(Duration::from_secs(30));
+    assert_eq!(harness.try_put(KEYS).err(), Some(Dropped::NoSpace));
+    harness.disk.set_capacity(None);
+    harness.await_space(KEYS);
+    let revision = harness.core.state().readable().revision;
+    let harness = harness.restart(small());
+    assert_eq!(harness.core.state().readable().revision, revision);
     for key in [full_at - 10, full_at - 1, KEYS / 2, again - 1, KEYS] {
         assert!(
-            bench.revision_of(&format!("key {key:06}")).is_some(),
+            harness.revision_of(&format!("key {key:06}")).is_some(),
             "key {key} is lost"
         );
     }
-    assert_eq!(bench.revision_of("key 000001"), None);
-    assert!(bench.disk.violations().is_empty(), "nothing failed was tried again");
+    assert_eq!(harness.revision_of("key 000001"), None);
+    assert!(harness.disk.violations().is_empty(), "nothing failed was tried again");
 }
 
 #[test]
 fn a_page_file_at_its_limit_refuses_writes_until_a_compaction_makes_room() {
     let mut boot = small();
     boot.pages.limit_bytes = 8 << 20;
-    let mut bench = Bench::start(FaultyDisk::new(2), boot);
-    let (_, shortage) = goes_through_a_full_disk(&mut bench);
+    let mut harness = Harness::start(FaultyDisk::new(2), boot);
+    let (_, shortage) = fill_and_recover(&mut harness);
     assert!(shortage.contains("the page file has reached its limit"), "{shortage}");
-    assert!(bench.core.pages().size() <= 8 << 20);
+    assert!(harness.core.pages().size() <= 8 << 20);
 }
 
 /// A quota that is used up: the alarm is raised.
-fn full_by_quota() -> (Bench<FaultyDisk>, usize) {
+fn full_by_quota() -> (Harness<FaultyDisk>, usize) {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
-    let mut bench = Bench::start(FaultyDisk::new(4), boot);
-    let full_at = bench.fill(0);
+    let mut harness = Harness::start(FaultyDisk::new(4), boot);
+    let full_at = harness.fill(0);
     let bytes = (full_at * VALUE_BYTES) as u64;
     assert!(
         bytes > QUOTA_BYTES / 2,
         "the reserve takes nothing from the quota: {bytes}"
     );
-    assert_eq!(bench.alarms(), [AlarmType::Nospace as i32]);
-    (bench, full_at)
+    assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
+    (harness, full_at)
 }
 
 /// As with etcd after compacting, defragmenting and disarming: nothing has to be disarmed again, and nobody waits for
 /// the next checkpoint by the clock.
 #[test]
 fn a_full_quota_is_left_soon_after_a_compaction() {
-    let (mut bench, full_at) = full_by_quota();
+    let (mut harness, full_at) = full_by_quota();
     // What stays lies at the file's end.
-    bench.delete(0, full_at / 2);
-    bench.compact().expect("compactions go on").answer.expect("as usual");
-    bench.disarm();
-    let freed_at = bench.now;
-    while bench.try_put(KEYS).is_err() {
-        assert!(bench.alarms().is_empty(), "room is on its way");
+    harness.delete(0, full_at / 2);
+    harness.compact().expect("compactions go on").answer.expect("as usual");
+    harness.disarm();
+    let freed_at = harness.now;
+    while harness.try_put(KEYS).is_err() {
+        assert!(harness.alarms().is_empty(), "room is on its way");
         assert!(
-            bench.now < freed_at + CHECKPOINT_INTERVAL / 10,
+            harness.now < freed_at + CHECKPOINT_INTERVAL / 10,
             "{} bytes",
-            bench.core.pages().size()
+            harness.core.pages().size()
         );
-        bench.pass(TICK);
+        harness.pass(TICK);
     }
-    assert!(bench.alarms().is_empty());
+    assert!(harness.alarms().is_empty());
     // It is well below the quota before long, and then the page store is left alone.
-    bench.checkpoints_in(LONG);
-    assert!(bench.core.pages().size() < QUOTA_BYTES * 7 / 8);
-    assert_eq!(bench.checkpoints_in(LONG), 0);
+    harness.checkpoints_in(LONG);
+    assert!(harness.core.pages().size() < QUOTA_BYTES * 7 / 8);
+    assert_eq!(harness.checkpoints_in(LONG), 0);
 }
 
 /// Nobody has to be there when a quota was full and is not any more: the alarm goes as it came. By hand it stays.
 #[test]
 fn an_alarm_goes_when_there_is_room_again() {
-    let (mut bench, mut end) = full_by_quota();
+    let (mut harness, mut end) = full_by_quota();
     let mut start = 0;
     for _ in 0..3 {
-        bench.delete(start, end);
-        bench.compact().expect("compactions go on").answer.expect("as usual");
-        bench.await_room(end);
-        assert!(bench.alarms().is_empty());
+        harness.delete(start, end);
+        harness.compact().expect("compactions go on").answer.expect("as usual");
+        harness.await_space(end);
+        assert!(harness.alarms().is_empty());
         start = end;
-        end = bench.fill(start + 1);
-        assert_eq!(bench.alarms(), [AlarmType::Nospace as i32]);
+        end = harness.fill(start + 1);
+        assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
     }
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
-    let mut bench = Bench::start(FaultyDisk::new(4), boot);
+    let mut harness = Harness::start(FaultyDisk::new(4), boot);
     let by_hand = crate::log_core::storage::space::alarm(AlarmType::Nospace, 7);
-    bench.ask(by_hand, 0).expect("an answer").answer.expect("as usual");
-    bench.pass(LONG);
-    assert_eq!(bench.alarms(), [AlarmType::Nospace as i32]);
+    harness
+        .request(by_hand, 0)
+        .expect("an answer")
+        .answer
+        .expect("as usual");
+    harness.pass(LONG);
+    assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
 }
 
 /// Where nothing can come back nothing is written for it.
 #[test]
 fn a_quota_full_of_what_is_needed_costs_no_checkpoints() {
-    let (mut bench, _) = full_by_quota();
-    bench.pass(LONG);
-    bench.pass(LONG);
-    assert_eq!(bench.checkpoints_in(LONG), 0);
+    let (mut harness, _) = full_by_quota();
+    harness.pass(LONG);
+    harness.pass(LONG);
+    assert_eq!(harness.checkpoints_in(LONG), 0);
 }
 
 /// What can go and is held by a reader is tried for less and less often, and the alarm is raised all the same.
 #[test]
 fn a_quota_full_of_what_readers_hold_costs_few_checkpoints() {
-    let (mut bench, full_at) = full_by_quota();
-    let held = bench.core.state().index().clone().pin().view().clone();
-    bench.delete(0, full_at);
-    bench.compact().expect("compactions go on").answer.expect("as usual");
-    bench.disarm();
-    let made = bench.checkpoints_in(LONG);
+    let (mut harness, full_at) = full_by_quota();
+    let held = harness.core.state().index().clone().pin().view().clone();
+    harness.delete(0, full_at);
+    harness.compact().expect("compactions go on").answer.expect("as usual");
+    harness.disarm();
+    let made = harness.checkpoints_in(LONG);
     assert!((1..=20).contains(&made), "{made} checkpoints");
-    assert_eq!(bench.try_put(KEYS).err(), Some(Dropped::NoSpace));
-    assert_eq!(bench.alarms(), [AlarmType::Nospace as i32]);
+    assert_eq!(harness.try_put(KEYS).err(), Some(Dropped::NoSpace));
+    assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
     drop(held);
-    bench.pass(LONG);
-    bench.disarm();
-    bench.await_room(KEYS);
+    harness.pass(LONG);
+    harness.disarm();
+    harness.await_space(KEYS);
 }
 
 /// Keys that only the page store has any more, with history to be compacted.
-fn stored() -> Bench<FaultyDisk> {
-    let mut bench = Bench::start(FaultyDisk::new(3), small());
+fn stored() -> Harness<FaultyDisk> {
+    let mut harness = Harness::start(FaultyDisk::new(3), small());
     for key in 0..400 {
-        bench.try_put(key % 100).expect("room");
+        harness.try_put(key % 100).expect("room");
     }
-    bench.pass(Duration::from_secs(40));
-    let mut bench = bench.restart(small());
-    bench.pass(Duration::from_secs(40));
-    bench
+    harness.pass(Duration::from_secs(40));
+    let mut harness = harness.restart(small());
+    harness.pass(Duration::from_secs(40));
+    harness
 }
 
 #[test]
 fn a_compaction_that_cannot_read_a_page_is_tried_again_and_raises_no_alarm() {
-    let mut bench = stored();
-    bench.disk.add_fault(Fault {
+    let mut harness = stored();
+    harness.disk.add_fault(Fault {
         operation: "read",
         path: PAGE_FILE.to_string(),
         skip: 0,
         times: 1,
         errno: libc::EIO,
     });
-    bench.compact().unwrap().answer.unwrap();
-    assert_eq!(bench.core.state().keys().revisions(), 400, "nothing could be read");
-    bench.pass(Duration::from_secs(5));
-    assert_eq!(bench.core.state().keys().revisions(), 400);
-    bench.pass(Duration::from_secs(10));
-    assert_eq!(bench.core.state().keys().revisions(), 100);
-    assert!(bench.alarms().is_empty());
+    harness.compact().unwrap().answer.unwrap();
+    assert_eq!(harness.core.state().keys().revisions(), 400, "nothing could be read");
+    harness.pass(Duration::from_secs(5));
+    assert_eq!(harness.core.state().keys().revisions(), 400);
+    harness.pass(Duration::from_secs(10));
+    assert_eq!(harness.core.state().keys().revisions(), 100);
+    assert!(harness.alarms().is_empty());
 }
 
 #[test]
 fn a_compaction_that_meets_a_damaged_page_raises_the_alarm_and_goes_on() {
-    let mut bench = stored();
-    bench.disk.tamper(Path::new(PAGE_FILE), |contents| {
+    let mut harness = stored();
+    harness.disk.tamper(Path::new(PAGE_FILE), |contents| {
         let first_data = 2 * crate::limits::pages::PAGE_BYTES as u64;
         contents.write_zeros(first_data, contents.length() - first_data);
     });
-    bench.compact().unwrap().answer.unwrap();
-    bench.pass(Duration::from_secs(20));
-    assert_eq!(bench.alarms(), [AlarmType::Corrupt as i32]);
-    assert_eq!(bench.core.state().keys().revisions(), 400);
+    harness.compact().unwrap().answer.unwrap();
+    harness.pass(Duration::from_secs(20));
+    assert_eq!(harness.alarms(), [AlarmType::Corrupt as i32]);
+    assert_eq!(harness.core.state().keys().revisions(), 400);
 }
 
 /// A member whose log keeps some segments for others who might lag.
-fn with_spare_segments() -> Bench<FaultyDisk> {
+fn with_spare_segments() -> Harness<FaultyDisk> {
     const KEPT: usize = 4;
     let mut boot = small();
     (boot.replica.wal.segment_bytes, boot.replica.wal.max_wals) = (256 << 10, KEPT);
     boot.options.memory.checkpoint_at = 64 << 20;
-    let mut bench = Bench::start(FaultyDisk::new(1), boot);
+    let mut harness = Harness::start(FaultyDisk::new(1), boot);
     for key in 0..800 {
-        bench.pass(Duration::from_millis(20));
-        bench.try_put(key).unwrap();
+        harness.pass(Duration::from_millis(20));
+        harness.try_put(key).unwrap();
     }
     // The log reaches back to the older of two checkpoints.
     for key in 0..2 {
-        bench.try_put(key).unwrap();
-        bench.pass(LONG);
+        harness.try_put(key).unwrap();
+        harness.pass(LONG);
     }
-    assert_eq!(bench.core.replica.wal().segments().len(), KEPT);
-    let offered = bench.core.last_index() - bench.core.node().first_index();
+    assert_eq!(harness.core.replica.wal().segments().len(), KEPT);
+    let offered = harness.core.last_index() - harness.core.node().first_index();
     assert!(
         offered > 100,
         "{offered} entries are there for who lags, ten without a reason"
     );
-    bench
+    harness
 }
 
 /// What the log holds for others who might lag is no reason to refuse writes.
 #[test]
 fn a_full_disk_gets_back_what_the_log_keeps_for_others() {
-    let mut bench = with_spare_segments();
-    let generation = bench.core.pages().root().generation();
-    let oldest = bench.core.replica.wal().segments().next().unwrap();
-    bench.disk.set_capacity(Some(bench.disk.volume().allocated()));
+    let mut harness = with_spare_segments();
+    let generation = harness.core.pages().root().generation();
+    let oldest = harness.core.replica.wal().segments().next().unwrap();
+    harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
     // More than the segments hold that are there.
     for key in 0..200 {
-        bench.try_put(key).unwrap();
+        harness.try_put(key).unwrap();
     }
-    assert!(bench.core.replica.wal().segments().next().unwrap() > oldest);
+    assert!(harness.core.replica.wal().segments().next().unwrap() > oldest);
     assert_eq!(
-        bench.core.pages().root().generation(),
+        harness.core.pages().root().generation(),
         generation,
         "no checkpoint was needed"
     );
@@ -417,10 +421,10 @@ fn a_full_disk_gets_back_what_the_log_keeps_for_others() {
 /// Nor a reason not to take the snapshot that its member needs.
 #[test]
 fn a_snapshot_that_comes_finds_the_room_that_the_log_can_spare() {
-    let mut bench = with_spare_segments();
-    let before = bench.disk.volume().allocated();
-    bench.core.handle_peer(FromPeers::SnapshotComes, bench.now);
-    bench.settle();
-    assert!(bench.core.replica.wal().segments().len() <= 2);
-    assert!(bench.disk.volume().allocated() + (400 << 10) < before);
+    let mut harness = with_spare_segments();
+    let before = harness.disk.volume().allocated();
+    harness.core.handle_peer(FromPeers::SnapshotComes, harness.now);
+    harness.settle();
+    assert!(harness.core.replica.wal().segments().len() <= 2);
+    assert!(harness.disk.volume().allocated() + (400 << 10) < before);
 }

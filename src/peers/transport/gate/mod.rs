@@ -62,7 +62,7 @@ pub enum Refusal {
     /// A snapshot raft can't take.
     #[error("its snapshot is wrong: {0}")]
     Snapshot(&'static str),
-    /// It vouches for entries that the log does not have. What heartbeats say by that: `log_core::replication::log_loss`.
+    /// It vouches for entries that the log does not have. See `log_core::replication::log_loss`.
     #[error("it speaks of index {index}, and the log ends at {last}")]
     BeyondLog {
         /// The index.

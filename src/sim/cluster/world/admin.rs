@@ -70,7 +70,7 @@ impl World {
             token,
             id: token,
             change,
-            answering: None,
+            reachable: None,
         });
         self.admin_asked.insert(self.tokens, noted);
     }

@@ -67,7 +67,7 @@ fn token_of(reply: &Reply) -> Option<u64> {
     match reply {
         Reply::Applied { token, .. }
         | Reply::Dropped { token, .. }
-        | Reply::Readable { token }
+        | Reply::ReadIndexConfirmed { token }
         | Reply::Renewed { token, .. }
         | Reply::Members { token, .. }
         | Reply::LeaderMoved { token, .. } => Some(*token),
@@ -335,7 +335,7 @@ impl World {
         let waiting = self.clients[at].waiting.take().expect("it is its");
         debug_assert_eq!(waiting.member, member);
         match (waiting.what, reply) {
-            (What::Operation(number), Reply::Readable { .. }) => self.read_for(number, member),
+            (What::Operation(number), Reply::ReadIndexConfirmed { .. }) => self.read_for(number, member),
             (What::Operation(number), Reply::Dropped { reason, .. }) => {
                 self.report.dropped += 1;
                 self.report.refused += u64::from(reason == Dropped::NoSpace);

@@ -49,7 +49,7 @@ impl World {
                 lines.push(format!("{}: down", member.id));
                 continue;
             };
-            let (leads, applied, pending) = (core.leads(), core.state().applied_index(), core.pending());
+            let (leads, applied, pending) = (core.is_leader(), core.state().applied_index(), core.pending());
             let (leader, last) = (core.leader(), core.last_index());
             let (term, commit) = (core.node().term(), core.node().commit_index());
             let progress = core.node().describe_progress();

@@ -344,7 +344,7 @@ impl World {
                     lease_revoke: Some(LeaseRevokeRequest { id: lease }),
                     ..Default::default()
                 };
-                core.propose_own(request, now);
+                core.propose_internal(request, now);
             }
         }
     }

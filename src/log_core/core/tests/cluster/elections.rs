@@ -40,22 +40,25 @@ fn the_next_member_leads_as_soon_as_others_may_vote() {
 #[test]
 fn a_first_election_comes_early_once_two_others_are_there() {
     let mut boot = boot_of(1, &[1, 2, 3]);
-    boot.ticks_ahead = ELECTION - 1;
-    let mut bench = Bench::new(boot);
-    let asks_for_votes = |bench: &mut Bench, ticks: usize| {
+    boot.initial_tick_advance = ELECTION - 1;
+    let mut harness = Harness::new(boot);
+    let asks_for_votes = |harness: &mut Harness, ticks: usize| {
         (0..ticks).any(|_| {
-            bench.now += TICK;
-            bench.settle();
-            let mut orders = bench.core.take_to_peers();
+            harness.now += TICK;
+            harness.settle();
+            let mut orders = harness.core.take_to_peers();
             orders.any(|order| matches!(order, ToPeers::Messages(_)))
         })
     };
     for id in [2, 3] {
-        assert!(!asks_for_votes(&mut bench, 3), "{id} is not there yet");
+        assert!(!asks_for_votes(&mut harness, 3), "{id} is not there yet");
         let event = FromPeers::Connected { id, is_connected: true };
-        bench.core.handle_peer(event, bench.now);
+        harness.core.handle_peer(event, harness.now);
     }
-    assert!(asks_for_votes(&mut bench, 3), "6 ticks and 9 are more than a time-out");
+    assert!(
+        asks_for_votes(&mut harness, 3),
+        "6 ticks and 9 are more than a time-out"
+    );
 }
 
 /// With two of five gone, and with one that lacks an entry, whoever comes next waits one turn longer.
@@ -94,8 +97,8 @@ fn clocks_out_of_step_cost_no_election() {
             ticks += 1;
             assert!(ticks <= 2 * ELECTION, "no leader with member {late} late");
             for is_late in [false, true] {
-                for (id, bench) in &mut cluster.up {
-                    bench.now += if (*id == late) == is_late { TICK } else { Duration::ZERO };
+                for (id, harness) in &mut cluster.up {
+                    harness.now += if (*id == late) == is_late { TICK } else { Duration::ZERO };
                 }
                 cluster.settle();
             }
@@ -114,8 +117,8 @@ fn a_follower_over_its_unapplied_limit_accepts_the_entry_that_commits_its_log() 
     let leader = cluster.elect();
     cluster.put(leader, "committed");
     cluster.tick();
-    for bench in cluster.up.values_mut() {
-        bench.core.incoming = crate::log_core::replication::incoming::Incoming::new(TICK, 1);
+    for harness in cluster.up.values_mut() {
+        harness.core.incoming = crate::log_core::replication::incoming::Incoming::new(TICK, 1);
     }
     cluster.lost.push(MessageType::MsgAppendResponse);
     cluster.begin_put(leader, "uncommitted");
@@ -126,6 +129,6 @@ fn a_follower_over_its_unapplied_limit_accepts_the_entry_that_commits_its_log() 
         cluster
             .up
             .values()
-            .all(|bench| bench.revision_of("uncommitted").is_some())
+            .all(|harness| harness.revision_of("uncommitted").is_some())
     });
 }

@@ -98,8 +98,8 @@ fn members_with_other_limits_of_learners_agree() {
     cluster.learners_max = 1;
     cluster.start(3);
     cluster.elect();
-    for (id, bench) in &cluster.up {
-        assert_eq!(bench.core.state().members().iter().count(), 5, "at {id}");
+    for (id, harness) in &cluster.up {
+        assert_eq!(harness.core.state().members().iter().count(), 5, "at {id}");
     }
 }
 
@@ -138,17 +138,17 @@ fn a_change_of_member_0_finds_nobody_and_holds_up_nothing() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.connect_all();
-    for asked in [leader, if leader == 1 { 2 } else { 1 }] {
+    for wanted in [leader, if leader == 1 { 2 } else { 1 }] {
         let update = MemberChange::Update {
             id: 0,
             peer_urls: vec!["http://127.0.0.1:1".to_string()],
         };
         for change in [MemberChange::Remove(0), update, MemberChange::Promote(0)] {
             let expected = match change {
-                MemberChange::Promote(_) if asked != leader => MemberError::NotLeader,
+                MemberChange::Promote(_) if wanted != leader => MemberError::NotLeader,
                 _ => MemberError::NotFound,
             };
-            assert_eq!(cluster.change(asked, change.clone()), Err(expected), "{change:?}");
+            assert_eq!(cluster.change(wanted, change.clone()), Err(expected), "{change:?}");
         }
     }
     cluster.put(leader, "after");
@@ -186,7 +186,7 @@ fn only_who_answers_is_counted() {
         2 => (1, 3),
         _ => (1, 2),
     };
-    let mut change = |change| cluster.change_by(leader, change, Some(vec![lives]));
+    let mut change = |change| cluster.change_with_reachable(leader, change, Some(vec![lives]));
     assert_eq!(change(MemberChange::Remove(lives)), Err(MemberError::Unhealthy));
     assert_eq!(change(add(4)), Err(MemberError::Unhealthy));
     assert_eq!(change(MemberChange::Remove(died)).map(|left| left.len()), Ok(2));
@@ -201,25 +201,25 @@ fn a_removed_member_ends() {
     let gone = if leader == 3 { 2 } else { 3 };
     cluster.change(leader, MemberChange::Remove(gone)).unwrap();
     cluster.settle();
-    let bench = cluster.up.get_mut(&gone).unwrap();
-    assert!(bench.core.state().members().is_removed(gone), "it heard of it");
-    bench.now += Duration::from_secs(60);
-    bench.core.turn(&mut bench.disk, bench.now).unwrap();
+    let harness = cluster.up.get_mut(&gone).unwrap();
+    assert!(harness.core.state().members().is_removed(gone), "it heard of it");
+    harness.now += Duration::from_secs(60);
+    harness.core.turn(&mut harness.disk, harness.now).unwrap();
     // Either of the two others makes a majority with it, unless one of them knows.
-    bench.core.handle_peer(FromPeers::Removed { by: leader }, bench.now);
-    let error = bench.core.turn(&mut bench.disk, bench.now).unwrap_err();
+    harness.core.handle_peer(FromPeers::Removed { by: leader }, harness.now);
+    let error = harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
     assert!(error.to_string().contains("removed from the cluster"), "{error}");
 }
 
 /// Of the others that it knows, two may have been replaced while it was away.
 #[test]
 fn who_comes_back_removed_does_not_wait_for_those_that_are_gone() {
-    let mut bench = Bench::new(boot_of(4, &[1, 2, 3, 4]));
-    bench.core.handle_peer(FromPeers::Removed { by: 1 }, bench.now);
-    bench.now += Duration::from_secs(59);
-    bench.core.turn(&mut bench.disk, bench.now).unwrap();
-    bench.now += Duration::from_secs(1);
-    bench.core.turn(&mut bench.disk, bench.now).unwrap_err();
+    let mut harness = Harness::new(boot_of(4, &[1, 2, 3, 4]));
+    harness.core.handle_peer(FromPeers::Removed { by: 1 }, harness.now);
+    harness.now += Duration::from_secs(59);
+    harness.core.turn(&mut harness.disk, harness.now).unwrap();
+    harness.now += Duration::from_secs(1);
+    harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
 }
 
 /// A commit index is written with the next entry only, and here none comes.
@@ -249,8 +249,8 @@ fn leadership_moves_when_told() {
     let leader = cluster.elect();
     cluster.put(leader, "a");
     let to = if leader == 3 { 2 } else { 3 };
-    let move_to = |cluster: &mut Cluster, asked, to| {
-        let token = cluster.ask(asked, |token| Request::MoveLeader { token, to });
+    let move_to = |cluster: &mut Cluster, wanted, to| {
+        let token = cluster.request(wanted, |token| Request::MoveLeader { token, to });
         cluster.settle();
         match cluster.take_reply(token) {
             Some(Reply::LeaderMoved { result, .. }) => result,

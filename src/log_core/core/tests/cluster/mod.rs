@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Time for an election, with those that come to nothing.
 const ELECTION_TICKS: usize = 100;
 
-fn boot_of(id: u64, founders: &[u64]) -> Boot {
+fn boot_of(id: u64, initial_members: &[u64]) -> Boot {
     let mut boot = boot();
     boot.replica.identity = Some(Identity {
         cluster_id: 0xc,
@@ -26,15 +26,15 @@ fn boot_of(id: u64, founders: &[u64]) -> Boot {
     });
     boot.options.first_id = id << 48;
     boot.member = member(id);
-    boot.founders = founders.iter().copied().map(member).collect();
+    boot.initial_members = initial_members.iter().copied().map(member).collect();
     boot
 }
 
 /// Members by id; one that is down has its disk only.
 struct Cluster {
-    up: BTreeMap<u64, Bench>,
+    up: BTreeMap<u64, Harness>,
     down: BTreeMap<u64, MemoryDisk>,
-    founders: Vec<u64>,
+    initial_members: Vec<u64>,
     /// Of members that start from now on.
     learners_max: usize,
     /// Links that lose everything, from and to.
@@ -43,7 +43,7 @@ struct Cluster {
     lost: Vec<MessageType>,
     /// And those of a kind to one member.
     lost_to: Option<(u64, MessageType)>,
-    on_the_way: VecDeque<RaftMessage>,
+    in_flight: VecDeque<RaftMessage>,
     replies: Vec<(u64, Reply)>,
     /// Snapshots that were sent and went nowhere.
     snapshots: Vec<(RaftMessage, crate::pages::Root)>,
@@ -55,12 +55,12 @@ impl Cluster {
         let mut cluster = Cluster {
             up: BTreeMap::new(),
             down: ids.iter().map(|id| (*id, MemoryDisk::new())).collect(),
-            founders: ids.to_vec(),
+            initial_members: ids.to_vec(),
             learners_max: 1,
             cut: BTreeSet::new(),
             lost: Vec::new(),
             lost_to: None,
-            on_the_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             replies: Vec::new(),
             snapshots: Vec::new(),
             next_token: 100,
@@ -73,36 +73,36 @@ impl Cluster {
 
     fn start(&mut self, id: u64) {
         let disk = self.down.remove(&id).unwrap_or_default();
-        let now = self.up.values().next().map_or(Duration::ZERO, |bench| bench.now);
-        let founders: &[u64] = if self.founders.contains(&id) {
-            &self.founders
+        let now = self.up.values().next().map_or(Duration::ZERO, |harness| harness.now);
+        let initial_members: &[u64] = if self.initial_members.contains(&id) {
+            &self.initial_members
         } else {
             &[]
         };
-        let mut boot = boot_of(id, founders);
+        let mut boot = boot_of(id, initial_members);
         boot.options.learners_max = self.learners_max;
-        let mut bench = Bench::start(disk, boot);
-        bench.now = now;
+        let mut harness = Harness::start(disk, boot);
+        harness.now = now;
         // The earlier the id, the sooner it campaigns: elections have one winner.
-        bench.core.set_election_timeout(10 + (2 * id as usize).min(9));
-        self.up.insert(id, bench);
+        harness.core.set_election_timeout(10 + (2 * id as usize).min(9));
+        self.up.insert(id, harness);
     }
 
     /// A log core that has installed a snapshot ends, and another goes on in its place.
-    fn go_on(&mut self, id: u64) {
-        let Bench { core, disk, now, .. } = self.up.remove(&id).unwrap();
-        let left = core.end();
-        let mut boot = boot_of(id, &self.founders);
-        boot.begin_again();
-        let mut bench = Bench::start(disk, boot);
-        bench.now = now;
-        bench.core.inherit(left);
-        self.up.insert(id, bench);
+    fn restart_after_install(&mut self, id: u64) {
+        let Harness { core, disk, now, .. } = self.up.remove(&id).unwrap();
+        let left = core.into_handoff();
+        let mut boot = boot_of(id, &self.initial_members);
+        boot.prepare_restart();
+        let mut harness = Harness::start(disk, boot);
+        harness.now = now;
+        harness.core.inherit(left);
+        self.up.insert(id, harness);
     }
 
     fn stop(&mut self, id: u64) {
-        let bench = self.up.remove(&id).unwrap();
-        self.down.insert(id, bench.disk);
+        let harness = self.up.remove(&id).unwrap();
+        self.down.insert(id, harness.disk);
     }
 
     fn isolate(&mut self, id: u64) {
@@ -114,36 +114,36 @@ impl Cluster {
     /// Lets everybody work and messages arrive until nothing more happens at this time.
     fn settle(&mut self) {
         loop {
-            for (id, bench) in &mut self.up {
+            for (id, harness) in &mut self.up {
                 self.replies
-                    .extend(bench.settle().into_iter().map(|reply| (*id, reply)));
-                for order in bench.core.take_to_peers() {
+                    .extend(harness.settle().into_iter().map(|reply| (*id, reply)));
+                for order in harness.core.take_to_peers() {
                     match order {
-                        ToPeers::Messages(messages) => self.on_the_way.extend(messages),
+                        ToPeers::Messages(messages) => self.in_flight.extend(messages),
                         ToPeers::Snapshot { message, root } => self.snapshots.push((*message, root)),
                         ToPeers::SnapshotTaken(_) | ToPeers::Members { .. } => {}
                     }
                 }
             }
-            if self.on_the_way.is_empty() {
+            if self.in_flight.is_empty() {
                 return;
             }
-            while let Some(message) = self.on_the_way.pop_front() {
+            while let Some(message) = self.in_flight.pop_front() {
                 let kind = message.get_msg_type();
                 let is_lost = self.cut.contains(&(message.from, message.to))
                     || self.lost.contains(&kind)
                     || self.lost_to == Some((message.to, kind));
-                if let Some(bench) = self.up.get_mut(&message.to).filter(|_| !is_lost) {
+                if let Some(harness) = self.up.get_mut(&message.to).filter(|_| !is_lost) {
                     let event = FromPeers::Message(Box::new(message));
-                    bench.core.handle_peer(event, bench.now);
+                    harness.core.handle_peer(event, harness.now);
                 }
             }
         }
     }
 
     fn tick(&mut self) {
-        for bench in self.up.values_mut() {
-            bench.now += TICK;
+        for harness in self.up.values_mut() {
+            harness.now += TICK;
         }
         self.settle();
     }
@@ -152,7 +152,7 @@ impl Cluster {
         let leading = self
             .up
             .iter_mut()
-            .filter_map(|(id, bench)| bench.core.leads().then_some(*id));
+            .filter_map(|(id, harness)| harness.core.is_leader().then_some(*id));
         leading.collect()
     }
 
@@ -161,7 +161,7 @@ impl Cluster {
         for _ in 0..ELECTION_TICKS {
             self.tick();
             if let [leader] = self.leaders()[..]
-                && self.up.values_mut().all(|bench| bench.core.leader() == leader)
+                && self.up.values_mut().all(|harness| harness.core.leader() == leader)
             {
                 return leader;
             }
@@ -179,10 +179,10 @@ impl Cluster {
         panic!("never: {what}");
     }
 
-    fn ask(&mut self, id: u64, request: impl FnOnce(u64) -> Request) -> u64 {
+    fn request(&mut self, id: u64, request: impl FnOnce(u64) -> Request) -> u64 {
         self.next_token += 1;
-        let bench = self.up.get_mut(&id).unwrap();
-        bench.core.handle(0, request(self.next_token), bench.now);
+        let harness = self.up.get_mut(&id).unwrap();
+        harness.core.handle(0, request(self.next_token), harness.now);
         self.next_token
     }
 
@@ -201,7 +201,7 @@ impl Cluster {
             put: Some(put),
             ..Default::default()
         };
-        self.ask(id, |token| Request::Propose {
+        self.request(id, |token| Request::Propose {
             token,
             id: header_id,
             payload: request.encode_to_vec().into(),
@@ -209,11 +209,11 @@ impl Cluster {
         })
     }
 
-    fn take_reply(&mut self, asked: u64) -> Option<Reply> {
+    fn take_reply(&mut self, wanted: u64) -> Option<Reply> {
         let token_of = |reply: &Reply| match reply {
             Reply::Applied { token, .. }
             | Reply::Dropped { token, .. }
-            | Reply::Readable { token }
+            | Reply::ReadIndexConfirmed { token }
             | Reply::Members { token, .. }
             | Reply::Renewed { token, .. }
             | Reply::LeaderMoved { token, .. } => Some(*token),
@@ -222,7 +222,7 @@ impl Cluster {
         let at = self
             .replies
             .iter()
-            .position(|(_, reply)| token_of(reply) == Some(asked))?;
+            .position(|(_, reply)| token_of(reply) == Some(wanted))?;
         Some(self.replies.remove(at).1)
     }
 
@@ -236,21 +236,21 @@ impl Cluster {
     }
 
     fn change(&mut self, id: u64, change: MemberChange) -> Result<Vec<Member>, MemberError> {
-        self.change_by(id, change, None)
+        self.change_with_reachable(id, change, None)
     }
 
     /// A change that comes when these others answer.
-    fn change_by(
+    fn change_with_reachable(
         &mut self,
         id: u64,
         change: MemberChange,
-        answering: Option<Vec<u64>>,
+        reachable: Option<Vec<u64>>,
     ) -> Result<Vec<Member>, MemberError> {
-        let token = self.ask(id, |token| Request::ChangeMembers {
+        let token = self.request(id, |token| Request::ChangeMembers {
             token,
             id: token,
             change,
-            answering,
+            reachable,
         });
         self.settle();
         match self.take_reply(token) {
@@ -261,10 +261,10 @@ impl Cluster {
 
     /// Tells a member that messages of another come through, or not any more.
     fn connect(&mut self, own: u64, id: u64, is_connected: bool) {
-        let bench = self.up.get_mut(&own).unwrap();
-        bench
+        let harness = self.up.get_mut(&own).unwrap();
+        harness
             .core
-            .handle_peer(FromPeers::Connected { id, is_connected }, bench.now);
+            .handle_peer(FromPeers::Connected { id, is_connected }, harness.now);
     }
 
     fn connect_all(&mut self) {
@@ -280,8 +280,8 @@ impl Cluster {
     }
 
     fn assert_equal(&self) {
-        let mut states = self.up.values().map(|bench| {
-            let state = bench.core.state();
+        let mut states = self.up.values().map(|harness| {
+            let state = harness.core.state();
             (state.readable().revision, state.applied_index(), state.keys().keys())
         });
         let first = states.next().unwrap();

@@ -12,8 +12,8 @@ fn who_has_no_room_for_what_it_applies_says_so_at_once() {
     cluster.up.get_mut(&small).unwrap().core.space.set_quota(1);
     cluster.put(leader, "b");
     cluster.tick();
-    for bench in cluster.up.values() {
-        let raised = bench.core.state().alarms().list(AlarmType::None as i32);
+    for harness in cluster.up.values() {
+        let raised = harness.core.state().alarms().list(AlarmType::None as i32);
         let raised: Vec<_> = raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
         assert_eq!(raised, [(small, AlarmType::Nospace as i32)]);
     }

@@ -10,16 +10,16 @@ fn rule_15_reads_are_confirmed_by_a_majority() {
     let follower = if leader == 1 { 2 } else { 1 };
     let revision = cluster.put(leader, "a");
     for id in [leader, follower] {
-        let token = cluster.ask(id, |token| Request::ReadIndex { token });
+        let token = cluster.request(id, |token| Request::ReadIndex { token });
         cluster.settle();
         let reply = cluster.take_reply(token);
-        assert!(matches!(reply, Some(Reply::Readable { .. })), "{reply:?}");
+        assert!(matches!(reply, Some(Reply::ReadIndexConfirmed { .. })), "{reply:?}");
         let index = cluster.up[&id].core.state().index().clone();
         assert!(index.pin().view().revision >= revision);
         assert!(!index.pin().view().sole_voter);
     }
     cluster.isolate(leader);
-    let token = cluster.ask(leader, |token| Request::ReadIndex { token });
+    let token = cluster.request(leader, |token| Request::ReadIndex { token });
     for _ in 0..30 {
         cluster.tick();
         assert!(cluster.take_reply(token).is_none(), "confirmed by nobody");
@@ -27,7 +27,7 @@ fn rule_15_reads_are_confirmed_by_a_majority() {
     assert_ne!(cluster.leaders(), [leader]);
     cluster.cut.clear();
     cluster.wait("the read is confirmed by the new leader", |cluster| {
-        matches!(cluster.take_reply(token), Some(Reply::Readable { .. }))
+        matches!(cluster.take_reply(token), Some(Reply::ReadIndexConfirmed { .. }))
     });
 }
 
@@ -38,14 +38,17 @@ fn rule_15_a_lost_round_is_sent_anew_with_another_context() {
     let leader = cluster.elect();
     cluster.put(leader, "a");
     cluster.lost.push(MessageType::MsgHeartbeatResponse);
-    let token = cluster.ask(leader, |token| Request::ReadIndex { token });
+    let token = cluster.request(leader, |token| Request::ReadIndex { token });
     cluster.tick();
     assert!(cluster.take_reply(token).is_none());
     cluster.lost.clear();
     for _ in 0..10 {
         cluster.tick();
     }
-    assert!(matches!(cluster.take_reply(token), Some(Reply::Readable { .. })));
+    assert!(matches!(
+        cluster.take_reply(token),
+        Some(Reply::ReadIndexConfirmed { .. })
+    ));
 }
 
 /// Answers that take longer than the time after which a round is asked for anew.
@@ -54,29 +57,31 @@ fn a_slow_network_lets_reads_through() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
-    let token = cluster.ask(leader, |token| Request::ReadIndex { token });
+    let token = cluster.request(leader, |token| Request::ReadIndex { token });
     let delay = crate::limits::RAFT_READ_RETRY_TICKS as usize + 2;
     let mut delayed = VecDeque::from(vec![Vec::new(); delay]);
     for _ in 0..3 * delay {
         let mut sent = Vec::new();
-        for bench in cluster.up.values_mut() {
-            bench.now += TICK;
-            let replies = bench.settle();
+        for harness in cluster.up.values_mut() {
+            harness.now += TICK;
+            let replies = harness.settle();
             if replies
                 .iter()
-                .any(|reply| matches!(reply, Reply::Readable { token: of } if *of == token))
+                .any(|reply| matches!(reply, Reply::ReadIndexConfirmed { token: of } if *of == token))
             {
                 return;
             }
-            for order in bench.core.take_to_peers() {
+            for order in harness.core.take_to_peers() {
                 let ToPeers::Messages(messages) = order else { continue };
                 sent.extend(messages);
             }
         }
         delayed.push_back(sent);
         for message in delayed.pop_front().unwrap() {
-            let bench = cluster.up.get_mut(&message.to).unwrap();
-            bench.core.handle_peer(FromPeers::Message(Box::new(message)), bench.now);
+            let harness = cluster.up.get_mut(&message.to).unwrap();
+            harness
+                .core
+                .handle_peer(FromPeers::Message(Box::new(message)), harness.now);
         }
     }
     panic!("the read is not confirmed");
@@ -90,41 +95,45 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
     let leader = cluster.elect();
     cluster.put(leader, "a");
     // A first round, whose confirmations are caught.
-    let first = cluster.ask(leader, |token| Request::ReadIndex { token });
+    let first = cluster.request(leader, |token| Request::ReadIndex { token });
     let mut caught = Vec::new();
     for round in 0..2 {
-        for (id, bench) in &mut cluster.up {
-            bench.settle();
-            for order in bench.core.take_to_peers() {
+        for (id, harness) in &mut cluster.up {
+            harness.settle();
+            for order in harness.core.take_to_peers() {
                 let ToPeers::Messages(messages) = order else { continue };
                 let (late, other): (Vec<_>, Vec<_>) = messages.into_iter().partition(|message| {
                     message.get_msg_type() == MessageType::MsgHeartbeatResponse && !message.context.is_empty()
                 });
                 assert!(late.is_empty() || (round == 1 && *id != leader));
                 caught.extend(late);
-                cluster.on_the_way.extend(other);
+                cluster.in_flight.extend(other);
             }
         }
-        while let Some(message) = cluster.on_the_way.pop_front() {
-            let bench = cluster.up.get_mut(&message.to).unwrap();
-            bench.core.handle_peer(FromPeers::Message(Box::new(message)), bench.now);
+        while let Some(message) = cluster.in_flight.pop_front() {
+            let harness = cluster.up.get_mut(&message.to).unwrap();
+            harness
+                .core
+                .handle_peer(FromPeers::Message(Box::new(message)), harness.now);
         }
     }
     assert_eq!(caught.len(), 2, "both followers confirm");
     // The leader is cut off, another writes.
     cluster.isolate(leader);
-    let second = cluster.ask(leader, |token| Request::ReadIndex { token });
+    let second = cluster.request(leader, |token| Request::ReadIndex { token });
     let retry = crate::limits::RAFT_READ_RETRY_TICKS;
     for _ in 0..=retry {
-        let bench = cluster.up.get_mut(&leader).unwrap();
-        bench.now += TICK;
-        bench.settle();
+        let harness = cluster.up.get_mut(&leader).unwrap();
+        harness.now += TICK;
+        harness.settle();
     }
     for message in caught.iter().chain(&caught).cloned() {
-        let bench = cluster.up.get_mut(&leader).unwrap();
-        bench.core.handle_peer(FromPeers::Message(Box::new(message)), bench.now);
-        let replies = bench.settle();
-        let is_readable = |reply: &Reply| matches!(reply, Reply::Readable { token } if *token != first);
+        let harness = cluster.up.get_mut(&leader).unwrap();
+        harness
+            .core
+            .handle_peer(FromPeers::Message(Box::new(message)), harness.now);
+        let replies = harness.settle();
+        let is_readable = |reply: &Reply| matches!(reply, Reply::ReadIndexConfirmed { token } if *token != first);
         assert!(
             !replies.iter().any(is_readable),
             "confirmed by what was sent before it was asked"
@@ -138,7 +147,7 @@ fn grant(cluster: &mut Cluster, leader: u64, id: i64) {
         lease_grant: Some(LeaseGrantRequest { ttl: 2, id }),
         ..Default::default()
     };
-    let token = cluster.ask(leader, |token| Request::Propose {
+    let token = cluster.request(leader, |token| Request::Propose {
         token,
         id: token,
         payload: grant.encode_to_vec().into(),
@@ -161,7 +170,7 @@ fn a_renewal_that_waits_for_a_revocation_is_given_up_with_leadership() {
         cluster.tick();
     }
     assert_eq!(cluster.leaders(), [leader]);
-    let renewal = cluster.ask(leader, |token| Request::Renew { token, id: 77 });
+    let renewal = cluster.request(leader, |token| Request::Renew { token, id: 77 });
     cluster.settle();
     assert!(cluster.take_reply(renewal).is_none(), "it waits for the revocation");
     cluster.isolate(leader);
@@ -176,7 +185,7 @@ fn rule_20_a_leader_alone_neither_expires_nor_renews() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     grant(&mut cluster, leader, 77);
-    let renewed = cluster.ask(leader, |token| Request::Renew { token, id: 77 });
+    let renewed = cluster.request(leader, |token| Request::Renew { token, id: 77 });
     cluster.settle();
     let reply = cluster.take_reply(renewed);
     assert!(
@@ -184,20 +193,20 @@ fn rule_20_a_leader_alone_neither_expires_nor_renews() {
         "{reply:?}"
     );
     cluster.isolate(leader);
-    let in_vain = cluster.ask(leader, |token| Request::Renew { token, id: 77 });
-    let bench = cluster.up.get_mut(&leader).unwrap();
-    let proposed = bench.core.last_index();
+    let unconfirmed = cluster.request(leader, |token| Request::Renew { token, id: 77 });
+    let harness = cluster.up.get_mut(&leader).unwrap();
+    let proposed = harness.core.last_index();
     for _ in 0..9 {
-        bench.now += TICK;
-        bench.settle();
+        harness.now += TICK;
+        harness.settle();
     }
     // Time passes at once, as after a pause of the process: it still believes to lead in this turn.
-    bench.now += Duration::from_secs(60);
-    bench.settle();
-    assert_eq!(bench.core.last_index(), proposed, "a revocation was proposed");
+    harness.now += Duration::from_secs(60);
+    harness.settle();
+    assert_eq!(harness.core.last_index(), proposed, "a revocation was proposed");
     cluster.settle();
     assert!(!matches!(
-        cluster.take_reply(in_vain),
+        cluster.take_reply(unconfirmed),
         Some(Reply::Renewed { ttl_s: Some(_), .. })
     ));
     cluster.cut.clear();

@@ -16,11 +16,11 @@ fn three_members_elect_replicate_and_answer_where_they_were_asked() {
     cluster.tick();
     cluster.assert_equal();
     cluster.wait("all have said who they are", |cluster| {
-        cluster.up.values().all(|bench| bench.core.is_published())
+        cluster.up.values().all(|harness| harness.core.is_published())
     });
-    for bench in cluster.up.values() {
-        assert_eq!(bench.core.state().members().iter().count(), 3);
-        assert!(bench.core.state().members().iter().all(|member| member.name == "m"));
+    for harness in cluster.up.values() {
+        assert_eq!(harness.core.state().members().iter().count(), 3);
+        assert!(harness.core.state().members().iter().all(|member| member.name == "m"));
     }
 }
 
@@ -100,7 +100,7 @@ fn proposals_without_a_leader_are_given_up_in_time() {
     }
     cluster.wait("it steps down", |cluster| cluster.leaders().is_empty());
     let token = cluster.begin_put(leader, "a");
-    let read = cluster.ask(leader, |token| Request::ReadIndex { token });
+    let read = cluster.request(leader, |token| Request::ReadIndex { token });
     for _ in 0..60 {
         cluster.tick();
         assert!(cluster.take_reply(token).is_none() && cluster.take_reply(read).is_none());
@@ -108,8 +108,8 @@ fn proposals_without_a_leader_are_given_up_in_time() {
     for _ in 0..15 {
         cluster.tick();
     }
-    for asked in [token, read] {
-        let reply = cluster.take_reply(asked);
+    for wanted in [token, read] {
+        let reply = cluster.take_reply(wanted);
         assert!(matches!(reply, Some(Reply::Dropped { .. })), "{reply:?}");
     }
     assert_eq!(cluster.up[&leader].core.pending(), 0);
@@ -183,7 +183,7 @@ fn a_leader_without_room_to_apply_hands_leadership_over() {
     cluster.wait("another leads", |cluster| {
         let core = &mut cluster.up.get_mut(&leader).unwrap().core;
         // Until the turn's checkpoint, which finds room here.
-        core.space.ran_out("a test has it so".to_string());
+        core.space.on_checkpoint_no_space("a test has it so".to_string());
         core.checkpoints.count_applied(1 << 40);
         matches!(cluster.leaders()[..], [other] if other != leader)
     });
@@ -196,13 +196,13 @@ fn a_leader_leads_on_when_all_disks_stall() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     assert_eq!(cluster.put(leader, "a"), 2);
-    cluster.up.values_mut().for_each(|bench| bench.is_stalled = true);
+    cluster.up.values_mut().for_each(|harness| harness.is_stalled = true);
     let waits = cluster.begin_put(leader, "b");
     for _ in 0..50 {
         cluster.tick();
     }
     assert_eq!(cluster.leaders(), [leader]);
-    cluster.up.values_mut().for_each(|bench| bench.is_stalled = false);
+    cluster.up.values_mut().for_each(|harness| harness.is_stalled = false);
     cluster.tick();
     assert!(matches!(cluster.take_reply(waits), Some(Reply::Applied { .. })));
     assert_eq!(cluster.put(leader, "c"), 4);

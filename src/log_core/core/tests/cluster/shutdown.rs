@@ -8,22 +8,22 @@ fn end(cluster: &mut Cluster, id: u64, token: u64) -> (Option<Reply>, Duration) 
     let began = cluster.up[&id].now;
     let mut has_left = false;
     while !has_left || cluster.up[&id].now < began + SHUTDOWN_COMMIT {
-        let bench = cluster.up.get_mut(&id).unwrap();
-        has_left |= bench.core.leave(bench.now);
+        let harness = cluster.up.get_mut(&id).unwrap();
+        has_left |= harness.core.prepare_shutdown(harness.now);
         cluster.tick();
         assert!(cluster.up[&id].now < began + 3 * SHUTDOWN_COMMIT, "it does not leave");
     }
-    let bench = cluster.up.get_mut(&id).unwrap();
-    bench.core.leave(bench.now);
+    let harness = cluster.up.get_mut(&id).unwrap();
+    harness.core.prepare_shutdown(harness.now);
     cluster.settle();
     let reply = cluster.take_reply(token);
-    let bench = cluster.up.get_mut(&id).unwrap();
+    let harness = cluster.up.get_mut(&id).unwrap();
     // Nothing comes from others any more, and time does not help.
     for _ in 0..1000 {
-        if bench.core.finish() {
-            return (reply, bench.now - began);
+        if harness.core.finish_shutdown() {
+            return (reply, harness.now - began);
         }
-        bench.settle();
+        harness.settle();
     }
     panic!("it does not finish");
 }
@@ -60,10 +60,10 @@ fn who_has_just_won_its_election_stops_all_the_same() {
     cluster.lost = vec![MessageType::MsgAppend, MessageType::MsgHeartbeat];
     cluster.wait("somebody leads", |cluster| !cluster.leaders().is_empty());
     let leader = cluster.leaders()[0];
-    let bench = cluster.up.get_mut(&leader).unwrap();
+    let harness = cluster.up.get_mut(&leader).unwrap();
     let finished = (0..1000).any(|_| {
-        let finished = bench.core.finish();
-        bench.settle();
+        let finished = harness.core.finish_shutdown();
+        harness.settle();
         finished
     });
     assert!(finished);

@@ -16,7 +16,7 @@ fn snap(name: &str) -> PathBuf {
 }
 
 /// The state of a root as etcd's database.
-fn export(leader: &mut Bench, root: Root) -> Vec<u8> {
+fn export(leader: &mut Harness, root: Root) -> Vec<u8> {
     let file = leader.core.pages().file();
     let (mut export, mut cache) = (Export::new(root), PageCache::new(1 << 20));
     let mut bytes = Vec::new();
@@ -62,8 +62,8 @@ fn lagging() -> (Cluster, u64) {
     // A checkpoint, and another so that the log may be released; ten entries are kept.
     for round in 0..2 {
         cluster.put(leader, &format!("round {round}"));
-        for bench in cluster.up.values_mut() {
-            bench.now += Duration::from_secs(31);
+        for harness in cluster.up.values_mut() {
+            harness.now += Duration::from_secs(31);
         }
         cluster.settle();
         cluster.elect();
@@ -104,9 +104,9 @@ fn what_follows_a_snapshot_is_kept_while_it_is_on_its_way() {
         is_kept(&mut cluster, leader, next),
         "the log keeps ten entries otherwise"
     );
-    let bench = cluster.up.get_mut(&leader).unwrap();
+    let harness = cluster.up.get_mut(&leader).unwrap();
     let event = FromPeers::SnapshotSent { id: 3, received: true };
-    bench.core.handle_peer(event, bench.now);
+    harness.core.handle_peer(event, harness.now);
     assert!(
         !is_kept(&mut cluster, leader, next),
         "and if nothing is heard of its member for long"
@@ -124,11 +124,11 @@ fn what_follows_a_snapshot_is_kept_while_its_member_gets_on() {
     for number in 0..30 {
         cluster.put(leader, &format!("on its way {number}"));
     }
-    let bench = cluster.up.get_mut(&leader).unwrap();
+    let harness = cluster.up.get_mut(&leader).unwrap();
     let event = FromPeers::SnapshotSent { id: 3, received: true };
-    bench.core.handle_peer(event, bench.now);
+    harness.core.handle_peer(event, harness.now);
     let mut reached = snapshot;
-    let mut goes_on = |is_heard: bool| {
+    let mut catch_up = |makes_progress: bool| {
         for round in 0..16 {
             for number in 0..5 {
                 cluster.put(leader, &format!("meanwhile {round} {number}"));
@@ -137,33 +137,35 @@ fn what_follows_a_snapshot_is_kept_while_its_member_gets_on() {
                 cluster.up.get_mut(&id).unwrap().now += SNAPSHOT_CATCHUP_TIME / 4;
             }
             cluster.settle();
-            let bench = cluster.up.get_mut(&leader).unwrap();
-            if is_heard {
+            let harness = cluster.up.get_mut(&leader).unwrap();
+            if makes_progress {
                 reached += 1;
                 let mut answer = RaftMessage {
                     from: 3,
                     to: leader,
-                    term: bench.core.node().term(),
+                    term: harness.core.node().term(),
                     index: reached,
                     ..RaftMessage::default()
                 };
                 answer.set_msg_type(MessageType::MsgAppendResponse);
-                bench.core.handle_peer(FromPeers::Message(Box::new(answer)), bench.now);
-                bench.settle();
+                harness
+                    .core
+                    .handle_peer(FromPeers::Message(Box::new(answer)), harness.now);
+                harness.settle();
             }
         }
         let first = cluster.up.get_mut(&leader).unwrap().core.node().first_index();
         (first, reached)
     };
-    let (first, reached) = goes_on(true);
+    let (first, reached) = catch_up(true);
     assert!(first <= reached + 1, "{first} is the first, {reached} was reached");
     assert!(first > snapshot + 1, "what it has had is given up");
-    let (first, reached) = goes_on(false);
+    let (first, reached) = catch_up(false);
     assert!(first > reached + 1, "who does not get on is not waited for");
 }
 
 /// Member 3 takes the leader's state, until a start, or another log core, can go on with it.
-fn take_state(cluster: &mut Cluster, leader: u64) {
+fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let (message, root) = snapshot_of(cluster);
     assert_eq!((message.to, message.from), (3, leader));
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
@@ -181,7 +183,7 @@ fn take_state(cluster: &mut Cluster, leader: u64) {
     assert!(taken.iter().any(installs), "{taken:?}");
     // Whatever comes meanwhile is nothing to the old state, not even what speaks against its log.
     let forged = log_loss::forged(cluster, leader);
-    log_loss::hear_a_row(cluster, &forged).unwrap();
+    log_loss::deliver_streak(cluster, &forged).unwrap();
     let follower = cluster.up.get_mut(&3).unwrap();
     let before = follower.core.state().applied_index();
     follower.now += 30 * TICK;
@@ -207,26 +209,26 @@ fn who_waits_is_answered_with_the_state_that_comes() {
         cluster.up.get_mut(&3).unwrap().core.leader() == leader
     });
     let put = cluster.begin_put(3, "asked before");
-    let read = cluster.ask(3, |token| Request::ReadIndex { token });
-    take_state(&mut cluster, leader);
+    let read = cluster.request(3, |token| Request::ReadIndex { token });
+    install_snapshot(&mut cluster, leader);
     let late = cluster.begin_put(3, "asked meanwhile");
-    let checkpoint = cluster.ask(3, |token| Request::Checkpoint { token, shortens: false });
-    cluster.go_on(3);
+    let checkpoint = cluster.request(3, |token| Request::Checkpoint { token, shrink: false });
+    cluster.restart_after_install(3);
     let follower = cluster.up.get_mut(&3).unwrap();
     assert_eq!(follower.core.leader(), leader);
     assert!(follower.revision_of("key 29").is_some());
     let sent = FromPeers::SnapshotSent { id: 3, received: true };
-    let bench = cluster.up.get_mut(&leader).unwrap();
-    bench.core.handle_peer(sent, bench.now);
-    for (asked, is_write) in [(put, true), (read, false), (late, true)] {
+    let harness = cluster.up.get_mut(&leader).unwrap();
+    harness.core.handle_peer(sent, harness.now);
+    for (wanted, is_write) in [(put, true), (read, false), (late, true)] {
         let mut reply = None;
         cluster.wait("an answer", |cluster| {
-            reply = cluster.take_reply(asked);
+            reply = cluster.take_reply(wanted);
             reply.is_some()
         });
         let is_expected = match reply {
             Some(Reply::Applied { .. }) => is_write,
-            Some(Reply::Readable { .. }) => !is_write,
+            Some(Reply::ReadIndexConfirmed { .. }) => !is_write,
             _ => false,
         };
         assert!(is_expected, "{reply:?}");
@@ -241,7 +243,7 @@ fn who_waits_is_answered_with_the_state_that_comes() {
 #[test]
 fn a_member_that_lags_too_far_gets_the_whole_state() {
     let (mut cluster, leader) = lagging();
-    take_state(&mut cluster, leader);
+    install_snapshot(&mut cluster, leader);
     cluster.stop(3);
     cluster.start(3);
     cluster.settle();
@@ -255,8 +257,8 @@ fn a_member_that_lags_too_far_gets_the_whole_state() {
     let is_permanent = |name: &String| name == "db" || name == "db.ringd" || name.starts_with("last-wal-");
     assert!(names.iter().all(is_permanent), "{names:?}");
     let sent = FromPeers::SnapshotSent { id: 3, received: true };
-    let bench = cluster.up.get_mut(&leader).unwrap();
-    bench.core.handle_peer(sent, bench.now);
+    let harness = cluster.up.get_mut(&leader).unwrap();
+    harness.core.handle_peer(sent, harness.now);
     cluster.wait("it has caught up", |cluster| {
         cluster.up[&3].revision_of("key 29").is_some()
     });
@@ -305,21 +307,21 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
         conf_state,
         owner: None,
     };
-    crate::consensus::bootstrap::begin_behind(disk, &boot.wal_directory, &boot.replica, &state).unwrap();
+    crate::consensus::bootstrap::restart_from_snapshot(disk, &boot.wal_directory, &boot.replica, &state).unwrap();
     cluster.start(3);
     assert_eq!(applied(&cluster), position.index);
     let lost = FromPeers::SnapshotSent { id: 3, received: false };
-    let bench = cluster.up.get_mut(&leader).unwrap();
-    bench.core.handle_peer(lost, bench.now);
-    let last = bench.core.state().applied_index();
+    let harness = cluster.up.get_mut(&leader).unwrap();
+    harness.core.handle_peer(lost, harness.now);
+    let last = harness.core.state().applied_index();
     // The leader tries once more; what it sends is known by now.
     let (message, _) = snapshot_of(&mut cluster);
-    let bench = cluster.up.get_mut(&3).unwrap();
+    let harness = cluster.up.get_mut(&3).unwrap();
     let received = Received {
         message: Box::new(message),
         position,
     };
-    bench.core.handle_peer(FromPeers::Snapshot(received), bench.now);
+    harness.core.handle_peer(FromPeers::Snapshot(received), harness.now);
     cluster.wait("it has caught up", |cluster| applied(cluster) >= last);
     cluster.tick();
     cluster.assert_equal();
@@ -332,12 +334,12 @@ fn a_snapshot_of_what_is_known_is_thrown_away() {
     cluster.put(leader, "a");
     cluster.tick();
     let follower = if leader == 1 { 2 } else { 1 };
-    let bench = cluster.up.get_mut(&follower).unwrap();
-    let index = bench.core.state().applied_index();
+    let harness = cluster.up.get_mut(&follower).unwrap();
+    let index = harness.core.state().applied_index();
     let mut message = RaftMessage {
         from: leader,
         to: follower,
-        term: bench.core.state().applied_term(),
+        term: harness.core.state().applied_term(),
         ..Default::default()
     };
     message.set_msg_type(MessageType::MsgSnapshot);
@@ -345,8 +347,8 @@ fn a_snapshot_of_what_is_known_is_thrown_away() {
         message: Box::new(message),
         position: Position { index, term: 2 },
     };
-    bench.core.handle_peer(FromPeers::Snapshot(received), bench.now);
-    let taken: Vec<_> = bench.core.take_to_peers().collect();
+    harness.core.handle_peer(FromPeers::Snapshot(received), harness.now);
+    let taken: Vec<_> = harness.core.take_to_peers().collect();
     let known = |order: &ToPeers| matches!(order, ToPeers::SnapshotTaken(Ok(Taken::Known)));
     assert!(taken.iter().any(known), "{taken:?}");
     cluster.put(leader, "b");
@@ -369,12 +371,12 @@ fn a_leader_that_was_just_started_sends_what_its_page_file_holds() {
 }
 
 /// A disk that tells what was done to it.
-struct Told {
+struct RecordingDisk {
     disk: MemoryDisk,
     done: Vec<(&'static str, Option<PathBuf>)>,
 }
 
-impl Disk for Told {
+impl Disk for RecordingDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         let path = operation.path().map(Path::to_path_buf);
         self.done.push((operation.name(), path));
@@ -402,14 +404,14 @@ fn rule_9_the_name_is_durable_before_the_log_begins_anew() {
     import(&mut disk, &bytes);
     let (from, to) = (snap(RECEIVED_FILE), snap(INSTALLING_FILE));
     disk.call(Operation::Rename { from, to }).unwrap();
-    let mut told = Told { disk, done: Vec::new() };
-    crate::log_core::boot::install::finish(&mut told, &boot_of(3, &[1, 2, 3])).unwrap();
-    let first = |name: &str| told.done.iter().position(|(operation, _)| *operation == name);
-    let synced = told.done.iter().position(|(operation, path)| {
+    let mut recorded = RecordingDisk { disk, done: Vec::new() };
+    crate::log_core::boot::install::finish(&mut recorded, &boot_of(3, &[1, 2, 3])).unwrap();
+    let first = |name: &str| recorded.done.iter().position(|(operation, _)| *operation == name);
+    let synced = recorded.done.iter().position(|(operation, path)| {
         *operation == "sync directory" && path.as_deref() == Some(Path::new("/data/member/snap"))
     });
     assert!(first("write").is_some());
-    assert!(synced < first("write"), "{:?}", told.done);
+    assert!(synced < first("write"), "{:?}", recorded.done);
 }
 
 #[test]
@@ -442,7 +444,7 @@ fn a_snapshot_that_gets_no_name_leaves_the_old_state_and_one_of_which_nobody_kno
 }
 
 /// Writes more than memory keeps for who lags, and has checkpoints take it.
-fn write_on(cluster: &mut Cluster, leader: u64) {
+fn write_past_memory_retention(cluster: &mut Cluster, leader: u64) {
     for round in 0..3 {
         for number in 0..20 {
             cluster.put(leader, &format!("behind it {round} {number}"));
@@ -457,26 +459,26 @@ fn write_on(cluster: &mut Cluster, leader: u64) {
 /// Member 3 has installed a snapshot behind which more was written than its leader has in memory.
 fn installed_late() -> (Cluster, u64) {
     let (mut cluster, leader) = lagging();
-    take_state(&mut cluster, leader);
+    install_snapshot(&mut cluster, leader);
     cluster.stop(3);
-    write_on(&mut cluster, leader);
+    write_past_memory_retention(&mut cluster, leader);
     let node = cluster.up.get_mut(&leader).unwrap().core.node();
     let next = node.first_index();
     assert!(node.entry(next).is_none(), "entry {next} is in memory still");
     (cluster, leader)
 }
 
-fn go_on_behind_snapshot(cluster: &mut Cluster, leader: u64) {
+fn resume_after_snapshot(cluster: &mut Cluster, leader: u64) {
     cluster.start(3);
     let sent = FromPeers::SnapshotSent { id: 3, received: true };
-    let bench = cluster.up.get_mut(&leader).unwrap();
-    bench.core.handle_peer(sent, bench.now);
+    let harness = cluster.up.get_mut(&leader).unwrap();
+    harness.core.handle_peer(sent, harness.now);
 }
 
 #[test]
 fn what_follows_a_snapshot_comes_from_the_disk() {
     let (mut cluster, leader) = installed_late();
-    go_on_behind_snapshot(&mut cluster, leader);
+    resume_after_snapshot(&mut cluster, leader);
     cluster.wait("it has caught up", |cluster| {
         cluster.up[&3].revision_of("behind it 2 19").is_some()
     });
@@ -498,7 +500,7 @@ fn a_log_that_can_not_be_read_back_costs_a_snapshot() {
     let (mut buffer, _) = disk.read(file, 0, 64 << 10).unwrap();
     buffer[4096..].iter_mut().for_each(|byte| *byte ^= 0x55);
     overwrite(disk, file, &buffer);
-    go_on_behind_snapshot(&mut cluster, leader);
+    resume_after_snapshot(&mut cluster, leader);
     let (message, _) = snapshot_of(&mut cluster);
     assert_eq!((message.to, message.from), (3, leader));
     cluster.put(leader, "it goes on");
