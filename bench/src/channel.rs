@@ -1,6 +1,7 @@
 //! The way to a server: a socket, with TLS on it if `RINGD_BENCH_TLS` is set. Its certificate is taken as it is.
+//! `RINGD_BENCH_CERT` and `RINGD_BENCH_KEY` name the PEM files of a client certificate, for mutual TLS.
 
-use ringd::config::security::{Protocol, TlsSettings, TlsVersion};
+use ringd::config::security::{KeyPair, NamedFile, Protocol, TlsSettings, TlsVersion};
 use ringd::limits::tls::RECORD_BYTES_MAX;
 use ringd::tls::Security;
 use rustls::ClientConnection;
@@ -20,11 +21,25 @@ struct Session {
     sealed: usize,
 }
 
+fn client_certificate() -> Option<KeyPair> {
+    let file = |variable| {
+        Some(NamedFile {
+            flag: variable,
+            path: std::env::var_os(variable)?.into(),
+        })
+    };
+    Some(KeyPair {
+        certificate: file("RINGD_BENCH_CERT")?,
+        key: file("RINGD_BENCH_KEY")?,
+    })
+}
+
 fn security() -> io::Result<&'static Arc<Security>> {
     static SECURITY: OnceLock<Result<Arc<Security>, String>> = OnceLock::new();
     let open = || {
         let settings = TlsSettings {
             trusts_servers: true,
+            connecting: client_certificate(),
             ..TlsSettings::plain(Protocol {
                 oldest: TlsVersion::V1_3,
                 newest: TlsVersion::V1_3,

@@ -243,12 +243,12 @@ impl Flags {
     }
 }
 
-fn number<T: std::str::FromStr<Err: std::fmt::Display>>(flag: &str, value: &str) -> Result<T, String> {
+pub fn number<T: std::str::FromStr<Err: std::fmt::Display>>(flag: &str, value: &str) -> Result<T, String> {
     value.parse().map_err(|error| format!("{flag} {value:?}: {error}"))
 }
 
 /// Seconds, or a time as etcd's tool takes it, such as 5m.
-fn seconds(flag: &str, value: &str) -> Result<f64, String> {
+pub fn seconds(flag: &str, value: &str) -> Result<f64, String> {
     let with_unit = || duration(value).map(|time| time.as_secs_f64());
     value
         .parse()
@@ -257,7 +257,7 @@ fn seconds(flag: &str, value: &str) -> Result<f64, String> {
 }
 
 /// 1, 0, or the words that etcd's tool takes.
-fn switch(flag: &str, value: &str) -> Result<bool, String> {
+pub fn switch(flag: &str, value: &str) -> Result<bool, String> {
     match value {
         "1" | "true" => Ok(true),
         "0" | "false" => Ok(false),

@@ -4,6 +4,8 @@
 mod channel;
 mod flags;
 mod load;
+mod noise;
+mod objects;
 mod scenario;
 mod watch;
 mod wire;
@@ -17,15 +19,20 @@ use std::time::Duration;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
-    let of_watches = arguments.peek().is_some_and(|name| name.starts_with("watch"));
+    let name = arguments.peek().cloned().unwrap_or_default();
+    let is_objects = objects::SCENARIOS.contains(&name.as_str());
     if arguments.any(|argument| argument == "--help") {
-        // Whoever reads it may have seen enough.
-        let _ = writeln!(
-            std::io::stdout(),
-            "{}",
-            if of_watches { watch::USAGE } else { scenario::USAGE }
-        );
+        let usage = match name.starts_with("watch") {
+            true => watch::USAGE,
+            false if is_objects => objects::USAGE,
+            false => scenario::USAGE,
+        };
+        // The reader may have closed the pipe.
+        let _ = writeln!(std::io::stdout(), "{usage}");
         return ExitCode::SUCCESS;
+    }
+    if is_objects {
+        return objects::main(&name, std::env::args().skip(2));
     }
     if let Some(code) = watch::main() {
         return code;

@@ -34,6 +34,7 @@ scenarios; keys are random unless said, and calls unary:
   apiserver-restart  each connection is an apiserver that has started anew: its --streams resources, equal parts of the
                    keys, are listed at once, by pages of 500 keys (--limit), and then watched; counts as one call
   watch, watch-latency, watch-get   have flags of their own: ringd-bench watch --help
+  objects, objects-load, objects-list, objects-get   Kubernetes-sized pods: ringd-bench objects --help
 flags, with etcd's names for them:
   --address 127.0.0.1:2379   the server (--endpoints)
   --process PID[,PID...]     the server's process, or its members', for their CPU time and memory

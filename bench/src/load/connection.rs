@@ -23,7 +23,7 @@ const STREAM_WINDOW: u32 = 0x7fff_ffff;
 /// The longest DATA frame every server takes, §6.5.2.
 const FRAME_BYTES: usize = 16_384;
 /// How etcd refuses what would wait too long.
-const TOO_MANY: &[u8] = b"etcdserver: too many requests";
+pub const TOO_MANY: &[u8] = b"etcdserver: too many requests";
 const COMPLAINTS_SHOWN: usize = 3;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 

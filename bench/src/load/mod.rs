@@ -11,7 +11,7 @@ pub mod connection;
 pub mod fields;
 pub mod group;
 pub mod process;
-mod ready;
+pub mod ready;
 pub mod recipe;
 mod reply;
 pub mod series;

@@ -91,6 +91,23 @@ fn resident_bytes_of(process: u32) -> io::Result<(u64, u64)> {
     Ok((read("VmRSS:")?, read("RssAnon:")?))
 }
 
+/// Bytes that processes have caused to be read from and written to storage: proc_pid_io(5). Direct I/O, io_uring and
+/// major faults count; page cache hits do not, and buffered writes count when they dirty a page.
+pub fn disk_bytes(processes: Processes) -> io::Result<(u64, u64)> {
+    let mut sum = (0, 0);
+    for process in processes.ids() {
+        let text = std::fs::read_to_string(format!("/proc/{process}/io"))?;
+        let read = |name: &str| {
+            let number = text
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+            number.ok_or_else(|| io::Error::other(format!("no {name} in /proc/{process}/io")))
+        };
+        sum = (sum.0 + read("read_bytes:")?, sum.1 + read("write_bytes:")?);
+    }
+    Ok(sum)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@
 //! marks lie, each call writes its own.
 
 use super::reply::Reply;
+use crate::noise::Noise;
 use prost::Message;
 use ringd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd::proto::etcdserverpb::request_op::Request;
@@ -27,6 +28,8 @@ pub const KEYS_PER_CALL: usize = 128;
 pub const NUMBERS_PER_CALL: usize = 4;
 /// The start of a value, which makes successive values differ.
 const STAMP: &[u8; 8] = b"\x01stamp\x02\x03";
+/// Marks the rest of a value. No field that can follow a value starts with this byte.
+const PADDING: u8 = b'v';
 /// A number whose varint has nine bytes, as every number of up to 63 bits can be written; those below it are marks too.
 const NUMBER: i64 = 0x5a5a_5a5a_5a5a_5a5a;
 const NUMBER_LENGTH: usize = 9;
@@ -39,7 +42,8 @@ enum Patch {
     /// So many keys behind the call's.
     Key(u64),
     End,
-    Stamp,
+    /// A value of so many bytes: the stamp, then text.
+    Value(usize),
     /// Which of the call's numbers.
     Number(usize),
 }
@@ -115,7 +119,12 @@ impl Recipe {
                 key => Some((digits, Patch::Key(key))),
             }
         });
-        let stamps = places(STAMP.to_vec()).map(|place| (place, Patch::Stamp));
+        let stamps = places(STAMP.to_vec()).map(|place| {
+            let padding = message[place + STAMP.len()..]
+                .iter()
+                .take_while(|byte| **byte == PADDING);
+            (place, Patch::Value(STAMP.len() + padding.count()))
+        });
         let numbers = (0..NUMBERS_PER_CALL)
             .flat_map(|which| places(number_mark(which)).map(move |place| (place, Patch::Number(which))));
         let patches = keys.chain(stamps).chain(numbers).collect();
@@ -332,7 +341,13 @@ impl Recipe {
             match patch {
                 Patch::Key(behind) => write_digits(&mut part[..KEY_DIGITS], call.key + behind),
                 Patch::End => write_digits(&mut part[..KEY_DIGITS], call.end),
-                Patch::Stamp => part[..STAMP.len()].copy_from_slice(&stamp.to_le_bytes()),
+                Patch::Value(length) => {
+                    part[..STAMP.len()].copy_from_slice(&stamp.to_le_bytes());
+                    write_text(
+                        &mut part[STAMP.len()..length],
+                        Noise::of(&[stamp, call.key, place as u64]),
+                    );
+                }
                 Patch::Number(which) => write_number(&mut part[..NUMBER_LENGTH], call.number(which)),
             }
         }
@@ -375,7 +390,7 @@ fn number_mark(which: usize) -> Vec<u8> {
 fn put(key: u64, value_bytes: usize, lease: i64) -> PutRequest {
     assert!(value_bytes >= STAMP.len(), "a value holds its stamp");
     let mut value = STAMP.to_vec();
-    value.resize(value_bytes, b'v');
+    value.resize(value_bytes, PADDING);
     PutRequest {
         key: key_of(key).into(),
         value: value.into(),
@@ -422,6 +437,15 @@ pub fn key_of(number: u64) -> Vec<u8> {
     key
 }
 
+/// Random characters of six bits each. They compress 1.3 times at best, like Kubernetes' small objects.
+#[inline]
+fn write_text(text: &mut [u8], mut noise: Noise) {
+    noise.fill(text);
+    for byte in text {
+        *byte = b'0' + (*byte & 63);
+    }
+}
+
 fn write_digits(digits: &mut [u8], mut number: u64) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
@@ -466,6 +490,15 @@ mod tests {
         );
         let request = PutRequest::decode(&written(&Recipe::put_with_lease(8), 1, i64::MAX)[..]).unwrap();
         assert_eq!((request.value.len(), request.lease), (8, i64::MAX));
+    }
+
+    #[test]
+    fn values_are_reproducible_and_barely_compress() {
+        let recipe = Recipe::txn_put(4, 1000);
+        assert_eq!(written(&recipe, 1, 0), written(&recipe, 1, 0));
+        let requests: Vec<u8> = (0..16).flat_map(|key| written(&recipe, key, 0)).collect();
+        let compressed = zstd::bulk::compress(&requests, 1).unwrap();
+        assert!(compressed.len() * 3 > requests.len() * 2, "{} bytes", compressed.len());
     }
 
     #[test]

@@ -1,0 +1,336 @@
+//! The floor under `ringd-bench objects`: a server that only receives, writes and sends the same bytes.
+//!
+//! It receives fixed-size requests on 3 connections with 64 in flight each, straight into aligned buffers, and
+//! group-commits them to a preallocated file with `O_DIRECT | O_DSYNC`. A second thread acknowledges each batch and
+//! sends every value twice (as `kv` and `prev_kv`) to each of 3 watchers, with ordinary copying sends. There is no
+//! protocol, index, checksum or copy in user space. Both threads share one CPU; the load has another.
+
+use serde_json::json;
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+#[allow(dead_code)]
+#[path = "../noise.rs"]
+mod noise;
+
+const USAGE: &str = "usage: floor DIRECTORY [--seconds 5] [--value-bytes 10000] [--batch 64] [--server-cpu 0] \
+    [--load-cpu 1]";
+const WRITERS: usize = 3;
+const IN_FLIGHT: usize = 64;
+const WATCHERS: usize = 3;
+const ACK_BYTES: usize = 64;
+const BLOCK: usize = 4096;
+/// The file is overwritten in a cycle.
+const FILE_BYTES: usize = 128 << 20;
+/// One batch is received, one written and one sent.
+const BATCHES: usize = 3;
+const READ_BYTES: usize = 256 << 10;
+
+struct Options {
+    directory: PathBuf,
+    seconds: f64,
+    value_bytes: usize,
+    /// Requests in one write, at most.
+    batch: usize,
+    server_cpu: usize,
+    load_cpu: usize,
+}
+
+fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
+    let mut options = Options {
+        directory: arguments.next().filter(|word| !word.starts_with('-'))?.into(),
+        seconds: 5.0,
+        value_bytes: 10_000,
+        batch: 64,
+        server_cpu: 0,
+        load_cpu: 1,
+    };
+    while let Some(flag) = arguments.next() {
+        let value = arguments.next()?;
+        let within = |range: std::ops::Range<usize>| value.parse().ok().filter(|number| range.contains(number));
+        match flag.as_str() {
+            "--seconds" => options.seconds = value.parse().ok().filter(|seconds| (0.1..1e5).contains(seconds))?,
+            "--value-bytes" => options.value_bytes = within(1..FILE_BYTES / (WRITERS * IN_FLIGHT))?,
+            "--batch" => options.batch = within(1..WRITERS * IN_FLIGHT + 1)?,
+            "--server-cpu" => options.server_cpu = within(0..libc::CPU_SETSIZE as usize)?,
+            "--load-cpu" => options.load_cpu = within(0..libc::CPU_SETSIZE as usize)?,
+            _ => return None,
+        }
+    }
+    Some(options)
+}
+
+struct Batch {
+    memory: Vec<u8>,
+    /// Requests, by connection.
+    requests: [usize; WRITERS],
+}
+
+impl Batch {
+    fn new(bytes: usize) -> Batch {
+        Batch {
+            memory: vec![0; bytes + 2 * BLOCK],
+            requests: [0; WRITERS],
+        }
+    }
+
+    fn aligned(&mut self) -> &mut [u8] {
+        let offset = self.memory.as_ptr().align_offset(BLOCK);
+        &mut self.memory[offset..]
+    }
+}
+
+/// An unnamed file with every block written once, so that later writes change no metadata.
+fn preallocate(directory: &Path) -> io::Result<File> {
+    const CHUNK: usize = 1 << 20;
+    let flags = libc::O_TMPFILE | libc::O_DIRECT | libc::O_DSYNC;
+    let file = OpenOptions::new().write(true).custom_flags(flags).open(directory)?;
+    let mut zeros = Batch::new(CHUNK);
+    for offset in (0..FILE_BYTES).step_by(CHUNK) {
+        file.write_all_at(&zeros.aligned()[..CHUNK], offset as u64)?;
+    }
+    Ok(file)
+}
+
+/// Pins the calling thread, and the threads that it starts later.
+fn pin(cpu: usize) -> io::Result<()> {
+    // SAFETY: all zeros is an empty set; `parse` keeps `cpu` within it; the set outlives the call.
+    let result = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(cpu, &mut set);
+        libc::sched_setaffinity(0, size_of_val(&set), &set)
+    };
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
+}
+
+fn cpu_seconds(clock: libc::clockid_t) -> f64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` outlives the call.
+    unsafe { libc::clock_gettime(clock, &mut time) };
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+}
+
+fn interest(socket: &TcpStream) -> libc::pollfd {
+    libc::pollfd {
+        fd: socket.as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    }
+}
+
+fn poll(sockets: &mut [libc::pollfd]) -> io::Result<()> {
+    // SAFETY: the pointer and the length are those of one slice.
+    match unsafe { libc::poll(sockets.as_mut_ptr(), sockets.len() as libc::nfds_t, 60_000) } {
+        0 => Err(ErrorKind::TimedOut.into()),
+        1.. => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Receives and commits batches until the load disconnects.
+fn commit(
+    options: &Options,
+    file: &File,
+    writers: &[TcpStream],
+    free: Receiver<Batch>,
+    durable: Sender<Batch>,
+) -> io::Result<()> {
+    let size = options.value_bytes;
+    let mut interests: Vec<_> = writers.iter().map(interest).collect();
+    let mut offset = 0;
+    for (turn, mut batch) in free.into_iter().enumerate() {
+        poll(&mut interests)?;
+        let mut length = 0;
+        batch.requests = [0; WRITERS];
+        for index in (0..WRITERS).map(|step| (turn + step) % WRITERS) {
+            let space = &mut batch.aligned()[length..options.batch * size];
+            if interests[index].revents == 0 || space.is_empty() {
+                continue;
+            }
+            let mut socket = &writers[index];
+            let read = socket.read(space)?;
+            if read == 0 {
+                return Ok(());
+            }
+            let whole = read.next_multiple_of(size);
+            socket.read_exact(&mut space[read..whole])?;
+            batch.requests[index] = whole / size;
+            length += whole;
+        }
+        let padded = length.next_multiple_of(BLOCK);
+        if offset + padded > FILE_BYTES {
+            offset = 0;
+        }
+        file.write_all_at(&batch.aligned()[..padded], offset as u64)?;
+        offset += padded;
+        if durable.send(batch).is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Acknowledges durable batches and sends their events.
+fn publish(options: &Options, sockets: &[TcpStream], durable: Receiver<Batch>, free: Sender<Batch>) -> io::Result<()> {
+    let (writers, watchers) = sockets.split_at(WRITERS);
+    let acks = [0; IN_FLIGHT * ACK_BYTES];
+    for mut batch in durable {
+        for (mut socket, requests) in writers.iter().zip(batch.requests) {
+            socket.write_all(&acks[..requests * ACK_BYTES])?;
+        }
+        let length = batch.requests.iter().sum::<usize>() * options.value_bytes;
+        let values = &batch.aligned()[..length];
+        for mut socket in watchers {
+            let mut slices = &mut [IoSlice::new(values); 2][..];
+            while !slices.is_empty() {
+                let written = socket.write_vectored(slices)?;
+                IoSlice::advance_slices(&mut slices, written);
+            }
+        }
+        // The receiver is gone only at the end of the run.
+        let _ = free.send(batch);
+    }
+    Ok(())
+}
+
+struct Load {
+    /// Writers, then watchers.
+    sockets: Vec<TcpStream>,
+    value_bytes: usize,
+    values: Vec<u8>,
+    input: Vec<u8>,
+    /// Bytes, by socket.
+    sent: [usize; WRITERS],
+    received: [usize; WRITERS + WATCHERS],
+}
+
+fn nonblocking(result: io::Result<usize>) -> io::Result<usize> {
+    match result {
+        Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
+        result => result,
+    }
+}
+
+impl Load {
+    /// Runs for `seconds`; returns the number of updates that have reached every watcher so far.
+    fn run(&mut self, seconds: f64) -> io::Result<usize> {
+        let deadline = Instant::now() + Duration::from_secs_f64(seconds);
+        let mut interests: Vec<_> = self.sockets.iter().map(interest).collect();
+        while Instant::now() < deadline {
+            for (index, sent) in self.sent.iter_mut().enumerate() {
+                let allowed = (self.received[index] / ACK_BYTES + IN_FLIGHT) * self.value_bytes;
+                if *sent < allowed {
+                    *sent += nonblocking(self.sockets[index].write(&self.values[..allowed - *sent]))?;
+                }
+                interests[index].events = libc::POLLIN | if *sent < allowed { libc::POLLOUT } else { 0 };
+            }
+            poll(&mut interests)?;
+            for (index, _) in interests.iter().enumerate().filter(|(_, socket)| socket.revents != 0) {
+                loop {
+                    let read = nonblocking(self.sockets[index].read(&mut self.input))?;
+                    self.received[index] += read;
+                    if read < READ_BYTES {
+                        break;
+                    }
+                }
+            }
+        }
+        let slowest = self.received[WRITERS..].iter().min();
+        Ok(slowest.map_or(0, |bytes| bytes / (2 * self.value_bytes)))
+    }
+}
+
+fn measure(options: &Options, sockets: Vec<TcpStream>) -> io::Result<serde_json::Value> {
+    pin(options.load_cpu)?;
+    let mut load = Load {
+        sockets,
+        value_bytes: options.value_bytes,
+        values: vec![0; IN_FLIGHT * options.value_bytes],
+        input: vec![0; READ_BYTES],
+        sent: [0; WRITERS],
+        received: [0; WRITERS + WATCHERS],
+    };
+    noise::Noise::of(&[1]).fill(&mut load.values);
+    let clocks = || [libc::CLOCK_PROCESS_CPUTIME_ID, libc::CLOCK_THREAD_CPUTIME_ID].map(cpu_seconds);
+    let before = load.run(options.seconds / 5.0)?;
+    let (began, [process, thread]) = (Instant::now(), clocks());
+    let calls = load.run(options.seconds)? - before;
+    let (seconds, end) = (began.elapsed().as_secs_f64(), clocks());
+    let client_cpu = end[1] - thread;
+    let server_cpu = end[0] - process - client_cpu;
+    Ok(json!({
+        "calls": calls,
+        "seconds": seconds,
+        "rate": calls as f64 / seconds,
+        "server_cpu_us": server_cpu * 1e6 / calls.max(1) as f64,
+        "server_busy": server_cpu / seconds,
+        "client_busy": client_cpu / seconds,
+    }))
+}
+
+fn run(options: &Options) -> io::Result<serde_json::Value> {
+    pin(options.server_cpu)?;
+    let file = preallocate(&options.directory)?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (mut clients, mut accepted) = (Vec::new(), Vec::new());
+    for _ in 0..WRITERS + WATCHERS {
+        let client = TcpStream::connect(listener.local_addr()?)?;
+        let (server, _) = listener.accept()?;
+        client.set_nonblocking(true)?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        clients.push(client);
+        accepted.push(server);
+    }
+    let ((free, free_batches), (durable, durable_batches)) = (channel(), channel());
+    for _ in 0..BATCHES {
+        let batch = Batch::new(options.batch * options.value_bytes);
+        free.send(batch).map_err(io::Error::other)?;
+    }
+    // The load ends the run by disconnecting; any other error of the server is fatal.
+    let exit_on_failure = |result: io::Result<()>| {
+        let disconnects = [
+            ErrorKind::ConnectionReset,
+            ErrorKind::BrokenPipe,
+            ErrorKind::UnexpectedEof,
+        ];
+        if let Some(error) = result.err().filter(|error| !disconnects.contains(&error.kind())) {
+            eprintln!("floor: the server failed: {error}");
+            std::process::exit(1);
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| exit_on_failure(commit(options, &file, &accepted[..WRITERS], free_batches, durable)));
+        scope.spawn(|| exit_on_failure(publish(options, &accepted, durable_batches, free)));
+        measure(options, clients)
+    })
+}
+
+fn main() -> ExitCode {
+    let Some(options) = parse(std::env::args().skip(1)) else {
+        eprintln!("{USAGE}");
+        return ExitCode::from(2);
+    };
+    match run(&options) {
+        Ok(report) => {
+            println!("{report}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("floor: {}: {error}", options.directory.display());
+            ExitCode::FAILURE
+        }
+    }
+}

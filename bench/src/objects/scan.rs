@@ -1,0 +1,348 @@
+//! An incremental reader of gRPC responses. It extracts revisions, keys and value lengths from DATA payloads as they
+//! arrive and skips values without copying them, so a client's cost per byte is only the socket read.
+
+use crate::wire::PREFIX_LENGTH;
+use std::io;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    Txn,
+    Range,
+    Compact,
+    Watch,
+}
+
+impl Method {
+    pub const COUNT: usize = 4;
+
+    pub fn path(self) -> &'static str {
+        match self {
+            Method::Txn => "/etcdserverpb.KV/Txn",
+            Method::Range => "/etcdserverpb.KV/Range",
+            Method::Compact => "/etcdserverpb.KV/Compact",
+            Method::Watch => "/etcdserverpb.Watch/Watch",
+        }
+    }
+}
+
+/// A `KeyValue` without its bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Row {
+    pub mod_revision: i64,
+    pub version: u64,
+    pub value_bytes: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Event {
+    pub key_hash: u32,
+    pub row: Row,
+    /// All zeros without `prev_kv`.
+    pub previous: Row,
+}
+
+/// The fields of a stream's responses so far.
+#[derive(Debug, Default)]
+pub struct Response {
+    pub messages: u64,
+    /// The server answered "too many requests" and did nothing.
+    pub refused: bool,
+    pub revision: i64,
+    pub succeeded: bool,
+    pub more: bool,
+    pub created: bool,
+    pub cancelled: bool,
+    pub rows: u64,
+    pub value_bytes: u64,
+    /// The last row, and its key.
+    pub row: Row,
+    pub key: Vec<u8>,
+    /// Complete events; the caller drains them.
+    pub events: Vec<Event>,
+    previous: Row,
+}
+
+/// The protobuf type of a length-delimited field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Type {
+    Root(Method),
+    Header,
+    ResponseOp,
+    Event,
+    KeyValue,
+    PreviousKeyValue,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    Prefix { read: usize },
+    Tag,
+    Number { field: u64 },
+    Length { field: u64 },
+    Bytes { left: u64, is_key: bool },
+}
+
+pub struct Scanner {
+    pub response: Response,
+    method: Method,
+    state: State,
+    /// Bytes consumed.
+    position: u64,
+    /// The messages being read, outermost first, with the positions of their ends.
+    open: Vec<(Type, u64)>,
+    /// The varint or message length being read.
+    number: u64,
+    shift: u32,
+}
+
+pub fn key_hash(key: &[u8]) -> u32 {
+    let mut hasher = std::hash::DefaultHasher::new();
+    std::hash::Hasher::write(&mut hasher, key);
+    std::hash::Hasher::finish(&hasher) as u32
+}
+
+fn malformed() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "malformed protobuf in a response")
+}
+
+impl Scanner {
+    pub fn new(method: Method) -> Scanner {
+        Scanner {
+            response: Response::default(),
+            method,
+            state: State::Prefix { read: 0 },
+            position: 0,
+            open: Vec::new(),
+            number: 0,
+            shift: 0,
+        }
+    }
+
+    /// Consumes the next bytes of the stream, which may be split anywhere.
+    pub fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while let Some(&byte) = bytes.first() {
+            if let State::Bytes { left, is_key } = self.state {
+                let (part, rest) = bytes.split_at(bytes.len().min(left as usize));
+                if is_key {
+                    self.response.key.extend_from_slice(part);
+                }
+                bytes = rest;
+                self.position += part.len() as u64;
+                self.skip(left - part.len() as u64, is_key)?;
+                continue;
+            }
+            bytes = &bytes[1..];
+            self.position += 1;
+            if let State::Prefix { read } = self.state {
+                self.prefix_byte(read + 1, byte)?;
+                continue;
+            }
+            self.number |= u64::from(byte & 0x7f).checked_shl(self.shift).ok_or_else(malformed)?;
+            self.shift += 7;
+            if byte < 0x80 {
+                let number = std::mem::take(&mut self.number);
+                self.shift = 0;
+                self.varint(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn prefix_byte(&mut self, read: usize, byte: u8) -> io::Result<()> {
+        self.number = self.number << 8 | u64::from(byte);
+        self.state = State::Prefix { read };
+        if read < PREFIX_LENGTH {
+            return Ok(());
+        }
+        // The first byte is the compression flag, which must be 0.
+        let length = u32::try_from(std::mem::take(&mut self.number)).map_err(|_| malformed())?;
+        self.open
+            .push((Type::Root(self.method), self.position + u64::from(length)));
+        self.end_field()
+    }
+
+    fn varint(&mut self, number: u64) -> io::Result<()> {
+        let &(parent, end) = self.open.last().ok_or_else(malformed)?;
+        match self.state {
+            State::Tag if number & 7 == 0 => self.state = State::Number { field: number >> 3 },
+            State::Tag if number & 7 == 2 => self.state = State::Length { field: number >> 3 },
+            State::Number { field } => {
+                self.response.set(parent, field, number);
+                return self.end_field();
+            }
+            State::Length { field } if number <= end.saturating_sub(self.position) => {
+                return self.begin_bytes(parent, field, number);
+            }
+            _ => return Err(malformed()),
+        }
+        Ok(())
+    }
+
+    fn begin_bytes(&mut self, parent: Type, field: u64, length: u64) -> io::Result<()> {
+        let response = &mut self.response;
+        let child = match (parent, field) {
+            (Type::Root(_), 1) if self.open.len() == 1 => Type::Header,
+            (Type::Root(Method::Txn), 3) => Type::ResponseOp,
+            (Type::ResponseOp, 1) => Type::Root(Method::Range),
+            (Type::Root(Method::Range), 2) | (Type::Event, 2) => {
+                response.row = Row::default();
+                response.key.clear();
+                response.rows += 1;
+                Type::KeyValue
+            }
+            (Type::Root(Method::Watch), 11) => Type::Event,
+            (Type::Event, 3) => Type::PreviousKeyValue,
+            (Type::KeyValue, 5) => {
+                response.row.value_bytes = length as u32;
+                response.value_bytes += length;
+                return self.skip(length, false);
+            }
+            (Type::PreviousKeyValue, 5) => {
+                response.previous.value_bytes = length as u32;
+                return self.skip(length, false);
+            }
+            _ => return self.skip(length, (parent, field) == (Type::KeyValue, 1)),
+        };
+        self.open.push((child, self.position + length));
+        self.end_field()
+    }
+
+    fn skip(&mut self, left: u64, is_key: bool) -> io::Result<()> {
+        self.state = State::Bytes { left, is_key };
+        if left == 0 { self.end_field() } else { Ok(()) }
+    }
+
+    /// Closes the messages that end here.
+    fn end_field(&mut self) -> io::Result<()> {
+        while let Some(&(kind, end)) = self.open.last() {
+            if self.position < end {
+                self.state = State::Tag;
+                return Ok(());
+            }
+            if self.position > end {
+                return Err(malformed());
+            }
+            self.open.pop();
+            if kind == Type::Event {
+                let response = &mut self.response;
+                response.events.push(Event {
+                    key_hash: key_hash(&response.key),
+                    row: std::mem::take(&mut response.row),
+                    previous: std::mem::take(&mut response.previous),
+                });
+            }
+        }
+        self.response.messages += 1;
+        self.state = State::Prefix { read: 0 };
+        Ok(())
+    }
+}
+
+impl Response {
+    fn set(&mut self, parent: Type, field: u64, number: u64) {
+        match (parent, field) {
+            (Type::Header, 3) => self.revision = number as i64,
+            (Type::Root(Method::Txn), 2) => self.succeeded = number != 0,
+            (Type::Root(Method::Range), 3) => self.more = number != 0,
+            (Type::Root(Method::Watch), 3) => self.created = number != 0,
+            (Type::Root(Method::Watch), 4) => self.cancelled = number != 0,
+            (Type::KeyValue, 3) => self.row.mod_revision = number as i64,
+            (Type::KeyValue, 4) => self.row.version = number,
+            (Type::PreviousKeyValue, 3) => self.previous.mod_revision = number as i64,
+            (Type::PreviousKeyValue, 4) => self.previous.version = number,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prost::Message;
+    use ringd::proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchResponse};
+    use ringd::proto::mvccpb::{self, KeyValue};
+
+    fn framed(message: &impl Message) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        crate::wire::write_prefix(&mut bytes, message.encoded_len());
+        bytes.extend(message.encode_to_vec());
+        bytes
+    }
+
+    fn pair(key: &'static str, mod_revision: i64, value_bytes: u32) -> (KeyValue, Row) {
+        let key_value = KeyValue {
+            key: key.into(),
+            mod_revision,
+            version: 2,
+            value: vec![0xff; value_bytes as usize].into(),
+            ..Default::default()
+        };
+        let row = Row {
+            mod_revision,
+            version: 2,
+            value_bytes,
+        };
+        (key_value, row)
+    }
+
+    #[test]
+    fn events_are_found_however_the_stream_is_split() {
+        let ((new, row), (old, previous)) = (pair("a", 300, 200), pair("a", 7, 130));
+        let event = |prev_kv| mvccpb::Event {
+            kv: Some(new.clone()),
+            prev_kv,
+            ..Default::default()
+        };
+        let mut bytes = framed(&WatchResponse {
+            events: vec![event(Some(old)), event(None)],
+            ..Default::default()
+        });
+        bytes.extend(framed(&WatchResponse::default()));
+        bytes.extend(framed(&WatchResponse {
+            canceled: true,
+            ..Default::default()
+        }));
+        let expected = [previous, Row::default()].map(|previous| Event {
+            key_hash: key_hash(b"a"),
+            row,
+            previous,
+        });
+        for size in 1..=bytes.len() {
+            let mut scanner = Scanner::new(Method::Watch);
+            bytes.chunks(size).for_each(|part| scanner.feed(part).unwrap());
+            assert_eq!(scanner.response.events, expected, "in pieces of {size}");
+            assert_eq!((scanner.response.messages, scanner.response.cancelled), (3, true));
+        }
+    }
+
+    #[test]
+    fn page_yields_totals_and_last_key() {
+        let mut scanner = Scanner::new(Method::Range);
+        let page = RangeResponse {
+            header: Some(ResponseHeader {
+                revision: 9,
+                ..Default::default()
+            }),
+            kvs: vec![pair("first", 3, 10).0, pair("last", 4, 20).0],
+            more: true,
+            count: 5,
+        };
+        scanner.feed(&framed(&page)).unwrap();
+        let found = scanner.response;
+        assert_eq!((found.revision, found.rows, found.value_bytes), (9, 2, 30));
+        assert_eq!((&found.key[..], found.more), (&b"last"[..], true));
+    }
+
+    #[test]
+    fn malformed_responses_are_errors() {
+        let overlong = [&[0, 0, 0, 0, 20, 8][..], &[0xff; 12]].concat();
+        for bytes in [
+            &[1, 0, 0, 0, 0][..],
+            &[0, 0, 0, 0, 2, 0x12, 9],
+            &[0, 0, 0, 0, 1, 8, 1],
+            &overlong,
+        ] {
+            assert!(Scanner::new(Method::Range).feed(bytes).is_err(), "{bytes:?}");
+        }
+    }
+}

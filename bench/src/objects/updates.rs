@@ -1,0 +1,426 @@
+//! The write workload: pod updates with watches, heartbeats and compactions, all on one thread.
+//!
+//! At a fixed rate latency counts from the moment a request was due, so a stalled server is charged for every request
+//! that had to wait. Requests that were due in the measured window are all sent and awaited.
+
+use super::audit::{Audit, Write};
+use super::client::{Client, Pool, TIMEOUT};
+use super::generator::Generator;
+use super::options::Options;
+use super::requests;
+use super::scan::{Event, Method, Response, Row, key_hash};
+use super::usage::{Usage, percentiles};
+use crate::load::series::histogram;
+use crate::noise::Noise;
+use hdrhistogram::Histogram;
+use serde_json::{Value, json};
+use std::io;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+/// Kubelets renew every ten seconds, so 200 heartbeats a second are 2 000 nodes.
+const HEARTBEAT_PERIOD_SECONDS: f64 = 10.0;
+const POLL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Pod,
+    Lease,
+}
+
+#[derive(Clone, Copy)]
+struct Txn {
+    kind: Kind,
+    object: usize,
+    key_hash: u32,
+    value_bytes: u32,
+    due: Instant,
+    submitted: Instant,
+}
+
+#[derive(Clone, Copy)]
+enum Call {
+    Txn(Txn),
+    Watch(usize),
+    Compact,
+}
+
+/// The objects of one kind and the connections that write them.
+struct Writer {
+    kind: Kind,
+    clients: Range<usize>,
+    rate: Option<f64>,
+    rows: Vec<Row>,
+    /// Objects without a request in flight.
+    idle: Vec<usize>,
+    sent: u64,
+    completed: u64,
+    /// Requests that the server refused; they are sent again, and their latency keeps counting.
+    retries: Vec<Txn>,
+    refused: u64,
+    latency_ns: Histogram<u64>,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
+impl Writer {
+    fn new(kind: Kind, objects: usize, clients: Range<usize>, rate: Option<f64>) -> io::Result<Writer> {
+        Ok(Writer {
+            kind,
+            clients,
+            rate,
+            rows: vec![Row::default(); objects],
+            idle: Vec::with_capacity(objects),
+            sent: 0,
+            completed: 0,
+            retries: Vec::new(),
+            refused: 0,
+            latency_ns: histogram()?,
+            key: Vec::new(),
+            value: Vec::new(),
+        })
+    }
+
+    /// The least busy connection, if it has fewer than `streams` requests in flight. Ties rotate.
+    fn client<'a>(&self, pool: &'a mut Pool<Call>, streams: usize) -> Option<&'a mut Client<Call>> {
+        let count = self.clients.len();
+        let rotated = (0..count).map(|step| self.clients.start + (self.sent as usize + step) % count);
+        let index = rotated.min_by_key(|index| pool.clients[*index].in_flight())?;
+        Some(&mut pool.clients[index]).filter(|client| client.in_flight() < streams)
+    }
+
+    fn send(&mut self, client: &mut Client<Call>, generator: &Generator, object: usize, due: Instant) {
+        let row = self.rows[object];
+        self.key.clear();
+        self.value.clear();
+        if self.kind == Kind::Pod {
+            generator.key(object as u64, &mut self.key);
+            generator.value(object as u64, row.version, &mut self.value);
+        } else {
+            generator.lease_key(object as u64, &mut self.key);
+            generator.lease_value(object as u64, row.version, &mut self.value);
+        }
+        let txn = Txn {
+            kind: self.kind,
+            object,
+            key_hash: key_hash(&self.key),
+            value_bytes: self.value.len() as u32,
+            due,
+            submitted: Instant::now(),
+        };
+        let request = |out: &mut Vec<u8>| requests::update(out, &self.key, row.mod_revision, &self.value);
+        client.call(Method::Txn, Call::Txn(txn), request);
+        self.sent += 1;
+    }
+
+    fn retry(&mut self, pool: &mut Pool<Call>, generator: &Generator, streams: usize) {
+        while let Some(client) = self.client(pool, streams)
+            && let Some(txn) = self.retries.pop()
+        {
+            self.send(client, generator, txn.object, txn.due);
+            self.sent -= 1;
+            self.refused += 1;
+        }
+    }
+
+    /// Records a response and returns the event that the write causes. A failed compare adopts the stored object.
+    fn complete(&mut self, txn: &Txn, response: &Response) -> Event {
+        let previous = self.rows[txn.object];
+        let written = Row {
+            mod_revision: response.revision,
+            version: previous.version + 1,
+            value_bytes: txn.value_bytes,
+        };
+        let row = if response.succeeded { written } else { response.row };
+        self.rows[txn.object] = row;
+        self.idle.push(txn.object);
+        self.completed += 1;
+        Event {
+            key_hash: txn.key_hash,
+            row,
+            previous,
+        }
+    }
+
+    /// Creates the objects in order, or adopts those of an earlier run. Returns the newest revision seen.
+    fn create(&mut self, pool: &mut Pool<Call>, generator: &Generator, streams: usize) -> io::Result<i64> {
+        let (objects, mut newest) = (self.rows.len() as u64, 0);
+        while self.completed < objects {
+            self.retry(pool, generator, streams);
+            while self.sent < objects
+                && let Some(client) = self.client(pool, streams)
+            {
+                self.send(client, generator, self.sent as usize, Instant::now());
+            }
+            pool.poll(POLL, &mut |call, response: &mut Response, now: Instant| {
+                match call {
+                    Call::Txn(txn) if response.refused => self.retries.push(txn),
+                    Call::Txn(txn) => {
+                        self.complete(&txn, response);
+                        self.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
+                        newest = newest.max(response.revision);
+                    }
+                    _ => {}
+                }
+                Ok(())
+            })?;
+        }
+        (self.sent, self.completed) = (0, 0);
+        Ok(newest)
+    }
+
+    /// When the next request is due in a run that began at `began`.
+    fn next_due(&self, began: Instant, now: Instant) -> Instant {
+        let offset = |rate| Duration::from_secs_f64(self.sent as f64 / rate);
+        self.rate.map_or(now, |rate| began + offset(rate))
+    }
+}
+
+/// `objects-load`.
+pub fn load(options: &Options, generator: &Generator) -> io::Result<Value> {
+    let mut pool = Pool::connect(&options.endpoints, options.connections)?;
+    let mut pods = Writer::new(Kind::Pod, options.keys as usize, 0..options.connections, None)?;
+    let start = Usage::now(options)?;
+    pods.create(&mut pool, generator, options.streams)?;
+    let mut report = start.report(&Usage::now(options)?, options.keys, &pods.latency_ns);
+    report["refused"] = json!(pods.refused);
+    report["bytes"] = json!(pods.rows.iter().map(|row| u64::from(row.value_bytes)).sum::<u64>());
+    Ok(report)
+}
+
+/// The state that responses update.
+struct Progress {
+    /// By [`Kind`].
+    writers: [Writer; 2],
+    audit: Audit,
+    measured: Range<Instant>,
+    newest: i64,
+    /// By watch: whether it has to be created.
+    needs_watch: Vec<bool>,
+    watches_cancelled: u64,
+    compactions: u64,
+    compactions_refused: u64,
+    last_event: Instant,
+}
+
+impl Progress {
+    fn handle(&mut self, call: Call, response: &mut Response, now: Instant) -> io::Result<()> {
+        match call {
+            Call::Txn(txn) if response.refused => self.writers[txn.kind as usize].retries.push(txn),
+            Call::Txn(_) if !response.succeeded => {
+                return Err(io::Error::other(
+                    "a compare failed: is another client writing these keys?",
+                ));
+            }
+            Call::Txn(txn) => {
+                let (writer, measured) = (&mut self.writers[txn.kind as usize], self.measured.contains(&txn.due));
+                let event = writer.complete(&txn, response);
+                self.newest = self.newest.max(response.revision);
+                if measured {
+                    writer.latency_ns.saturating_record((now - txn.due).as_nanos() as u64);
+                }
+                if txn.kind == Kind::Pod {
+                    self.audit.acknowledged(Write {
+                        event,
+                        submitted: txn.submitted,
+                        acknowledged: now,
+                        measured,
+                    })?;
+                    self.last_event = now;
+                }
+            }
+            Call::Watch(watch) => {
+                for event in response.events.drain(..) {
+                    self.audit.received(watch, event, now)?;
+                    self.last_event = now;
+                }
+                if response.cancelled && !std::mem::replace(&mut self.needs_watch[watch], true) {
+                    self.watches_cancelled += 1;
+                }
+            }
+            Call::Compact if response.refused => self.compactions_refused += 1,
+            Call::Compact => self.compactions += 1,
+        }
+        Ok(())
+    }
+}
+
+/// Connections, in order: pod writers, watches, heartbeats, compactions.
+struct Run<'a> {
+    options: &'a Options,
+    generator: &'a Generator,
+    pool: Pool<Call>,
+    progress: Progress,
+    noise: Noise,
+    began: Instant,
+    /// The time of the last compaction tick, and the newest revision then.
+    compaction_tick: (Instant, i64),
+    compacted: i64,
+}
+
+impl<'a> Run<'a> {
+    fn prepare(options: &'a Options, generator: &'a Generator) -> io::Result<Run<'a>> {
+        let heartbeats = options.connections + options.watchers;
+        let mut pool = Pool::connect(&options.endpoints, heartbeats + 2)?;
+        let nodes = (options.heartbeat_rate * HEARTBEAT_PERIOD_SECONDS).ceil() as usize;
+        let mut writers = [
+            Writer::new(Kind::Pod, options.keys as usize, 0..options.connections, options.rate)?,
+            Writer::new(
+                Kind::Lease,
+                nodes,
+                heartbeats..heartbeats + 1,
+                Some(options.heartbeat_rate),
+            )?,
+        ];
+        let mut newest = 0;
+        for writer in &mut writers {
+            newest = newest.max(writer.create(&mut pool, generator, options.streams)?);
+            writer.latency_ns.reset();
+            writer.refused = 0;
+        }
+        let began = Instant::now();
+        let start = began + Duration::from_secs_f64(options.warm_up);
+        let progress = Progress {
+            writers,
+            audit: Audit::new(newest + 1, options.watchers)?,
+            measured: start..start + Duration::from_secs_f64(options.seconds),
+            newest,
+            needs_watch: vec![true; options.watchers],
+            watches_cancelled: 0,
+            compactions: 0,
+            compactions_refused: 0,
+            last_event: began,
+        };
+        Ok(Run {
+            options,
+            generator,
+            pool,
+            progress,
+            noise: Noise::of(&[options.seed, newest as u64]),
+            began,
+            compaction_tick: (began, newest),
+            compacted: 0,
+        })
+    }
+
+    /// Sends what is due and handles responses, waiting no longer than `deadline`.
+    fn step(&mut self, deadline: Instant) -> io::Result<()> {
+        let now = Instant::now();
+        self.create_watches()?;
+        self.compact(now);
+        let mut wake = deadline.min(now + POLL);
+        for writer in &mut self.progress.writers {
+            writer.retry(&mut self.pool, self.generator, self.options.streams);
+            while !writer.idle.is_empty()
+                && let Some(client) = writer.client(&mut self.pool, self.options.streams)
+            {
+                let due = writer.next_due(self.began, now);
+                if due >= self.progress.measured.end {
+                    break;
+                }
+                if due > now {
+                    wake = wake.min(due);
+                    break;
+                }
+                let object = writer
+                    .idle
+                    .swap_remove(self.noise.below(writer.idle.len() as u64) as usize);
+                writer.send(client, self.generator, object, due);
+            }
+        }
+        let timeout = wake.saturating_duration_since(Instant::now());
+        let progress = &mut self.progress;
+        let handler = &mut |call, response: &mut Response, now| progress.handle(call, response, now);
+        self.pool.poll(timeout, handler)?;
+        self.progress.audit.check()
+    }
+
+    /// Starts the watches, and restarts cancelled ones at the newest revision so that the load stays the same.
+    fn create_watches(&mut self) -> io::Result<()> {
+        let progress = &mut self.progress;
+        for (watch, needed) in progress.needs_watch.iter_mut().enumerate() {
+            if std::mem::take(needed) {
+                let (client, start) = (
+                    &mut self.pool.clients[self.options.connections + watch],
+                    progress.newest + 1,
+                );
+                progress.audit.check()?;
+                progress.audit.restart(watch, start);
+                client.cancel_all();
+                client.call(Method::Watch, Call::Watch(watch), |out| requests::watch(out, start));
+            }
+        }
+        Ok(())
+    }
+
+    fn compact(&mut self, now: Instant) {
+        let (interval, (last, revision)) = (self.options.compact_interval, self.compaction_tick);
+        let is_due = interval > 0.0 && (now - last).as_secs_f64() >= interval && now < self.progress.measured.end;
+        if is_due && let Some(client) = self.pool.clients.last_mut().filter(|client| client.in_flight() == 0) {
+            if revision > self.compacted {
+                client.call(Method::Compact, Call::Compact, |out| requests::compact(out, revision));
+                self.compacted = revision;
+            }
+            self.compaction_tick = (now, self.progress.newest);
+        }
+    }
+
+    /// Runs until `deadline`; returns the usage then, and the pod updates completed so far.
+    fn run_until(&mut self, deadline: Instant) -> io::Result<(Usage, u64)> {
+        while Instant::now() < deadline {
+            self.step(deadline)?;
+        }
+        let updates = self.progress.writers[Kind::Pod as usize].completed;
+        Ok((Usage::now(self.options)?, updates))
+    }
+
+    /// Waits for the remaining responses and events.
+    fn drain(&mut self) -> io::Result<()> {
+        loop {
+            let (now, progress) = (Instant::now(), &mut self.progress);
+            let is_done = |writer: &Writer| {
+                let has_backlog = !writer.rows.is_empty() && writer.next_due(self.began, now) < progress.measured.end;
+                writer.completed == writer.sent && !has_backlog
+            };
+            if progress.writers.iter().all(is_done) && progress.audit.is_complete()? {
+                return Ok(());
+            }
+            if now - progress.last_event.max(progress.measured.end) > TIMEOUT {
+                let message = format!("responses or events are still missing after {TIMEOUT:?}");
+                return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+            }
+            self.step(now + POLL)?;
+        }
+    }
+}
+
+/// `objects`.
+pub fn run(options: &Options, generator: &Generator) -> io::Result<Value> {
+    let mut run = Run::prepare(options, generator)?;
+    let (start, before) = run.run_until(run.progress.measured.start)?;
+    let (mut end, mut after) = run.run_until(run.progress.measured.end)?;
+    run.drain()?;
+    if after == before {
+        // The whole window fell into one stall of the server, so it is extended to the stall's end.
+        (end, after) = run.run_until(Instant::now())?;
+    }
+    let Progress {
+        writers: [pods, leases],
+        audit,
+        ..
+    } = &run.progress;
+    let mut report = start.report(&end, after - before, &pods.latency_ns);
+    let value_bytes: u64 = pods.rows.iter().map(|row| u64::from(row.value_bytes)).sum();
+    report["mean_value_bytes"] = json!(value_bytes / options.keys);
+    report["compactions"] = json!(run.progress.compactions);
+    report["refused"] = json!(pods.refused + leases.refused + run.progress.compactions_refused);
+    if options.heartbeat_rate > 0.0 {
+        report["heartbeats"] = percentiles(&leases.latency_ns);
+    }
+    if options.watchers > 0 {
+        report["event_delay"] = percentiles(&audit.since_submission);
+        report["event_delay_after_ack"] = percentiles(&audit.since_acknowledgement);
+        report["watches_cancelled"] = json!(run.progress.watches_cancelled);
+    }
+    Ok(report)
+}
