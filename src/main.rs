@@ -1,5 +1,7 @@
 //! The `ringd` program: reads its configuration, sets up logging, runs the server.
 
+#![deny(unsafe_code, clippy::unwrap_used)]
+
 use ringd::config::{self, Config, ConfigError, parse};
 use ringd::log_core::core::Fatal;
 use ringd::server::{ServerError, logging};

@@ -1,6 +1,7 @@
 //! Revisions, the lock-free index, the event window, watch cursors and compaction.
 
 pub mod compactions;
+#[allow(unsafe_code)]
 pub mod index;
 pub mod readers;
 pub mod record;

@@ -1,15 +1,16 @@
-//! What the manual lists of calls, gates, limits, flags, scripts and pages, against those that there are.
+//! Compares the RPCs, feature gates, limits and flags listed in the manual with the code.
+//!
+//! `tests/checks` has the checks on documents that do not need the ringd library.
 
-use super::{documents, quoted, read, root};
-use crate::sources::rust_files;
 use ringd::api::method::Method;
 use ringd::config::flags::FLAGS;
 use ringd::config::gates::Gates;
 use ringd::limits;
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
-/// Pages that name ringd's flags, and few others.
+/// Pages on which nearly every flag is one of ringd's.
 const ABOUT_FLAGS: &[&str] = &[
     "docs/clusters.md",
     "docs/compatibility.md",
@@ -18,11 +19,13 @@ const ABOUT_FLAGS: &[&str] = &[
     "docs/tls.md",
     "docs/sizing.md",
 ];
-/// These others.
+/// The exceptions on those pages.
 const OTHER_FLAGS: &[&str] = &["help", "rev"];
 
-/// Pages whose commands measure something for minutes, and so are not run by a test.
-const MEASURING: &[&str] = &["docs/benchmarking.md", "PERF.md"];
+fn read(page: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    fs::read_to_string(path).unwrap_or_else(|error| panic!("failed to read {page}: {error}"))
+}
 
 /// The rows of a page's tables, as their cells.
 fn rows(page: &str) -> Vec<Vec<String>> {
@@ -35,7 +38,7 @@ fn rows(page: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn all_calls_are_listed() {
+fn all_rpcs_are_listed() {
     let rows = rows("docs/compatibility.md");
     let listed = rows
         .iter()
@@ -43,16 +46,16 @@ fn all_calls_are_listed() {
     let listed: BTreeSet<(&str, &str)> = listed
         .flat_map(|row| row[1].split(", ").map(|name| (row[0].trim_matches('`'), name)))
         .collect();
-    let answered: BTreeSet<(&str, &str)> = Method::ALL.iter().map(|method| method.path()).collect();
-    assert_eq!(listed, answered);
+    let served: BTreeSet<(&str, &str)> = Method::ALL.iter().map(|method| method.path()).collect();
+    assert_eq!(listed, served);
 }
 
 #[test]
 fn all_gates_are_listed_with_their_defaults() {
     let rows = rows("docs/configuration.md");
-    for (gate, _, is_open) in Gates::default().all().filter(|(name, ..)| !name.starts_with("All")) {
+    for (gate, _, is_enabled) in Gates::default().all().filter(|(name, ..)| !name.starts_with("All")) {
         let row = rows.iter().find(|row| row[0] == format!("`{gate}`"));
-        assert_eq!(row.map(|row| &row[1]), Some(&is_open.to_string()), "{gate}");
+        assert_eq!(row.map(|row| &row[1]), Some(&is_enabled.to_string()), "{gate}");
     }
 }
 
@@ -84,52 +87,19 @@ fn limits_are_as_listed() {
     }
 }
 
-/// What stands between backquotes and begins with two dashes is a flag.
+/// Any code span that begins with `--` counts as a flag.
 #[test]
-fn flags_that_are_named_exist() {
+fn documented_flags_exist() {
     let mut unknown = BTreeSet::new();
     for page in ABOUT_FLAGS {
-        for quote in quoted(&read(page)).filter_map(|quote| quote.strip_prefix("--")) {
-            let name = quote.split(['=', ' ']).next().unwrap_or_default();
+        let text = read(page);
+        let code_spans = text.split('`').skip(1).step_by(2);
+        for flag in code_spans.filter_map(|span| span.strip_prefix("--")) {
+            let name = flag.split(['=', ' ']).next().unwrap_or_default();
             if !FLAGS.iter().any(|flag| flag.name == name) && !OTHER_FLAGS.contains(&name) {
                 unknown.insert(format!("{page}: --{name}"));
             }
         }
     }
     assert!(unknown.is_empty(), "{unknown:#?}");
-}
-
-#[test]
-fn scripts_and_variables_of_tests_are_listed() {
-    let page = read("docs/development.md");
-    let scripts = fs::read_dir(root().join("scripts")).expect("the folder scripts");
-    let scripts = scripts.map(|entry| format!("scripts/{}", entry.expect("an entry").file_name().display()));
-    let mut names: BTreeSet<String> = scripts.collect();
-    for source in rust_files("tests") {
-        let words = source.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
-        names.extend(words.filter(|word| word.starts_with("RINGD_")).map(str::to_string));
-    }
-    let missing: Vec<_> = names.iter().filter(|name| !page.contains(&name[..])).collect();
-    assert!(missing.is_empty(), "{missing:?}");
-    for script in quoted(&page).filter(|quote| quote.starts_with("scripts/")) {
-        assert!(names.contains(script), "there is no {script}");
-    }
-}
-
-#[test]
-fn readme_names_every_page() {
-    let readme = read("README.md");
-    for page in documents().iter().filter(|page| *page != "README.md") {
-        assert!(readme.contains(&format!("]({page})")), "{page}");
-    }
-}
-
-#[test]
-fn commands_are_carried_out() {
-    let test = read("tests/blackbox/cluster/manual.rs");
-    for page in documents().iter().filter(|page| !MEASURING.contains(&&page[..])) {
-        if read(page).contains("\n```sh\n") {
-            assert!(test.contains(&format!("\"{page}\"")), "no test carries out {page}");
-        }
-    }
 }

@@ -1,0 +1,13 @@
+//! Checks on the repository's sources and documents: `cargo test --package ringd-checks`.
+//!
+//! Rules that rustc or clippy can enforce (`unsafe`, `unwrap`, function length) are lints instead: see `src/lib.rs`,
+//! `Cargo.toml` and `clippy.toml`.
+
+mod cycles;
+mod documents;
+mod layering;
+mod references;
+mod sources;
+mod syntax;
+mod tidy;
+mod unused;

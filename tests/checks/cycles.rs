@@ -1,0 +1,133 @@
+//! The library's files must not depend on each other in a cycle, or none of them could be read or changed alone.
+//!
+//! A file depends on the files whose items it names. A type's file also depends on every file with an `impl` of that
+//! type, because users of the type cannot tell them apart. Dependencies between a module and its descendants are
+//! ignored.
+
+use crate::sources::{Source, assert_none};
+use crate::syntax::{LIBRARY, Module, Path, production_modules};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How many re-exports a lookup follows. Glob imports can form loops.
+const REEXPORTS_MAX: usize = 4;
+
+/// Resolves paths to the files that define them. A file is identified by its index in `modules`.
+struct Resolver<'a> {
+    modules: &'a [Module],
+    indexes: BTreeMap<&'a [String], usize>,
+}
+
+impl<'a> Resolver<'a> {
+    fn new(modules: &'a [Module]) -> Resolver<'a> {
+        let indexes = modules
+            .iter()
+            .enumerate()
+            .map(|(index, module)| (&module.path[..], index));
+        Resolver {
+            modules,
+            indexes: indexes.collect(),
+        }
+    }
+
+    /// Makes a path used in `module` relative to the crate root. `None` unless it begins with `crate` or a submodule.
+    fn absolute(&self, module: &Module, path: &[String]) -> Option<Path> {
+        if path.first()? == "crate" {
+            return Some(path[1..].to_vec());
+        }
+        let absolute = [&module.path, path].concat();
+        self.indexes
+            .contains_key(&absolute[..=module.path.len()])
+            .then_some(absolute)
+    }
+
+    /// The file that defines an absolute path.
+    fn find(&self, path: &[String], reexports_left: usize) -> Option<usize> {
+        let mut prefixes = (0..=path.len()).rev();
+        let (index, rest) = prefixes.find_map(|length| Some((*self.indexes.get(&path[..length])?, &path[length..])))?;
+        let module = &self.modules[index];
+        let Some(name) = rest
+            .first()
+            .filter(|name| reexports_left > 0 && !module.defined.contains(*name))
+        else {
+            return Some(index);
+        };
+        let mut imports = module.imports.iter().filter(|(bound, _)| bound == name || bound == "*");
+        let reexported = imports.find_map(|(bound, import)| {
+            let target = match bound.as_str() {
+                "*" => [&import[..import.len() - 1], rest].concat(),
+                _ => [import, &rest[1..]].concat(),
+            };
+            self.find(&self.absolute(module, &target)?, reexports_left - 1)
+        });
+        Some(reexported.unwrap_or(index))
+    }
+
+    /// The direct dependencies of each file.
+    fn dependencies(&self) -> Vec<BTreeSet<usize>> {
+        let mut edges = vec![BTreeSet::new(); self.modules.len()];
+        for (index, module) in self.modules.iter().enumerate() {
+            let resolve = |path: &Path| self.find(&self.absolute(module, path)?, REEXPORTS_MAX);
+            edges[index].extend(module.references.iter().filter_map(|(_, path)| resolve(path)));
+            for (name, path) in module
+                .imports
+                .iter()
+                .filter(|(name, _)| module.implemented.contains(name))
+            {
+                if let Some(owner) = resolve(path).filter(|owner| self.modules[*owner].defined.contains(name)) {
+                    edges[owner].insert(index);
+                }
+            }
+        }
+        for (module, targets) in self.modules.iter().zip(&mut edges) {
+            targets.retain(|target| {
+                let other = &self.modules[*target].path;
+                !other.starts_with(&module.path) && !module.path.starts_with(other)
+            });
+        }
+        edges
+    }
+}
+
+/// The strongly connected components with more than one file, each as a list of its files.
+fn cycles(modules: &[Module]) -> Vec<String> {
+    let edges = Resolver::new(modules).dependencies();
+    let reachable: Vec<BTreeSet<usize>> = (0..modules.len())
+        .map(|start| {
+            let (mut seen, mut stack) = (BTreeSet::new(), vec![start]);
+            while let Some(index) = stack.pop() {
+                stack.extend(edges[index].iter().filter(|target| seen.insert(**target)));
+            }
+            seen
+        })
+        .collect();
+    let mut cycles = BTreeSet::new();
+    for (start, targets) in reachable.iter().enumerate() {
+        let component = targets.iter().filter(|target| reachable[**target].contains(&start));
+        let files: Vec<&str> = component.map(|index| modules[*index].file.as_str()).collect();
+        cycles.extend((files.len() > 1).then(|| files.join(", ")));
+    }
+    cycles.into_iter().collect()
+}
+
+#[test]
+fn files_have_no_dependency_cycles() {
+    let cycles = cycles(&LIBRARY);
+    assert_none(cycles.iter().map(|files| format!("dependency cycle: {files}")));
+}
+
+#[test]
+fn planted_cycles_are_found() {
+    let cycles_between = |b: &str, c: &str| {
+        cycles(&production_modules(&[
+            Source::new("src/a/mod.rs", "mod b; pub mod c; pub use b::{B, help as assist};"),
+            Source::new("src/a/b.rs", b),
+            Source::new("src/a/c.rs", c),
+        ]))
+    };
+    let through_reexport = cycles_between("use super::c::C; pub fn help() {}", "fn f() { crate::a::assist(); }");
+    assert_eq!(through_reexport, ["src/a/b.rs, src/a/c.rs"]);
+    let through_impl = cycles_between("pub struct B;", "use super::B; impl Drop for B {}");
+    assert_eq!(through_impl, ["src/a/b.rs, src/a/c.rs"]);
+    let test_only = "pub struct B; #[cfg(test)] mod tests { use crate::a::c::C; }";
+    assert_none(cycles_between(test_only, "use super::B; pub struct C(B);"));
+}

@@ -1,0 +1,179 @@
+//! Cross-references between the design documents and the sources: the modules, files and tests that the documents name
+//! exist, and so do the safety rules and pages that comments cite.
+
+use crate::documents::code_spans;
+use crate::sources::{assert_none, list, read, root, rust_files};
+use crate::syntax::test_names;
+use std::collections::BTreeSet;
+use std::fs;
+
+/// The design documents.
+const PAGES: &[&str] = &[
+    "ARCHITECTURE.md",
+    "docs/safety.md",
+    "docs/replication.md",
+    "docs/wal.md",
+    "docs/pages.md",
+    "docs/bbolt.md",
+];
+
+/// Whether a path such as `limits::pages` or `limits::pages::PAGE_BYTES` exists in the library. Segments after the
+/// last module file only have to occur as words in that file.
+fn path_exists(path: &str) -> bool {
+    let segments: Vec<&str> = path.split("::").collect();
+    let file = (1..=segments.len()).rev().find_map(|length| {
+        let module = root().join("src").join(segments[..length].join("/"));
+        let candidates = [module.with_extension("rs"), module.join("mod.rs")];
+        let text = candidates.iter().find_map(|file| fs::read_to_string(file).ok())?;
+        Some((text, length))
+    });
+    file.is_some_and(|(text, length)| {
+        let words: BTreeSet<&str> = text.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+        segments[length..].iter().all(|segment| words.contains(segment))
+    })
+}
+
+/// The code spans in `text` that name a module, item or file that does not exist.
+fn dangling_names(text: &str) -> Vec<&str> {
+    let is_path_character = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let is_dangling = |span: &&str| match span.split_once("::") {
+        Some((first, rest)) if root().join("src").join(first).is_dir() => {
+            !rest.is_empty() && rest.chars().all(is_path_character) && !path_exists(span)
+        }
+        _ => (span.starts_with("src/") || span.starts_with("tests/")) && !root().join(span).exists(),
+    };
+    code_spans(text).filter(is_dangling).collect()
+}
+
+#[test]
+fn modules_and_files_named_in_documents_exist() {
+    let mut problems = Vec::new();
+    for page in PAGES {
+        let text = read(page);
+        let names = dangling_names(&text).into_iter();
+        problems.extend(names.map(|name| format!("{page} names {name}, which does not exist")));
+    }
+    assert_none(problems);
+}
+
+#[test]
+fn planted_dangling_names_are_found() {
+    let text = "`limits::pages`, `limits::no_such_item`, `std::fs`, `src/lib.rs`, `src/no_such_file.rs`";
+    assert_eq!(dangling_names(text), ["limits::no_such_item", "src/no_such_file.rs"]);
+}
+
+/// The cells of each table row in a Markdown text.
+fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
+    let lines = text
+        .lines()
+        .filter_map(|line| line.strip_prefix('|')?.strip_suffix('|'));
+    lines.map(|line| line.split('|').map(str::trim).collect())
+}
+
+#[test]
+fn architecture_lists_every_module() {
+    let architecture = read("ARCHITECTURE.md");
+    let (_, section) = architecture.split_once("## Modules").expect("a Modules section");
+    let (section, _) = section.split_once("\n## ").expect("a section after Modules");
+    let listed = rows(section).filter_map(|row| Some(format!("src/{}", code_spans(row[0]).next()?)));
+    let directories = list("src").into_iter().filter(|path| root().join(path).is_dir());
+    assert_eq!(listed.collect::<BTreeSet<_>>(), directories.collect());
+}
+
+/// The table rows of docs/safety.md that define a rule, as the rule's number and the cell that lists its tests.
+fn safety_rules(text: &str) -> Vec<(u32, &str)> {
+    let rules = rows(text).filter_map(|row| match row[..] {
+        [number, _rule, _code, tests] => Some((number.parse().ok()?, tests)),
+        _ => None,
+    });
+    rules.collect()
+}
+
+/// Whether `name` is one of `tests`. A name that ends with an ellipsis is a prefix.
+fn test_exists(tests: &[String], name: &str) -> bool {
+    match name.strip_suffix('…') {
+        Some(prefix) => tests.iter().any(|test| test.starts_with(prefix)),
+        None => tests.iter().any(|test| test == name),
+    }
+}
+
+#[test]
+fn safety_rules_and_their_tests_match() {
+    let tests: Vec<String> = rust_files(&["src", "tests"]).iter().flat_map(test_names).collect();
+    assert!(!test_exists(&tests, "rule_") && !test_exists(&tests, "no_such_test…"));
+    let safety = read("docs/safety.md");
+    let rules = safety_rules(&safety);
+    let mut problems = Vec::new();
+    for (rule, cell) in &rules {
+        let missing = code_spans(cell).filter(|name| !name.contains('.') && !test_exists(&tests, name));
+        problems.extend(missing.map(|name| format!("docs/safety.md: rule {rule} lists {name}, which is not a test")));
+    }
+    for test in tests.iter().filter(|test| test.starts_with("rule_")) {
+        let number = test.split('_').nth(1).and_then(|number| number.parse().ok());
+        let lists_test =
+            |(rule, cell): &(u32, &str)| Some(*rule) == number && cell.contains(&format!("`rule_{rule}_…`"));
+        if !rules.iter().any(lists_test) {
+            problems.push(format!("docs/safety.md: no rule lists {test}"));
+        }
+    }
+    assert_none(problems);
+}
+
+/// The words of a source's comments.
+fn comment_words(text: &str) -> Vec<&str> {
+    let lines = text.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
+    lines
+        .flat_map(str::split_whitespace)
+        .filter(|word| !matches!(*word, "/" | "!"))
+        .collect()
+}
+
+/// The rule numbers cited in comments, as in "rule 5", or "rules 5 and 12".
+fn cited_rules(comments: &[&str]) -> Vec<u32> {
+    let number = |at: usize| -> Option<u32> {
+        let digits = comments.get(at)?.split(|c: char| !c.is_ascii_digit()).next()?;
+        digits.parse().ok()
+    };
+    let is_word = |at: usize, word: &str| comments[at].trim_matches(|c: char| !c.is_alphanumeric()) == word;
+    let mut cited = Vec::new();
+    for at in 0..comments.len() {
+        if is_word(at, "rule") || is_word(at, "rules") {
+            cited.extend(number(at + 1));
+        }
+        if is_word(at, "rules") && comments.get(at + 2) == Some(&"and") {
+            cited.extend(number(at + 3));
+        }
+    }
+    cited
+}
+
+#[test]
+fn rules_and_pages_cited_in_comments_exist() {
+    let safety = read("docs/safety.md");
+    let rules: Vec<u32> = safety_rules(&safety).iter().map(|(number, _)| *number).collect();
+    assert!(
+        rules.iter().copied().eq(1..=rules.len() as u32),
+        "rules must be numbered consecutively: {rules:?}"
+    );
+    let mut problems = Vec::new();
+    for source in rust_files(&["src", "tests"]) {
+        let words = comment_words(&source.text);
+        let unknown_rules = cited_rules(&words).into_iter().filter(|rule| !rules.contains(rule));
+        let is_path_character = |c: char| c.is_alphanumeric() || "/_-.".contains(c);
+        let paths = words
+            .iter()
+            .map(|word| word.trim_matches(|c| !is_path_character(c)).trim_end_matches('.'));
+        let unknown_pages = paths.filter(|path| path.ends_with(".md") && !root().join(path).exists());
+        let unknown = unknown_rules
+            .map(|rule| format!("rule {rule}"))
+            .chain(unknown_pages.map(str::to_string));
+        problems.extend(unknown.map(|name| format!("{} cites {name}, which does not exist", source.path)));
+    }
+    assert_none(problems);
+}
+
+#[test]
+fn citations_of_rules_are_found_across_lines() {
+    let words = comment_words("x // y\n  // (rule\n  // 7), `rules 5 and 12`");
+    assert_eq!(cited_rules(&words), [7, 5, 12]);
+}

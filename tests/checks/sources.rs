@@ -1,0 +1,61 @@
+//! Reads the repository's files.
+
+use std::fs;
+use std::path::Path;
+
+/// A Rust source file.
+pub struct Source {
+    /// Relative to the repository root.
+    pub path: String,
+    pub text: String,
+}
+
+impl Source {
+    pub fn new(path: &str, text: &str) -> Source {
+        Source {
+            path: path.to_string(),
+            text: text.to_string(),
+        }
+    }
+}
+
+/// The repository root.
+pub fn root() -> &'static Path {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().nth(2).expect("this package is in tests/checks")
+}
+
+/// Reads a file, given its path relative to the repository root.
+pub fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("failed to read {path}: {error}"))
+}
+
+/// The entries of a directory as sorted paths. All paths are relative to the repository root.
+pub fn list(directory: &str) -> Vec<String> {
+    let entries = fs::read_dir(root().join(directory));
+    let entries = entries.unwrap_or_else(|error| panic!("failed to list {directory}: {error}"));
+    let names = entries.map(|entry| entry.expect("a readable directory entry").file_name());
+    let mut paths: Vec<String> = names.map(|name| format!("{directory}/{}", name.display())).collect();
+    paths.sort();
+    paths
+}
+
+/// Every `.rs` file below the directories, except for cargo's build output.
+pub fn rust_files(directories: &[&str]) -> Vec<Source> {
+    let mut files = Vec::new();
+    for path in directories.iter().flat_map(|directory| list(directory)) {
+        if path.ends_with(".rs") {
+            files.push(Source::new(&path, &read(&path)));
+        } else if root().join(&path).is_dir() && !path.ends_with("/target") {
+            files.extend(rust_files(&[&path]));
+        }
+    }
+    files
+}
+
+/// Fails with one line per problem, so that a single run shows all of them.
+#[track_caller]
+pub fn assert_none(problems: impl IntoIterator<Item = String>) {
+    let problems: Vec<String> = problems.into_iter().collect();
+    assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
+}

@@ -1,0 +1,299 @@
+//! Parses source files with `syn` and summarizes what they define and refer to.
+
+use crate::sources::{Source, rust_files};
+use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+use syn::punctuated::Punctuated;
+use syn::visit::{self, Visit};
+use syn::{Attribute, Expr, ImplItem, Item, Token, UseTree};
+
+/// The segments of a path such as `crate::net::Net`, without generic arguments.
+pub type Path = Vec<String>;
+
+/// A summary of one file's non-test code. A leading `self` or `super` in a path is resolved to `crate::...`.
+#[derive(Debug, Default)]
+pub struct Module {
+    pub file: String,
+    /// `src/a/b.rs` and `src/a/b/mod.rs` are both `a::b`.
+    pub path: Path,
+    /// Names of the items that the file defines.
+    pub defined: BTreeSet<String>,
+    /// Free functions and inherent methods. Trait methods are omitted because they are called through the trait.
+    pub functions: BTreeSet<String>,
+    /// `use` declarations, as the name bound (`*` for a glob) and the path imported.
+    pub imports: Vec<(String, Path)>,
+    /// Every path of two or more segments, including imports, with its line number.
+    pub references: Vec<(usize, Path)>,
+    /// Every path segment, method name and field name used outside `use` declarations.
+    pub used_names: BTreeSet<String>,
+    /// Types that have an `impl` block in the file.
+    pub implemented: BTreeSet<String>,
+    /// Modules that the file declares with `#[cfg(test)]`.
+    test_modules: Vec<Path>,
+}
+
+/// The non-test code in `src/`, parsed once for all checks.
+pub static LIBRARY: LazyLock<Vec<Module>> = LazyLock::new(|| production_modules(&rust_files(&["src"])));
+
+/// Summarizes the sources, omitting files that are only compiled for tests.
+pub fn production_modules(sources: &[Source]) -> Vec<Module> {
+    let mut files: Vec<(Path, &Source)> = sources.iter().map(|source| (module_path(source), source)).collect();
+    // Parents first, so that a test module is known as one before its file would be parsed.
+    files.sort_by(|a, b| a.0.cmp(&b.0));
+    let (mut modules, mut test_modules) = (Vec::new(), Vec::<Path>::new());
+    for (path, source) in files {
+        if !test_modules.iter().any(|test| path.starts_with(test)) {
+            let mut module = summarize(path, source);
+            test_modules.append(&mut module.test_modules);
+            modules.push(module);
+        }
+    }
+    modules
+}
+
+fn parse(source: &Source) -> syn::File {
+    syn::parse_file(&source.text)
+        .unwrap_or_else(|error| panic!("{}:{}: {error}", source.path, error.span().start().line))
+}
+
+fn module_path(source: &Source) -> Path {
+    let file = source.path.strip_prefix("src/").unwrap_or(&source.path);
+    let mut path: Path = file.trim_end_matches(".rs").split('/').map(str::to_string).collect();
+    path.pop_if(|last| last == "mod" || last == "lib");
+    path
+}
+
+fn summarize(path: Path, source: &Source) -> Module {
+    let mut summarizer = Summarizer {
+        scope: path.clone(),
+        module: Module {
+            file: source.path.clone(),
+            path,
+            ..Module::default()
+        },
+    };
+    summarizer.visit_file(&parse(source));
+    summarizer.module
+}
+
+fn is_test_only(attributes: &[Attribute]) -> bool {
+    let mut conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
+    conditions.any(|condition| condition.parse_args::<Ident>().is_ok_and(|name| name == "test"))
+}
+
+/// An item's attributes and, if it has one, its name.
+fn item_header(item: &Item) -> (&[Attribute], Option<&Ident>) {
+    match item {
+        Item::Const(item) => (&item.attrs, Some(&item.ident)),
+        Item::Enum(item) => (&item.attrs, Some(&item.ident)),
+        Item::Fn(item) => (&item.attrs, Some(&item.sig.ident)),
+        Item::Impl(item) => (&item.attrs, None),
+        Item::Macro(item) => (&item.attrs, item.ident.as_ref()),
+        Item::Mod(item) => (&item.attrs, Some(&item.ident)),
+        Item::Static(item) => (&item.attrs, Some(&item.ident)),
+        Item::Struct(item) => (&item.attrs, Some(&item.ident)),
+        Item::Trait(item) => (&item.attrs, Some(&item.ident)),
+        Item::Type(item) => (&item.attrs, Some(&item.ident)),
+        Item::Union(item) => (&item.attrs, Some(&item.ident)),
+        Item::Use(item) => (&item.attrs, None),
+        _ => (&[], None),
+    }
+}
+
+struct Summarizer {
+    module: Module,
+    /// The module being visited: the file's own, or an inline module inside it.
+    scope: Path,
+}
+
+impl Summarizer {
+    fn resolve(&self, path: Path) -> Path {
+        let is_relative = |segment: &&String| *segment == "self" || *segment == "super";
+        let prefix = path.iter().take_while(is_relative).count();
+        if prefix == 0 {
+            return path;
+        }
+        let levels_up = path[..prefix].iter().filter(|segment| *segment == "super").count();
+        let base = &self.scope[..self.scope.len().saturating_sub(levels_up)];
+        [&["crate".to_string()], base, &path[prefix..]].concat()
+    }
+
+    fn add_path(&mut self, span: Span, path: Path) {
+        self.module.used_names.extend(path.iter().cloned());
+        if path.len() > 1 {
+            self.module.references.push((span.start().line, self.resolve(path)));
+        }
+    }
+
+    fn add_imports(&mut self, mut path: Path, tree: &UseTree) {
+        let (last, alias, span) = match tree {
+            UseTree::Path(tree) => {
+                path.push(tree.ident.to_string());
+                return self.add_imports(path, &tree.tree);
+            }
+            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.add_imports(path.clone(), tree)),
+            UseTree::Name(name) => (name.ident.to_string(), None, name.ident.span()),
+            UseTree::Rename(name) => (name.ident.to_string(), Some(name.rename.to_string()), name.ident.span()),
+            UseTree::Glob(glob) => ("*".to_string(), None, glob.star_token.span),
+        };
+        if alias.is_some() {
+            // Later uses are spelled with the alias.
+            self.module.used_names.insert(last.clone());
+        }
+        if last != "self" {
+            path.push(last);
+        }
+        let path = self.resolve(path);
+        let name = alias.or_else(|| path.last().cloned()).unwrap_or_default();
+        self.module.references.push((span.start().line, path.clone()));
+        self.module.imports.push((name, path));
+    }
+
+    /// Collects paths from tokens that `syn` cannot parse: macro bodies with their own grammar, and attributes.
+    fn add_paths_in_tokens(&mut self, tokens: TokenStream) {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let mut rest = &tokens[..];
+        while let [first, tail @ ..] = rest {
+            rest = tail;
+            match first {
+                TokenTree::Group(group) => self.add_paths_in_tokens(group.stream()),
+                TokenTree::Ident(first) => {
+                    let mut path = vec![first.to_string()];
+                    while let [
+                        TokenTree::Punct(a),
+                        TokenTree::Punct(b),
+                        TokenTree::Ident(next),
+                        tail @ ..,
+                    ] = rest
+                        && (a.as_char(), b.as_char()) == (':', ':')
+                    {
+                        path.push(next.to_string());
+                        rest = tail;
+                    }
+                    self.add_path(first.span(), path);
+                }
+                TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+            }
+        }
+    }
+}
+
+impl Visit<'_> for Summarizer {
+    fn visit_item(&mut self, item: &Item) {
+        let (attributes, name) = item_header(item);
+        if is_test_only(attributes) {
+            if let Item::Mod(module) = item {
+                let path = [&self.scope[..], &[module.ident.to_string()]].concat();
+                self.module.test_modules.push(path);
+            }
+            return;
+        }
+        self.module.defined.extend(name.map(Ident::to_string));
+        if let Item::Fn(function) = item {
+            self.module.functions.insert(function.sig.ident.to_string());
+        }
+        visit::visit_item(self, item);
+    }
+
+    fn visit_item_mod(&mut self, module: &syn::ItemMod) {
+        self.scope.push(module.ident.to_string());
+        visit::visit_item_mod(self, module);
+        self.scope.pop();
+    }
+
+    fn visit_item_use(&mut self, item: &syn::ItemUse) {
+        self.add_imports(Path::new(), &item.tree);
+    }
+
+    fn visit_item_impl(&mut self, block: &syn::ItemImpl) {
+        if let syn::Type::Path(target) = &*block.self_ty {
+            let name = target.path.segments.last().map(|segment| segment.ident.to_string());
+            self.module.implemented.extend(name);
+        }
+        for item in &block.items {
+            if let ImplItem::Fn(method) = item
+                && block.trait_.is_none()
+                && !is_test_only(&method.attrs)
+            {
+                self.module.functions.insert(method.sig.ident.to_string());
+            }
+        }
+        visit::visit_item_impl(self, block);
+    }
+
+    fn visit_impl_item_fn(&mut self, method: &syn::ImplItemFn) {
+        if !is_test_only(&method.attrs) {
+            visit::visit_impl_item_fn(self, method);
+        }
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        if let Some(first) = path.segments.first() {
+            let segments = path.segments.iter().map(|segment| segment.ident.to_string());
+            self.add_path(first.ident.span(), segments.collect());
+        }
+        visit::visit_path(self, path);
+    }
+
+    fn visit_expr_method_call(&mut self, call: &syn::ExprMethodCall) {
+        self.module.used_names.insert(call.method.to_string());
+        visit::visit_expr_method_call(self, call);
+    }
+
+    fn visit_member(&mut self, member: &syn::Member) {
+        if let syn::Member::Named(field) = member {
+            self.module.used_names.insert(field.to_string());
+        }
+    }
+
+    fn visit_macro(&mut self, call: &syn::Macro) {
+        self.visit_path(&call.path);
+        match call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated) {
+            Ok(arguments) => arguments.iter().for_each(|argument| self.visit_expr(argument)),
+            Err(_) => self.add_paths_in_tokens(call.tokens.clone()),
+        }
+    }
+
+    fn visit_meta_list(&mut self, list: &syn::MetaList) {
+        self.add_paths_in_tokens(list.tokens.clone());
+    }
+}
+
+/// The names of a file's `#[test]` functions.
+pub fn test_names(source: &Source) -> Vec<String> {
+    // Works on tokens, because the tests inside `proptest!` are not valid Rust syntax.
+    fn collect(tokens: TokenStream, names: &mut Vec<String>) {
+        let mut tokens = tokens.into_iter();
+        let mut is_test = false;
+        while let Some(token) = tokens.next() {
+            match token {
+                TokenTree::Group(group) if group.delimiter() == Delimiter::Bracket => {
+                    is_test |= group.stream().to_string() == "test";
+                }
+                TokenTree::Group(group) => collect(group.stream(), names),
+                TokenTree::Ident(keyword) if is_test && keyword == "fn" => {
+                    names.extend(tokens.next().map(|name| name.to_string()));
+                    is_test = false;
+                }
+                _ => {}
+            }
+        }
+    }
+    if !source.text.contains("#[test]") {
+        return Vec::new();
+    }
+    let mut names = Vec::new();
+    let tokens = source.text.parse();
+    collect(
+        tokens.unwrap_or_else(|error| panic!("{}: {error}", source.path)),
+        &mut names,
+    );
+    names
+}
+
+#[test]
+fn test_names_include_property_tests() {
+    let text = "#[cfg(test)] fn helper() {}\n#[test] #[ignore] fn a() {}\nproptest! { #[test] fn b(x in 0..9) {} }";
+    assert_eq!(test_names(&Source::new("src/a.rs", text)), ["a", "b"]);
+}

@@ -1,0 +1,43 @@
+//! Style rules that rustfmt and clippy do not enforce.
+
+use crate::sources::{Source, assert_none, rust_files};
+
+/// rustfmt's `max_width`, which rustfmt does not apply to comments, strings or macro bodies.
+const COLUMNS_MAX: usize = 120;
+
+/// Markers of unfinished work, split so that this file does not contain them.
+const MARKERS: &[&str] = &[
+    concat!("FIX", "ME"),
+    concat!("XX", "X"),
+    concat!("HA", "CK"),
+    concat!("TO", "DO"),
+];
+
+fn problems(source: &Source) -> Vec<String> {
+    let mut problems = Vec::new();
+    if !source.text.starts_with("//!") {
+        problems.push(format!("{}:1: missing `//!` module comment", source.path));
+    }
+    for (number, line) in (1..).zip(source.text.lines()) {
+        let mut words = line.split(|c: char| !c.is_ascii_alphanumeric());
+        if let Some(marker) = words.find(|word| MARKERS.contains(word)) {
+            problems.push(format!("{}:{number}: leftover {marker}", source.path));
+        }
+        if line.chars().count() > COLUMNS_MAX {
+            problems.push(format!("{}:{number}: longer than {COLUMNS_MAX} columns", source.path));
+        }
+    }
+    problems
+}
+
+#[test]
+fn sources_are_tidy() {
+    let sources = rust_files(&["src", "ringctl", "bench", "benches", "fuzz/src", "tests", "proto"]);
+    assert_none(sources.iter().flat_map(problems));
+}
+
+#[test]
+fn planted_problems_are_found() {
+    let text = format!("// {}\n{}\n", MARKERS[0], "/".repeat(COLUMNS_MAX + 1));
+    assert_eq!(problems(&Source::new("a.rs", &text)).len(), 3);
+}

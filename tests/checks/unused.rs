@@ -1,0 +1,68 @@
+//! Finds library functions that only tests call. rustc's `dead_code` lint misses them because they are public.
+
+use crate::sources::{Source, assert_none, rust_files};
+use crate::syntax::{LIBRARY, Module, production_modules};
+use std::collections::BTreeSet;
+
+/// Functions that are known to have no caller outside tests.
+const TEST_ONLY: &[&str] = &[
+    "grpc::request::encode_binary",
+    "http::connection::send::has_output",
+    "http::stream::from_u64",
+    "io::faulty::after_power_cut",
+    "io::faulty::clear_events",
+    "io::faulty::durable_contents",
+    "io::faulty::tamper",
+    "io::memory::volume_mut",
+    "peers::transport::driver::active_peers",
+    "peers::transport::driver::served_connections",
+    "reactor::mailbox::pop_lane",
+    "reactor::socket::from_host",
+    "sim::cluster::world::run_swarm",
+    "sim::driver::notice",
+    "sim::driver::summarize",
+    "sim::run::run_swarm",
+    "state::backend::import::paths",
+    "state::lease::is_primary",
+    "state::plan::decide_read_only",
+];
+
+/// Modules and functions with these names are entry points for the fuzzers and the loom models.
+const ENTRY_POINTS: &[&str] = &["fuzz", "models"];
+
+/// Functions whose name is never used in non-test code. Matching is by name only, so a function is missed if anything
+/// else with the same name is used.
+fn unused_functions(modules: &[&Module]) -> Vec<String> {
+    let used: BTreeSet<&String> = modules.iter().flat_map(|module| &module.used_names).collect();
+    let is_entry_point = |name: &String| ENTRY_POINTS.contains(&name.as_str());
+    let is_checked = |module: &&Module| !module.file.starts_with("tests/") && !module.path.iter().any(is_entry_point);
+    let unused = modules.iter().copied().filter(is_checked).flat_map(|module| {
+        let names = module
+            .functions
+            .iter()
+            .filter(|name| !used.contains(name) && !is_entry_point(name));
+        names.map(|name| format!("{}::{name}", module.path.join("::")))
+    });
+    unused.collect()
+}
+
+#[test]
+fn every_function_has_a_caller_outside_tests() {
+    let callers = production_modules(&rust_files(&["ringctl"]));
+    let unused = unused_functions(&Vec::from_iter(LIBRARY.iter().chain(&callers)));
+    let new = unused.iter().filter(|name| !TEST_ONLY.contains(&name.as_str()));
+    let new = new.map(|name| format!("{name} has no caller outside tests: remove it or mark it #[cfg(test)]"));
+    let stale = TEST_ONLY
+        .iter()
+        .filter(|name| !unused.iter().any(|unused| unused == *name));
+    let stale = stale.map(|name| format!("{name} is used or no longer exists: remove it from TEST_ONLY"));
+    assert_none(new.chain(stale));
+}
+
+#[test]
+fn planted_unused_function_is_found() {
+    let text = "pub fn b() -> impl Sized + use<> { c() }\nfn c() {}\nimpl Drop for D { fn drop(&mut self) {} }\n\
+                #[cfg(test)]\nmod tests { fn d() { super::b() } }\n";
+    let modules = production_modules(&[Source::new("src/a.rs", text)]);
+    assert_eq!(unused_functions(&[&modules[0]]), ["a::b"]);
+}
