@@ -17,7 +17,7 @@ pub mod bbolt;
 #[cfg(not(fuzzing))]
 mod client;
 pub mod config;
-mod consensus;
+pub mod consensus;
 pub mod grpc;
 pub mod http;
 pub mod io;
@@ -36,8 +36,6 @@ pub mod proto;
 pub mod reactor;
 #[cfg(not(fuzzing))]
 pub mod server;
-#[cfg(not(fuzzing))]
-pub mod sim;
 pub mod state;
 pub mod tls;
 pub mod wal;

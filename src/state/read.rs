@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 /// Shows every key of an interval, slice after slice, until `visit` breaks.
-pub(crate) fn for_each(
+pub fn for_each(
     keys: &impl KeyReader,
     start: &[u8],
     end: &[u8],

@@ -28,7 +28,6 @@ const LAYERS: &[&str] = &[
     "api",
     "client",
     "server",
-    "sim",
 ];
 
 /// Dependencies that the order would allow but the design forbids.

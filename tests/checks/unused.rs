@@ -4,7 +4,7 @@ use crate::sources::{Source, assert_none, rust_files};
 use crate::syntax::{LIBRARY, Module, production_modules};
 use std::collections::BTreeSet;
 
-/// Functions that are known to have no caller outside tests.
+/// Functions that are known to have no caller outside tests. The simulator counts as a caller.
 const TEST_ONLY: &[&str] = &[
     "grpc::request::encode_binary",
     "http::connection::send::has_output",
@@ -18,10 +18,6 @@ const TEST_ONLY: &[&str] = &[
     "peers::transport::driver::served_connections",
     "reactor::mailbox::pop_lane",
     "reactor::socket::from_host",
-    "sim::cluster::world::run_swarm",
-    "sim::driver::notice",
-    "sim::driver::summarize",
-    "sim::run::run_swarm",
     "state::backend::import::paths",
     "state::lease::is_primary",
     "state::plan::decide_read_only",
@@ -48,7 +44,7 @@ fn unused_functions(modules: &[&Module]) -> Vec<String> {
 
 #[test]
 fn every_function_has_a_caller_outside_tests() {
-    let callers = production_modules(&rust_files(&["ringctl"]));
+    let callers = production_modules(&rust_files(&["ringctl", "tests/sim/src"]));
     let unused = unused_functions(&Vec::from_iter(LIBRARY.iter().chain(&callers)));
     let new = unused.iter().filter(|name| !TEST_ONLY.contains(&name.as_str()));
     let new = new.map(|name| format!("{name} has no caller outside tests: remove it or mark it #[cfg(test)]"));

@@ -1,0 +1,74 @@
+//! The memory checker: the log core's accounted bytes stay within their shares of the budget, at startup too.
+
+use ringd::limits::pages::{CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
+use ringd::limits::{MEMORY_BUDGET_MIN, WAL_BATCH_BYTES_MAX, WAL_READ_BYTES, WINDOW_BLOCK_BYTES};
+use ringd::log_core::core::LogCore;
+use ringd::server::budget::Budget;
+
+/// A window block with its table of heads, which for the shortest records is three times as large as the block.
+const BLOCK_BYTES_MAX: usize = 4 * WINDOW_BLOCK_BYTES;
+
+/// Follows one member across its restarts.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryChecker {
+    budget: Budget,
+    request_bytes: usize,
+    /// The most that the member held while it served.
+    serving_peak: usize,
+    index_peak: usize,
+}
+
+impl MemoryChecker {
+    /// For a member with this budget, whose requests have at most `request_bytes`.
+    pub fn new(budget: Budget, request_bytes: usize) -> MemoryChecker {
+        MemoryChecker {
+            budget,
+            request_bytes,
+            serving_peak: 0,
+            index_peak: 0,
+        }
+    }
+
+    /// After every turn. A share may be exceeded by what one request adds, since an entry is applied whole.
+    pub fn check_serving(&mut self, core: &LogCore, voters: usize) -> Result<(), String> {
+        let (used, shares, request) = (core.memory(), self.budget.log_core, self.request_bytes);
+        self.serving_peak = self.serving_peak.max(used.total());
+        self.index_peak = self.index_peak.max(used.index);
+        let pending = voters * (shares.pending_max + request);
+        // A deletion's tombstones are as large as its keys.
+        let unstored = shares.unstored_max as usize + request + self.index_peak;
+        let pinned = CACHE_MIN_LARGE_EXTENTS * (request + EXTENT_PACK_BYTES) + CACHE_MIN_ENTRIES * EXTENT_PACK_BYTES;
+        let followers = if voters > 1 { shares.unapplied_max() } else { 0 };
+        let window = shares.window + unstored + pending + 2 * BLOCK_BYTES_MAX;
+        let entries = shares.full_disk_admission_max() + pending + followers;
+        within("the event window", used.window, window)?;
+        within("raft entries", used.entries, entries)?;
+        within("proposals", used.proposals, shares.pending_max + request)?;
+        within("the index", used.index, shares.index_max + pending)?;
+        within("page caches", used.cache.bytes, used.cache.capacity + 2 * pinned)?;
+        self.check_total("the log core", used.total())
+    }
+
+    /// After a startup, which may add the WAL's read window and the records of entries that had not been applied.
+    pub fn check_startup(&self, core: &LogCore) -> Result<(), String> {
+        let read_window = 2 * WAL_READ_BYTES + WAL_BATCH_BYTES_MAX.max(self.request_bytes);
+        let replayed = 2 * (self.budget.log_core.pending_max + WINDOW_BLOCK_BYTES);
+        within(
+            "startup",
+            core.startup_bytes(),
+            self.serving_peak + read_window + replayed,
+        )?;
+        self.check_total("startup", core.startup_bytes())
+    }
+
+    fn check_total(&self, what: &str, bytes: usize) -> Result<(), String> {
+        within(what, bytes, self.budget.total.max(MEMORY_BUDGET_MIN) as usize)
+    }
+}
+
+fn within(what: &str, bytes: usize, limit: usize) -> Result<(), String> {
+    match bytes <= limit {
+        true => Ok(()),
+        false => Err(format!("memory: {what} took {bytes} bytes, the limit is {limit}")),
+    }
+}

@@ -1,0 +1,122 @@
+//! The liveness checker: once faults stop, compactions and checkpoints finish in a bounded number of turns. And on a
+//! disk that stays full, deleting and compacting gets the member out. (`settle` covers writes, `startup` startup.)
+
+use crate::model::{Op, Put};
+use crate::run::Run;
+use crate::run::serve::{NOBODY, is_full};
+use ringd::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
+use ringd::log_core::core::LogCore;
+use ringd::log_core::mailbox::messages::Request;
+use std::time::Duration;
+
+/// Turns for a background job, however much data it handles.
+const JOB_TURNS: u32 = 20_000;
+/// The puts that fill a disk.
+const FILL_BYTES: usize = 100 << 10;
+const FILL_PUTS_MAX: u64 = 100;
+/// Enough keys to fill a leaf.
+const FRAGMENTED_KEYS: usize = 256;
+
+impl Run {
+    /// A compaction of everything is answered, and checkpoints then store the state and delete what it removed.
+    pub(crate) fn check_background_jobs(&mut self, core: &mut LogCore) -> Result<(), String> {
+        if self.one_in(2) {
+            if self.one_in(4) {
+                self.fragment_extents(core)?;
+            }
+            self.compact_all(core)?;
+        }
+        self.await_checkpoints(core)
+    }
+
+    /// Stores a run of values that share extents and replaces every second one, so that a compaction leaves whole
+    /// leaves to repack. Random requests rarely line up like that.
+    fn fragment_extents(&mut self, core: &mut LogCore) -> Result<(), String> {
+        let length = EXTENT_TARGET_BYTES - self.random.below(PAGE_BYTES as u64) as usize;
+        let numbers: Vec<usize> = (0..FRAGMENTED_KEYS).chain((0..FRAGMENTED_KEYS).step_by(2)).collect();
+        for numbers in numbers.chunks(FILL_BYTES / EXTENT_TARGET_BYTES) {
+            let put = |number: &usize| {
+                let (key, value) = (format!("key6{number:03}"), vec![*number as u8 | 1; length]);
+                Op::Put(Put { key, value, lease: 0 })
+            };
+            self.ask(core, Op::unconditional(numbers.iter().map(put).collect()))?;
+        }
+        self.await_checkpoints(core)
+    }
+
+    fn compact_all(&mut self, core: &mut LogCore) -> Result<(), String> {
+        let (revision, physical) = (self.model.revision(), true);
+        self.ask(core, Op::Compact { revision, physical })
+    }
+
+    fn await_checkpoints(&mut self, core: &mut LogCore) -> Result<(), String> {
+        let applied = core.state().applied_index();
+        let mut requested_after = None;
+        for _ in 0..JOB_TURNS {
+            let root = core.pages().root();
+            let is_stored = root.fields().applied_index >= applied && core.state().compaction_target().is_none();
+            if is_stored && !core.has_removed() && core.pages().is_idle() {
+                return self.rest(core);
+            }
+            if requested_after.replace(root.generation()) != Some(root.generation()) {
+                let (token, shrink) = (NOBODY, false);
+                core.handle(0, Request::Checkpoint { token, shrink }, self.now());
+            }
+            self.turn(core)?;
+        }
+        let stored = core.pages().root().fields().applied_index;
+        Err(format!(
+            "liveness: checkpoints do not finish in {JOB_TURNS} turns: entry {applied} is applied, {stored} is stored"
+        ))
+    }
+
+    /// Fills the disk, then deletes everything and compacts, with a crash after any of these steps. No space is added.
+    pub(crate) fn check_full_disk_recovery(&mut self, mut core: LogCore) -> Result<LogCore, String> {
+        // The space freed has to pay for the next WAL segment and the page file's headroom.
+        let needed = self.boot.replica.wal.segment_bytes + u64::from(HEADROOM_PAGES) * PAGE_BYTES as u64;
+        if self.one_in(2) {
+            self.fill(&mut core, "key7", needed / FILL_BYTES as u64 + 1)?;
+        }
+        self.await_checkpoints(&mut core)?;
+        let (capacity, in_use) = (self.disk.volume().allocated(), core.pages().size_in_use());
+        self.disk.set_capacity(Some(capacity));
+        self.is_disk_stuck_full = true;
+        let refused = self.report.refused;
+        let puts = self.random.below(FILL_PUTS_MAX);
+        self.fill(&mut core, "key8", puts)?;
+        self.report.full_disks += u64::from(self.report.refused > refused);
+        core = self.maybe_restart(core)?;
+        let (key, end) = ("key".to_string(), Some("key9".to_string()));
+        self.ask(&mut core, Op::Delete { key, end })?;
+        let revision = self.model.revision();
+        core = self.maybe_restart(core)?;
+        self.compact_all(&mut core)?;
+        core = self.maybe_restart(core)?;
+        self.await_checkpoints(&mut core)?;
+        if self.model.compact_revision() != revision {
+            return Err("liveness: a compaction was refused on a full disk".to_string());
+        }
+        let freed = in_use.saturating_sub(core.pages().size_in_use());
+        if freed > needed && !is_full(&core) {
+            self.write_again(&mut core, Duration::from_secs(300))?;
+            self.report.full_disk_recoveries += 1;
+        }
+        self.is_disk_stuck_full = false;
+        Ok(core)
+    }
+
+    fn fill(&mut self, core: &mut LogCore, prefix: &str, puts: u64) -> Result<(), String> {
+        (0..puts).try_for_each(|number| {
+            let (key, value) = (format!("{prefix}{number:03}"), vec![number as u8 | 1; FILL_BYTES]);
+            self.ask(core, Op::Put(Put { key, value, lease: 0 }))
+        })
+    }
+
+    fn maybe_restart(&mut self, core: LogCore) -> Result<LogCore, String> {
+        if !self.one_in(3) {
+            return Ok(core);
+        }
+        self.end_life(core);
+        self.start()
+    }
+}

@@ -1,0 +1,121 @@
+//! Swarm testing: each seed draws its own configuration and workload, so that combinations run which nobody chose.
+
+use super::load::{Bulk, Profile};
+use super::memory::MemoryChecker;
+use ringd::io::medium::Random;
+use ringd::limits::pages::{
+    CHUNK_PAGES, EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, PAGE_BYTES,
+};
+use ringd::limits::{MEMORY_BUDGET_MIN, WINDOW_BLOCK_BYTES};
+use ringd::log_core::boot::Boot;
+use ringd::server::budget::Budget;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+/// etcd's default for `--max-request-bytes`.
+const REQUEST_BYTES: u64 = 3 * MIB / 2;
+
+/// The bounds of the page store's size classes: inline, packed into shared extents, an extent of its own within a
+/// chunk, across chunks, and a window block of its own.
+const VALUE_CLASSES: [u64; 9] = [
+    0,
+    64,
+    INLINE_VALUE_MAX_BYTES as u64 + 1,
+    PAGE_BYTES as u64 + 1,
+    EXTENT_TARGET_BYTES as u64 + 1,
+    EXTENT_PACK_BYTES as u64 + 1,
+    CHUNK_PAGES as u64 * PAGE_BYTES as u64 + 1,
+    WINDOW_BLOCK_BYTES as u64 + 1,
+    REQUEST_BYTES - 4 * KIB,
+];
+
+/// One seed's configuration.
+#[derive(Clone, Copy, Debug)]
+pub struct Swarm {
+    /// The memory budget. The smallest is below the allowed minimum: its shares fill after a few MB.
+    pub budget: Budget,
+    /// The workload.
+    pub profile: Profile,
+    /// `--quota-backend-bytes`.
+    pub quota_bytes: Option<u64>,
+    /// The size of the disk, if it is small enough to fill up.
+    pub disk_bytes: Option<u64>,
+    /// `--snapshot-catchup-entries`.
+    pub catchup_entries: u64,
+    /// The serve cores that share the page caches. One of them is simulated.
+    pub serve_cores: usize,
+}
+
+fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
+}
+
+impl Swarm {
+    /// The configuration of a seed. A run writes about `bytes_max` at most.
+    pub fn draw(seed: u64, bytes_max: u64) -> Swarm {
+        let random = &mut Random::new(!seed);
+        let min = MEMORY_BUDGET_MIN;
+        let total = pick(random, &[min / 8, min / 8, min, min, min, 2 * min, 4 * min, 12 << 30]);
+        let request_bytes = if total < min { 256 * KIB } else { REQUEST_BYTES };
+        let class = random.below(VALUE_CLASSES.len() as u64 - 1) as usize;
+        let value_bytes_max = VALUE_CLASSES[class + 1].min(request_bytes - 4 * KIB);
+        // Values of one size fill extents in patterns that mixed sizes don't.
+        let value_bytes_min = match random.below(3) {
+            0 => 0,
+            1 => VALUE_CLASSES[class].min(value_bytes_max - 1),
+            _ => value_bytes_max - 1 - random.below(value_bytes_max / 4),
+        };
+        let long_key = KEY_MAX_BYTES as u64;
+        let key_bytes = pick(
+            random,
+            &[0, 0, 0, 100, long_key, long_key + 1, 20 * KIB, 300 * KIB, MIB],
+        );
+        let key_bytes = key_bytes.min(request_bytes * 2 / 3);
+        let keys = pick(random, &[4, 30, 300, 2000]);
+        let bytes_max = pick(random, &[4 * MIB, 4 * MIB, 16 * MIB, 16 * MIB, 64 * MIB]).min(bytes_max);
+        let profile = Profile {
+            keys,
+            value_bytes_max,
+            compactions: pick(random, &[0, 1, 5]),
+            bulk: Some(Bulk {
+                value_bytes_min,
+                key_bytes,
+                long_key_stride: (keys * key_bytes).div_ceil(bytes_max / 2).max(1),
+                request_bytes,
+                sweeps: pick(random, &[0, 3, 20]),
+                mass_deletions: pick(random, &[0, 1, 3]),
+                bytes_max,
+            }),
+        };
+        let least = (bytes_max / 4).max(8 * request_bytes);
+        let quota_bytes = (random.below(4) == 0).then(|| least + random.below(least));
+        Swarm {
+            budget: Budget::shares(total, request_bytes as usize, quota_bytes),
+            profile,
+            quota_bytes,
+            disk_bytes: (random.below(4) == 0).then(|| 32 * MIB + random.below(2 * bytes_max)),
+            catchup_entries: pick(random, &[0, 200, 5000, 5000]),
+            serve_cores: pick(random, &[1, 1, 4, 64]),
+        }
+    }
+
+    pub(super) fn memory_checker(&self) -> MemoryChecker {
+        let request_bytes = self.profile.bulk.map_or(REQUEST_BYTES, |bulk| bulk.request_bytes);
+        MemoryChecker::new(self.budget, request_bytes as usize)
+    }
+
+    /// Configures a member as the server would, but with WAL segments of a few requests.
+    pub fn configure(&self, boot: &mut Boot) {
+        let memory = self.budget.log_core;
+        boot.options.memory = memory;
+        boot.options.quota_bytes = self.quota_bytes;
+        boot.options.catchup_entries = self.catchup_entries;
+        boot.replica.catchup_entries = self.catchup_entries;
+        boot.replica.wal.segment_bytes = 8 * MIB;
+        boot.replica.wal.max_wals = boot.replica.wal.max_wals.pow(2);
+        boot.pages.cache_bytes = memory.cache;
+        boot.pages.boot_leaves = memory.boot_leaves(boot.decoders);
+        // Scaled like the budget.
+        boot.pages.reserve_pages = memory.reserve_pages() / (MEMORY_BUDGET_MIN / self.budget.total).clamp(1, 4) as u32;
+    }
+}
