@@ -1,8 +1,8 @@
-//! A snapshot of another member on its way in: its bytes into a file, a page file of that, and the page file's name.
+//! The disk side of receiving a snapshot: write it to a file, import it into a page file, and stage that for install.
 //!
-//! Everything here runs beside the log core, on a disk of its own, and blocks. Whenever it ends, the member goes on
-//! with what it has, until the page file has the name under which a start looks for it (`install`, rule 9):
-//! what was only received a start throws away.
+//! These functions block, so they run off the log core with their own `Disk`. Until the page file is renamed to
+//! [`INSTALLING_FILE`], a failure or crash leaves the member on its current state, and startup deletes the partial
+//! files (rule 9).
 
 use super::messages::{Placed, Received};
 use crate::consensus::position::Position;
@@ -17,47 +17,47 @@ use raft::eraftpb::Message;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// A page file made of a snapshot, whole and durable, that is to take the page file's place.
+/// A complete, durable page file built from a snapshot. Startup replaces the member's page file with it.
 pub const INSTALLING_FILE: &str = "db.ringd.installing";
-/// One that is being made, and the snapshot it is made of: of no use after a restart.
+/// The page file being built from a snapshot. Startup deletes it.
 pub const RECEIVED_FILE: &str = "db.ringd.received";
-/// See there.
+/// The snapshot as received, in etcd's database format. Startup deletes it.
 pub const SNAPSHOT_FILE: &str = "snapshot.received";
 
-/// One that is being received.
+/// Writes one incoming snapshot to disk.
 pub struct Intake {
     directory: PathBuf,
     message: Message,
     file: FileId,
-    /// Bytes that were not written yet, and how many.
-    piece: AlignedBuffer,
+    /// Write buffer; the first `filled` bytes are in use.
+    pending: AlignedBuffer,
     filled: usize,
     written: u64,
 }
 
 impl Intake {
-    /// Begins to receive the database that belongs to `message`, into a file in `directory`, where the page file is.
+    /// Creates the file for the database that follows `message`. `directory` is the page file's directory.
     pub fn begin<D: Disk>(disk: &mut D, directory: &Path, message: Message) -> Result<Intake, String> {
-        let begun = remove(disk, directory, SNAPSHOT_FILE)
+        let opened = remove(disk, directory, SNAPSHOT_FILE)
             .and_then(|()| disk.open(&directory.join(SNAPSHOT_FILE), OpenMode::CreateNew));
-        let (file, _) = begun.map_err(|error| error.to_string())?;
+        let (file, _) = opened.map_err(|error| error.to_string())?;
         Ok(Intake {
             directory: directory.to_path_buf(),
             message,
             file,
-            piece: AlignedBuffer::zeroed(SNAPSHOT_WRITE_BYTES),
+            pending: AlignedBuffer::zeroed(SNAPSHOT_WRITE_BYTES),
             filled: 0,
             written: 0,
         })
     }
 
-    /// Takes the next bytes. After an error only `abandon` is of use.
-    pub fn take<D: Disk>(&mut self, disk: &mut D, mut bytes: &[u8]) -> Result<(), String> {
+    /// Appends the next bytes. After an error, the caller must call `abandon`.
+    pub fn append<D: Disk>(&mut self, disk: &mut D, mut bytes: &[u8]) -> Result<(), String> {
         while !bytes.is_empty() {
-            let length = bytes.len().min(self.piece.len() - self.filled);
-            self.piece[self.filled..self.filled + length].copy_from_slice(&bytes[..length]);
+            let length = bytes.len().min(self.pending.len() - self.filled);
+            self.pending[self.filled..self.filled + length].copy_from_slice(&bytes[..length]);
             (self.filled, bytes) = (self.filled + length, &bytes[length..]);
-            if self.filled == self.piece.len() {
+            if self.filled == self.pending.len() {
                 self.write(disk).map_err(|error| error.to_string())?;
             }
         }
@@ -65,33 +65,33 @@ impl Intake {
     }
 
     fn write<D: Disk>(&mut self, disk: &mut D) -> Result<(), DiskError> {
-        let piece = std::mem::replace(&mut self.piece, AlignedBuffer::zeroed(0));
+        let pending = std::mem::replace(&mut self.pending, AlignedBuffer::zeroed(0));
         let written = disk.call(Operation::Write {
             file: self.file,
             offset: self.written,
-            buffer: piece.with_length(self.filled),
+            buffer: pending.with_length(self.filled),
             durable: false,
         })?;
         self.written += self.filled as u64;
         self.filled = 0;
         match written {
-            Outcome::Written { buffer } => self.piece = buffer.with_length(SNAPSHOT_WRITE_BYTES),
-            other => unreachable!("write answered {other:?}"),
+            Outcome::Written { buffer } => self.pending = buffer.with_length(SNAPSHOT_WRITE_BYTES),
+            other => unreachable!("write completed with {other:?}"),
         }
         Ok(())
     }
 
-    /// All bytes were taken: makes a durable page file of them, under [`RECEIVED_FILE`]. Says what it contains, and how
-    /// many bytes there were.
+    /// Imports the complete snapshot into a durable page file named [`RECEIVED_FILE`]. Also returns the snapshot's size
+    /// in bytes.
     pub fn finish<D: Disk>(mut self, disk: &mut D) -> Result<(Received, u64), String> {
-        if let Err(error) = self.end(disk) {
+        if let Err(error) = self.close(disk) {
             self.abandon(disk);
             return Err(error.to_string());
         }
-        let made = make_pages(disk, &self.directory);
-        // What is left of it the next start removes.
+        let imported = import_database(disk, &self.directory);
+        // If this fails, the next startup deletes the file.
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
-        let fields = made?.fields;
+        let fields = imported?.fields;
         let position = Position {
             index: fields.applied_index,
             term: fields.term,
@@ -99,9 +99,9 @@ impl Intake {
         let announced = self.message.get_snapshot().get_metadata().index;
         if position.index < announced {
             throw_away(disk, &self.directory);
-            let ends = position.index;
+            let applied = position.index;
             return Err(format!(
-                "the snapshot is said to contain entry {announced} and ends at entry {ends}"
+                "snapshot metadata has index {announced}, but its database is only applied to index {applied}"
             ));
         }
         let received = Received {
@@ -111,8 +111,8 @@ impl Intake {
         Ok((received, self.written))
     }
 
-    /// Writes what is left, to the byte, and closes the file.
-    fn end<D: Disk>(&mut self, disk: &mut D) -> Result<(), DiskError> {
+    /// Flushes the buffer, truncates the file to its exact length, and closes it.
+    fn close<D: Disk>(&mut self, disk: &mut D) -> Result<(), DiskError> {
         let length = self.written + self.filled as u64;
         if self.filled > 0 {
             self.write(disk)?;
@@ -123,16 +123,16 @@ impl Intake {
         disk.call(Operation::Close { file }).map(|_| ())
     }
 
-    /// Gives up: no more bytes will come.
+    /// Aborts the transfer and deletes the partial file.
     pub fn abandon<D: Disk>(self, disk: &mut D) {
-        // What is left of it the next start removes.
+        // If this fails, the next startup deletes the file.
         let _ = disk.call(Operation::Close { file: self.file });
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
     }
 }
 
-/// Makes a page file of the database that was received.
-fn make_pages<D: Disk>(disk: &mut D, directory: &Path) -> Result<Imported, String> {
+/// Imports the received database into a page file.
+fn import_database<D: Disk>(disk: &mut D, directory: &Path) -> Result<Imported, String> {
     let options = pages::Options::new(0..limits::pages::OPERATIONS as u64);
     let (database, pages) = (directory.join(SNAPSHOT_FILE), directory.join(RECEIVED_FILE));
     let import = Import::new(disk, &database, &pages, options);
@@ -142,7 +142,7 @@ fn make_pages<D: Disk>(disk: &mut D, directory: &Path) -> Result<Imported, Strin
             Ok(ImportProgress::More(_)) => {}
             Ok(ImportProgress::Done(imported)) => return Ok(imported),
             Err(error) => {
-                // What is left of it the next start removes.
+                // If this fails, the next startup deletes the file.
                 let _ = import.abandon(disk);
                 return Err(error.to_string());
             }
@@ -150,7 +150,7 @@ fn make_pages<D: Disk>(disk: &mut D, directory: &Path) -> Result<Imported, Strin
     }
 }
 
-/// Gives the page file of the snapshot that was received the name under which a start installs it, durably.
+/// Durably renames [`RECEIVED_FILE`] to [`INSTALLING_FILE`].
 pub fn put_in_place<D: Disk>(disk: &mut D, directory: &Path) -> Placed {
     let (from, to) = (directory.join(RECEIVED_FILE), directory.join(INSTALLING_FILE));
     if let Err(error) = disk.call(Operation::Rename { from, to }) {
@@ -159,19 +159,19 @@ pub fn put_in_place<D: Disk>(disk: &mut D, directory: &Path) -> Placed {
     let path = directory.to_path_buf();
     match disk.call(Operation::SyncDirectory { path }) {
         Ok(_) => Placed::Yes,
-        // It has the name, and may have lost it after the next power cut.
+        // The rename is visible, but may not survive a power failure.
         Err(error) => Placed::Unknown(error.to_string()),
     }
 }
 
-/// Removes that page file.
+/// Deletes [`RECEIVED_FILE`].
 pub fn throw_away<D: Disk>(disk: &mut D, directory: &Path) {
-    // What is left of it the next start removes.
+    // If this fails, the next startup deletes the file.
     let _ = remove(disk, directory, RECEIVED_FILE);
 }
 
-/// Removes a file, if there is one. Before that it is shortened, step by step, with pauses: a file system that frees
-/// gigabytes at once lets all other writes to the disk wait for a second, and those of other members may be among them.
+/// Deletes a file if it exists, after truncating it in steps with pauses. Freeing gigabytes at once can block all other
+/// writes to the file system for a second, including those of other members on the same disk.
 fn remove<D: Disk>(disk: &mut D, directory: &Path, name: &str) -> Result<(), DiskError> {
     let path = directory.join(name);
     let (file, length) = match disk.open(&path, OpenMode::Existing) {
@@ -180,11 +180,11 @@ fn remove<D: Disk>(disk: &mut D, directory: &Path, name: &str) -> Result<(), Dis
     };
     for steps in (0..length.div_ceil(SNAPSHOT_REMOVE_BYTES)).rev() {
         let length = steps * SNAPSHOT_REMOVE_BYTES;
-        let began = Instant::now();
-        // What is not given back now is with the name.
+        let started = Instant::now();
+        // If this fails, the unlink frees the space.
         let _ = disk.call(Operation::Truncate { file, length });
         if steps > 0 {
-            std::thread::sleep((SNAPSHOT_REMOVE_PAUSES * began.elapsed()).min(SNAPSHOT_REMOVE_PAUSE_MAX));
+            std::thread::sleep((SNAPSHOT_REMOVE_PAUSES * started.elapsed()).min(SNAPSHOT_REMOVE_PAUSE_MAX));
         }
     }
     disk.call(Operation::Close { file })?;

@@ -1,90 +1,79 @@
-//! What the transport of peers' messages and the log core say to each other.
+//! Messages between the peer transport and the log core.
 
 use crate::consensus::position::Position;
 use crate::pages::Root;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
 
-/// A snapshot that was received and is a durable page file, under [`RECEIVED_FILE`](super::intake::RECEIVED_FILE).
+/// A snapshot imported into a durable page file named [`RECEIVED_FILE`](super::intake::RECEIVED_FILE).
 #[derive(Debug)]
 pub struct Received {
-    /// The message that it came with.
+    /// The `MsgSnap` that preceded it.
     pub message: Box<Message>,
     /// The last entry that it contains.
     pub position: Position,
 }
 
-/// What is to become of a snapshot.
+/// The log core's decision about a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// This member has what it contains: the page file is of no use.
+    /// The member already has this state, so the page file is discarded.
     Known,
-    /// The page file is to get the name [`INSTALLING_FILE`](super::intake::INSTALLING_FILE), durably, and the log core
-    /// to be told.
+    /// Durably rename the page file to [`INSTALLING_FILE`](super::intake::INSTALLING_FILE) and report the result to the
+    /// log core.
     Installs,
 }
 
-/// Whether the page file has got that name.
+/// The result of renaming a snapshot's page file to the name from which startup installs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Placed {
-    /// It has, durably.
+    /// The rename is durable.
     Yes,
-    /// It has not, and why not: the state stays what it was.
+    /// The rename did not happen, so the member keeps its state.
     No(String),
-    /// It may have, and what went wrong: only the next start finds out.
+    /// The rename may or may not be durable; only the next startup can tell.
     Unknown(String),
 }
 
-/// What the transport of peers' messages tells the log core.
+/// Events from the transport to the log core.
 #[derive(Debug)]
 pub enum FromPeers {
-    /// A message of another member.
+    /// A raft message from a peer.
     Message(Box<Message>),
-    /// A message to this member was lost.
+    /// A message to the peer with this ID was dropped.
     Unreachable(u64),
-    /// Another member says that this one was removed from the cluster.
+    /// A peer reports that this member was removed from the cluster.
     Removed { by: u64 },
-    /// Messages of a member come through, or not any more.
-    Connected {
-        /// Whose.
-        id: u64,
-        /// Whether they do.
-        is_connected: bool,
-    },
-    /// A snapshot begins to come, which wants room on the disk.
+    /// A peer became active or inactive.
+    Connected { id: u64, is_connected: bool },
+    /// A snapshot has started to arrive and will need disk space.
     SnapshotComes,
-    /// A snapshot was received, and a page file made of it.
+    /// A snapshot was received and imported into a page file.
     Snapshot(Received),
-    /// Whether the page file of the snapshot that is to be installed has the name that a start looks for.
+    /// The result of staging the snapshot that the log core decided to install.
     SnapshotInPlace(Placed),
-    /// A snapshot was sent.
+    /// An outgoing snapshot transfer has finished.
     SnapshotSent {
-        /// To whom.
         id: u64,
-        /// Whether it arrived.
+        /// Whether the peer acknowledged it.
         received: bool,
     },
 }
 
-/// What the log core tells the transport.
+/// Commands from the log core to the transport.
 #[derive(Debug)]
 pub enum ToPeers {
-    /// Messages that may leave now, each to its `to`.
+    /// Raft messages that are ready to send.
     Messages(Vec<Message>),
-    /// A snapshot: its message, and the state that goes with it.
-    Snapshot {
-        /// The message.
-        message: Box<Message>,
-        /// The state.
-        root: Root,
-    },
-    /// What is to become of the snapshot that was handed over last.
+    /// Sends a `MsgSnap`, followed by the state at `root`.
+    Snapshot { message: Box<Message>, root: Root },
+    /// The decision about the most recently received snapshot.
     SnapshotTaken(Result<Taken, String>),
-    /// Who the others are.
+    /// Updates the cluster membership.
     Members {
-        /// All members but this one.
+        /// All members except this one.
         members: Vec<Member>,
-        /// Ids of those removed.
+        /// IDs of removed members.
         removed: Vec<u64>,
     },
 }

@@ -1,8 +1,8 @@
-//! What goes to other members and comes from them.
+//! Communication between members.
 //!
-//! `transport` is etcd's peer protocol, `seat` the place on a serve core where its connections live, `messages` what is
-//! said between that and the log core. Snapshots are sent and received here (`snapshots`), and made page files of
-//! (`intake`).
+//! `transport` implements etcd's peer protocol (rafthttp). `bridge` runs it on a serve core and connects it to the log
+//! core's mailboxes, which carry the types in `messages`. `snapshots` sends and receives raft snapshots, and
+//! `snapshot_receiver` converts a received one into a page file.
 
 pub mod intake;
 pub mod messages;

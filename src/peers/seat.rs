@@ -1,4 +1,4 @@
-//! Peers on the serve core where their connections live: the transport of raft's messages, between its mailboxes.
+//! Runs the peer transport on a serve core and connects it to the log core's mailboxes.
 
 use super::snapshots::{self, Sending};
 use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_TAKEN_LOOK, SNAPSHOT_TAKEN_TIMEOUT};
@@ -17,67 +17,66 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The ends of the mailboxes between the log core and the transport.
+/// The transport's ends of the mailboxes that it shares with the log core.
 pub struct PeerSeat {
     /// To the log core.
     pub events: Sender<FromPeers, 1>,
-    /// From it.
-    pub orders: Receiver<ToPeers, 1>,
+    /// From the log core.
+    pub commands: Receiver<ToPeers, 1>,
 }
 
-/// The transport at work.
+/// The running transport and its link to the log core.
 pub struct Peers {
     transport: Transport,
-    orders: Receiver<ToPeers, 1>,
-    outlet: Rc<Outlet>,
+    commands: Receiver<ToPeers, 1>,
+    link: Rc<LogCoreLink>,
     page_file: PathBuf,
 }
 
-/// The way to the log core.
-struct Outlet {
+/// Delivers events to the log core and tracks the snapshot being received.
+struct LogCoreLink {
     events: RefCell<Sender<FromPeers, 1>>,
-    /// Events that must not be lost, and found no room. No more than a few for each peer.
-    waiting: RefCell<VecDeque<FromPeers>>,
+    /// Events that must not be dropped and did not fit into the mailbox. At most a few per peer.
+    backlog: RefCell<VecDeque<FromPeers>>,
     /// Where snapshots are received.
     directory: PathBuf,
-    /// Whether one is being received: one at a time.
+    /// Only one snapshot is received at a time.
     receiving: Cell<bool>,
-    /// Whether the log core was asked about it, and what it says.
-    asked: Cell<Asked>,
-    taken: RefCell<Option<Result<Taken, String>>>,
+    decision_state: Cell<DecisionState>,
+    decision: RefCell<Option<Result<Taken, String>>>,
 }
 
-/// Whether the log core was asked about a snapshot.
+/// The state of the request for the log core's decision about a snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Asked {
-    /// It was not, or has answered.
+enum DecisionState {
+    /// No request is outstanding.
     #[default]
-    No,
-    /// It was, and its answer is waited for.
-    Yes,
-    /// It was, and its answer is of no use any more. Until it comes no other snapshot is received: the answer would
-    /// pass for the one to that.
-    InVain,
+    Idle,
+    /// The receiver is waiting for the decision.
+    Pending,
+    /// The receiver timed out. No other snapshot is accepted until the late decision arrives, because it would be
+    /// mistaken for the decision about that snapshot.
+    TimedOut,
 }
 
-impl Outlet {
-    /// Whether the log core will have it.
-    fn offer(&self, event: FromPeers) -> bool {
-        self.post_waiting() && self.events.borrow_mut().send(PEER_LANE, event).is_ok()
+impl LogCoreLink {
+    /// Sends an event unless the mailbox is full. Returns whether it was sent.
+    fn try_send(&self, event: FromPeers) -> bool {
+        self.flush_backlog() && self.events.borrow_mut().send(PEER_LANE, event).is_ok()
     }
 
-    /// Sends it now or when there is room.
-    fn post(&self, event: FromPeers) {
-        self.waiting.borrow_mut().push_back(event);
-        self.post_waiting();
+    /// Sends an event now, or as soon as the mailbox has capacity.
+    fn send(&self, event: FromPeers) {
+        self.backlog.borrow_mut().push_back(event);
+        self.flush_backlog();
     }
 
-    /// Whether nothing waits any more.
-    fn post_waiting(&self) -> bool {
-        let mut waiting = self.waiting.borrow_mut();
-        while let Some(event) = waiting.pop_front() {
+    /// Sends queued events. Returns whether the queue is now empty.
+    fn flush_backlog(&self) -> bool {
+        let mut backlog = self.backlog.borrow_mut();
+        while let Some(event) = backlog.pop_front() {
             if let Err(Refused::Full(event)) = self.events.borrow_mut().send(PEER_LANE, event) {
-                waiting.push_front(event);
+                backlog.push_front(event);
                 return false;
             }
         }
@@ -85,23 +84,23 @@ impl Outlet {
     }
 }
 
-impl Outlet {
+impl LogCoreLink {
     async fn receive(&self, message: Message, body: SnapshotBody) -> Result<u64, String> {
         let from = format!("{:x}", message.from);
         let index = message.get_snapshot().get_metadata().index;
-        tracing::info!("remote-peer-id" = from, index, "receiving a snapshot");
+        tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
         let (received, bytes) = snapshots::receive(self.directory.clone(), message, body).await?;
-        self.asked.set(Asked::Yes);
-        self.post(FromPeers::Snapshot(received));
-        let began = Instant::now();
-        while began.elapsed() < SNAPSHOT_TAKEN_TIMEOUT {
+        self.decision_state.set(DecisionState::Pending);
+        self.send(FromPeers::Snapshot(received));
+        let started = Instant::now();
+        while started.elapsed() < SNAPSHOT_TAKEN_TIMEOUT {
             serve::sleep(SNAPSHOT_TAKEN_LOOK).await;
-            let Some(taken) = self.taken.take() else { continue };
-            return match taken {
+            let Some(decision) = self.decision.take() else { continue };
+            return match decision {
                 Ok(Taken::Installs) => {
-                    let placed = snapshots::put_in_place(self.directory.clone()).await;
-                    self.post(FromPeers::SnapshotInPlace(placed.clone()));
-                    match placed {
+                    let staged = snapshots::put_in_place(self.directory.clone()).await;
+                    self.send(FromPeers::SnapshotInPlace(staged.clone()));
+                    match staged {
                         Placed::Yes => Ok(bytes),
                         Placed::No(reason) | Placed::Unknown(reason) => Err(reason),
                     }
@@ -116,67 +115,68 @@ impl Outlet {
                 }
             };
         }
-        // No other is received before this one is gone and the log core has said what it wanted of it.
+        // No other snapshot is accepted until this one is deleted and the log core's decision has arrived.
         snapshots::throw_away(self.directory.clone()).await;
-        match self.taken.take() {
-            Some(taken) => self.came_too_late(&taken),
-            None => self.asked.set(Asked::InVain),
+        match self.decision.take() {
+            Some(decision) => self.reject_late_decision(&decision),
+            None => self.decision_state.set(DecisionState::TimedOut),
         }
-        Err("the log core did not take it in time".to_string())
+        Err("timed out waiting for the log core to accept the snapshot".to_string())
     }
 
-    /// The log core says what is to become of a snapshot.
-    fn taken(&self, taken: Result<Taken, String>) {
-        if self.asked.replace(Asked::No) == Asked::Yes {
-            *self.taken.borrow_mut() = Some(taken);
+    /// Handles the log core's decision about a snapshot.
+    fn decided(&self, decision: Result<Taken, String>) {
+        if self.decision_state.replace(DecisionState::Idle) == DecisionState::Pending {
+            *self.decision.borrow_mut() = Some(decision);
             return;
         }
         self.receiving.set(false);
-        self.came_too_late(&taken);
+        self.reject_late_decision(&decision);
     }
 
-    fn came_too_late(&self, taken: &Result<Taken, String>) {
-        if *taken == Ok(Taken::Installs) {
-            let reason = "it was decided too late".to_string();
-            self.post(FromPeers::SnapshotInPlace(Placed::No(reason)));
+    fn reject_late_decision(&self, decision: &Result<Taken, String>) {
+        if *decision == Ok(Taken::Installs) {
+            let reason =
+                "the snapshot was discarded because the decision to install it came after the timeout".to_string();
+            self.send(FromPeers::SnapshotInPlace(Placed::No(reason)));
         }
     }
 }
 
-/// The sink as the transport holds it.
-struct Inlet(Rc<Outlet>);
+/// The transport's [`Sink`].
+struct LinkSink(Rc<LogCoreLink>);
 
-impl Sink for Inlet {
+impl Sink for LinkSink {
     fn step(&self, message: Message) -> bool {
-        self.0.offer(FromPeers::Message(Box::new(message)))
+        self.0.try_send(FromPeers::Message(Box::new(message)))
     }
 
     fn unreachable(&self, id: u64) {
-        // The next loss tells it again.
-        self.0.offer(FromPeers::Unreachable(id));
+        // Safe to drop: the next lost message reports it again.
+        self.0.try_send(FromPeers::Unreachable(id));
     }
 
     fn snapshot_sent(&self, id: u64, received: bool) {
-        self.0.post(FromPeers::SnapshotSent { id, received });
+        self.0.send(FromPeers::SnapshotSent { id, received });
     }
 
     fn connected(&self, id: u64, is_connected: bool) {
-        self.0.post(FromPeers::Connected { id, is_connected });
+        self.0.send(FromPeers::Connected { id, is_connected });
     }
 
     fn removed(&self, by: u64) {
-        self.0.post(FromPeers::Removed { by });
+        self.0.send(FromPeers::Removed { by });
     }
 
     fn receive_snapshot(&self, message: Message, body: SnapshotBody) -> LocalFuture<'static, Result<u64, String>> {
-        let outlet = self.0.clone();
+        let link = self.0.clone();
         Box::pin(async move {
-            if outlet.receiving.replace(true) {
+            if link.receiving.replace(true) {
                 return Err("another snapshot is being received".to_string());
             }
-            outlet.post(FromPeers::SnapshotComes);
-            let result = outlet.receive(message, body).await;
-            outlet.receiving.set(outlet.asked.get() == Asked::InVain);
+            link.send(FromPeers::SnapshotComes);
+            let result = link.receive(message, body).await;
+            link.receiving.set(link.decision_state.get() == DecisionState::TimedOut);
             result
         })
     }
@@ -185,43 +185,43 @@ impl Sink for Inlet {
 impl Peers {
     /// Starts the transport on the calling core.
     ///
-    /// `page_file` is that of the member; snapshots are read from it, and received beside it.
-    pub fn start(local: Local, counters: Arc<Counters>, seat: PeerSeat, page_file: &Path) -> Peers {
-        let outlet = Rc::new(Outlet {
-            events: RefCell::new(seat.events),
-            waiting: RefCell::default(),
+    /// Snapshots are sent from `page_file` and received into its directory.
+    pub fn start(local: Local, counters: Arc<Counters>, mailboxes: PeerSeat, page_file: &Path) -> Peers {
+        let link = Rc::new(LogCoreLink {
+            events: RefCell::new(mailboxes.events),
+            backlog: RefCell::default(),
             directory: page_file.parent().unwrap_or(Path::new(".")).to_path_buf(),
             receiving: Cell::new(false),
-            asked: Cell::default(),
-            taken: RefCell::default(),
+            decision_state: Cell::default(),
+            decision: RefCell::default(),
         });
-        let transport = Transport::new(local, Rc::new(Inlet(outlet.clone())), counters);
+        let transport = Transport::new(local, Rc::new(LinkSink(link.clone())), counters);
         Peers {
             transport,
-            orders: seat.orders,
-            outlet,
+            commands: mailboxes.commands,
+            link,
             page_file: page_file.to_path_buf(),
         }
     }
 
-    /// What serves peers' connections.
+    /// The transport, which serves incoming peer connections.
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
 
-    /// Whether the log core wants something done.
+    /// Whether commands from the log core are waiting.
     pub fn has_orders(&mut self) -> bool {
-        !self.orders.is_empty()
+        !self.commands.is_empty()
     }
 
-    /// Does what the log core wants done.
+    /// Executes the log core's commands.
     pub fn work(&mut self) {
-        self.outlet.post_waiting();
-        while let Some(order) = self.orders.pop() {
-            match order {
+        self.link.flush_backlog();
+        while let Some(command) = self.commands.pop() {
+            match command {
                 ToPeers::Messages(messages) => self.transport.send(messages),
                 ToPeers::Snapshot { message, root } => self.send_snapshot(*message, root),
-                ToPeers::SnapshotTaken(taken) => self.outlet.taken(taken),
+                ToPeers::SnapshotTaken(decision) => self.link.decided(decision),
                 ToPeers::Members { members, removed } => {
                     let members = members.into_iter().map(|member| (member.id, member.peer_urls));
                     self.transport.set_members(members.collect(), removed);
@@ -231,15 +231,15 @@ impl Peers {
     }
 
     fn send_snapshot(&self, message: Message, root: Root) {
-        let (transport, outlet, path) = (self.transport.clone(), self.outlet.clone(), self.page_file.clone());
+        let (transport, link, path) = (self.transport.clone(), self.link.clone(), self.page_file.clone());
         serve::spawn(async move {
             match PageFileReader::open(&path).await {
                 Ok((file, _)) => {
                     transport.send_snapshot(message, Box::new(Sending::new(root, file, SNAPSHOT_BYTES_PER_SECOND)))
                 }
                 Err(error) => {
-                    tracing::warn!("a snapshot is not sent: {error}");
-                    outlet.post(FromPeers::SnapshotSent {
+                    tracing::warn!("failed to open the page file to send a snapshot: {error}");
+                    link.send(FromPeers::SnapshotSent {
                         id: message.to,
                         received: false,
                     });
@@ -248,7 +248,7 @@ impl Peers {
         });
     }
 
-    /// Ends all connections of peers.
+    /// Closes all peer connections.
     pub fn stop(&self) {
         self.transport.stop();
     }

@@ -1,9 +1,9 @@
-//! Snapshots between members, on the serve core where peers' connections live.
+//! Sends and receives raft snapshots, on the serve core that runs the peer transport.
 //!
-//! Sent is the state of a pinned root as etcd's database, read in short steps beside everything else and no faster than
-//! a bound. Received is such a database, from ringd or etcd: its bytes go to a file, then a page file is made of it and
-//! synced, by threads that may block (`peers::intake`); only then the log core hears of it (rule 9). Memory is
-//! bounded on both sides, whatever the size.
+//! The sender exports a pinned root in etcd's database format, rate-limited and in short steps so that the core keeps
+//! serving. The receiver accepts such a database from ringd or etcd. Blocking threads write it to a file, import it
+//! into a page file and sync that (`peers::snapshot_receiver`); only then is the log core notified (rule 9). Memory use
+//! is bounded on both sides, regardless of the snapshot's size.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -24,33 +24,33 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// A state on its way to a follower.
+/// Streams the state at one root as an etcd database.
 pub struct Sending {
     export: Export,
     cache: PageCache,
     file: PageFileReader,
-    /// What was asked for when the last pages came.
-    coming: Option<Coming>,
+    /// The read-ahead in flight.
+    read_ahead: Option<ReadAhead>,
     bytes_per_second: u64,
-    began: Instant,
+    started: Instant,
     sent: u64,
 }
 
 impl Sending {
-    /// The state of `root`, whose page file is `file`; no faster than `bytes_per_second`.
+    /// Streams `root` from the page file `file`, at no more than `bytes_per_second`.
     pub fn new(root: Root, file: PageFileReader, bytes_per_second: u64) -> Sending {
         Sending {
             export: Export::new(root),
             cache: PageCache::new(SNAPSHOT_CACHE_BYTES),
             file,
-            coming: None,
+            read_ahead: None,
             bytes_per_second,
-            began: Instant::now(),
+            started: Instant::now(),
             sent: 0,
         }
     }
 
-    /// The database's length in bytes, once a part of it has come.
+    /// The database's length in bytes, known once the first part has been produced.
     pub fn length(&self) -> Option<u64> {
         self.export.length()
     }
@@ -59,11 +59,11 @@ impl Sending {
         loop {
             match self.export.step(&mut self.cache, SNAPSHOT_STEP_RECORDS) {
                 Ok(Exported::Chunk(chunk)) => {
-                    self.pace(chunk.len()).await;
+                    self.throttle(chunk.len()).await;
                     return Ok(Some(chunk.into()));
                 }
                 Ok(Exported::End) => return Ok(None),
-                Ok(Exported::Measured(length)) => tracing::info!(bytes = length, "a snapshot begins to leave"),
+                Ok(Exported::Measured(length)) => tracing::info!(bytes = length, "streaming snapshot"),
                 Ok(Exported::Measuring | Exported::Writing) => serve::yield_now().await,
                 Err(ExportError::Page(ReadFailure::Missing(address))) => self.load(address).await?,
                 Err(error) => return Err(io::Error::other(error.to_string())),
@@ -71,27 +71,27 @@ impl Sending {
         }
     }
 
-    /// Loads a page that is missing, and begins to read those that come next, so that the disk works meanwhile.
+    /// Loads a missing page and starts read-ahead, so that disk reads overlap with the export.
     async fn load(&mut self, missing: PageAddress) -> io::Result<()> {
-        if let Some(coming) = self.coming.take() {
-            self.insert(coming.pages().await)?;
+        if let Some(read_ahead) = self.read_ahead.take() {
+            self.insert(read_ahead.pages().await)?;
         }
         if !self.cache.contains(&missing) {
             // Last, so that read-ahead can't evict it.
-            let mut addresses = self.ahead();
+            let mut addresses = self.upcoming_pages();
             addresses.retain(|address| *address != missing);
             addresses.push(missing);
             self.insert(read(&self.file, addresses).await)?;
         }
-        let next = self.ahead();
+        let next = self.upcoming_pages();
         if !next.is_empty() {
-            self.coming = Some(Coming::new(self.file.clone(), next));
+            self.read_ahead = Some(ReadAhead::new(self.file.clone(), next));
         }
         Ok(())
     }
 
-    /// What the next steps will read, as far as the cache has room for it beside what they read now.
-    fn ahead(&mut self) -> Vec<PageAddress> {
+    /// The pages that the next steps will read, limited so that they do not evict the pages in use.
+    fn upcoming_pages(&mut self) -> Vec<PageAddress> {
         let mut bytes = 0;
         let mut ahead = self.export.ahead(&mut self.cache, SNAPSHOT_READS_AHEAD);
         ahead.retain(|address| {
@@ -112,11 +112,11 @@ impl Sending {
         Ok(())
     }
 
-    /// Waits until so many bytes more may leave.
-    async fn pace(&mut self, bytes: usize) {
+    /// Rate limiting: waits until `bytes` more may be sent.
+    async fn throttle(&mut self, bytes: usize) {
         self.sent += bytes as u64;
         let due = Duration::from_secs_f64(self.sent as f64 / self.bytes_per_second as f64);
-        let early = due.saturating_sub(self.began.elapsed());
+        let early = due.saturating_sub(self.started.elapsed());
         if early > Duration::ZERO {
             serve::sleep(early).await;
         } else {
@@ -135,25 +135,25 @@ async fn read(file: &PageFileReader, addresses: Vec<PageAddress>) -> Vec<PageRea
     addresses.into_iter().zip(read).collect()
 }
 
-/// Pages that are being read by a task of their own.
-struct Coming {
+/// Pages that a background task is reading.
+struct ReadAhead {
     read: Rc<RefCell<Vec<PageRead>>>,
     done: Rc<Notify>,
 }
 
-impl Coming {
-    fn new(file: PageFileReader, addresses: Vec<PageAddress>) -> Coming {
-        let coming = Coming {
+impl ReadAhead {
+    fn new(file: PageFileReader, addresses: Vec<PageAddress>) -> ReadAhead {
+        let read_ahead = ReadAhead {
             read: Rc::default(),
             done: Rc::default(),
         };
-        let (result, done) = (coming.read.clone(), coming.done.clone());
+        let (result, done) = (read_ahead.read.clone(), read_ahead.done.clone());
         serve::spawn(async move {
             let pages = read(&file, addresses).await;
             result.replace(pages);
             done.notify();
         });
-        coming
+        read_ahead
     }
 
     async fn pages(self) -> Vec<PageRead> {
@@ -168,26 +168,25 @@ impl SnapshotSource for Sending {
     }
 }
 
-/// Takes a snapshot in: its bytes into a file in `directory`, and a durable page file of them beside it. And how many
-/// they were.
+/// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
 pub async fn receive(directory: PathBuf, message: Message, mut body: SnapshotBody) -> Result<(Received, u64), String> {
-    let began = Instant::now();
-    let begun = serve::run_blocking(move || {
+    let started = Instant::now();
+    let opened = serve::run_blocking(move || {
         let mut disk = disk()?;
         let intake = Intake::begin(&mut disk, &directory, message)?;
         Ok::<_, String>((disk, intake))
     });
-    let (mut disk, mut intake) = begun.await?;
-    let mut gathered: Vec<u8> = Vec::with_capacity(SNAPSHOT_WRITE_BYTES);
+    let (mut disk, mut intake) = opened.await?;
+    let mut buffered: Vec<u8> = Vec::with_capacity(SNAPSHOT_WRITE_BYTES);
     loop {
         let failed = match body.next_part().await {
             Ok(Some(part)) => {
-                gathered.extend_from_slice(&part);
-                if gathered.len() < SNAPSHOT_WRITE_BYTES {
+                buffered.extend_from_slice(&part);
+                if buffered.len() < SNAPSHOT_WRITE_BYTES {
                     continue;
                 }
                 let result;
-                (disk, intake, gathered, result) = take(disk, intake, gathered).await;
+                (disk, intake, buffered, result) = write_buffer(disk, intake, buffered).await;
                 result.err()
             }
             Ok(None) => break,
@@ -198,8 +197,8 @@ pub async fn receive(directory: PathBuf, message: Message, mut body: SnapshotBod
             return Err(reason);
         }
     }
-    let (mut disk, intake, _, taken) = take(disk, intake, gathered).await;
-    let finished = serve::run_long(move || match taken {
+    let (mut disk, intake, _, written) = write_buffer(disk, intake, buffered).await;
+    let finished = serve::run_long(move || match written {
         Ok(()) => intake.finish(&mut disk),
         Err(reason) => {
             intake.abandon(&mut disk);
@@ -208,25 +207,25 @@ pub async fn receive(directory: PathBuf, message: Message, mut body: SnapshotBod
     });
     let (received, bytes) = finished.await?;
     let index = received.position.index;
-    tracing::info!(index, bytes, took = ?began.elapsed(), "made a page file of a snapshot");
+    tracing::info!(index, bytes, took = ?started.elapsed(), "imported received snapshot into a page file");
     Ok((received, bytes))
 }
 
-/// Writes what was gathered, off the core, and gives everything back.
-async fn take(
+/// Writes the buffer on a blocking thread, and returns ownership of all arguments.
+async fn write_buffer(
     mut disk: ThreadDisk,
     mut intake: Intake,
-    mut gathered: Vec<u8>,
+    mut buffered: Vec<u8>,
 ) -> (ThreadDisk, Intake, Vec<u8>, Result<(), String>) {
     serve::run_blocking(move || {
-        let result = intake.take(&mut disk, &gathered);
-        gathered.clear();
-        (disk, intake, gathered, result)
+        let result = intake.append(&mut disk, &buffered);
+        buffered.clear();
+        (disk, intake, buffered, result)
     })
     .await
 }
 
-/// Gives the page file of the snapshot that was received the name under which a start installs it, durably.
+/// Runs [`intake::put_in_place`] on a blocking thread.
 pub async fn put_in_place(directory: PathBuf) -> Placed {
     serve::run_blocking(move || match disk() {
         Ok(mut disk) => intake::put_in_place(&mut disk, &directory),
@@ -235,7 +234,7 @@ pub async fn put_in_place(directory: PathBuf) -> Placed {
     .await
 }
 
-/// Removes that page file.
+/// Runs [`intake::throw_away`] on a background thread.
 pub async fn throw_away(directory: PathBuf) {
     serve::run_long(move || {
         if let Ok(mut disk) = disk() {
@@ -245,8 +244,8 @@ pub async fn throw_away(directory: PathBuf) {
     .await;
 }
 
-/// A disk for a thread that may block.
+/// A `Disk` for use on a blocking thread.
 fn disk() -> Result<ThreadDisk, String> {
     let disk = Doorbell::new("snapshot").and_then(|bell| ThreadDisk::new(DiskOptions::default(), &bell));
-    disk.map_err(|error| format!("set up a disk for a snapshot: {error}"))
+    disk.map_err(|error| format!("failed to set up disk I/O for a snapshot: {error}"))
 }

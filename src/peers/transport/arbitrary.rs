@@ -1,4 +1,4 @@
-//! Messages drawn at random, for the tests of this folder.
+//! proptest strategies for raft messages.
 
 use super::wire::kind_of;
 use bytes::Bytes;
@@ -49,14 +49,14 @@ prop_compose! {
     }
 }
 
-/// Types that go from member to member.
+/// The message types that members send each other.
 pub fn kind() -> impl Strategy<Value = MessageType> {
     let kinds: Vec<_> = (0..30).filter_map(kind_of).collect();
     proptest::sample::select(kinds)
 }
 
 prop_compose! {
-    /// A message that can leave, as it is read again.
+    /// A sendable message that survives an encode and decode unchanged.
     pub fn message()(
         kind in kind(),
         [to, from, term, log_term, index, commit, reject_hint] in [
@@ -80,7 +80,7 @@ prop_compose! {
     }
 }
 
-/// The same bytes in pieces of these lengths, over and over.
+/// Splits `bytes` into pieces, cycling through `lengths`.
 pub fn pieces<'a>(mut bytes: &'a [u8], lengths: &'a [usize]) -> impl Iterator<Item = Bytes> + 'a {
     lengths.iter().cycle().map_while(move |length| {
         let (piece, rest) = bytes.split_at((*length).clamp(1, bytes.len().max(1)).min(bytes.len()));

@@ -1,24 +1,21 @@
-//! What is counted of peers, written on the transport's core and readable on every other.
+//! Per-peer metrics, written on the transport's core and readable from any core.
 
 use crate::limits::transport::COUNTED_PEERS_MAX;
 use crate::metrics::{Cell, SharedHistogram, exponential};
 use std::sync::OnceLock;
 
-/// etcd's bounds for round trips: 100 µs to 3.3 s.
+/// etcd's histogram buckets for round-trip times: 100 µs to 3.3 s.
 static ROUND_TRIP_BOUNDS: [f64; 16] = exponential(0.0001, 2.0);
-/// etcd's bounds for snapshots: 100 ms to 51 s.
+/// etcd's histogram buckets for snapshot transfers: 100 ms to 51 s.
 static SNAPSHOT_BOUNDS: [f64; 10] = exponential(0.1, 2.0);
 
-/// Of snapshots in one direction.
+/// Metrics for snapshot transfers in one direction.
 #[derive(Debug)]
 pub struct SnapshotCounters {
-    /// Those that went well.
     pub succeeded: Cell,
-    /// Those that did not.
     pub failed: Cell,
-    /// Those under way.
     pub in_flight: Cell,
-    /// How long those took that went well.
+    /// Durations of successful transfers.
     pub times: SharedHistogram,
 }
 
@@ -34,42 +31,38 @@ impl Default for SnapshotCounters {
 }
 
 impl SnapshotCounters {
-    /// One is under way until what is returned is dropped, however that comes.
-    pub fn begin(&self) -> UnderWay<'_> {
+    /// Counts a transfer as in flight until the guard is dropped.
+    pub fn begin(&self) -> InFlightGuard<'_> {
         self.in_flight.add(1);
-        UnderWay(&self.in_flight)
+        InFlightGuard(&self.in_flight)
     }
 }
 
-/// A snapshot under way.
-pub struct UnderWay<'a>(&'a Cell);
+/// Decrements the in-flight gauge when dropped.
+pub struct InFlightGuard<'a>(&'a Cell);
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.subtract(1);
     }
 }
 
-/// Of one peer.
+/// Metrics for one peer.
 #[derive(Debug)]
 pub struct PeerCounters {
-    /// Bytes sent to it.
     pub sent_bytes: Cell,
-    /// Bytes received from it.
     pub received_bytes: Cell,
-    /// Messages to it that were dropped.
+    /// Outgoing messages that were dropped.
     pub sent_failures: Cell,
-    /// Messages from it that were refused or dropped.
+    /// Incoming messages that were rejected or dropped.
     pub received_failures: Cell,
-    /// 1 while it is active.
+    /// 1 while the peer is active.
     pub active: Cell,
-    /// Times that it became inactive.
+    /// How often the peer became inactive.
     pub disconnected: Cell,
-    /// Times of its answers to probes.
+    /// Smoothed round-trip times of probes.
     pub round_trips: SharedHistogram,
-    /// Snapshots sent to it.
     pub snapshots_sent: SnapshotCounters,
-    /// Snapshots received from it.
     pub snapshots_received: SnapshotCounters,
 }
 
@@ -89,35 +82,35 @@ impl Default for PeerCounters {
     }
 }
 
-/// Of all peers there have been.
+/// Metrics for every peer seen since startup.
 #[derive(Debug)]
 pub struct Counters {
     peers: [OnceLock<(u64, PeerCounters)>; COUNTED_PEERS_MAX],
-    /// Of those there is no room for.
-    others: PeerCounters,
+    /// Shared by the peers that do not fit into `peers`.
+    overflow: PeerCounters,
 }
 
 impl Default for Counters {
     fn default() -> Counters {
         Counters {
             peers: [const { OnceLock::new() }; COUNTED_PEERS_MAX],
-            others: PeerCounters::default(),
+            overflow: PeerCounters::default(),
         }
     }
 }
 
 impl Counters {
-    /// Those of a peer, which are there from now on.
+    /// A peer's counters, allocated on first use and never freed.
     pub fn of(&self, id: u64) -> &PeerCounters {
         let mut slots = self.peers.iter();
         let found = slots.find_map(|slot| {
             let (owner, counters) = slot.get_or_init(|| (id, PeerCounters::default()));
             (*owner == id).then_some(counters)
         });
-        found.unwrap_or(&self.others)
+        found.unwrap_or(&self.overflow)
     }
 
-    /// Every peer there has been, with its counters.
+    /// Every peer that has its own counters.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &PeerCounters)> {
         self.peers
             .iter()
@@ -131,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_peer_has_its_own_until_there_is_no_room() {
+    fn peers_beyond_the_limit_share_overflow_counters() {
         let counters = Counters::default();
         for id in 1..=COUNTED_PEERS_MAX as u64 + 5 {
             counters.of(id).sent_bytes.add(id);
@@ -139,6 +132,6 @@ mod tests {
         }
         assert_eq!(counters.iter().count(), COUNTED_PEERS_MAX);
         assert!(counters.iter().all(|(id, peer)| peer.sent_bytes.get() == 2 * id));
-        assert!(counters.others.sent_bytes.get() > 0);
+        assert!(counters.overflow.sent_bytes.get() > 0);
     }
 }

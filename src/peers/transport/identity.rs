@@ -1,15 +1,15 @@
-//! What members tell of themselves with every request, and whom a member talks to.
+//! The headers that identify a member in every peer request, and the compatibility check on them.
 
 use crate::tls::Security;
 use std::fmt;
 use std::sync::Arc;
 
-/// The oldest version whose members may be in a cluster with this one, as etcd has it.
+/// The oldest version that may be in a cluster with this member, as in etcd.
 const MIN_CLUSTER_VERSION: &str = "3.0.0";
-/// Who says nothing speaks the protocol of etcd 2.0.
-const UNSAID_VERSION: &str = "2.0.0";
+/// A peer that sends no version is assumed to be etcd 2.0.
+const DEFAULT_VERSION: &str = "2.0.0";
 
-/// The header fields' names, in Go's spelling.
+/// Header names, in Go's canonical form.
 pub mod field {
     pub const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
     pub const FROM: &str = "X-Server-From";
@@ -19,51 +19,42 @@ pub mod field {
     pub const RAFT_TO: &str = "X-Raft-To";
 }
 
-/// Answers with status 412, and what stands in them.
+/// The body of the 412 response to a peer with an incompatible version.
 pub const INCOMPATIBLE_VERSION: &str = "incompatible version";
-/// The other one.
+/// The body of the 412 response to a member of another cluster.
 pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
-/// This member.
+/// This member's identity as presented to peers.
 #[derive(Clone, Debug, Default)]
 pub struct Local {
-    /// Its id.
     pub member_id: u64,
-    /// Its cluster's.
     pub cluster_id: u64,
-    /// Where peers reach it.
+    /// The advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// etcd's version that it is like, `major.minor.patch`.
+    /// The etcd version that this member reports, as `major.minor.patch`.
     pub version: &'static str,
-    /// What secures the way to peers whose URLs ask for it.
+    /// The TLS configuration for peer URLs that require it.
     pub security: Option<Arc<Security>>,
 }
 
-/// Why a peer is not talked to.
+/// Why a peer's request is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Incompatible {
-    /// Its version is too old for us, or ours for it.
-    #[error("its version is `{theirs}`, it wants members of `{wants}` or later, and this one is of {ours}")]
+    /// The peer's version is too old for this member, or the other way round.
+    #[error("peer version is `{theirs}` and requires `{required}` or later; the local version is {ours}")]
     Version {
-        /// What it says it is.
         theirs: String,
-        /// The oldest version it takes.
-        wants: String,
-        /// Ours.
+        /// The minimum cluster version that the peer accepts.
+        required: String,
         ours: &'static str,
     },
-    /// It is of another cluster.
-    #[error("it is of cluster `{theirs}`, and this member of {ours:x}")]
-    Cluster {
-        /// The cluster it says it is of.
-        theirs: String,
-        /// Ours.
-        ours: u64,
-    },
+    /// The peer belongs to another cluster.
+    #[error("peer belongs to cluster `{theirs}`, but the local cluster ID is {ours:x}")]
+    Cluster { theirs: String, ours: u64 },
 }
 
 impl Incompatible {
-    /// The body of the answer.
+    /// The response body.
     pub fn text(&self) -> &'static str {
         match self {
             Incompatible::Version { .. } => INCOMPATIBLE_VERSION,
@@ -73,7 +64,7 @@ impl Incompatible {
 }
 
 impl Local {
-    /// The fields of every request.
+    /// The headers sent with every request.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         vec![
             (field::CLUSTER_ID, format!("{:x}", self.cluster_id)),
@@ -84,32 +75,32 @@ impl Local {
         ]
     }
 
-    /// Whether who sends a request with these fields may be talked to. Versions are compared by major and minor.
-    pub fn admits<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> Result<(), Incompatible> {
-        let said = |name| get(name).filter(|text| !text.is_empty());
-        let theirs = said(field::VERSION).unwrap_or(UNSAID_VERSION);
-        let wants = said(field::MIN_CLUSTER_VERSION).unwrap_or(UNSAID_VERSION);
-        let is_fine = match (
+    /// Checks a request's version and cluster ID headers. Versions are compared by major and minor only.
+    pub fn check_compatible<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> Result<(), Incompatible> {
+        let header = |name| get(name).filter(|text| !text.is_empty());
+        let theirs = header(field::VERSION).unwrap_or(DEFAULT_VERSION);
+        let required = header(field::MIN_CLUSTER_VERSION).unwrap_or(DEFAULT_VERSION);
+        let is_compatible = match (
             Version::parse(theirs),
-            Version::parse(wants),
+            Version::parse(required),
             Version::parse(self.version),
         ) {
-            (Some(theirs), Some(wants), Some(ours)) => {
-                Some(theirs) >= Version::parse(MIN_CLUSTER_VERSION) && wants <= ours
+            (Some(theirs), Some(required), Some(ours)) => {
+                Some(theirs) >= Version::parse(MIN_CLUSTER_VERSION) && required <= ours
             }
             _ => false,
         };
-        if !is_fine {
+        if !is_compatible {
             return Err(Incompatible::Version {
-                theirs: shortened(theirs),
-                wants: shortened(wants),
+                theirs: truncated(theirs),
+                required: truncated(required),
                 ours: self.version,
             });
         }
         let theirs = get(field::CLUSTER_ID).unwrap_or_default();
         if theirs != format!("{:x}", self.cluster_id) {
             return Err(Incompatible::Cluster {
-                theirs: shortened(theirs),
+                theirs: truncated(theirs),
                 ours: self.cluster_id,
             });
         }
@@ -125,7 +116,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// Reads `major.minor.patch`, with or without what may follow it.
+    /// Parses `major.minor.patch`, ignoring any suffix.
     pub fn parse(text: &str) -> Option<Version> {
         let mut parts = text.splitn(3, '.');
         let mut number = || parts.next()?.parse().ok();
@@ -146,15 +137,15 @@ impl fmt::Display for Version {
     }
 }
 
-/// A member's id as it stands in fields and paths.
+/// Parses a hexadecimal member ID from a header or path.
 pub fn parse_id(text: &str) -> Option<u64> {
-    // A sign is none of etcd's.
+    // `from_str_radix` accepts a sign; etcd does not.
     let digits = Some(text).filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
     u64::from_str_radix(digits?, 16).ok()
 }
 
-/// What a peer said, as much of it as a log line needs.
-pub fn shortened(text: &str) -> String {
+/// Truncates text from a peer for use in a log line.
+pub fn truncated(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
@@ -162,7 +153,7 @@ pub fn shortened(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn admits(fields: &[(&str, &str)]) -> Result<(), Incompatible> {
+    fn check_compatible(fields: &[(&str, &str)]) -> Result<(), Incompatible> {
         let local = Local {
             member_id: 1,
             cluster_id: 0xabc,
@@ -172,37 +163,37 @@ mod tests {
         };
         let names: Vec<_> = local.fields().iter().map(|(name, _)| *name).collect();
         assert_eq!(names.len(), 5);
-        local.admits(|name| fields.iter().find(|(known, _)| *known == name).map(|(_, value)| *value))
+        local.check_compatible(|name| fields.iter().find(|(known, _)| *known == name).map(|(_, value)| *value))
     }
 
     #[test]
     fn versions_are_compared_by_major_and_minor() {
-        let with = |version, least| {
-            admits(&[
+        let with = |version, minimum| {
+            check_compatible(&[
                 (field::CLUSTER_ID, "abc"),
                 (field::VERSION, version),
-                (field::MIN_CLUSTER_VERSION, least),
+                (field::MIN_CLUSTER_VERSION, minimum),
             ])
         };
-        for (version, least) in [
+        for (version, minimum) in [
             ("3.7.4", "3.0.0"),
             ("3.0.0", "3.7.9"),
             ("4.0.0", "3.6.0"),
             ("3.5.0-rc.1", "3.0.0"),
         ] {
-            assert_eq!(with(version, least), Ok(()), "{version} {least}");
+            assert_eq!(with(version, minimum), Ok(()), "{version} {minimum}");
         }
-        for (version, least) in [
+        for (version, minimum) in [
             ("2.3.8", "2.0.0"),
             ("3.8.0", "3.8.0"),
             ("", "3.0.0"),
             ("3", "3.0.0"),
             ("x.y.z", "3.0.0"),
         ] {
-            let refused = with(version, least).unwrap_err();
-            assert_eq!(refused.text(), "incompatible version", "{version} {least}");
+            let refused = with(version, minimum).unwrap_err();
+            assert_eq!(refused.text(), "incompatible version", "{version} {minimum}");
         }
-        // Who says nothing of what it wants takes everybody.
+        // A peer that sends no minimum version accepts any.
         assert_eq!(with("3.7.0", ""), Ok(()));
     }
 
@@ -210,13 +201,13 @@ mod tests {
     fn other_clusters_are_refused() {
         let with = |id| {
             let fields = [(field::CLUSTER_ID, id), (field::VERSION, "3.7.4")];
-            admits(&fields)
+            check_compatible(&fields)
         };
         assert_eq!(with("abc"), Ok(()));
         for id in ["abd", "0abc", "", "ABC"] {
             assert_eq!(with(id).unwrap_err().text(), "cluster ID mismatch", "{id}");
         }
-        assert!(admits(&[(field::VERSION, "3.7.4")]).is_err());
+        assert!(check_compatible(&[(field::VERSION, "3.7.4")]).is_err());
     }
 
     #[test]

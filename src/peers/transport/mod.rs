@@ -1,7 +1,7 @@
-//! etcd's peer protocol (rafthttp): how members' raft messages reach each other.
+//! etcd's peer protocol (rafthttp), which carries raft messages between members.
 //!
-//! `wire` translates messages to etcd's raftpb and back, `gate` says which of those that come raft may see. Source of
-//! the protocol: etcd 3.7 `server/etcdserver/api/rafthttp`.
+//! `wire` translates messages to and from etcd's raftpb, and `validate` decides which incoming ones may reach raft. The
+//! reference is etcd 3.7's `server/etcdserver/api/rafthttp`.
 
 #[cfg(test)]
 mod arbitrary;

@@ -1,37 +1,37 @@
-//! What waits to be sent to one peer, and by which way it goes.
+//! The send queues for one peer, and the choice of channel for each message.
 //!
-//! Appends go by the msgapp stream, everything else by the message stream, so that votes and heartbeats never wait
-//! behind entries. Where a stream is not open an append takes the message stream, and everything the pipeline. Each
-//! way has a queue with bounds of its own; what does not fit is dropped.
+//! Appends use the msgapp stream and everything else the message stream, so votes and heartbeats never wait behind
+//! entries. Without a msgapp stream, appends fall back to the message stream; without that, messages fall back to the
+//! pipeline. Each channel has its own bounded queue, and messages that do not fit are dropped.
 
 use super::wire;
 use crate::limits::transport as limits;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::VecDeque;
 
-/// A way to a peer.
+/// A channel over which messages are sent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Channel {
     /// The msgapp stream.
     Append,
     /// The message stream.
     Message,
-    /// Requests of their own.
+    /// One HTTP request per message.
     Pipeline,
 }
 
-impl Way {
-    /// What log lines call it.
+impl Channel {
+    /// etcd's name for the channel in log lines.
     pub fn name(self) -> &'static str {
         match self {
-            Way::Append => "stream MsgApp v2",
-            Way::Message => "stream Message",
-            Way::Pipeline => "pipeline",
+            Channel::Append => "stream MsgApp v2",
+            Channel::Message => "stream Message",
+            Channel::Pipeline => "pipeline",
         }
     }
 }
 
-/// A queue with its bounds.
+/// A queue bounded by message count and bytes.
 #[derive(Debug)]
 struct Queue {
     messages: VecDeque<(Message, usize)>,
@@ -50,7 +50,7 @@ impl Queue {
         }
     }
 
-    /// A message that is longer than the bound goes if it is alone.
+    /// A message larger than the byte limit is accepted if the queue is empty.
     fn push(&mut self, message: Message) -> bool {
         let length = wire::encoded_length(&message);
         let is_over = self.bytes + length > self.bytes_max && !self.messages.is_empty();
@@ -90,50 +90,49 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// The way a message of this kind takes now.
-    pub fn way(&self, kind: MessageType) -> Way {
-        if kind == MessageType::MsgAppend && self.open[Way::Append as usize] {
-            Way::Append
-        } else if self.open[Way::Message as usize] {
-            Way::Message
+    /// The channel that a message of this type would use now.
+    pub fn channel(&self, kind: MessageType) -> Channel {
+        if kind == MessageType::MsgAppend && self.open[Channel::Append as usize] {
+            Channel::Append
+        } else if self.open[Channel::Message as usize] {
+            Channel::Message
         } else {
-            Way::Pipeline
+            Channel::Pipeline
         }
     }
 
-    /// Queues a message and says by which way it goes; `None` when there is no room, and it is dropped.
-    pub fn push(&mut self, message: Message) -> Option<Way> {
-        let way = self.way(message.msg_type());
-        self.queues[way as usize].push(message).then_some(way)
+    /// Queues a message and returns its channel. Returns `None` and drops the message if the queue is full.
+    pub fn push(&mut self, message: Message) -> Option<Channel> {
+        let channel = self.channel(message.msg_type());
+        self.queues[channel as usize].push(message).then_some(channel)
     }
 
-    /// The next message of a way, with its length in bytes.
-    pub fn pop(&mut self, way: Way) -> Option<(Message, usize)> {
-        self.queues[way as usize].pop()
+    /// A channel's next message and its encoded length.
+    pub fn pop(&mut self, channel: Channel) -> Option<(Message, usize)> {
+        self.queues[channel as usize].pop()
     }
 
-    /// Whether nothing waits for a way.
-    pub fn is_empty(&self, way: Way) -> bool {
-        self.queues[way as usize].messages.is_empty()
+    pub fn is_empty(&self, channel: Channel) -> bool {
+        self.queues[channel as usize].messages.is_empty()
     }
 
-    /// A stream opened.
-    pub fn open(&mut self, way: Way) {
-        self.open[way as usize] = true;
+    /// Marks a stream as open.
+    pub fn open(&mut self, channel: Channel) {
+        self.open[channel as usize] = true;
     }
 
-    /// A stream is gone, and with it what waited for it. How many messages those were.
-    pub fn close(&mut self, way: Way) -> usize {
-        self.open[way as usize] = way == Way::Pipeline;
-        let queue = &mut self.queues[way as usize];
+    /// Marks a stream as closed and drops its queue. Returns the number of dropped messages.
+    pub fn close(&mut self, channel: Channel) -> usize {
+        self.open[channel as usize] = channel == Channel::Pipeline;
+        let queue = &mut self.queues[channel as usize];
         queue.bytes = 0;
         std::mem::take(&mut queue.messages).len()
     }
 }
 
-/// Cuts an append between entries into appends of about `APPEND_BYTES`, which say the same one after the other.
-/// raft-rs joins everything it has for a follower into one.
-pub fn cut_append(mut message: Message) -> Vec<Message> {
+/// Splits an append at entry boundaries into an equivalent sequence of appends of about `APPEND_BYTES` each. raft-rs
+/// batches everything that it has for a follower into one message.
+pub fn split_append(mut message: Message) -> Vec<Message> {
     let is_append = message.msg_type() == MessageType::MsgAppend;
     if !is_append || message.entries.iter().map(wire::entry_length).sum::<usize>() <= limits::APPEND_BYTES {
         return vec![message];
@@ -161,7 +160,7 @@ pub fn cut_append(mut message: Message) -> Vec<Message> {
     parts
 }
 
-/// A message without its entries.
+/// Clones a message without its entries.
 trait CloneHead {
     fn clone_head(&self) -> Message;
 }
@@ -212,23 +211,23 @@ mod tests {
     }
 
     #[test]
-    fn ways_depend_on_open_streams() {
+    fn channel_depends_on_open_streams() {
         use MessageType::{MsgAppend, MsgHeartbeat};
         let mut outbox = Outbox::default();
-        let ways = |outbox: &Outbox| (outbox.way(MsgAppend), outbox.way(MsgHeartbeat));
-        assert_eq!(ways(&outbox), (Way::Pipeline, Way::Pipeline));
-        outbox.open(Way::Append);
-        assert_eq!(ways(&outbox), (Way::Append, Way::Pipeline));
-        outbox.open(Way::Message);
-        assert_eq!(ways(&outbox), (Way::Append, Way::Message));
-        assert_eq!(outbox.push(message(MsgAppend, 1)), Some(Way::Append));
-        assert_eq!(outbox.push(message(MsgHeartbeat, 0)), Some(Way::Message));
-        assert_eq!(outbox.close(Way::Append), 1);
-        assert_eq!(ways(&outbox), (Way::Message, Way::Message));
-        assert!(outbox.is_empty(Way::Append) && !outbox.is_empty(Way::Message));
-        outbox.close(Way::Message);
-        outbox.close(Way::Pipeline);
-        assert_eq!(ways(&outbox), (Way::Pipeline, Way::Pipeline));
+        let channels = |outbox: &Outbox| (outbox.channel(MsgAppend), outbox.channel(MsgHeartbeat));
+        assert_eq!(channels(&outbox), (Channel::Pipeline, Channel::Pipeline));
+        outbox.open(Channel::Append);
+        assert_eq!(channels(&outbox), (Channel::Append, Channel::Pipeline));
+        outbox.open(Channel::Message);
+        assert_eq!(channels(&outbox), (Channel::Append, Channel::Message));
+        assert_eq!(outbox.push(message(MsgAppend, 1)), Some(Channel::Append));
+        assert_eq!(outbox.push(message(MsgHeartbeat, 0)), Some(Channel::Message));
+        assert_eq!(outbox.close(Channel::Append), 1);
+        assert_eq!(channels(&outbox), (Channel::Message, Channel::Message));
+        assert!(outbox.is_empty(Channel::Append) && !outbox.is_empty(Channel::Message));
+        outbox.close(Channel::Message);
+        outbox.close(Channel::Pipeline);
+        assert_eq!(channels(&outbox), (Channel::Pipeline, Channel::Pipeline));
     }
 
     #[test]
@@ -238,21 +237,21 @@ mod tests {
             outbox.push(message(MessageType::MsgHeartbeat, 0)).unwrap();
         }
         assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_none());
-        assert!(outbox.pop(Way::Pipeline).is_some());
+        assert!(outbox.pop(Channel::Pipeline).is_some());
         assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_some());
-        outbox.open(Way::Append);
-        // One that is longer than all of the room goes alone.
+        outbox.open(Channel::Append);
+        // A message larger than the byte limit is accepted by an empty queue.
         let long = || message(MessageType::MsgAppend, limits::APPEND_QUEUE_BYTES);
         outbox.push(long()).unwrap();
         assert!(outbox.push(message(MessageType::MsgAppend, 1)).is_none());
-        let (_, length) = outbox.pop(Way::Append).unwrap();
+        let (_, length) = outbox.pop(Channel::Append).unwrap();
         assert!(length > limits::APPEND_QUEUE_BYTES);
         outbox.push(message(MessageType::MsgAppend, 1)).unwrap();
         assert!(outbox.push(long()).is_none());
     }
 
     #[test]
-    fn long_appends_are_cut_between_entries() {
+    fn long_appends_are_split_between_entries() {
         let mut long = message(MessageType::MsgAppend, 0);
         let lengths = [10, 600_000, 600_000, 10, 3_000_000, 10];
         long.entries = lengths
@@ -261,7 +260,7 @@ mod tests {
             .map(|(bytes, index)| entry(index, *bytes))
             .collect();
         let all = long.entries.clone();
-        let parts = cut_append(long.clone());
+        let parts = split_append(long.clone());
         let counts: Vec<_> = parts.iter().map(|part| part.entries.len()).collect();
         assert_eq!(counts, [2, 2, 1, 1]);
         let mut end = (7, 3);
@@ -273,8 +272,8 @@ mod tests {
         let joined: Vec<_> = parts.into_iter().flat_map(|part| part.entries).collect();
         assert!(joined == all);
         let short = message(MessageType::MsgAppend, 10);
-        assert_eq!(cut_append(short.clone()), [short]);
+        assert_eq!(split_append(short.clone()), [short]);
         let proposal = message(MessageType::MsgPropose, 3_000_000);
-        assert_eq!(cut_append(proposal).len(), 1);
+        assert_eq!(split_append(proposal).len(), 1);
     }
 }

@@ -80,12 +80,15 @@ fn a_peer_that_refuses_is_there() {
     server.spawn().expect("it starts");
     wait_for(
         &server,
-        &["peer is there and refuses this member", "it does not know this member"],
+        &[
+            "peer is reachable but rejects this member",
+            "peer does not know this member",
+        ],
     );
     ends.store(true, Ordering::SeqCst);
     let _ = TcpStream::connect(other);
     refusing.join().expect("it ends");
-    wait_for(&server, &["peer can't be reached", "connecting to"]);
+    wait_for(&server, &["peer is unreachable", "failed to connect to"]);
 }
 
 /// A member that joins takes messages, and refuses streams until it has heard who the members are.

@@ -1,13 +1,13 @@
 //! The msgapp stream, version 2.
 //!
-//! Items are a byte and what follows it, numbers being of 8 bytes with the highest first:
+//! Each item starts with a type byte. Numbers are big-endian u64.
 //!
-//! * 0: a heartbeat;
-//! * 1: an append that begins where the last one ended, in the leader's own term: the number of entries, each entry
-//!   behind its length, the commit index;
-//! * 2: any other append: its length and the message.
+//! * 0: a link heartbeat.
+//! * 1: an append that continues where the previous one ended, in the leader's own term: the number of entries, each
+//!   entry prefixed with its length, and the commit index.
+//! * 2: any other append: the message prefixed with its length.
 //!
-//! Both ends keep term and index of the last append's end, so an item of type 1 has to say neither.
+//! Both ends track the term and index at which the previous append ended, so type 1 omits them.
 
 use super::input::Input;
 use super::message::bounded;
@@ -23,32 +23,36 @@ const APPEND: u8 = 2;
 
 /// Where the last append ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct End {
+struct AppendEnd {
     term: u64,
     index: u64,
 }
 
-impl End {
-    fn of(message: &Message) -> End {
+impl AppendEnd {
+    fn of(message: &Message) -> AppendEnd {
         let last = message.entries.last();
-        End {
+        AppendEnd {
             term: message.term,
             index: last.map_or(message.index, |entry| entry.index),
         }
     }
 }
 
-/// Writes a msgapp stream, from its beginning.
+/// Encodes one msgapp stream. It is stateful, so each stream needs a new encoder.
 #[derive(Debug, Default)]
 pub struct AppendEncoder {
-    end: End,
+    end: AppendEnd,
 }
 
 impl AppendEncoder {
-    /// Appends an append to `out`.
+    /// Encodes a `MsgApp` at the end of `out`.
     pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), Unsendable> {
-        assert_eq!(message.msg_type(), MessageType::MsgAppend, "on a msgapp stream");
-        let begins = End {
+        assert_eq!(
+            message.msg_type(),
+            MessageType::MsgAppend,
+            "only MsgApp may be sent on a msgapp stream"
+        );
+        let begins = AppendEnd {
             term: message.log_term,
             index: message.index,
         };
@@ -58,7 +62,7 @@ impl AppendEncoder {
                 out.pop();
                 return Err(error);
             }
-            self.end = End::of(message);
+            self.end = AppendEnd::of(message);
             return Ok(());
         }
         out.push(ENTRIES);
@@ -78,29 +82,30 @@ impl AppendEncoder {
     }
 }
 
-/// Reads a msgapp stream, from its beginning.
+/// Decodes one msgapp stream. It is stateful, so each stream needs a new decoder.
 #[derive(Debug)]
 pub struct AppendDecoder {
     input: Input,
     state: State,
-    end: End,
+    end: AppendEnd,
     local: u64,
     remote: u64,
 }
 
+/// The field that the decoder expects next.
 #[derive(Debug)]
 enum State {
-    /// An item's type comes.
+    /// An item's type byte.
     Type,
     /// The number of entries.
     Count,
-    /// The length of an entry, of `left` that are to come; with none left, the commit index.
-    Length { left: usize, append: Box<Append> },
+    /// The length of the next of `left` entries or, if `left` is 0, the commit index.
+    Length { left: usize, append: Box<PartialAppend> },
     /// The bytes of an entry.
     Entry {
         left: usize,
         length: usize,
-        append: Box<Append>,
+        append: Box<PartialAppend>,
     },
     /// The length of a whole message.
     MessageLength,
@@ -108,9 +113,9 @@ enum State {
     Message(usize),
 }
 
-/// An append as far as it has come.
+/// A partially decoded append.
 #[derive(Debug)]
-struct Append {
+struct PartialAppend {
     message: Message,
     /// Bytes of its entries.
     bytes: usize,
@@ -122,18 +127,18 @@ impl AppendDecoder {
         AppendDecoder {
             input: Input::default(),
             state: State::Type,
-            end: End::default(),
+            end: AppendEnd::default(),
             local,
             remote,
         }
     }
 
-    /// Takes bytes, after [`next_item`](Self::next_item) has returned `None`.
+    /// Feeds input. Call this only after [`next_item`](Self::next_item) has returned `None`.
     pub fn receive(&mut self, bytes: Bytes) {
         self.input.receive(bytes);
     }
 
-    /// The next item; `None` when more bytes are wanted. After an error there is nothing to go on with.
+    /// Returns the next item, or `None` if more input is needed. The decoder is unusable after an error.
     pub fn next_item(&mut self) -> Result<Option<Item>, CodecError> {
         loop {
             match std::mem::replace(&mut self.state, State::Type) {
@@ -155,7 +160,7 @@ impl AppendDecoder {
                 State::Length { left, append } => match self.input.number() {
                     None => return self.wait(State::Length { left, append }),
                     Some(length) => {
-                        let length = bounded("an entry", length, MESSAGE_BYTES_MAX - append.bytes)?;
+                        let length = bounded("entry", length, MESSAGE_BYTES_MAX - append.bytes)?;
                         self.state = State::Entry { left, length, append };
                     }
                 },
@@ -173,17 +178,17 @@ impl AppendDecoder {
                 },
                 State::MessageLength => match self.input.number() {
                     None => return self.wait(State::MessageLength),
-                    Some(length) => self.state = State::Message(bounded("a message", length, MESSAGE_BYTES_MAX)?),
+                    Some(length) => self.state = State::Message(bounded("message", length, MESSAGE_BYTES_MAX)?),
                 },
                 State::Message(length) => match self.input.piece(length) {
                     None => return self.wait(State::Message(length)),
-                    Some(bytes) => return Ok(Some(self.whole(bytes)?)),
+                    Some(bytes) => return Ok(Some(self.decode_full_message(bytes)?)),
                 },
             }
         }
     }
 
-    /// Whether the stream may end here: not within an item.
+    /// Whether the decoder is between items, where the stream may end.
     pub fn is_at_boundary(&self) -> bool {
         matches!(self.state, State::Type)
     }
@@ -206,24 +211,24 @@ impl AppendDecoder {
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgAppend);
-        let append = Box::new(Append { message, bytes: 0 });
+        let append = Box::new(PartialAppend { message, bytes: 0 });
         Ok(State::Length { left, append })
     }
 
-    fn finish(&mut self, append: Box<Append>, commit: u64) -> Item {
-        let Append { mut message, .. } = *append;
+    fn finish(&mut self, append: Box<PartialAppend>, commit: u64) -> Item {
+        let PartialAppend { mut message, .. } = *append;
         message.commit = commit;
-        // The index was a peer's word; what overflows is for the gate to refuse.
+        // The index comes from the peer; validation rejects one that overflows.
         self.end.index = self.end.index.wrapping_add(message.entries.len() as u64);
         Item::Message(Box::new(message))
     }
 
-    fn whole(&mut self, bytes: Bytes) -> Result<Item, CodecError> {
+    fn decode_full_message(&mut self, bytes: Bytes) -> Result<Item, CodecError> {
         let message = wire::decode(bytes)?;
         if message.msg_type() != MessageType::MsgAppend {
             return Err(CodecError::NotAppend(wire::name(message.msg_type())));
         }
-        self.end = End::of(&message);
+        self.end = AppendEnd::of(&message);
         Ok(Item::Message(Box::new(message)))
     }
 }

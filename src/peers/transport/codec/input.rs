@@ -1,11 +1,11 @@
-//! Bytes of a stream put together to pieces of known length.
+//! Reassembles stream input into pieces of known length.
 
 use bytes::{Buf, Bytes};
 
-/// Memory taken at once for a piece, before its bytes are there.
+/// The most memory reserved for a piece before its bytes have arrived.
 const RESERVE_MAX: usize = 64 << 10;
 
-/// Received bytes, and the piece that is being put together.
+/// Unconsumed input, and the piece being assembled.
 #[derive(Debug, Default)]
 pub(super) struct Input {
     received: Bytes,
@@ -13,22 +13,22 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Takes bytes. What was received before has to be used up.
+    /// Feeds input. The previous input must have been consumed.
     pub fn receive(&mut self, bytes: Bytes) {
-        assert!(self.received.is_empty(), "bytes before the last ones were used up");
+        assert!(self.received.is_empty(), "the previous input was not consumed");
         self.received = bytes;
     }
 
-    /// Whether a piece has begun.
-    pub fn is_within(&self) -> bool {
+    /// Whether a piece is partially assembled.
+    pub fn has_partial_piece(&self) -> bool {
         !self.piece.is_empty()
     }
 
-    /// The next `length` bytes when they have come. Ask for the same length until they have.
+    /// Returns the next `length` bytes once all have arrived. Until then, every call must pass the same length.
     pub fn piece(&mut self, length: usize) -> Option<Bytes> {
         let take = (length - self.piece.len()).min(self.received.len());
         if self.piece.capacity() - self.piece.len() < take {
-            // Doubles what is there, and ends at exactly the length.
+            // Double the capacity, but never beyond the piece's length.
             let more = self.piece.len().max(take).max(RESERVE_MAX);
             self.piece.reserve_exact(more.min(length - self.piece.len()));
         }
@@ -37,23 +37,22 @@ impl Input {
         (self.piece.len() == length).then(|| Bytes::from(std::mem::take(&mut self.piece)))
     }
 
-    /// Bytes of memory taken for the piece.
+    /// The memory allocated for the piece.
     #[cfg(test)]
     pub fn capacity(&self) -> usize {
         self.piece.capacity()
     }
 
-    /// What was received and is not part of a piece.
+    /// The unconsumed input.
     pub fn into_rest(self) -> Bytes {
         self.received
     }
 
-    /// A byte.
     pub fn byte(&mut self) -> Option<u8> {
         (!self.received.is_empty()).then(|| self.received.get_u8())
     }
 
-    /// 8 bytes as a number, the highest first.
+    /// Reads a big-endian u64.
     pub fn number(&mut self) -> Option<u64> {
         if self.piece.is_empty() && self.received.len() >= 8 {
             return Some(self.received.get_u64());

@@ -26,11 +26,11 @@ pub fn encode_heartbeat(out: &mut Vec<u8>) {
     debug_assert_eq!(encoded, Ok(()));
 }
 
-/// Reads a message stream.
+/// Decodes a message stream.
 #[derive(Debug)]
 pub struct MessageDecoder {
     input: Input,
-    /// Length of the message whose bytes come.
+    /// The length of the message being received.
     length: Option<usize>,
     max: usize,
 }
@@ -42,7 +42,7 @@ impl Default for MessageDecoder {
 }
 
 impl MessageDecoder {
-    /// A decoder that takes messages of up to `max` bytes.
+    /// A decoder that accepts messages of up to `max` bytes.
     pub fn new(max: usize) -> MessageDecoder {
         MessageDecoder {
             input: Input::default(),
@@ -51,12 +51,12 @@ impl MessageDecoder {
         }
     }
 
-    /// Takes bytes, after [`next_item`](Self::next_item) has returned `None`.
+    /// Feeds input. Call this only after [`next_item`](Self::next_item) has returned `None`.
     pub fn receive(&mut self, bytes: Bytes) {
         self.input.receive(bytes);
     }
 
-    /// The next item; `None` when more bytes are wanted. After an error there is nothing to go on with.
+    /// Returns the next item, or `None` if more input is needed. The decoder is unusable after an error.
     pub fn next_item(&mut self) -> Result<Option<Item>, CodecError> {
         let Some(bytes) = self.next_bytes()? else {
             return Ok(None);
@@ -77,7 +77,7 @@ impl MessageDecoder {
                 let Some(length) = self.input.number() else {
                     return Ok(None);
                 };
-                *self.length.insert(bounded("a message", length, self.max)?)
+                *self.length.insert(bounded("message", length, self.max)?)
             }
         };
         let bytes = self.input.piece(length);
@@ -87,18 +87,18 @@ impl MessageDecoder {
         Ok(bytes)
     }
 
-    /// Whether the stream may end here: not within a message.
+    /// Whether the decoder is between messages, where the stream may end.
     pub fn is_at_boundary(&self) -> bool {
-        self.length.is_none() && !self.input.is_within()
+        self.length.is_none() && !self.input.has_partial_piece()
     }
 
-    /// Bytes of memory taken for the message that comes.
+    /// The memory allocated for the message being received.
     #[cfg(test)]
     pub(super) fn input_capacity(&self) -> usize {
         self.input.capacity()
     }
 
-    /// What came behind the last message that was taken.
+    /// The input that follows the last decoded message.
     pub fn into_rest(self) -> Bytes {
         self.input.into_rest()
     }

@@ -1,12 +1,13 @@
-//! What goes over a stream between peers: raft messages, one behind the other, and heartbeats of the connection.
+//! Framing of the streams between peers, which carry raft messages and link heartbeats.
 //!
-//! There are two kinds of streams. On a *message* stream each message is its length, 8 bytes with the highest first,
-//! and itself; a heartbeat is a message that names nobody. A *msgapp* stream carries appends only and leaves out what
-//! the receiver knows ([`AppendEncoder`]). Source: etcd 3.7 `rafthttp/msg_codec.go`, `rafthttp/msgappv2_codec.go`.
+//! There are two kinds of streams. On a *message* stream each message is prefixed with its length as a big-endian u64,
+//! and a link heartbeat is a `MsgHeartbeat` without sender or recipient. A *msgapp* stream carries only appends and
+//! omits what the receiver already knows ([`AppendEncoder`]). The references are etcd 3.7's `rafthttp/msg_codec.go` and
+//! `rafthttp/msgappv2_codec.go`.
 //!
-//! Decoders take bytes as they come, in whatever pieces. They believe no length: memory is taken as bytes arrive, up
-//! to the bounds of `limits::transport`. Every message's bytes are memory of its own, so that keeping an entry keeps
-//! nothing else.
+//! Decoders accept input in arbitrary pieces. They do not trust declared lengths: memory is allocated as bytes arrive,
+//! up to the bounds in `limits::transport`. Each message gets its own allocation, so retaining an entry does not retain
+//! other messages.
 
 mod append;
 mod input;
@@ -20,45 +21,32 @@ pub use message::{MessageDecoder, encode_heartbeat, encode_message};
 use super::wire::WireError;
 use raft::eraftpb::Message;
 
-/// What comes out of a stream.
+/// An item decoded from a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
-    /// The connection lives.
+    /// A link heartbeat, which keeps the connection alive.
     Heartbeat,
     /// A message for raft.
     Message(Box<Message>),
-    /// A message of a type that no member sends today. A later etcd might: it is no reason to end the stream.
+    /// A message of an unknown type. A later etcd version might send one, so it does not close the stream.
     Unknown(u64),
 }
 
-/// Why a stream can't be read on.
+/// An error after which a stream cannot be decoded any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// A length beyond the bound.
-    #[error("{what} of {length} bytes announced, {max} are taken")]
+    #[error("{what} of {length} bytes exceeds the limit of {max}")]
     TooLong {
-        /// What was announced.
         what: &'static str,
-        /// Its length.
         length: u64,
-        /// The bound.
         max: usize,
     },
-    /// More entries than are taken.
-    #[error("an append of {count} entries announced, {max} are taken")]
-    TooMany {
-        /// Entries announced.
-        count: u64,
-        /// The bound.
-        max: usize,
-    },
-    /// A message that is none.
+    #[error("append of {count} entries exceeds the limit of {max}")]
+    TooMany { count: u64, max: usize },
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// No item of a msgapp stream.
-    #[error("item of type {0} on a msgapp stream")]
+    #[error("unknown item type {0} on a msgapp stream")]
     ItemType(u8),
-    /// A message of another kind on a msgapp stream.
-    #[error("{0} on a msgapp stream")]
+    #[error("unexpected {0} on a msgapp stream")]
     NotAppend(&'static str),
 }

@@ -1,4 +1,4 @@
-//! Streams against themselves, in whatever pieces. Against etcd's code: `tests/blackbox/etcd/peer_codec.rs`.
+//! Round trips with arbitrarily split input. `tests/blackbox/etcd/peer_codec.rs` tests against etcd's codec.
 
 use super::*;
 use crate::limits::transport::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
@@ -59,7 +59,7 @@ fn read_messages(stream: &[u8], lengths: &[usize]) -> Result<Vec<Item>, CodecErr
 }
 
 #[test]
-fn appends_that_go_on_say_less() {
+fn contiguous_appends_use_the_compact_encoding() {
     let messages = [
         append(3, 2, 7, vec![entry(3, 8)]),
         append(3, 3, 8, vec![entry(3, 9), entry(3, 10)]),
@@ -84,7 +84,7 @@ fn appends_that_go_on_say_less() {
 }
 
 #[test]
-fn heartbeats_are_a_byte_or_a_message_of_nobody() {
+fn link_heartbeats_are_encoded_as_in_etcd() {
     assert_eq!(read_appends(&[0, 0], &[1]).unwrap(), [Item::Heartbeat, Item::Heartbeat]);
     let mut stream = Vec::new();
     encode_heartbeat(&mut stream);
@@ -93,7 +93,7 @@ fn heartbeats_are_a_byte_or_a_message_of_nobody() {
 }
 
 #[test]
-fn types_of_a_later_etcd_are_passed_over() {
+fn unknown_message_types_are_skipped() {
     let stream = [0, 0, 0, 0, 0, 0, 0, 2, 8, 40, 0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
     assert_eq!(
         read_messages(&stream, &[20]).unwrap(),
@@ -102,7 +102,7 @@ fn types_of_a_later_etcd_are_passed_over() {
 }
 
 #[test]
-fn lengths_are_not_believed() {
+fn oversized_lengths_and_counts_are_rejected() {
     let huge = (MESSAGE_BYTES_MAX as u64 + 1).to_be_bytes();
     let too_long = |error| matches!(error, Err(CodecError::TooLong { .. }));
     assert!(too_long(read_messages(&huge, &[8])));
@@ -113,7 +113,7 @@ fn lengths_are_not_believed() {
     let count = (MESSAGE_ENTRIES_MAX as u64 + 1).to_be_bytes();
     let many = read_appends(&[&[1][..], &count].concat(), &[9]);
     assert!(matches!(many, Err(CodecError::TooMany { .. })), "{many:?}");
-    // The sum of an append's entries is bounded, not each alone.
+    // The limit applies to the total size of an append's entries.
     let mut large = Vec::new();
     let data = vec![0; MESSAGE_BYTES_MAX - 100].into();
     let entry = Entry {
@@ -127,7 +127,7 @@ fn lengths_are_not_believed() {
 }
 
 #[test]
-fn announced_memory_is_not_taken_before_its_bytes_come() {
+fn declared_length_is_not_preallocated() {
     let mut decoder = MessageDecoder::default();
     decoder.receive((MESSAGE_BYTES_MAX as u64).to_be_bytes().to_vec().into());
     assert_eq!(decoder.next_item(), Ok(None));
@@ -140,7 +140,7 @@ fn announced_memory_is_not_taken_before_its_bytes_come() {
 }
 
 #[test]
-fn other_things_on_a_msgapp_stream_are_refused() {
+fn msgapp_stream_rejects_other_items() {
     assert_eq!(read_appends(&[3], &[1]), Err(CodecError::ItemType(3)));
     let stream = [2, 0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
     assert_eq!(read_appends(&stream, &[1]), Err(CodecError::NotAppend("MsgHeartbeat")));
@@ -148,7 +148,7 @@ fn other_things_on_a_msgapp_stream_are_refused() {
 
 proptest! {
     #[test]
-    fn message_streams_come_back(messages in vec(arbitrary::message(), 0..6), lengths in vec(1..9000usize, 1..6)) {
+    fn message_streams_round_trip(messages in vec(arbitrary::message(), 0..6), lengths in vec(1..9000usize, 1..6)) {
         let mut stream = Vec::new();
         for message in &messages {
             encode_message(message, &mut stream).unwrap();
@@ -164,9 +164,9 @@ proptest! {
         prop_assert_eq!(items, expected);
     }
 
-    /// Appends as leaders send them: mostly going on where the last one ended.
+    /// Appends as a leader sends them: most continue where the previous one ended.
     #[test]
-    fn append_streams_come_back(
+    fn append_streams_round_trip(
         steps in vec((0..4u8, 0..5usize, 0..3u64), 1..30),
         lengths in vec(1..300usize, 1..6),
     ) {
@@ -189,7 +189,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in vec(prop_oneof![3 => Just(0u8), 2 => 1..9u8, 1 => any::<u8>()], 0..300)) {
+    fn arbitrary_input_does_not_panic(bytes in vec(prop_oneof![3 => Just(0u8), 2 => 1..9u8, 1 => any::<u8>()], 0..300)) {
         let mut appends = AppendDecoder::new(1, 2);
         appends.receive(bytes.clone().into());
         while let Ok(Some(_)) = appends.next_item() {}

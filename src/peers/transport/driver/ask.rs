@@ -1,6 +1,6 @@
-//! What members ask each other beside raft's messages: one request, one short answer, over connections that are kept.
+//! An HTTP client for peer requests other than raft messages: short responses over keep-alive connections.
 //!
-//! Every serve core asks for itself. There are at most `ASKING_CONNECTIONS` under way at once; more wait their turn.
+//! Each serve core has its own client. A fair semaphore limits the requests in flight; further ones wait for a permit.
 
 use super::connections::Connections;
 use super::dial::{DialError, Exchange};
@@ -12,30 +12,26 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A question.
+/// An HTTP request to a peer.
 pub struct Question<'a> {
     /// The peer's URL, without a path.
     pub url: &'a str,
     /// Method and path.
     pub line: &'a str,
-    /// The type of its body.
     pub content_type: &'a str,
-    /// Its body.
     pub body: &'a [u8],
-    /// The token of the client on whose behalf it is asked.
+    /// The auth token of the client on whose behalf the request is made.
     pub token: Option<&'a str>,
 }
 
-/// What a peer answered.
+/// A peer's HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAnswer {
-    /// HTTP's status.
     pub status: u16,
-    /// The body.
     pub body: Vec<u8>,
 }
 
-/// Asks other members, from one serve core. Clones share their connections.
+/// Sends requests to other members from one serve core. Clones share the connection pool.
 #[derive(Clone)]
 pub struct Asker {
     shared: Rc<Shared>,
@@ -44,122 +40,121 @@ pub struct Asker {
 struct Shared {
     local: Local,
     open: Rc<Connections>,
-    /// Connections that wait for a question, each with the URL it leads to; the one used last at the end.
+    /// Idle connections with their URLs, most recently used last.
     idle: RefCell<Vec<(String, Exchange)>>,
-    under_way: Cell<usize>,
+    in_flight: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
 }
 
-/// One that waits for its turn.
+/// A request waiting for a permit.
 #[derive(Default)]
 struct Waiter {
-    /// The turn is its own, taken or not.
+    /// Set when a permit has been handed over but not yet claimed.
     granted: Cell<bool>,
     wake: Notify,
 }
 
-/// A question's right to be under way.
-struct Turn<'a>(&'a Shared);
+/// The right to have one request in flight. Dropping it hands it to the next waiter.
+struct Permit<'a>(&'a Shared);
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         while let Some(next) = self.0.waiting.borrow_mut().pop_front() {
-            // One that nobody else knows was given up.
+            // If the queue holds the only reference, the waiter was cancelled.
             if Rc::strong_count(&next) > 1 {
                 next.granted.set(true);
                 return next.wake.notify();
             }
         }
-        self.0.under_way.set(self.0.under_way.get() - 1);
+        self.0.in_flight.set(self.0.in_flight.get() - 1);
     }
 }
 
-/// A place among those that wait. A turn that came after it was given up goes on to the next.
-struct Place<'a> {
+/// Passes a granted permit on if the waiter is cancelled before it claims it.
+struct WaitGuard<'a> {
     shared: &'a Shared,
     waiter: Rc<Waiter>,
 }
 
-impl Drop for Place<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         if self.waiter.granted.take() {
-            drop(Turn(self.shared));
+            drop(Permit(self.shared));
         }
     }
 }
 
 impl Asker {
-    /// For the calling serve core.
+    /// Creates a client for the calling serve core.
     pub fn new(local: Local) -> Asker {
         Asker {
             shared: Rc::new(Shared {
                 local,
                 open: Rc::default(),
                 idle: RefCell::default(),
-                under_way: Cell::new(0),
+                in_flight: Cell::new(0),
                 waiting: RefCell::default(),
             }),
         }
     }
 
-    /// Asks, and waits at most `bound` for the answer, the wait for a turn included. What is wrong otherwise is a text
-    /// for the log.
-    pub async fn ask(&self, question: &Question<'_>, bound: Duration) -> Result<PeerAnswer, String> {
-        let asked = async {
-            let _turn = self.turn().await;
-            self.ask_now(question).await
+    /// Sends a request. `timeout` includes the wait for a permit. The error is a description for the log.
+    pub async fn send(&self, request: &Question<'_>, timeout: Duration) -> Result<PeerAnswer, String> {
+        let sending = async {
+            let _permit = self.acquire().await;
+            self.send_with_retry(request).await
         };
-        match serve::timeout(bound, asked).await {
-            Some(answered) => answered.map_err(|error| format!("{}: {error}", question.url)),
-            None => Err(format!("{}: no answer in time", question.url)),
+        match serve::timeout(timeout, sending).await {
+            Some(result) => result.map_err(|error| format!("{}: {error}", request.url)),
+            None => Err(format!("{}: request timed out", request.url)),
         }
     }
 
-    /// Ends all connections.
+    /// Closes all connections.
     pub fn stop(&self) {
-        self.shared.open.end();
+        self.shared.open.close();
     }
 
-    async fn turn(&self) -> Turn<'_> {
+    async fn acquire(&self) -> Permit<'_> {
         let shared = &*self.shared;
-        if shared.under_way.get() < limits::ASKING_CONNECTIONS {
-            shared.under_way.set(shared.under_way.get() + 1);
-            return Turn(shared);
+        if shared.in_flight.get() < limits::ASKING_CONNECTIONS {
+            shared.in_flight.set(shared.in_flight.get() + 1);
+            return Permit(shared);
         }
         let waiter = Rc::new(Waiter::default());
         shared.waiting.borrow_mut().push_back(waiter.clone());
-        let place = Place { shared, waiter };
-        place.waiter.wake.notified().await;
-        place.waiter.granted.set(false);
-        Turn(shared)
+        let guard = WaitGuard { shared, waiter };
+        guard.waiter.wake.notified().await;
+        guard.waiter.granted.set(false);
+        Permit(shared)
     }
 
-    async fn ask_now(&self, question: &Question<'_>) -> Result<PeerAnswer, DialError> {
-        // One that was kept may have been ended by the peer meanwhile. What is asked here may be asked twice.
-        while let Some(kept) = self.take_idle(question.url) {
-            if let Ok(answer) = self.ask_over(kept, question).await {
-                return Ok(answer);
+    async fn send_with_retry(&self, request: &Question<'_>) -> Result<PeerAnswer, DialError> {
+        // The peer may have closed an idle connection, so retry on another. These requests are safe to repeat.
+        while let Some(idle) = self.take_idle(request.url) {
+            if let Ok(response) = self.send_on(idle, request).await {
+                return Ok(response);
             }
         }
         let shared = &self.shared;
-        let made = Exchange::connect(question.url, &shared.local, &shared.open, limits::ASKED_BYTES_MAX).await?;
-        self.ask_over(made, question).await
+        let connection = Exchange::connect(request.url, &shared.local, &shared.open, limits::ASKED_BYTES_MAX).await?;
+        self.send_on(connection, request).await
     }
 
     fn take_idle(&self, url: &str) -> Option<Exchange> {
         let mut idle = self.shared.idle.borrow_mut();
-        let at = idle.iter().rposition(|(leads_to, _)| leads_to == url)?;
+        let at = idle.iter().rposition(|(idle_url, _)| idle_url == url)?;
         Some(idle.remove(at).1)
     }
 
-    async fn ask_over(&self, mut exchange: Exchange, question: &Question<'_>) -> Result<PeerAnswer, DialError> {
+    async fn send_on(&self, mut exchange: Exchange, request: &Question<'_>) -> Result<PeerAnswer, DialError> {
         let mut fields = vec![
-            ("Content-Type", question.content_type.to_string()),
-            ("Content-Length", question.body.len().to_string()),
+            ("Content-Type", request.content_type.to_string()),
+            ("Content-Length", request.body.len().to_string()),
         ];
-        fields.extend(question.token.map(|token| ("Authorization", token.to_string())));
-        exchange.send_head(question.line, &self.shared.local, &fields).await?;
-        exchange.send(question.body).await?;
+        fields.extend(request.token.map(|token| ("Authorization", token.to_string())));
+        exchange.send_head(request.line, &self.shared.local, &fields).await?;
+        exchange.send(request.body).await?;
         let head = exchange.head(limits::CONNECTION_SILENCE).await?;
         let mut body = Vec::new();
         while let Some(part) = exchange.body().await? {
@@ -170,7 +165,7 @@ impl Asker {
             if idle.len() >= limits::ASKING_CONNECTIONS {
                 idle.remove(0);
             }
-            idle.push((question.url.to_string(), exchange));
+            idle.push((request.url.to_string(), exchange));
         }
         Ok(PeerAnswer {
             status: head.status,

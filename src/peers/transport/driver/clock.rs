@@ -1,9 +1,9 @@
-//! Moments as RFC 3339 writes them, which is how probes tell each other the time.
+//! RFC 3339 timestamps, which probe responses use to report the peer's clock.
 
 use crate::http::date::Civil;
 use std::time::Duration;
 
-/// A moment since 1970 as text: `2026-11-30T16:10:08.25Z`, in UTC, as Go writes it.
+/// Formats a time since the Unix epoch in UTC as Go does: `2026-11-30T16:10:08.25Z`.
 pub(super) fn format(since_epoch: Duration) -> String {
     let Civil {
         year,
@@ -21,7 +21,7 @@ pub(super) fn format(since_epoch: Duration) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
 }
 
-/// The moment that such a text names, with any offset; `None` if it is none, or before 1970.
+/// Parses a timestamp with any UTC offset. `None` if it is malformed or before 1970.
 pub(super) fn parse(text: &str) -> Option<Duration> {
     let (date, time) = text.split_once(['T', 't'])?;
     let numbers = |text: &str, separator: char| -> Option<[u32; 3]> {
@@ -55,7 +55,7 @@ fn digits(text: &str) -> Option<u32> {
     is_plain.then(|| text.parse().ok())?
 }
 
-/// Days from 1970 to a date of the Gregorian calendar. Years begin in March here, so that the odd day is at the end.
+/// Days from 1970-01-01 to a Gregorian date. Years start in March here, which puts the leap day last.
 fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
     let year = year - i64::from(month <= 2);
     let (era, year_of_era) = (year.div_euclid(400), year.rem_euclid(400));
@@ -68,25 +68,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_come_back() {
+    fn timestamps_round_trip() {
         for (seconds, nanos, text) in [
             (0, 0, "1970-01-01T00:00:00Z"),
             (951_782_400, 0, "2000-02-29T00:00:00Z"),
             (1_796_055_008, 250_000_000, "2026-11-30T16:10:08.25Z"),
             (4_107_542_399, 1, "2100-02-28T23:59:59.000000001Z"),
         ] {
-            let moment = Duration::new(seconds, nanos);
-            assert_eq!(format(moment), text);
-            assert_eq!(parse(text), Some(moment));
+            let timestamp = Duration::new(seconds, nanos);
+            assert_eq!(format(timestamp), text);
+            assert_eq!(parse(text), Some(timestamp));
         }
         for day in (0..40_000).step_by(7) {
-            let moment = Duration::from_secs(day * 86_400 + day);
-            assert_eq!(parse(&format(moment)), Some(moment));
+            let timestamp = Duration::from_secs(day * 86_400 + day);
+            assert_eq!(parse(&format(timestamp)), Some(timestamp));
         }
     }
 
     #[test]
-    fn offsets_are_taken_off() {
+    fn utc_offsets_are_applied() {
         let utc = parse("2026-11-30T16:10:08Z");
         assert!(utc.is_some());
         assert_eq!(parse("2026-11-30T18:40:08+02:30"), utc);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_none() {
+    fn malformed_timestamps_are_rejected() {
         for text in [
             "",
             "T",

@@ -1,4 +1,4 @@
-//! Open connections, so that they can be ended from outside the tasks that use them.
+//! A registry of open connections, so that they can be closed from outside the tasks that use them.
 
 use crate::reactor::serve::Stream;
 use crate::tls::Revocations;
@@ -7,51 +7,51 @@ use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::rc::Rc;
 
-/// The connections of a peer, or of those that are no peers yet.
+/// One peer's connections, or incoming connections that are not yet attributed to a peer.
 #[derive(Default)]
 pub(super) struct Connections {
-    /// By their numbers, which count up: the oldest comes first.
+    /// Keyed by sequence number, so the oldest comes first.
     open: RefCell<BTreeMap<u64, Stream>>,
     next: Cell<u64>,
-    ended: Cell<bool>,
+    closed: Cell<bool>,
 }
 
-/// Keeps a connection on the list.
-pub(super) struct Listed {
+/// Unregisters a connection when dropped.
+pub(super) struct Registration {
     connections: Rc<Connections>,
     number: u64,
 }
 
-impl Listed {
-    /// Takes it off the list before its end: somebody else answers for it from now on.
-    pub fn strike(&self) {
+impl Registration {
+    /// Unregisters the connection early, when it moves to another registry.
+    pub fn unregister(&self) {
         self.connections.open.borrow_mut().remove(&self.number);
     }
 }
 
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.strike();
+        self.unregister();
     }
 }
 
 impl Connections {
-    /// Puts a connection on the list; `None` when there are to be no more.
-    pub fn list(self: &Rc<Self>, stream: &Stream) -> Option<Listed> {
-        if self.ended.get() {
+    /// Registers a connection. `None` once the registry is closed.
+    pub fn register(self: &Rc<Self>, stream: &Stream) -> Option<Registration> {
+        if self.closed.get() {
             return None;
         }
         let number = self.next.get();
         self.next.set(number + 1);
         self.open.borrow_mut().insert(number, stream.clone());
-        Some(Listed {
+        Some(Registration {
             connections: self.clone(),
             number,
         })
     }
 
-    /// Ends the oldest while there are `max` or more. Whether there were so many.
-    pub fn make_room(&self, max: usize) -> bool {
+    /// Closes the oldest connections until fewer than `max` remain. Returns whether it closed any.
+    pub fn evict_oldest(&self, max: usize) -> bool {
         let mut open = self.open.borrow_mut();
         let is_full = open.len() >= max;
         while open.len() >= max
@@ -66,21 +66,20 @@ impl Connections {
         self.open.borrow().len()
     }
 
-    /// Whether there are to be no more.
-    pub fn is_ended(&self) -> bool {
-        self.ended.get()
+    pub fn is_closed(&self) -> bool {
+        self.closed.get()
     }
 
-    /// Ends those whose certificates were revoked.
-    pub fn end_revoked(&self, revocations: &Revocations) {
+    /// Closes the connections whose certificates were revoked.
+    pub fn close_revoked(&self, revocations: &Revocations) {
         let open = self.open.borrow();
         let revoked = open.values().filter(|stream| revocations.have(&stream.certificates()));
         revoked.for_each(|stream| stream.shutdown(Shutdown::Both));
     }
 
-    /// Ends all of them, now and from now on.
-    pub fn end(&self) {
-        self.ended.set(true);
+    /// Closes all connections and rejects new ones.
+    pub fn close(&self) {
+        self.closed.set(true);
         let open = self.open.borrow();
         open.values().for_each(|stream| stream.shutdown(Shutdown::Both));
     }

@@ -1,67 +1,62 @@
-//! Requests to peers: a connection, a request on it, what is answered.
+//! Outgoing HTTP/1.1 connections to peers.
 
-use super::connections::{Connections, Listed};
+use super::connections::{Connections, Registration};
 use super::wait;
 use crate::config::values::{Place, is_secured};
 use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, Responses};
 use crate::limits::transport as limits;
-use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, Local, shortened};
+use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, Local, truncated};
 use crate::reactor::serve::{self, Stream};
 use bytes::Bytes;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Why a peer could not be asked, or what it refused.
+/// Why a request to a peer failed or was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
-    /// There is no connection, or it broke.
+    /// The connection could not be established, or broke.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The answer is none.
+    /// The response is not valid HTTP.
     #[error("{0}")]
-    Answer(#[from] ClientError),
-    /// This member was removed from the cluster, says the peer.
-    #[error("it says that this member was removed from the cluster")]
+    Response(#[from] ClientError),
+    #[error("peer reports that this member was removed from the cluster")]
     Removed,
-    /// The peer does not know this member.
-    #[error("it does not know this member: it has not heard yet that this one was added")]
+    #[error("peer does not know this member; it may not have applied the member add yet")]
     Unknown,
-    /// It refuses this member's version or cluster.
-    #[error("it refuses this member: {0}")]
+    /// The peer rejects this member's version or cluster ID.
+    #[error("peer rejected the request: {0}")]
     Refused(String),
-    /// Anything else that is not what was asked for.
-    #[error("it answers with status {status}: {text}")]
+    #[error("unexpected HTTP status {status}: {text}")]
     Status { status: u16, text: String },
-    /// Its version has no such streams.
-    #[error("its version {0:?} has no streams that this member knows")]
+    #[error("peer version {0:?} does not support this stream type")]
     NoStreams(String),
-    /// There are to be no more connections.
+    /// The peer or the transport was stopped.
     #[error("stopped")]
     Stopped,
 }
 
 impl DialError {
-    /// Whether the peer is there and has said no: then what is to be looked at is not the way to it.
-    pub fn is_refusal(&self) -> bool {
+    /// Whether the peer was reached and rejected the request, which rules out a network problem.
+    pub fn is_rejection(&self) -> bool {
         use DialError::{NoStreams, Refused, Removed, Status, Unknown};
         matches!(self, Removed | Unknown | Refused(_) | Status { .. } | NoStreams(_))
     }
 }
 
-/// A connection to a peer, for one request after the other.
+/// A connection to a peer that carries one request at a time.
 pub(super) struct Exchange {
     stream: Stream,
     responses: Responses,
     authority: String,
-    /// How long the peer may take nothing of what is sent.
-    silence: Duration,
-    /// Takes it off the list of open connections.
-    _listed: Listed,
+    /// How long a write may make no progress.
+    write_timeout: Duration,
+    _registration: Registration,
 }
 
-/// A connection to a peer, secured if its URL asks for it.
-async fn connected(url: &str, place: &Place, local: &Local) -> io::Result<Stream> {
+/// Connects to a peer, with TLS if the URL requires it.
+async fn connect_stream(url: &str, place: &Place, local: &Local) -> io::Result<Stream> {
     let stream = Stream::connect(place, limits::DIAL_TIMEOUT).await?;
     if !is_secured(url) {
         return Ok(stream);
@@ -75,7 +70,7 @@ async fn connected(url: &str, place: &Place, local: &Local) -> io::Result<Stream
 }
 
 impl Exchange {
-    /// Connects to a peer's URL. Bodies of answers may have `body_max` bytes.
+    /// Connects to a peer's URL. Response bodies are limited to `body_max` bytes.
     pub async fn connect(
         url: &str,
         local: &Local,
@@ -83,29 +78,28 @@ impl Exchange {
         body_max: u64,
     ) -> Result<Exchange, DialError> {
         let place = Place::dialled(url).map_err(|problem| {
-            let text = format!("peer URL {:?}: {problem}", shortened(url));
+            let text = format!("invalid peer URL {:?}: {problem}", truncated(url));
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })?;
-        let stream = connected(url, &place, local).await.map_err(|error| {
-            let text = format!("connecting to {place}: {error}");
+        let stream = connect_stream(url, &place, local).await.map_err(|error| {
+            let text = format!("failed to connect to {place}: {error}");
             io::Error::new(error.kind(), text)
         })?;
-        let listed = connections.list(&stream).ok_or(DialError::Stopped)?;
+        let registration = connections.register(&stream).ok_or(DialError::Stopped)?;
         Ok(Exchange {
             stream,
             responses: Responses::new(body_max),
             authority: place.authority(),
-            silence: limits::CONNECTION_SILENCE,
-            _listed: listed,
+            write_timeout: limits::CONNECTION_SILENCE,
+            _registration: registration,
         })
     }
 
-    /// Gives the peer more time to take what is sent.
-    pub fn set_silence(&mut self, silence: Duration) {
-        self.silence = silence;
+    pub fn set_write_timeout(&mut self, write_timeout: Duration) {
+        self.write_timeout = write_timeout;
     }
 
-    /// Sends a request's head. `more` are fields besides those that every request has.
+    /// Sends a request head. `more` are headers in addition to the identity headers.
     pub async fn send_head(
         &mut self,
         request_line: &str,
@@ -119,15 +113,15 @@ impl Exchange {
             head += &format!("{name}: {}\r\n", value.replace(['\r', '\n'], " "));
         }
         head += "\r\n";
-        Ok(wait::send(&self.stream, head.as_bytes(), self.silence).await?)
+        Ok(wait::send(&self.stream, head.as_bytes(), self.write_timeout).await?)
     }
 
-    /// Sends what belongs to a request's body.
+    /// Sends part of a request body.
     pub async fn send(&mut self, bytes: &[u8]) -> Result<(), DialError> {
-        Ok(wait::send(&self.stream, bytes, self.silence).await?)
+        Ok(wait::send(&self.stream, bytes, self.write_timeout).await?)
     }
 
-    /// The next part of the answer, waiting at most `bound` for bytes.
+    /// The next response event. Each read times out after `bound`.
     pub async fn event(&mut self, bound: Duration) -> Result<ResponseEvent, DialError> {
         loop {
             if let Some(event) = self.responses.next_event()? {
@@ -137,36 +131,36 @@ impl Exchange {
         }
     }
 
-    /// The next part of a body: `None` when it has ended.
+    /// The next part of the response body; `None` at its end.
     pub async fn body(&mut self) -> Result<Option<Bytes>, DialError> {
         match self.event(limits::CONNECTION_SILENCE).await? {
             ResponseEvent::Body(bytes) => Ok(Some(bytes)),
             ResponseEvent::End => Ok(None),
-            ResponseEvent::Head(_) => Err(ClientError::Malformed("a head within a body").into()),
+            ResponseEvent::Head(_) => Err(ClientError::Malformed("response head inside a body").into()),
         }
     }
 
-    /// The head of the answer.
+    /// The response head.
     pub async fn head(&mut self, bound: Duration) -> Result<ResponseHead, DialError> {
         match self.event(bound).await? {
             ResponseEvent::Head(head) => Ok(head),
-            _ => Err(ClientError::Malformed("no head of a response").into()),
+            _ => Err(ClientError::Malformed("missing response head").into()),
         }
     }
 
-    /// The rest of an answer, whose body is short.
+    /// Reads the rest of a short response body as text.
     pub async fn text(&mut self) -> Result<String, DialError> {
-        let mut whole = Vec::new();
+        let mut body = Vec::new();
         while let Some(part) = self.body().await? {
-            whole.extend_from_slice(&part);
-            if whole.len() as u64 > limits::ANSWER_BYTES_MAX {
+            body.extend_from_slice(&part);
+            if body.len() as u64 > limits::ANSWER_BYTES_MAX {
                 return Err(ClientError::TooLarge.into());
             }
         }
-        Ok(String::from_utf8_lossy(&whole).trim_end().to_string())
+        Ok(String::from_utf8_lossy(&body).trim_end().to_string())
     }
 
-    /// What an answer with another status than the one wanted means.
+    /// Converts a response with an unexpected status into an error.
     pub async fn refusal(&mut self, head: &ResponseHead) -> DialError {
         let text = match self.text().await {
             Ok(text) => text,
@@ -178,7 +172,7 @@ impl Exchange {
             (412, INCOMPATIBLE_VERSION | CLUSTER_ID_MISMATCH) => DialError::Refused(text),
             (status, text) => DialError::Status {
                 status,
-                text: shortened(text),
+                text: truncated(text),
             },
         }
     }

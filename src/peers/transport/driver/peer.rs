@@ -1,4 +1,4 @@
-//! One peer: what is to be sent to it, whether it is active, its connections.
+//! Per-peer state: send queues, activity status and connections.
 
 use super::Inner;
 use super::connections::Connections;
@@ -6,7 +6,7 @@ use super::dial::DialError;
 use super::picker::Picker;
 use crate::limits::transport as limits;
 use crate::peers::transport::counters::PeerCounters;
-use crate::peers::transport::outbox::{Outbox, Way};
+use crate::peers::transport::outbox::{Channel, Outbox};
 use crate::peers::transport::wire;
 use crate::reactor::serve::Notify;
 use raft::eraftpb::Message;
@@ -15,26 +15,26 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// Of a peer to which there is no connection, or one that broke.
-const UNREACHABLE: &str = "peer can't be reached";
+/// Logged when a connection to an inactive peer fails or breaks.
+const UNREACHABLE: &str = "peer is unreachable";
 
-/// A peer. Its tasks hold it; they end when its connections are ended.
+/// Shared by the peer's tasks, which exit when its connections are closed.
 pub(super) struct Peer {
     pub id: u64,
     pub inner: Rc<Inner>,
     pub urls: RefCell<Picker>,
     pub outbox: RefCell<Outbox>,
-    /// Woken when something waits for the stream in use, by way.
+    /// For each stream channel, notified when a message is queued.
     wake: [RefCell<Rc<Notify>>; 2],
-    /// Which stream to the peer is the one in use, by way; a later one takes the place of an earlier one.
+    /// For each stream channel, the sequence number of the current stream. A newer stream replaces an older one.
     pub stream_number: [Cell<u64>; 2],
     pub connections: Rc<Connections>,
-    /// Requests of the pipeline under way.
+    /// The number of running pipeline workers.
     pub workers: Cell<usize>,
     active_since: Cell<Option<Instant>>,
-    /// Why it could last not be reached, as it was logged.
-    told: RefCell<String>,
-    /// Messages to it are being dropped, and that was logged.
+    /// The last failure reason that was logged.
+    last_failure: RefCell<String>,
+    /// Whether messages are being dropped and that has been logged.
     dropping: Cell<bool>,
     unreachable_reported: Cell<Option<Instant>>,
 }
@@ -51,7 +51,7 @@ impl Peer {
             connections: Rc::default(),
             workers: Cell::new(0),
             active_since: Cell::new(None),
-            told: RefCell::default(),
+            last_failure: RefCell::default(),
             dropping: Cell::new(false),
             unreachable_reported: Cell::new(None),
         })
@@ -62,16 +62,16 @@ impl Peer {
     }
 
     pub fn is_stopped(&self) -> bool {
-        self.connections.is_ended()
+        self.connections.is_closed()
     }
 
-    /// Queues a message, and says by which way it goes. A stream is woken; the pipeline is the caller's to wake.
-    pub fn queue(&self, message: Message) -> Option<Way> {
+    /// Queues a message and returns its channel. This wakes a stream writer, but the caller must wake the pipeline.
+    pub fn queue(&self, message: Message) -> Option<Channel> {
         let kind = message.msg_type();
         let pushed = self.outbox.borrow_mut().push(message);
         match pushed {
-            Some(Way::Pipeline) => {}
-            Some(way) => self.wake[way as usize].borrow().notify(),
+            Some(Channel::Pipeline) => {}
+            Some(channel) => self.wake[channel as usize].borrow().notify(),
             None => {
                 self.counters().sent_failures.add(1);
                 self.unreachable();
@@ -87,24 +87,24 @@ impl Peer {
         pushed
     }
 
-    /// The next message of a way, with its length.
-    pub fn pop(&self, way: Way) -> Option<(Message, usize)> {
-        let popped = self.outbox.borrow_mut().pop(way);
+    /// A channel's next message and its encoded length.
+    pub fn pop(&self, channel: Channel) -> Option<(Message, usize)> {
+        let popped = self.outbox.borrow_mut().pop(channel);
         if popped.is_none() {
             self.dropping.set(false);
         }
         popped
     }
 
-    /// A stream that just opened: what wakes it from now on. The one before it is woken for the last time.
-    pub fn take_wake(&self, way: Way) -> Rc<Notify> {
+    /// Returns the notifier for a newly opened stream, and wakes the previous stream's writer so that it exits.
+    pub fn take_wake(&self, channel: Channel) -> Rc<Notify> {
         let wake = Rc::new(Notify::new());
-        let before = self.wake[way as usize].replace(wake.clone());
+        let before = self.wake[channel as usize].replace(wake.clone());
         before.notify();
         wake
     }
 
-    /// Tells raft that messages to the peer got lost. Raft learns as much from one report as from many.
+    /// Reports to raft that messages to the peer were lost. Rate-limited, because repeated reports add nothing.
     pub fn unreachable(&self) {
         let now = Instant::now();
         let reported = self.unreachable_reported.get();
@@ -114,43 +114,43 @@ impl Peer {
         }
     }
 
-    /// Since when something has come through to it.
+    /// Since when the peer has been active.
     pub fn active_since(&self) -> Option<Instant> {
         self.active_since.get()
     }
 
-    /// Something came through.
+    /// Records a successful exchange with the peer.
     pub fn activate(&self) {
         if self.active_since.get().is_none() && !self.is_stopped() {
             self.active_since.set(Some(Instant::now()));
-            self.told.borrow_mut().clear();
+            self.last_failure.borrow_mut().clear();
             self.counters().active.set(1);
             self.inner.sink.connected(self.id, true);
             tracing::info!("peer-id" = format!("{:x}", self.id), "peer became active");
         }
     }
 
-    /// A request did not come through, or the peer refused it.
+    /// Records that a request failed or was rejected.
     pub fn dial_failed(&self, source: &str, action: &str, error: &DialError) {
-        // Who joins takes what is sent to it, a snapshot first, before it knows whose streams it is to serve.
+        // A joining member accepts messages, starting with a snapshot, before it knows whose streams to accept.
         if matches!(error, DialError::Unknown) && self.active_since().is_some() {
             return;
         }
-        let text = if error.is_refusal() {
-            "peer is there and refuses this member"
+        let text = if error.is_rejection() {
+            "peer is reachable but rejects this member"
         } else {
             UNREACHABLE
         };
-        self.away(source, action, error, text);
+        self.mark_inactive(source, action, error, text);
     }
 
-    /// Something did not come through.
+    /// Records a failure on an established connection.
     pub fn deactivate(&self, source: &str, action: &str, reason: &dyn Display) {
-        self.away(source, action, reason, UNREACHABLE);
+        self.mark_inactive(source, action, reason, UNREACHABLE);
     }
 
-    /// Said once, and again when the peer is away for another reason; with `text` if it was not active before.
-    fn away(&self, source: &str, action: &str, reason: &dyn Display, text: &str) {
+    /// Marks the peer inactive. If it already was, logs `text`, but only when the reason has changed.
+    fn mark_inactive(&self, source: &str, action: &str, reason: &dyn Display, text: &str) {
         if self.is_stopped() {
             return;
         }
@@ -165,28 +165,28 @@ impl Peer {
                 error,
                 "peer became inactive (message send to peer failed)"
             );
-        } else if *self.told.borrow() != reason.to_string() {
+        } else if *self.last_failure.borrow() != reason.to_string() {
             tracing::warn!("peer-id" = format!("{:x}", self.id), error, "{text}");
         }
-        *self.told.borrow_mut() = reason.to_string();
+        *self.last_failure.borrow_mut() = reason.to_string();
     }
 
-    /// Uses other URLs.
+    /// Replaces the peer's URLs.
     pub fn update(&self, urls: Vec<String>) {
         if self.urls.borrow().urls() != urls {
             *self.urls.borrow_mut() = Picker::new(urls);
         }
     }
 
-    /// Ends its connections and with them its tasks.
+    /// Closes the peer's connections, which stops its tasks.
     pub fn stop(&self) {
-        self.connections.end();
+        self.connections.close();
         if self.active_since.take().is_some() {
             self.inner.sink.connected(self.id, false);
         }
         self.counters().active.set(0);
-        for way in [Way::Append, Way::Message, Way::Pipeline] {
-            self.outbox.borrow_mut().close(way);
+        for channel in [Channel::Append, Channel::Message, Channel::Pipeline] {
+            self.outbox.borrow_mut().close(channel);
         }
         self.wake.iter().for_each(|wake| wake.borrow().notify());
     }

@@ -1,8 +1,8 @@
-//! Which of a peer's URLs is tried.
+//! Chooses which of a peer's URLs to use.
 
 use std::io;
 
-/// A peer's URLs, and the one in use: it stays until it fails.
+/// Sticks to one URL until it fails, then moves to the next.
 #[derive(Debug, Default)]
 pub(super) struct Picker {
     urls: Vec<String>,
@@ -21,11 +21,11 @@ impl Picker {
 
     /// The URL in use.
     pub fn pick(&self) -> io::Result<String> {
-        let none = || io::Error::new(io::ErrorKind::NotFound, "no URL of it is known");
+        let none = || io::Error::new(io::ErrorKind::NotFound, "peer has no known URLs");
         self.urls.get(self.picked).cloned().ok_or_else(none)
     }
 
-    /// A URL failed. If it is still in use the next one is.
+    /// Moves to the next URL, unless that has already happened since `url` was picked.
     pub fn failed(&mut self, url: &str) {
         if self.urls.get(self.picked).is_some_and(|picked| picked == url) {
             self.picked = (self.picked + 1) % self.urls.len();

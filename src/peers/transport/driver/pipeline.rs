@@ -1,15 +1,15 @@
-//! The pipeline: messages as requests of their own, while there are no streams.
+//! The pipeline: sends each message as its own HTTP request while no stream is open.
 
 use super::dial::{DialError, Exchange};
 use super::peer::Peer;
 use crate::limits::transport as limits;
-use crate::peers::transport::outbox::Way;
+use crate::peers::transport::outbox::Channel;
 use crate::peers::transport::wire;
 use crate::reactor::serve;
 use raft::eraftpb::Message;
 use std::rc::Rc;
 
-/// Something waits for the pipeline: makes sure that somebody works on it.
+/// Starts another worker for the pipeline's queue, unless the limit is reached.
 pub(super) fn wake(peer: &Rc<Peer>) {
     if peer.workers.get() < limits::PIPELINE_CONNECTIONS && !peer.is_stopped() {
         peer.workers.set(peer.workers.get() + 1);
@@ -17,13 +17,13 @@ pub(super) fn wake(peer: &Rc<Peer>) {
     }
 }
 
-/// Sends what waits, and ends with it.
+/// Sends queued messages and exits when the queue is empty.
 async fn work(peer: Rc<Peer>) {
-    let mut kept = None;
-    while let Some((message, length)) = peer.pop(Way::Pipeline) {
+    let mut idle = None;
+    while let Some((message, length)) = peer.pop(Channel::Pipeline) {
         let url = peer.urls.borrow().pick();
         let posted = match &url {
-            Ok(url) => post(&peer, url, &mut kept, &message).await,
+            Ok(url) => post(&peer, url, &mut idle, &message).await,
             Err(error) => Err(std::io::Error::new(error.kind(), error.to_string()).into()),
         };
         match posted {
@@ -33,15 +33,15 @@ async fn work(peer: Rc<Peer>) {
             }
             Err(DialError::Stopped) => break,
             Err(error) => {
-                kept = None;
+                idle = None;
                 if let Ok(url) = url {
                     peer.urls.borrow_mut().failed(&url);
                 }
                 peer.counters().sent_failures.add(1);
-                peer.dial_failed(Way::Pipeline.name(), "write", &error);
+                peer.dial_failed(Channel::Pipeline.name(), "write", &error);
                 peer.unreachable();
                 if matches!(error, DialError::Removed) {
-                    peer.inner.told_removed(peer.id);
+                    peer.inner.report_removed(peer.id);
                 }
             }
         }
@@ -52,13 +52,16 @@ async fn work(peer: Rc<Peer>) {
     peer.workers.set(peer.workers.get() - 1);
 }
 
-async fn post(peer: &Peer, url: &str, kept: &mut Option<Exchange>, message: &Message) -> Result<(), DialError> {
+async fn post(peer: &Peer, url: &str, idle: &mut Option<Exchange>, message: &Message) -> Result<(), DialError> {
     let mut body = Vec::new();
     if let Err(error) = wire::encode(message, &mut body) {
-        tracing::error!("peer-id" = format!("{:x}", peer.id), "did not send: {error}");
+        tracing::error!(
+            "peer-id" = format!("{:x}", peer.id),
+            "failed to encode Raft message: {error}"
+        );
         return Ok(());
     }
-    let mut exchange = match kept.take() {
+    let mut exchange = match idle.take() {
         Some(exchange) => exchange,
         None => Exchange::connect(url, &peer.inner.local, &peer.connections, limits::ANSWER_BYTES_MAX).await?,
     };
@@ -74,7 +77,7 @@ async fn post(peer: &Peer, url: &str, kept: &mut Option<Exchange>, message: &Mes
     }
     exchange.text().await?;
     if head.keeps_alive {
-        *kept = Some(exchange);
+        *idle = Some(exchange);
     }
     Ok(())
 }

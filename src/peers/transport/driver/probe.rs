@@ -1,4 +1,4 @@
-//! Probing a peer: how long it takes to answer, and how far its clock is from ours.
+//! Probes a peer to measure its round-trip time and clock drift.
 
 use super::clock;
 use super::dial::{DialError, Exchange};
@@ -8,43 +8,43 @@ use crate::reactor::serve;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Weight of a new round trip in the smoothed one: an eighth, as etcd has it.
+/// The inverse weight of a new sample in the smoothed round-trip time, as in etcd.
 const SMOOTHING: u32 = 8;
 
-/// Probes as long as the peer is one.
+/// Probes the peer until it is stopped.
 pub(super) async fn run(peer: Rc<Peer>) {
-    let (mut kept, mut smoothed, mut is_healthy, mut drifts) = (None, None, true, false);
+    let (mut idle, mut smoothed, mut is_healthy, mut was_drifting) = (None, None, true, false);
     loop {
         serve::sleep(limits::PROBE_PAUSE).await;
         if peer.is_stopped() {
             return;
         }
         let url = peer.urls.borrow().pick();
-        let began = Instant::now();
+        let started = Instant::now();
         let probed = match &url {
-            Ok(url) => probe(&peer, url, &mut kept).await,
+            Ok(url) => probe(&peer, url, &mut idle).await,
             Err(error) => Err(std::io::Error::new(error.kind(), error.to_string()).into()),
         };
         let peer_id = format!("{:x}", peer.id);
         match probed {
             Ok(theirs) => {
-                let time = began.elapsed();
+                let time = started.elapsed();
                 let before: Duration = smoothed.unwrap_or(time);
                 let round_trip = before * (SMOOTHING - 1) / SMOOTHING + time / SMOOTHING;
                 smoothed = Some(round_trip);
                 peer.counters().round_trips.observe(round_trip, 1);
                 is_healthy = true;
                 let difference = theirs.map_or(Duration::ZERO, |theirs| difference(theirs + round_trip / 2));
-                let is_far = difference > limits::CLOCK_DIFFERENCE_REPORT;
-                if is_far && !drifts {
+                let exceeds_limit = difference > limits::CLOCK_DIFFERENCE_REPORT;
+                if exceeds_limit && !was_drifting {
                     let clock_drift = format!("{difference:?}");
                     tracing::warn!("remote-peer-id" = peer_id, clock_drift, "prober found high clock drift");
                 }
-                drifts = is_far;
+                was_drifting = exceeds_limit;
             }
             Err(DialError::Stopped) => return,
             Err(error) => {
-                kept = None;
+                idle = None;
                 if let Ok(url) = url {
                     peer.urls.borrow_mut().failed(&url);
                 }
@@ -58,15 +58,15 @@ pub(super) async fn run(peer: Rc<Peer>) {
     }
 }
 
-/// How far a clock that shows `theirs` now is from this member's.
+/// The absolute difference between `theirs` and the local clock.
 fn difference(theirs: Duration) -> Duration {
     let ours = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     ours.abs_diff(theirs)
 }
 
-/// The peer's time, if it says it.
-async fn probe(peer: &Peer, url: &str, kept: &mut Option<Exchange>) -> Result<Option<Duration>, DialError> {
-    let mut exchange = match kept.take() {
+/// Returns the peer's clock, if the response includes it.
+async fn probe(peer: &Peer, url: &str, idle: &mut Option<Exchange>) -> Result<Option<Duration>, DialError> {
+    let mut exchange = match idle.take() {
         Some(exchange) => exchange,
         None => Exchange::connect(url, &peer.inner.local, &peer.connections, limits::ANSWER_BYTES_MAX).await?,
     };
@@ -78,12 +78,12 @@ async fn probe(peer: &Peer, url: &str, kept: &mut Option<Exchange>) -> Result<Op
     }
     let text = exchange.text().await?;
     if head.keeps_alive {
-        *kept = Some(exchange);
+        *idle = Some(exchange);
     }
-    let said: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-    if said["OK"] != true {
-        let text = crate::peers::transport::identity::shortened(&text);
+    let response: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    if response["OK"] != true {
+        let text = crate::peers::transport::identity::truncated(&text);
         return Err(DialError::Status { status: 200, text });
     }
-    Ok(said["Now"].as_str().and_then(clock::parse))
+    Ok(response["Now"].as_str().and_then(clock::parse))
 }

@@ -1,11 +1,11 @@
-//! Reading the streams of a peer: this side dials, asks for the peer's messages, and decodes what comes.
+//! Stream readers: dial a peer, request one of its message streams, and decode it.
 
 use super::dial::{DialError, Exchange};
 use super::peer::Peer;
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{AppendDecoder, CodecError, Item, MessageDecoder};
 use crate::peers::transport::identity::{Version, field};
-use crate::peers::transport::outbox::Way;
+use crate::peers::transport::outbox::Channel;
 use crate::peers::transport::{gate, wire};
 use crate::reactor::serve;
 use bytes::Bytes;
@@ -13,45 +13,49 @@ use raft::eraftpb::Message;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// Keeps a stream open as long as the peer is one.
-pub(super) async fn run(peer: Rc<Peer>, way: Way) {
+/// Keeps one stream open until the peer is stopped.
+pub(super) async fn run(peer: Rc<Peer>, channel: Channel) {
     while !peer.is_stopped() {
-        let began = Instant::now();
-        match open(&peer, way).await {
+        let started = Instant::now();
+        match open(&peer, channel).await {
             Ok(mut exchange) => {
                 peer.activate();
-                match decode(&peer, way, &mut exchange).await {
-                    // The peer has ended it, perhaps because it was dialed twice.
+                match decode(&peer, channel, &mut exchange).await {
+                    // The peer closed the stream, perhaps because it was dialed twice.
                     Ok(()) => {}
-                    Err(error) => peer.deactivate(way.name(), "read", &error),
+                    Err(error) => peer.deactivate(channel.name(), "read", &error),
                 }
             }
             Err(DialError::Stopped) => return,
             Err(error) => {
                 if matches!(error, DialError::Removed) {
-                    peer.inner.told_removed(peer.id);
+                    peer.inner.report_removed(peer.id);
                 }
-                peer.dial_failed(way.name(), "dial", &error);
+                peer.dial_failed(channel.name(), "dial", &error);
             }
         }
-        // At once when the stream was there for long, so that it is known soon whether the peer is there still.
-        serve::sleep(limits::DIAL_PAUSE.saturating_sub(began.elapsed())).await;
+        // Redial at once if the stream was long-lived, to find out quickly whether the peer is still up.
+        serve::sleep(limits::DIAL_PAUSE.saturating_sub(started.elapsed())).await;
     }
 }
 
-async fn open(peer: &Peer, way: Way) -> Result<Exchange, DialError> {
+async fn open(peer: &Peer, channel: Channel) -> Result<Exchange, DialError> {
     let url = peer.urls.borrow().pick()?;
-    let opened = open_at(peer, way, &url).await;
+    let opened = open_at(peer, channel, &url).await;
     if opened.is_err() {
         peer.urls.borrow_mut().failed(&url);
     }
     opened
 }
 
-async fn open_at(peer: &Peer, way: Way, url: &str) -> Result<Exchange, DialError> {
+async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<Exchange, DialError> {
     let mut exchange = Exchange::connect(url, &peer.inner.local, &peer.connections, u64::MAX).await?;
     let local = &peer.inner.local;
-    let kind = if way == Way::Append { "msgapp" } else { "message" };
+    let kind = if channel == Channel::Append {
+        "msgapp"
+    } else {
+        "message"
+    };
     let line = format!("GET /raft/stream/{kind}/{:x}", local.member_id);
     let to = [(field::RAFT_TO, format!("{:x}", peer.id))];
     exchange.send_head(&line, local, &to).await?;
@@ -95,19 +99,19 @@ impl Decoder {
     }
 }
 
-/// Why a stream is read no more.
+/// Why reading a stream failed.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
     #[error("{0}")]
     Dial(#[from] DialError),
     #[error("{0}")]
     Codec(#[from] CodecError),
-    #[error("the stream ended within a message")]
-    Cut,
+    #[error("stream ended in the middle of a message")]
+    Truncated,
 }
 
-async fn decode(peer: &Peer, way: Way, exchange: &mut Exchange) -> Result<(), ReadError> {
-    let mut decoder = if way == Way::Append {
+async fn decode(peer: &Peer, channel: Channel, exchange: &mut Exchange) -> Result<(), ReadError> {
+    let mut decoder = if channel == Channel::Append {
         Decoder::Append(AppendDecoder::new(peer.inner.local.member_id, peer.id))
     } else {
         Decoder::Message(MessageDecoder::default())
@@ -118,10 +122,10 @@ async fn decode(peer: &Peer, way: Way, exchange: &mut Exchange) -> Result<(), Re
         while let Some(item) = decoder.next_item()? {
             match item {
                 Item::Heartbeat => {}
-                Item::Message(message) => take(peer, *message),
+                Item::Message(message) => deliver(peer, *message),
                 Item::Unknown(number) => {
                     let reason = wire::WireError::MessageType(number);
-                    refuse(peer, &reason);
+                    drop_message(peer, &reason);
                 }
             }
         }
@@ -132,26 +136,26 @@ async fn decode(peer: &Peer, way: Way, exchange: &mut Exchange) -> Result<(), Re
     if decoder.is_at_boundary() {
         Ok(())
     } else {
-        Err(ReadError::Cut)
+        Err(ReadError::Truncated)
     }
 }
 
-/// Hands a message on if it is in order.
-fn take(peer: &Peer, message: Message) {
+/// Validates a message and passes it to the sink.
+fn deliver(peer: &Peer, message: Message) {
     let local = peer.inner.local.member_id;
     match gate::form(&message, local, Some(peer.id)) {
-        Ok(()) if peer.inner.is_removed(message.from) => refuse(peer, &gate::Refusal::Removed(message.from)),
+        Ok(()) if peer.inner.is_removed(message.from) => drop_message(peer, &gate::Refusal::Removed(message.from)),
         Ok(()) => {
             if !peer.inner.sink.step(message) {
-                refuse(peer, &"the receiving queue is full");
+                drop_message(peer, &"receiving buffer is full");
             }
         }
-        Err(refusal) => refuse(peer, &refusal),
+        Err(refusal) => drop_message(peer, &refusal),
     }
 }
 
-fn refuse(peer: &Peer, reason: &dyn std::fmt::Display) {
+fn drop_message(peer: &Peer, reason: &dyn std::fmt::Display) {
     peer.counters().received_failures.add(1);
     peer.inner
-        .complain(&format!("{:x}", peer.id), "dropped a message", reason);
+        .warn(&format!("{:x}", peer.id), "dropped Raft message", reason);
 }

@@ -1,4 +1,4 @@
-//! A connection that a peer has made, on which requests come and are answered.
+//! The server side of a connection that a peer has opened.
 
 use super::wait;
 use crate::http::http1::{Connection, Event, Request};
@@ -10,32 +10,31 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The connection and where it is in HTTP/1.1.
-pub(super) struct Served {
+/// An incoming connection and its HTTP/1.1 state.
+pub(super) struct IncomingConnection {
     pub stream: Stream,
     pub connection: Connection,
     clock: Instant,
-    /// How long the peer may neither send nor take anything.
-    silence: Duration,
+    /// How long a read or write may make no progress.
+    idle_timeout: Duration,
 }
 
-/// An answer with a short body.
-pub(super) struct Answer {
+/// A response with a short body.
+pub(super) struct Response {
     pub status: u16,
     pub fields: Vec<(&'static str, String)>,
     pub body: String,
 }
 
-impl Answer {
-    /// Without a body.
-    pub fn empty(status: u16) -> Answer {
+impl Response {
+    pub fn empty(status: u16) -> Response {
         let (fields, body) = (Vec::new(), String::new());
-        Answer { status, fields, body }
+        Response { status, fields, body }
     }
 
     /// Plain text as Go's `http.Error` sends it.
-    pub fn error(status: u16, text: &str) -> Answer {
-        Answer {
+    pub fn error(status: u16, text: &str) -> Response {
+        Response {
             status,
             fields: vec![
                 ("Content-Type", "text/plain; charset=utf-8".to_string()),
@@ -45,24 +44,24 @@ impl Answer {
         }
     }
 
-    pub fn with(mut self, name: &'static str, value: impl ToString) -> Answer {
+    pub fn with(mut self, name: &'static str, value: impl ToString) -> Response {
         self.fields.push((name, value.to_string()));
         self
     }
 }
 
-impl Served {
-    pub fn new(stream: Stream, connection: Connection) -> Served {
+impl IncomingConnection {
+    pub fn new(stream: Stream, connection: Connection) -> IncomingConnection {
         let clock = Instant::now();
-        Served {
+        IncomingConnection {
             stream,
             connection,
             clock,
-            silence: limits::CONNECTION_SILENCE,
+            idle_timeout: limits::CONNECTION_SILENCE,
         }
     }
 
-    /// The next event; `None` when the connection is over.
+    /// The next event; `None` once the connection is closed.
     pub async fn event(&mut self) -> io::Result<Option<Event>> {
         loop {
             if let Some(event) = self.connection.next_event() {
@@ -72,7 +71,7 @@ impl Served {
             if self.connection.is_closed() {
                 return Ok(None);
             }
-            let bytes = wait::receive(&self.stream, self.silence).await?;
+            let bytes = wait::receive(&self.stream, self.idle_timeout).await?;
             if bytes.is_empty() {
                 return Ok(None);
             }
@@ -80,7 +79,7 @@ impl Served {
         }
     }
 
-    /// The next request; `None` when the connection is over.
+    /// The next request; `None` once the connection is closed.
     pub async fn request(&mut self) -> io::Result<Option<Request>> {
         while let Some(event) = self.event().await? {
             if let Event::Request(request) = event {
@@ -99,26 +98,28 @@ impl Served {
         }
     }
 
-    /// Answers the request. What is left of its body is not read.
-    pub async fn answer(&mut self, answer: Answer) -> io::Result<()> {
-        let fields: Vec<_> = answer
+    /// Sends the response. The rest of the request body is not read.
+    pub async fn respond(&mut self, response: Response) -> io::Result<()> {
+        let fields: Vec<_> = response
             .fields
             .iter()
             .map(|(name, value)| (*name, value.as_str()))
             .collect();
-        // A request whose body broke was answered by the connection itself.
-        let _ = self.connection.respond(answer.status, &fields, answer.body.as_bytes());
+        // If the request body was malformed, the connection has already responded.
+        let _ = self
+            .connection
+            .respond(response.status, &fields, response.body.as_bytes());
         self.flush().await
     }
 
-    /// Begins an answer without an end.
+    /// Starts a streaming response.
     pub async fn begin(&mut self, fields: &[(&str, &str)]) -> io::Result<()> {
         let begun = self.connection.start_response(200, fields);
         begun.map_err(io::Error::other)?;
         self.flush().await
     }
 
-    /// Sends a part of it.
+    /// Sends part of a streaming response.
     pub async fn send_part(&mut self, part: &[u8]) -> io::Result<()> {
         self.connection.send_part(part).map_err(io::Error::other)?;
         self.flush().await
@@ -126,42 +127,44 @@ impl Served {
 
     async fn flush(&mut self) -> io::Result<()> {
         let output = self.connection.take_output(Vec::new(), self.clock.elapsed());
-        wait::send(&self.stream, &output, self.silence).await
+        wait::send(&self.stream, &output, self.idle_timeout).await
     }
 }
 
-/// The body behind a snapshot's message, as it comes in. Memory is taken for what was received and not yet taken.
+/// The database that follows a snapshot's message, as it arrives. Only received but unconsumed bytes are buffered.
 pub struct SnapshotBody {
-    served: Rc<Cell<Option<Served>>>,
+    served: Rc<Cell<Option<IncomingConnection>>>,
     first: Bytes,
     ended: bool,
-    taken: u64,
+    consumed: u64,
 }
 
 impl SnapshotBody {
-    pub(super) fn new(mut served: Served, first: Bytes) -> (SnapshotBody, Rc<Cell<Option<Served>>>) {
-        served.silence = limits::SNAPSHOT_SILENCE;
+    pub(super) fn new(
+        mut served: IncomingConnection,
+        first: Bytes,
+    ) -> (SnapshotBody, Rc<Cell<Option<IncomingConnection>>>) {
+        served.idle_timeout = limits::SNAPSHOT_SILENCE;
         let served = Rc::new(Cell::new(Some(served)));
         let body = SnapshotBody {
             served: served.clone(),
             first,
             ended: false,
-            taken: 0,
+            consumed: 0,
         };
         (body, served)
     }
 
-    /// Bytes taken so far.
-    pub fn taken(&self) -> u64 {
-        self.taken
+    /// Bytes consumed so far.
+    pub fn consumed(&self) -> u64 {
+        self.consumed
     }
 
-    /// The next part; `None` at the end of the body. An error says that the sender is gone, or was silent for too
-    /// long.
+    /// The next part; `None` at the end of the body. Fails if the sender disconnects or times out.
     pub async fn next_part(&mut self) -> io::Result<Option<Bytes>> {
         if !self.first.is_empty() {
             let first = std::mem::take(&mut self.first);
-            self.taken += first.len() as u64;
+            self.consumed += first.len() as u64;
             return Ok(Some(first));
         }
         if self.ended {
@@ -172,7 +175,7 @@ impl SnapshotBody {
         let part = served.body().await;
         self.served.set(Some(served));
         match &part {
-            Ok(Some(bytes)) => self.taken += bytes.len() as u64,
+            Ok(Some(bytes)) => self.consumed += bytes.len() as u64,
             _ => self.ended = true,
         }
         part

@@ -1,4 +1,4 @@
-//! Sending a snapshot: one request with the message and, behind it, the database as it is read.
+//! Sends a snapshot as one request: the `MsgSnap`, followed by the database as it is read.
 
 use super::dial::{DialError, Exchange};
 use super::peer::Peer;
@@ -11,7 +11,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// Sends it and tells raft how that went.
+/// Sends the snapshot and reports the result to raft.
 pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn SnapshotSource>) {
     let counters = &peer.counters().snapshots_sent;
     let index = message.get_snapshot().get_metadata().index;
@@ -21,20 +21,20 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn Sn
         "snapshot-index" = index,
         "sending database snapshot"
     );
-    let under_way = counters.begin();
-    let began = Instant::now();
+    let in_flight = counters.begin();
+    let started = Instant::now();
     let url = peer.urls.borrow().pick();
     let sent = match &url {
         Ok(url) => post(&peer, url, &message, &mut *source).await,
         Err(error) => Err(io::Error::new(error.kind(), error.to_string()).into()),
     };
-    drop(under_way);
+    drop(in_flight);
     match sent {
         Ok(bytes) => {
             peer.activate();
             peer.counters().sent_bytes.add(bytes);
             counters.succeeded.add(1);
-            counters.times.observe(began.elapsed(), 1);
+            counters.times.observe(started.elapsed(), 1);
             tracing::info!(
                 "remote-peer-id" = remote,
                 "snapshot-index" = index,
@@ -57,23 +57,23 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn Sn
                 "failed to send database snapshot"
             );
             if matches!(error, DialError::Removed) {
-                peer.inner.told_removed(peer.id);
+                peer.inner.report_removed(peer.id);
             }
             peer.dial_failed("sendMsgSnap", "post", &error);
             peer.unreachable();
-            // raft sends the next one as soon as it hears of this.
+            // Back off, because raft sends another snapshot as soon as it learns of the failure.
             serve::sleep(limits::SNAPSHOT_RETRY).await;
             peer.inner.sink.snapshot_sent(peer.id, false);
         }
     }
 }
 
-/// Bytes sent.
+/// Returns the number of bytes sent.
 async fn post(peer: &Peer, url: &str, message: &Message, source: &mut dyn SnapshotSource) -> Result<u64, DialError> {
-    // The first part takes long to make, and who gets it waits for so long only.
+    // Produce the first part before connecting: it takes a long time, and the receiver would time out.
     let mut next = next_part(source).await?;
     let mut exchange = Exchange::connect(url, &peer.inner.local, &peer.connections, limits::ANSWER_BYTES_MAX).await?;
-    exchange.set_silence(limits::SNAPSHOT_SILENCE);
+    exchange.set_write_timeout(limits::SNAPSHOT_SILENCE);
     let fields = [
         ("Content-Type", "application/octet-stream".to_string()),
         ("Transfer-Encoding", "chunked".to_string()),
@@ -102,7 +102,7 @@ fn next_part(source: &mut dyn SnapshotSource) -> LocalFuture<'_, io::Result<Opti
     source.next_part()
 }
 
-/// An empty chunk would be the end.
+/// Sends one HTTP chunk. Empty parts are skipped, because an empty chunk terminates the body.
 async fn chunk(exchange: &mut Exchange, part: &[u8]) -> Result<(), DialError> {
     if part.is_empty() {
         return Ok(());

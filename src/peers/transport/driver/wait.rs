@@ -1,20 +1,20 @@
-//! Waiting not longer than a peer may be silent.
+//! Socket reads and writes with an idle timeout.
 
 use crate::reactor::serve::{self, Stream};
 use std::io;
 use std::time::Duration;
 
-/// Received bytes, none at the end; an error if nothing came for as long as `silence`.
-pub(super) async fn receive(stream: &Stream, silence: Duration) -> io::Result<bytes::Bytes> {
-    let received = serve::timeout(silence, stream.receive()).await;
-    received.unwrap_or_else(|| Err(silent("nothing came", silence)))
+/// Receives bytes, which are empty at the end of the stream. Fails if none arrive within `timeout`.
+pub(super) async fn receive(stream: &Stream, timeout: Duration) -> io::Result<bytes::Bytes> {
+    let received = serve::timeout(timeout, stream.receive()).await;
+    received.unwrap_or_else(|| Err(timed_out("read", timeout)))
 }
 
-/// Sends all of it; an error if the peer took nothing for as long as `silence`.
-pub(super) async fn send(stream: &Stream, mut bytes: &[u8], silence: Duration) -> io::Result<()> {
+/// Sends all bytes. Fails if a write makes no progress within `timeout`.
+pub(super) async fn send(stream: &Stream, mut bytes: &[u8], timeout: Duration) -> io::Result<()> {
     while !bytes.is_empty() {
-        let written = serve::timeout(silence, stream.write(bytes)).await;
-        match written.unwrap_or_else(|| Err(silent("nothing was taken", silence)))? {
+        let written = serve::timeout(timeout, stream.write(bytes)).await;
+        match written.unwrap_or_else(|| Err(timed_out("write", timeout)))? {
             0 => return Err(io::ErrorKind::WriteZero.into()),
             length => bytes = &bytes[length..],
         }
@@ -22,7 +22,7 @@ pub(super) async fn send(stream: &Stream, mut bytes: &[u8], silence: Duration) -
     Ok(())
 }
 
-fn silent(what: &str, silence: Duration) -> io::Error {
-    let text = format!("{what} for {} seconds", silence.as_secs());
+fn timed_out(operation: &str, timeout: Duration) -> io::Error {
+    let text = format!("{operation} timed out after {} seconds", timeout.as_secs());
     io::Error::new(io::ErrorKind::TimedOut, text)
 }

@@ -1,10 +1,10 @@
-//! Writing the streams that a peer has dialed: the answer to its request, without an end.
+//! Stream writers: send messages as the unending response to a stream request from a peer.
 
 use super::peer::Peer;
-use super::served::Served;
+use super::served::IncomingConnection;
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{AppendEncoder, encode_heartbeat, encode_message};
-use crate::peers::transport::outbox::Way;
+use crate::peers::transport::outbox::Channel;
 use crate::peers::transport::wire::Unsendable;
 use crate::reactor::serve::{self, Either, Notify};
 use raft::eraftpb::Message;
@@ -33,24 +33,24 @@ impl Encoder {
     }
 }
 
-/// Sends the peer's messages on a stream whose answer has begun, until it breaks or another takes its place.
-pub(super) async fn run(peer: Rc<Peer>, way: Way, mut served: Served) {
-    let Some(_listed) = peer.connections.list(&served.stream) else {
+/// Writes the peer's messages to a stream whose response has started, until it breaks or is replaced.
+pub(super) async fn run(peer: Rc<Peer>, channel: Channel, mut served: IncomingConnection) {
+    let Some(_registration) = peer.connections.register(&served.stream) else {
         return;
     };
-    let slot = &peer.stream_number[way as usize];
+    let slot = &peer.stream_number[channel as usize];
     let number = slot.get() + 1;
     slot.set(number);
-    // What waited for an earlier stream may be lost with it in part, and then the rest is of no use.
-    if peer.outbox.borrow_mut().close(way) > 0 {
+    // Some messages for the previous stream may have been lost with it, which makes the queued ones useless.
+    if peer.outbox.borrow_mut().close(channel) > 0 {
         peer.unreachable();
     }
-    peer.outbox.borrow_mut().open(way);
-    let wake = peer.take_wake(way);
+    peer.outbox.borrow_mut().open(channel);
+    let wake = peer.take_wake(channel);
     peer.activate();
-    let result = messages(&peer, way, number, &wake, &mut served).await;
+    let result = write_messages(&peer, channel, number, &wake, &mut served).await;
     if slot.get() == number {
-        let lost = peer.outbox.borrow_mut().close(way);
+        let lost = peer.outbox.borrow_mut().close(channel);
         if lost > 0 || result.is_err() {
             peer.unreachable();
         }
@@ -59,32 +59,41 @@ pub(super) async fn run(peer: Rc<Peer>, way: Way, mut served: Served) {
     if let Err(error) = result
         && slot.get() == number
     {
-        peer.deactivate(way.name(), "write", &error);
+        peer.deactivate(channel.name(), "write", &error);
     }
 }
 
-/// Ends without an error when the peer closes the stream, or another is in use.
-async fn messages(peer: &Peer, way: Way, number: u64, wake: &Notify, served: &mut Served) -> io::Result<()> {
-    let mut encoder = match way {
-        Way::Append => Encoder::Append(AppendEncoder::default()),
+/// Returns `Ok` when the peer closes the stream or a newer stream replaces it.
+async fn write_messages(
+    peer: &Peer,
+    channel: Channel,
+    number: u64,
+    wake: &Notify,
+    served: &mut IncomingConnection,
+) -> io::Result<()> {
+    let mut encoder = match channel {
+        Channel::Append => Encoder::Append(AppendEncoder::default()),
         _ => Encoder::Message,
     };
     let mut out = Vec::new();
-    while peer.stream_number[way as usize].get() == number && !peer.is_stopped() {
+    while peer.stream_number[channel as usize].get() == number && !peer.is_stopped() {
         let mut sent = 0;
         while out.len() < limits::STREAM_WRITE_BYTES
-            && let Some((message, length)) = peer.pop(way)
+            && let Some((message, length)) = peer.pop(channel)
         {
             match encoder.encode(&message, &mut out) {
                 Ok(()) => sent += length,
-                Err(error) => tracing::error!("peer-id" = format!("{:x}", peer.id), "did not send: {error}"),
+                Err(error) => tracing::error!(
+                    "peer-id" = format!("{:x}", peer.id),
+                    "failed to encode Raft message: {error}"
+                ),
             }
         }
         if out.is_empty() {
             let waiting = serve::either(wake.notified(), served.stream.receive());
             match serve::timeout(limits::STREAM_HEARTBEAT, waiting).await {
                 Some(Either::Left(())) => continue,
-                // A peer sends nothing more on such a connection: it has closed it.
+                // Peers send nothing after the request, so a completed read means that the connection was closed.
                 Some(Either::Right(_)) => return Ok(()),
                 None => encoder.heartbeat(&mut out),
             }

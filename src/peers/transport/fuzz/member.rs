@@ -1,4 +1,4 @@
-//! A member for the gate to guard: raft-rs itself on a log in memory, its writes done when one says so.
+//! A raft-rs node with an in-memory log and caller-controlled persistence, for testing validation.
 
 use crate::peers::transport::gate::{RaftState, Refusal, check};
 use crate::peers::transport::wire::ConfChange;
@@ -10,14 +10,14 @@ use std::collections::VecDeque;
 /// A member whose state is in memory.
 pub struct Member {
     pub raw: RawNode<MemStorage>,
-    /// Readys not persisted yet: their number, and the index of their snapshot.
+    /// Unpersisted `Ready`s, as their number and the index of their snapshot.
     unpersisted: VecDeque<(u64, u64)>,
     /// Committed entries, not applied yet.
     committed: VecDeque<Entry>,
     /// The member was removed and stopped.
     pub stopped: bool,
     pub removed: Vec<u64>,
-    /// Messages raft wants sent.
+    /// Outgoing messages.
     pub sent: Vec<Message>,
 }
 
@@ -37,7 +37,7 @@ impl Member {
         let storage = MemStorage::new_with_conf_state((voters.to_vec(), learners.to_vec()));
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         Member {
-            raw: RawNode::new(&config, storage, &logger).expect("a sound configuration"),
+            raw: RawNode::new(&config, storage, &logger).expect("a valid configuration"),
             unpersisted: VecDeque::new(),
             committed: VecDeque::new(),
             stopped: false,
@@ -46,15 +46,15 @@ impl Member {
         }
     }
 
-    /// Lets raft see a message if the gate does.
+    /// Steps a message if it passes validation.
     pub fn receive(&mut self, message: Message) -> Result<(), Refusal> {
         check(&message, self)?;
-        // What raft drops, it says so.
+        // raft returns an error for messages that it drops.
         let _ = self.raw.step(message);
         Ok(())
     }
 
-    /// Takes what raft wants done, and leaves it unpersisted.
+    /// Handles all `Ready`s without marking them as persisted.
     pub fn turn(&mut self) {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
@@ -67,7 +67,7 @@ impl Member {
                 self.committed.clear();
                 store.apply_snapshot(snapshot.clone()).expect("a newer snapshot");
             }
-            store.append(ready.entries()).expect("entries that follow");
+            store.append(ready.entries()).expect("contiguous entries");
             if let Some(state) = ready.hs() {
                 store.set_hardstate(state.clone());
             }
@@ -78,7 +78,7 @@ impl Member {
         }
     }
 
-    /// The oldest write is done.
+    /// Completes the oldest write.
     pub fn persist(&mut self) {
         let Some((number, snapshot)) = self.unpersisted.pop_front() else {
             return;
@@ -89,7 +89,7 @@ impl Member {
         }
     }
 
-    /// Everything is written, and what came of it too.
+    /// Completes all writes, including those that the completions cause.
     pub fn persist_all(&mut self) {
         self.turn();
         while !self.unpersisted.is_empty() {
@@ -112,7 +112,7 @@ impl Member {
     }
 
     fn change(&mut self, entry: &Entry) {
-        let change = ConfChange::decode(entry.data.clone()).expect("the gate looked at it");
+        let change = ConfChange::decode(entry.data.clone()).expect("the entry was validated");
         let Some(change) = change.for_raft() else { return };
         if let Ok(state) = self.raw.apply_conf_change(&change) {
             self.raw.mut_store().wl().set_conf_state(state);
@@ -131,7 +131,7 @@ impl Member {
         let _ = self.raw.step(message);
     }
 
-    /// Becomes leader, if the others vote for it.
+    /// Campaigns, and delivers votes from members 2 and 3.
     pub fn elect(&mut self) {
         self.persist_all();
         if !self.may_campaign() || self.role() == StateRole::Leader {
@@ -156,7 +156,7 @@ impl Member {
         }
     }
 
-    /// Time goes on. A sole voter wins its election in the tick, so that nothing may be unpersisted then.
+    /// Ticks the clock. A sole voter wins its election during the tick, so everything must be persisted first.
     pub fn tick(&mut self) {
         self.persist_all();
         self.raw.tick();

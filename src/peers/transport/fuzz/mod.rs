@@ -1,17 +1,17 @@
-//! Entry points of the fuzzers (`fuzz/src/entries.rs`): any bytes, and no panic.
+//! Fuzzer entry points (see `fuzz/src/entries.rs`). No input may cause a panic.
 
-pub(super) mod drawn;
+pub(super) mod generator;
 pub(super) mod member;
 
-use self::drawn::Drawn;
+use self::generator::Generator;
 use self::member::Member;
 use super::codec::{AppendDecoder, AppendEncoder, Item, MessageDecoder, encode_message};
 use super::{gate, wire};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 
-/// A stream, in pieces of a length of its own. The first byte says which kind of stream and how long the pieces are.
-/// What was read is read again from what is written of it.
+/// Decodes a stream in pieces, then checks that the decoded messages round-trip. The first byte selects the kind of
+/// stream and the piece length.
 pub fn streams(input: &[u8]) {
     let Some((&first, stream)) = input.split_first() else {
         return;
@@ -25,7 +25,7 @@ pub fn streams(input: &[u8]) {
     if first & 1 == 0 {
         let mut written = Vec::new();
         for message in &messages {
-            encode_message(message, &mut written).expect("what was read can leave");
+            encode_message(message, &mut written).expect("a decoded message is sendable");
         }
         assert_eq!(message_stream(&written, 64), messages);
     } else {
@@ -33,7 +33,9 @@ pub fn streams(input: &[u8]) {
         let counts = |message: &&Message| message.index < u64::MAX / 2;
         let messages: Vec<_> = messages.iter().take_while(counts).cloned().collect();
         for message in &messages {
-            encoder.encode(message, &mut written).expect("what was read can leave");
+            encoder
+                .encode(message, &mut written)
+                .expect("a decoded message is sendable");
         }
         let again = append_stream(&written, 64);
         assert_eq!(again.len(), messages.len());
@@ -81,35 +83,34 @@ fn append_stream(stream: &[u8], length: usize) -> Vec<Message> {
     messages
 }
 
-/// A member of three voters and a learner, in a life of its own and under messages of all sorts that came through the
-/// gate. raft must not panic.
-pub fn gate(input: &[u8]) {
-    let mut drawn = Drawn(input);
-    let mut member = match drawn.byte() % 4 {
-        // One that joins, and knows of nobody.
+/// Runs a raft node through random ticks, writes, proposals and validated messages. raft must not panic.
+pub fn validation(input: &[u8]) {
+    let mut generator = Generator(input);
+    let mut member = match generator.byte() % 4 {
+        // A joining member, which knows no configuration yet.
         0 => Member::new(1, &[], &[]),
         1 => Member::new(1, &[1, 2], &[]),
         2 => Member::new(1, &[2, 3], &[1]),
         _ => Member::new(1, &[1, 2, 3], &[4]),
     };
-    while !drawn.0.is_empty() && !member.stopped {
-        match drawn.byte() {
+    while !generator.0.is_empty() && !member.stopped {
+        match generator.byte() {
             0..=15 => member.tick(),
             16..=23 => (0..12).for_each(|_| member.tick()),
             24..=39 => member.persist(),
             40..=47 => member.persist_all(),
             48..=63 => member.apply(),
             64..=71 => {
-                let entry = drawn.entry(0, 0);
-                // What a member proposes itself is sound.
+                let entry = generator.entry(0, 0);
+                // A member's own proposals are always well-formed.
                 if gate::is_sound(&entry) {
                     member.propose(entry);
                 }
             }
             72..=79 => member.elect(),
             _ => {
-                let message = drawn.message(&member);
-                // A refusal is fine.
+                let message = generator.message(&member);
+                // Rejections are expected.
                 let _ = member.receive(message);
             }
         }

@@ -1,15 +1,14 @@
-//! Which messages of peers raft may see.
+//! Validates messages from peers before they reach raft.
 //!
-//! raft-rs trusts its peers: a message that breaks its invariants ends the process (`fatal!`, an index out of bounds,
-//! an addition that overflows), or worse, is believed. So everything is checked here first, in two parts. [`form`]
-//! needs nothing but the message: its type, sender, terms, indexes, entries and sizes. [`check`] also looks at the
-//! member's own state ([`RaftState`]), which has to be that in which raft will see the message: call it right before
-//! the step.
+//! raft-rs trusts its peers: a message that violates its invariants panics (`fatal!`, an index out of bounds, an
+//! overflow) or, worse, is accepted. Validation has two stages. [`stateless`] needs only the message: its type, sender,
+//! terms, indexes, entries and sizes. [`against_raft_state`] also uses the member's [`RaftState`], which must be the
+//! state in which raft will process the message, so call it immediately before `step`.
 //!
-//! What is refused no correct member sends, with two exceptions: messages that were on their way when their sender was
-//! removed, and, when members' logs differ where they must not, all messages that would make it worse.
+//! A correct member never sends a message that is rejected here, with two exceptions: messages that were in flight when
+//! their sender was removed, and messages that would make things worse after committed logs have diverged.
 //!
-//! Checked against raft 0.7. Each rule says what raft does without it; `gate/tests.rs` shows that it does.
+//! The rules were checked against raft-rs 0.7. Each states what raft does without it, and `tests.rs` demonstrates that.
 
 #[cfg(test)]
 mod tests;
@@ -19,99 +18,78 @@ use crate::limits::transport::{CONTEXT_BYTES_MAX, POSITION_MAX};
 use raft::StateRole;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
-/// Why raft may not see a message.
+/// Why a message must not reach raft.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It is addressed to another member.
-    #[error("it is for member {0:x}")]
+    #[error("message is addressed to another member, {0:x}")]
     NotForUs(u64),
-    /// It names no sender, or this member.
-    #[error("its sender is said to be {0:x}")]
+    /// The sender is 0 or this member.
+    #[error("message has invalid sender {0:x}")]
     Sender(u64),
-    /// It came from another member than it says.
-    #[error("it came from member {came_from:x} and says it is of {says:x}")]
-    OtherSender {
-        /// Who sent it.
-        came_from: u64,
-        /// Who it says did.
-        says: u64,
-    },
-    /// The sender was removed from the cluster.
+    /// The `from` field does not match the peer on whose connection the message arrived.
+    #[error("message from peer {peer:x} claims to be from {claimed:x}")]
+    OtherSender { peer: u64, claimed: u64 },
     #[error("member {0:x} was removed from the cluster")]
     Removed(u64),
-    /// Members don't send it.
-    #[error("no member sends another a message of type {0}")]
+    /// A local or unknown message type.
+    #[error("message type {0} is not valid between members")]
     Kind(i32),
-    /// It has a term where it must have none, or the other way round, or one that nobody can have reached.
-    #[error("its term is {0}")]
+    /// The term is set where it must be 0, is 0 where it must be set, or is implausibly large.
+    #[error("message has invalid term {0}")]
     Term(u64),
-    /// A number that nobody can have reached.
-    #[error("its {field} is {value}")]
-    Number {
-        /// The field.
-        field: &'static str,
-        /// What it says.
-        value: u64,
-    },
-    /// Entries that can't stand where it says.
-    #[error("its entries are wrong: {0}")]
+    /// An implausibly large index or term.
+    #[error("message field {field} is out of range: {value}")]
+    Number { field: &'static str, value: u64 },
+    /// Entries that are malformed, out of sequence, or not allowed in this message type.
+    #[error("message has invalid entries: {0}")]
     Entries(String),
     /// A context that is missing or too long.
-    #[error("its context has {0} bytes")]
+    #[error("message has invalid context length {0}")]
     Context(usize),
-    /// A snapshot raft can't take.
-    #[error("its snapshot is wrong: {0}")]
+    /// Snapshot metadata that raft cannot restore.
+    #[error("message has invalid snapshot metadata: {0}")]
     Snapshot(&'static str),
-    /// It vouches for entries that the log does not have. See `log_core::replication::log_loss`.
-    #[error("it speaks of index {index}, and the log ends at {last}")]
-    BeyondLog {
-        /// The index.
-        index: u64,
-        /// The log's last one.
-        last: u64,
-    },
-    /// It contradicts what is committed here: one of the two members has lost or changed its log.
-    #[error("entry {index} is of term {theirs} there, and committed with term {ours} here")]
+    /// The message acknowledges or commits entries that the local log lacks. In a heartbeat this can mean that the
+    /// local log was lost: see `log_core::replication::log_loss`.
+    #[error("message refers to index {index}, but the last log index is {last}")]
+    BeyondLog { index: u64, last: u64 },
+    /// The message contradicts a committed entry, so one of the two members has lost or altered its log.
+    #[error("entry {index} has term {theirs} on the peer, but is committed locally with term {ours}")]
     Diverged {
-        /// The entry's index.
         index: u64,
-        /// The sender's term of it.
+        /// The entry's term on the sender.
         theirs: u64,
-        /// Ours.
+        /// The entry's term in the local log.
         ours: u64,
     },
-    /// It would end in a role that can't be taken now.
-    #[error("this member can't lead now: it is no voter, or something is not persisted yet")]
+    /// The message would start or win an election, which is not allowed now.
+    #[error("this member cannot campaign: it is not a voter, or has unpersisted raft state")]
     MayNotLead,
-    /// Only a leader that is in its own configuration can take it.
-    #[error("this member does not lead the cluster, or is no longer in it")]
+    /// The message is only valid for a leader that is part of its own configuration.
+    #[error("this member is not the leader, or is no longer in the cluster")]
     NotLeading,
 }
 
-/// What the gate has to know of the member.
+/// The parts of the member's raft state that validation needs.
 pub trait RaftState {
-    /// The member's id.
     fn id(&self) -> u64;
-    /// Its part in the current term.
     fn role(&self) -> StateRole;
-    /// The current term.
     fn term(&self) -> u64;
-    /// The log's last index, persisted or not.
+    /// The last log index, persisted or not.
     fn last_index(&self) -> u64;
     /// The commit index.
     fn committed(&self) -> u64;
-    /// The term of an entry that is held, or of the last one that is no longer; else `None`, or 0.
+    /// The term of an entry in the log or of the last compacted entry; otherwise `None` or 0.
     fn term_at(&self, index: u64) -> Option<u64>;
-    /// Whether raft's configuration names the member itself, as a voter or a learner.
+    /// Whether the member is a voter or learner in raft's configuration.
     fn is_member(&self) -> bool;
-    /// Whether it may stand for election: it is a voter, and everything raft asked to be persisted, entries or a
-    /// snapshot, is.
+    /// Whether the member is a voter and has no unpersisted entries or snapshot.
     fn may_campaign(&self) -> bool;
-    /// Whether this member was once removed from the cluster.
+    /// Whether the member `id` was removed from the cluster.
     fn is_removed(&self, id: u64) -> bool;
 }
 
-/// Checks what can be seen from the message alone. `sender` is who it came from, if that is known.
+/// The checks that need only the message. `sender` is the peer that delivered it, if known.
 pub fn form(message: &Message, local: u64, sender: Option<u64>) -> Result<(), Refusal> {
     let kind = u64::try_from(message.msg_type).ok().and_then(wire::kind_of);
     let kind = kind.ok_or(Refusal::Kind(message.msg_type))?;
@@ -121,15 +99,15 @@ pub fn form(message: &Message, local: u64, sender: Option<u64>) -> Result<(), Re
     if message.from == 0 || message.from == local {
         return Err(Refusal::Sender(message.from));
     }
-    // What is passed on to the leader keeps the name of who asked; a transfer bears that of who is to lead.
+    // Messages forwarded to the leader keep the original sender in `from`; a leadership transfer has the transferee.
     use MessageType::{MsgPropose, MsgReadIndex, MsgTransferLeader};
     let is_forwarded = matches!(kind, MsgPropose | MsgReadIndex | MsgTransferLeader);
-    if let Some(came_from) = sender.filter(|sender| *sender != message.from && !is_forwarded) {
-        let says = message.from;
-        return Err(Refusal::OtherSender { came_from, says });
+    if let Some(peer) = sender.filter(|sender| *sender != message.from && !is_forwarded) {
+        let claimed = message.from;
+        return Err(Refusal::OtherSender { peer, claimed });
     }
-    numbers(message)?;
-    // With a term raft can't pass these on, and without one it takes the others for its own.
+    check_ranges(message)?;
+    // raft cannot forward a proposal or ReadIndex that has a term, and treats any other message without one as local.
     let has_term = !matches!(kind, MsgPropose | MsgReadIndex);
     if has_term != (message.term != 0) || message.term > POSITION_MAX {
         return Err(Refusal::Term(message.term));
@@ -138,22 +116,22 @@ pub fn form(message: &Message, local: u64, sender: Option<u64>) -> Result<(), Re
         return Err(Refusal::Context(message.context.len()));
     }
     match kind {
-        MessageType::MsgAppend => append(message)?,
-        MessageType::MsgPropose => proposal(message)?,
-        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => read_index(message)?,
+        MessageType::MsgAppend => check_entry_sequence(message)?,
+        MessageType::MsgPropose => check_proposal(message)?,
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => check_read_index(message)?,
         _ if !message.entries.is_empty() => {
-            return Err(Refusal::Entries(format!("{} has none", wire::name(kind))));
+            return Err(Refusal::Entries(format!("{} must not have entries", wire::name(kind))));
         }
         _ => {}
     }
     if kind == MessageType::MsgSnapshot {
-        snapshot(message)?;
+        check_snapshot(message)?;
     }
     Ok(())
 }
 
-/// raft adds to these.
-fn numbers(message: &Message) -> Result<(), Refusal> {
+/// raft does unchecked arithmetic on these fields.
+fn check_ranges(message: &Message) -> Result<(), Refusal> {
     let fields = [
         ("index", message.index),
         ("logTerm", message.log_term),
@@ -166,14 +144,14 @@ fn numbers(message: &Message) -> Result<(), Refusal> {
     }
 }
 
-/// Entries have to follow each other and the entry they are appended to. raft takes position and term as they are:
-/// with a gap it panics, and an entry of term 0 is one it thinks it has.
-fn append(message: &Message) -> Result<(), Refusal> {
-    let wrong = |text: String| Err(Refusal::Entries(text));
-    // Only the log's very beginning is of term 0: raft would find it beyond the log's end as well.
+/// Entries must be contiguous and follow the entry that they are appended to. raft does not check index or term: it
+/// panics on a gap, and assumes that it already has an entry with term 0.
+fn check_entry_sequence(message: &Message) -> Result<(), Refusal> {
+    let invalid = |text: String| Err(Refusal::Entries(text));
+    // Only index 0 has term 0. raft also reports term 0 for indexes past the end of the log, so those would match.
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
-        return wrong(format!(
-            "they follow entry {} of term {} in term {}",
+        return invalid(format!(
+            "previous index {} with term {} is impossible in term {}",
             message.index, message.log_term, message.term
         ));
     }
@@ -181,52 +159,55 @@ fn append(message: &Message) -> Result<(), Refusal> {
     for entry in &message.entries {
         index += 1;
         if entry.index != index {
-            return wrong(format!("entry {} stands at {index}", entry.index));
+            return invalid(format!("found index {}, expected {index}", entry.index));
         }
         if entry.term < term || entry.term > message.term {
-            return wrong(format!(
-                "entry {index} of term {} behind term {term} in term {}",
+            return invalid(format!(
+                "entry {index} has term {}, expected {term} to {}",
                 entry.term, message.term
             ));
         }
         term = entry.term;
-        content(entry.entry_type, &entry.data)?;
+        check_entry_content(entry.entry_type, &entry.data)?;
     }
     Ok(())
 }
 
-/// An empty proposal ends a leader.
-fn proposal(message: &Message) -> Result<(), Refusal> {
+/// An empty proposal makes a leader panic.
+fn check_proposal(message: &Message) -> Result<(), Refusal> {
     if message.entries.is_empty() {
-        return Err(Refusal::Entries("there is none".to_string()));
+        return Err(Refusal::Entries("empty proposal".to_string()));
     }
     let mut entries = message.entries.iter();
-    entries.try_for_each(|entry| content(entry.entry_type, &entry.data))
+    entries.try_for_each(|entry| check_entry_content(entry.entry_type, &entry.data))
 }
 
-/// Every member would have to apply them, and none could. Nothing more may be refused here than what no leader, etcd's
-/// included, appends: it would send the entry again for ever.
-fn content(kind: i32, data: &bytes::Bytes) -> Result<(), Refusal> {
+/// Rejects entries that no member could apply. This must not reject anything that a leader, ringd or etcd, would
+/// append: the leader would resend the entry forever.
+fn check_entry_content(kind: i32, data: &bytes::Bytes) -> Result<(), Refusal> {
     match EntryType::try_from(kind) {
         Ok(EntryType::EntryNormal) => Ok(()),
         Ok(EntryType::EntryConfChange) => match ConfChange::decode(data.clone()) {
             Ok(_) => Ok(()),
-            Err(error) => Err(Refusal::Entries(format!("a membership change: {error}"))),
+            Err(error) => Err(Refusal::Entries(format!("malformed ConfChange: {error}"))),
         },
-        Ok(EntryType::EntryConfChangeV2) => Err(Refusal::Entries("a ConfChangeV2".to_string())),
-        Err(_) => Err(Refusal::Entries(format!("an entry of type {kind}"))),
+        Ok(EntryType::EntryConfChangeV2) => Err(Refusal::Entries("ConfChangeV2 is not supported".to_string())),
+        Err(_) => Err(Refusal::Entries(format!("unknown entry type {kind}"))),
     }
 }
 
-/// Whether every member can apply an entry, as far as its form goes.
+/// Whether an entry is well-formed enough for every member to apply it.
 pub fn is_sound(entry: &Entry) -> bool {
-    content(entry.entry_type, &entry.data).is_ok()
+    check_entry_content(entry.entry_type, &entry.data).is_ok()
 }
 
-/// raft takes the first entry without looking, and keeps its data as the name of a round.
-fn read_index(message: &Message) -> Result<(), Refusal> {
+/// raft uses the first entry without checking that there is one, and keeps its data as the ReadIndex context.
+fn check_read_index(message: &Message) -> Result<(), Refusal> {
     let [entry] = &message.entries[..] else {
-        return Err(Refusal::Entries(format!("{}, and not one", message.entries.len())));
+        return Err(Refusal::Entries(format!(
+            "found {} entries, expected 1",
+            message.entries.len()
+        )));
     };
     match entry.data.len() {
         1..=CONTEXT_BYTES_MAX => Ok(()),
@@ -234,15 +215,15 @@ fn read_index(message: &Message) -> Result<(), Refusal> {
     }
 }
 
-/// raft installs a snapshot's configuration and panics if it does not come out as it stands there.
-fn snapshot(message: &Message) -> Result<(), Refusal> {
-    let wrong = |text| Err(Refusal::Snapshot(text));
+/// raft restores a snapshot's configuration and panics if the result differs from the snapshot's.
+fn check_snapshot(message: &Message) -> Result<(), Refusal> {
+    let invalid = |text| Err(Refusal::Snapshot(text));
     let metadata = message.get_snapshot().get_metadata();
     if metadata.index == 0 || metadata.index > POSITION_MAX {
-        return wrong("it stands for no entry");
+        return invalid("index is 0 or out of range");
     }
     if metadata.term == 0 || metadata.term > message.term {
-        return wrong("its term is 0 or of the future");
+        return invalid("term is 0 or later than the message's");
     }
     let ConfState {
         voters,
@@ -252,23 +233,23 @@ fn snapshot(message: &Message) -> Result<(), Refusal> {
         auto_leave,
     } = metadata.get_conf_state();
     if !voters_outgoing.is_empty() || !learners_next.is_empty() || *auto_leave {
-        return wrong("it is between two configurations");
+        return invalid("joint configurations are not supported");
     }
     let mut ids: Vec<u64> = voters.iter().chain(learners).copied().collect();
     ids.sort_unstable();
     if voters.is_empty() || ids[0] == 0 || ids.windows(2).any(|pair| pair[0] == pair[1]) {
-        return wrong("its configuration has no voter, member 0, or a member twice");
+        return invalid("configuration has no voters, contains ID 0, or contains a duplicate");
     }
     Ok(())
 }
 
-/// Checks everything about a message, right before raft is to see it.
+/// All checks, including the stateless ones. Call this immediately before raft steps the message.
 pub fn check(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
     form(message, state.id(), None)?;
     if state.is_removed(message.from) {
         return Err(Refusal::Removed(message.from));
     }
-    // raft looks no further than at the term of what comes from an earlier one.
+    // raft looks only at the term of a message from an earlier term.
     if message.term != 0 && message.term < state.term() {
         return Ok(());
     }
@@ -279,12 +260,12 @@ pub fn check(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
             let metadata = message.get_snapshot().get_metadata();
             same_as_committed(metadata.index, metadata.term, state)
         }
-        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if leads(message, state) => {
-            // A leader outside of its configuration looks for its own progress, which is not there.
+        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if is_current_leader(message, state) => {
+            // A leader outside its configuration panics when it looks up its own progress.
             if !state.is_member() {
                 return Err(Refusal::NotLeading);
             }
-            // It would send the follower a commit index beyond that one's log.
+            // Otherwise the leader would send the follower a commit index beyond the follower's log.
             within_log(if message.reject { 0 } else { message.index }, state)
         }
         MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
@@ -292,7 +273,7 @@ pub fn check(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
             may_lead(!counts || message.reject, state)
         }
         MessageType::MsgTimeoutNow => may_lead(state.role() != StateRole::Follower && !is_newer(message, state), state),
-        // It has a term, which keeps a follower from passing it on.
+        // The message has a term, so a follower would panic when forwarding it.
         MessageType::MsgTransferLeader if state.role() != StateRole::Leader => Err(Refusal::NotLeading),
         _ => Ok(()),
     }
@@ -302,11 +283,11 @@ fn is_newer(message: &Message, state: &impl RaftState) -> bool {
     message.term > state.term()
 }
 
-fn leads(message: &Message, state: &impl RaftState) -> bool {
+fn is_current_leader(message: &Message, state: &impl RaftState) -> bool {
     state.role() == StateRole::Leader && !is_newer(message, state)
 }
 
-/// Winning or beginning an election with something unpersisted ends raft.
+/// raft panics if it starts or wins an election with unpersisted state.
 fn may_lead(changes_nothing: bool, state: &impl RaftState) -> Result<(), Refusal> {
     if changes_nothing || state.may_campaign() {
         Ok(())
@@ -323,7 +304,7 @@ fn within_log(index: u64, state: &impl RaftState) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Nothing may say that a committed entry is another.
+/// An append must not contradict a committed entry.
 fn check_append(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
     same_as_committed(message.index, message.log_term, state)?;
     let committed = state.committed();
@@ -336,7 +317,7 @@ fn same_as_committed(index: u64, theirs: u64, state: &impl RaftState) -> Result<
         return Ok(());
     }
     match state.term_at(index) {
-        // No entry is of term 0: raft says that of those it does not hold.
+        // No entry has term 0: raft returns that for entries that it does not have.
         Some(ours) if ours != theirs && ours != 0 => Err(Refusal::Diverged { index, theirs, ours }),
         _ => Ok(()),
     }

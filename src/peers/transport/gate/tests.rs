@@ -1,4 +1,4 @@
-//! Each rule: raft panics without it, and nothing comes of the message with it. And no drawn life of a member panics.
+//! For each rule: validation rejects the message, and raft panics without the rule. Also, random runs never panic.
 
 use super::*;
 use crate::peers::transport::fuzz;
@@ -36,7 +36,7 @@ fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>) -> Message 
     }
 }
 
-/// Entries 1 to 5 of term 1, of which 3 are committed and applied.
+/// A follower with entries 1 to 5 of term 1, of which 3 are committed and applied.
 fn follower() -> Member {
     let mut member = Member::new(1, &[1, 2, 3], &[4]);
     let entries = (1..=5).map(|index| entry(1, index)).collect();
@@ -70,8 +70,8 @@ fn committed_leader() -> Member {
     member
 }
 
-/// A voter that stands for election with something unpersisted: its own word that it may not is all that helps.
-fn hasty_candidate() -> Member {
+/// A candidate with an unpersisted entry. Only `may_campaign` keeps it from winning the election.
+fn unpersisted_candidate() -> Member {
     let mut member = follower();
     member.receive(append(1, 1, 5, vec![entry(1, 6)])).unwrap();
     member.raw.campaign().unwrap();
@@ -94,26 +94,30 @@ fn snapshot(term: u64, metadata_term: u64, index: u64, voters: &[u64], learners:
     }
 }
 
-/// Messages that end raft 0.7, or leave it in a state that will.
-type Poison = (&'static str, Member, Message);
+/// A description, a member, and a message that makes raft-rs 0.7 panic on that member, at once or later.
+type PanicCase = (&'static str, Member, Message);
 
-fn poisonous_snapshots() -> Vec<Poison> {
+fn panicking_snapshots() -> Vec<PanicCase> {
     let mut odd = snapshot(1, 1, 9, &[1], &[]);
     odd.mut_snapshot().mut_metadata().mut_conf_state().auto_leave = true;
     vec![
-        ("a snapshot of nobody", follower(), snapshot(1, 1, 9, &[0, 1], &[])),
+        (
+            "a snapshot with member ID 0",
+            follower(),
+            snapshot(1, 1, 9, &[0, 1], &[]),
+        ),
         ("a snapshot without voters", follower(), snapshot(1, 1, 9, &[], &[1])),
         (
-            "a snapshot with a voter that learns",
+            "a snapshot with a voter that is also a learner",
             follower(),
             snapshot(1, 1, 9, &[1, 2], &[2]),
         ),
-        ("a snapshot between configurations", follower(), odd),
+        ("a snapshot with a joint configuration", follower(), odd),
         ("a snapshot of term 0", follower(), snapshot(1, 0, 9, &[1, 2], &[])),
     ]
 }
 
-fn poisonous() -> Vec<Poison> {
+fn panicking_messages() -> Vec<PanicCase> {
     use MessageType::*;
     let heartbeat = Message {
         commit: 6,
@@ -157,18 +161,26 @@ fn poisonous() -> Vec<Poison> {
             read.entries.push(entry(0, 0));
             read
         }),
-        ("a transfer to pass on", follower(), transfer),
+        ("a leadership transfer sent to a follower", follower(), transfer),
         (
-            "a vote in no term",
+            "a vote with term 0",
             Member::new(1, &[1, 2], &[]),
             message(MsgRequestVote, 0),
         ),
-        ("an append in no term", hasty_candidate(), append(0, 0, 0, vec![])),
-        ("an election with something unpersisted", hasty_candidate(), {
+        (
+            "an append with term 0",
+            unpersisted_candidate(),
+            append(0, 0, 0, vec![]),
+        ),
+        ("an election with an unpersisted entry", unpersisted_candidate(), {
             message(MsgRequestVoteResponse, 2)
         }),
-        ("nothing proposed", leader(), message(MsgPropose, 0)),
-        ("a read without a name", committed_leader(), message(MsgReadIndex, 0)),
+        ("an empty proposal", leader(), message(MsgPropose, 0)),
+        (
+            "a ReadIndex without a context",
+            committed_leader(),
+            message(MsgReadIndex, 0),
+        ),
         (
             "an acknowledgement that overflows",
             leader(),
@@ -179,14 +191,14 @@ fn poisonous() -> Vec<Poison> {
 
 #[test]
 fn what_ends_raft_does_not_come_through() {
-    for (what, mut member, message) in poisonous().into_iter().chain(poisonous_snapshots()) {
+    for (what, mut member, message) in panicking_messages().into_iter().chain(panicking_snapshots()) {
         let refusal = check(&message, &member);
-        assert!(refusal.is_err(), "{what} comes through");
-        let ended = catch_unwind(AssertUnwindSafe(|| {
+        assert!(refusal.is_err(), "{what} was accepted");
+        let panicked = catch_unwind(AssertUnwindSafe(|| {
             let _ = member.raw.step(message);
             member.persist_all();
         }));
-        assert!(ended.is_err(), "raft lives with {what}: is the rule needed?");
+        assert!(panicked.is_err(), "raft survives {what}: is the rule needed?");
     }
 }
 
@@ -213,15 +225,15 @@ fn what_would_be_believed_does_not_come_through() {
     let replaced = append(3, 1, 2, vec![entry(2, 3)]);
     assert_eq!(refused(&member, replaced.clone()), diverged(3, 2, 1));
     assert_eq!(refused(&member, snapshot(3, 3, 3, &[1], &[])), diverged(3, 3, 1));
-    // From an earlier term raft answers it and believes nothing.
+    // raft responds to a message from an earlier term but ignores its contents.
     let mut later = follower();
     later.receive(append(4, 1, 5, vec![])).unwrap();
     assert_eq!(check(&replaced, &later), Ok(()));
-    // What is not committed may be replaced.
+    // Uncommitted entries may be replaced.
     assert_eq!(check(&append(3, 1, 3, vec![entry(2, 4)]), &member), Ok(()));
     let timeout = message(MsgTimeoutNow, 2);
     assert_eq!(
-        refused(&hasty_candidate(), message(MsgTimeoutNow, 3)),
+        refused(&unpersisted_candidate(), message(MsgTimeoutNow, 3)),
         Refusal::MayNotLead
     );
     assert_eq!(check(&timeout, &member), Ok(()));
@@ -229,7 +241,7 @@ fn what_would_be_believed_does_not_come_through() {
 }
 
 #[test]
-fn senders_and_receivers_are_who_they_say() {
+fn wrong_sender_recipient_or_type_is_rejected() {
     use MessageType::*;
     let heartbeat = message(MsgHeartbeat, 1);
     let with = |to, from| Message {
@@ -240,7 +252,7 @@ fn senders_and_receivers_are_who_they_say() {
     assert_eq!(form(&with(5, 2), 1, None), Err(Refusal::NotForUs(5)));
     assert_eq!(form(&with(1, 0), 1, None), Err(Refusal::Sender(0)));
     assert_eq!(form(&with(1, 1), 1, None), Err(Refusal::Sender(1)));
-    let other = Refusal::OtherSender { came_from: 3, says: 2 };
+    let other = Refusal::OtherSender { peer: 3, claimed: 2 };
     assert_eq!(form(&heartbeat, 1, Some(3)), Err(other));
     assert_eq!(form(&heartbeat, 1, Some(2)), Ok(()));
     let mut forwarded = message(MsgPropose, 0);
@@ -259,7 +271,7 @@ fn senders_and_receivers_are_who_they_say() {
 }
 
 #[test]
-fn entries_that_nobody_could_apply_do_not_come_through() {
+fn inapplicable_entries_are_rejected() {
     let with = |kind: i32, data: &'static [u8]| {
         let entry = Entry {
             entry_type: kind,
@@ -275,15 +287,15 @@ fn entries_that_nobody_could_apply_do_not_come_through() {
     assert!(with(0, b"anything"));
     assert!(with(1, &[0x10, 3, 0x18, 9]));
     assert!(!with(1, &[0x10, 9]), "an unknown change");
-    assert!(with(1, &[0x10, 1, 0x18, 0]), "of member 0, which clients may name");
-    assert!(!with(1, &[0xff]), "none at all");
+    assert!(with(1, &[0x10, 1, 0x18, 0]), "member ID 0, which clients may send");
+    assert!(!with(1, &[0xff]), "malformed");
     assert!(!with(2, &[]), "a ConfChangeV2");
     assert!(!with(3, &[]), "of an unknown type");
 }
 
-/// A leader that applied its own removal and was not stopped.
+/// A leader that has applied its own removal and is still running.
 #[test]
-fn a_leader_that_is_not_in_its_configuration_counts_nothing() {
+fn removed_leader_rejects_append_responses() {
     let mut member = leader();
     let mut data = Vec::new();
     let removal = ConfChange {
@@ -304,10 +316,10 @@ fn a_leader_that_is_not_in_its_configuration_counts_nothing() {
         from,
         ..response.clone()
     };
-    let ended = catch_unwind(AssertUnwindSafe(|| {
+    let panicked = catch_unwind(AssertUnwindSafe(|| {
         let _ = (member.raw.step(from(2)), member.raw.step(from(3)));
     }));
-    assert!(ended.is_err(), "raft lives with it: is the rule needed?");
+    assert!(panicked.is_err(), "raft survives the message: is the rule needed?");
 }
 
 proptest! {
@@ -315,6 +327,6 @@ proptest! {
 
     #[test]
     fn no_drawn_life_panics(input in proptest::collection::vec(any::<u8>(), 0..2000)) {
-        fuzz::gate(&input);
+        fuzz::validation(&input);
     }
 }

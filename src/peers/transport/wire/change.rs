@@ -1,33 +1,29 @@
-//! `raftpb.ConfChange`: what an entry of type `EntryConfChange` holds.
+//! `raftpb.ConfChange`, the payload of an `EntryConfChange` entry.
 
 use super::WireError;
 use super::fields::{Fields, Sink};
 use bytes::Bytes;
 use raft::eraftpb;
 
-/// What is done to a member, by raftpb's numbers.
+/// `raftpb.ConfChangeType`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Change {
-    /// A voter is added, or a learner made one.
+    /// Adds a voter or promotes a learner.
     #[default]
     AddNode = 0,
-    /// A member is removed.
     RemoveNode = 1,
-    /// What is known of a member changes. raft-rs has no such change, and needs none: raft's state stays as it is.
+    /// Updates a member's attributes. raft-rs has no equivalent and needs none, because raft's state does not change.
     UpdateNode = 2,
-    /// A learner is added.
     AddLearnerNode = 3,
 }
 
-/// A change of one member.
+/// A membership change that affects one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfChange {
-    /// The proposer's id of the change.
+    /// The proposer's request ID.
     pub id: u64,
-    /// What is done.
     pub change: Change,
-    /// To whom.
     pub node_id: u64,
     /// The member as etcd's JSON; empty for a removal.
     pub context: Bytes,
@@ -42,7 +38,7 @@ impl ConfChange {
         out.bytes(4, &self.context);
     }
 
-    /// Reads a change. Its context shares `bytes`.
+    /// Decodes a change. Its context shares `bytes`.
     pub fn decode(bytes: Bytes) -> Result<ConfChange, WireError> {
         let mut change = ConfChange::default();
         let mut fields = Fields(bytes);
@@ -66,7 +62,7 @@ impl ConfChange {
         Ok(change)
     }
 
-    /// The change as raft-rs takes it; `None` if there is nothing in it for raft.
+    /// Converts the change for raft-rs. `None` if it does not affect raft.
     pub fn for_raft(&self) -> Option<eraftpb::ConfChange> {
         let change_type = match self.change {
             Change::AddNode => eraftpb::ConfChangeType::AddNode,

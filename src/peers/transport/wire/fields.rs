@@ -1,4 +1,4 @@
-//! Protobuf's wire format, as much of it as raftpb has: varints and length-delimited fields, read without copying.
+//! The subset of protobuf's wire format that raftpb uses: varints and length-delimited fields. Decoding is zero-copy.
 
 use super::WireError;
 use bytes::{Buf, Bytes};
@@ -32,7 +32,7 @@ impl Value {
         }
     }
 
-    /// One number of a repeated field, or all of them if they are packed. At most `max` in `list`.
+    /// Appends one element of a repeated field to `list`, or all if they are packed. Fails if `list` exceeds `max`.
     pub fn numbers(self, field: &'static str, list: &mut Vec<u64>, max: usize) -> Result<(), WireError> {
         let mut packed = match self {
             Value::Number(number) => {
@@ -43,7 +43,7 @@ impl Value {
             Value::Fixed => return Err(WireError::FieldType(field)),
         };
         while !packed.is_empty() && list.len() <= max {
-            list.push(take_number(&mut packed)?);
+            list.push(read_varint(&mut packed)?);
         }
         if list.len() > max {
             return Err(WireError::TooMany { field, max });
@@ -52,7 +52,7 @@ impl Value {
     }
 }
 
-/// The fields of a message, in the order they come.
+/// Iterates over a message's fields in wire order.
 pub(super) struct Fields(pub Bytes);
 
 impl Fields {
@@ -61,40 +61,40 @@ impl Fields {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let key = take_number(&mut self.0)?;
+        let key = read_varint(&mut self.0)?;
         let number = key >> 3;
         if number == 0 || number > (1 << 29) - 1 {
-            return Err(WireError::Malformed("a field number out of range"));
+            return Err(WireError::Malformed("field number out of range"));
         }
         let value = match key & 7 {
-            VARINT => Value::Number(take_number(&mut self.0)?),
+            VARINT => Value::Number(read_varint(&mut self.0)?),
             LENGTH_DELIMITED => {
-                let length = take_number(&mut self.0)?;
+                let length = read_varint(&mut self.0)?;
                 let within = usize::try_from(length).ok().filter(|length| *length <= self.0.len());
-                let length = within.ok_or(WireError::Malformed("a field longer than its message"))?;
+                let length = within.ok_or(WireError::Malformed("field is longer than its message"))?;
                 Value::Bytes(self.0.split_to(length))
             }
             FIXED_64 => self.skip(8)?,
             FIXED_32 => self.skip(4)?,
-            _ => return Err(WireError::Malformed("a group, or an unknown wire type")),
+            _ => return Err(WireError::Malformed("unsupported wire type")),
         };
         Ok(Some((number, value)))
     }
 
     fn skip(&mut self, length: usize) -> Result<Value, WireError> {
         if self.0.len() < length {
-            return Err(WireError::Malformed("a field longer than its message"));
+            return Err(WireError::Malformed("field is longer than its message"));
         }
         self.0.advance(length);
         Ok(Value::Fixed)
     }
 }
 
-fn take_number(bytes: &mut Bytes) -> Result<u64, WireError> {
+fn read_varint(bytes: &mut Bytes) -> Result<u64, WireError> {
     let mut number = 0u64;
     for (position, &byte) in bytes.iter().take(10).enumerate() {
         if position == 9 && byte > 1 {
-            return Err(WireError::Malformed("a varint of more than 64 bits"));
+            return Err(WireError::Malformed("varint overflows 64 bits"));
         }
         number |= u64::from(byte & 0x7f) << (7 * position);
         if byte < 0x80 {
@@ -102,34 +102,34 @@ fn take_number(bytes: &mut Bytes) -> Result<u64, WireError> {
             return Ok(number);
         }
     }
-    Err(WireError::Malformed("a varint without an end"))
+    Err(WireError::Malformed("truncated varint"))
 }
 
-/// Where a message is written to, or only measured: both see the same calls, so that lengths are right.
+/// An encoding target. Writing and measuring share the same calls, so computed lengths always match the output.
 pub(super) trait Sink {
     fn number(&mut self, number: u64);
     fn raw(&mut self, bytes: &[u8]);
 
-    /// A field with a number, zero or not.
+    /// Writes a varint field, even if it is zero.
     fn field(&mut self, field: u64, number: u64) {
         self.number(field << 3 | VARINT);
         self.number(number);
     }
 
-    /// A field with a number that is left out when zero.
+    /// Writes a varint field unless it is zero.
     fn nonzero(&mut self, field: u64, number: u64) {
         if number != 0 {
             self.field(field, number);
         }
     }
 
-    /// The head of a field of `length` bytes, which the caller writes.
+    /// Writes the tag and length of a field whose contents the caller writes next.
     fn head(&mut self, field: u64, length: usize) {
         self.number(field << 3 | LENGTH_DELIMITED);
         self.number(length as u64);
     }
 
-    /// A field of bytes that is left out when empty.
+    /// Writes a bytes field unless it is empty.
     fn bytes(&mut self, field: u64, bytes: &[u8]) {
         if !bytes.is_empty() {
             self.head(field, bytes.len());

@@ -1,7 +1,8 @@
-//! `raftpb.Message` and what is in it.
+//! `raftpb.Message` and its nested types.
 //!
-//! Written are a message's type, an entry's type, term and index, and everything that is not zero, in the order of the
-//! numbers: etcd from 3.7 writes what is set, older ones also zeros, and all read both.
+//! The encoder writes fields in field number order. It always writes a message's type and an entry's type, term and
+//! index, and other fields only if they are nonzero. etcd 3.7 writes only the fields that are set, older versions also
+//! write zeros, and all versions read both forms.
 
 use super::fields::{Fields, Length, Sink, Value};
 use super::{Unsendable, WireError};
@@ -9,7 +10,7 @@ use crate::limits::transport as limits;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
 
-/// raft-rs's type of a message by raftpb's number, if it goes from member to member.
+/// Maps a raftpb message type to raft-rs's. `None` unless members send it to each other.
 pub fn kind_of(number: u64) -> Option<MessageType> {
     Some(match number {
         2 => MessageType::MsgPropose,
@@ -30,7 +31,7 @@ pub fn kind_of(number: u64) -> Option<MessageType> {
     })
 }
 
-/// etcd's name of a message type, for log lines.
+/// etcd's name for a message type, for log lines.
 pub fn name(kind: MessageType) -> &'static str {
     match kind {
         MessageType::MsgHup => "MsgHup",
@@ -55,7 +56,7 @@ pub fn name(kind: MessageType) -> &'static str {
     }
 }
 
-/// raftpb's number of a message's type, if the message may leave. The numbers of what both have are the same.
+/// The raftpb number of a sendable message's type. Types that both libraries have share their numbers.
 fn number_of(message: &Message) -> Result<u64, Unsendable> {
     if message.request_snapshot != 0 {
         return Err(Unsendable::RequestSnapshot);
@@ -66,7 +67,7 @@ fn number_of(message: &Message) -> Result<u64, Unsendable> {
         .ok_or(Unsendable::Local(message.msg_type))
 }
 
-/// The commit index as far as raftpb has it: appends, heartbeats and snapshots carry one.
+/// The commit index to send or accept. In raftpb only appends, heartbeats and snapshots have one.
 fn commit_of(message: &Message) -> u64 {
     use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
     match message.msg_type() {
@@ -162,7 +163,7 @@ fn put_conf_state(out: &mut impl Sink, state: &ConfState) {
     out.field(5, state.auto_leave.into());
 }
 
-/// Reads a message. Its payloads share `bytes`.
+/// Decodes a message. Its payloads share `bytes`.
 pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
     let mut message = Message::default();
     let mut fields = Fields(bytes);
@@ -195,7 +196,7 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
     }
     let kind = kind_of(number).ok_or(WireError::MessageType(number))?;
     message.msg_type = kind as i32;
-    // Older members send an empty one with everything.
+    // Older etcd versions send an empty snapshot with every message.
     if kind != MessageType::MsgSnapshot {
         message.snapshot = None;
     }
@@ -203,7 +204,7 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
     Ok(message)
 }
 
-/// Reads an entry. Its payload shares `bytes`.
+/// Decodes an entry. Its payload shares `bytes`.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     let mut entry = Entry::default();
     let mut fields = Fields(bytes);
@@ -226,7 +227,7 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     Ok(entry)
 }
 
-/// Protobuf joins the parts of a message field that comes more than once.
+/// Protobuf merges repeated occurrences of an embedded message.
 fn merge_snapshot(snapshot: &mut Snapshot, bytes: Bytes) -> Result<(), WireError> {
     let mut fields = Fields(bytes);
     while let Some((field, value)) = fields.next()? {

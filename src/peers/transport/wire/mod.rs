@@ -1,17 +1,17 @@
-//! raft-rs's messages as etcd's raftpb, and back: what peers say to each other and what the log holds.
+//! Translates between raft-rs's messages and etcd's raftpb, the format used between peers and in the WAL.
 //!
-//! Source of the numbers: raft 3.7 `raftpb/raft.proto`. Both sides agree on most of them; where they differ, this is
-//! the only place that knows:
+//! Field and enum numbers are from etcd-io/raft 3.7's `raftpb/raft.proto`. The two libraries mostly agree, and only
+//! this module knows the differences:
 //!
-//! * `ConfChangeType`: a learner is added by 3, and 2 is an update, which raft-rs has not. Entries carry raftpb's bytes
-//!   everywhere, so a change is translated by whoever looks at it ([`ConfChange`]).
-//! * Fields 13 to 16 of raft-rs's message (a requested snapshot, the commit's term, priorities) mean something else in
-//!   raftpb or nothing. They don't leave, and what stands there in a message that comes is not looked at. The commit
-//!   index in votes and in responses means nothing without them and stays here too.
-//! * Messages of a member to itself don't leave, and none of their types is read.
+//! * `ConfChangeType`: in raftpb 3 adds a learner and 2 updates a member, which raft-rs lacks. Entries always hold
+//!   raftpb's encoding, so code that inspects a change translates it with [`ConfChange`].
+//! * Fields 13 to 16 of raft-rs's message (snapshot request, commit term, priorities) are unused or mean something else
+//!   in raftpb. They are neither sent nor decoded. The same goes for the commit index in votes and responses, which is
+//!   meaningless without them.
+//! * Local message types are neither sent nor decoded.
 //!
-//! Decoding copies nothing: payloads share the bytes they came in. It never panics; what it accepts is well-formed, no
-//! more: whether raft may see it is for [`gate`](super::gate) to say.
+//! Decoding is zero-copy and never panics. It only guarantees well-formed messages: [`validate`](super::validate)
+//! decides whether they may reach raft.
 
 mod change;
 mod fields;
@@ -22,51 +22,35 @@ mod tests;
 pub use change::{Change, ConfChange};
 pub use message::{decode, decode_entry, encode, encode_entry, encoded_length, entry_length, kind_of, name};
 
-/// Why bytes are not the message they should be.
+/// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// It is not protobuf.
     #[error("malformed protobuf: {0}")]
     Malformed(&'static str),
-    /// A field's value is of another wire type than the field.
     #[error("field `{0}` has the wrong wire type")]
     FieldType(&'static str),
-    /// More elements than are taken.
-    #[error("more than {max} `{field}`")]
-    TooMany {
-        /// The repeated field.
-        field: &'static str,
-        /// The bound.
-        max: usize,
-    },
-    /// A field of bytes is longer than is taken.
-    #[error("`{field}` of {length} bytes, {max} are taken")]
+    #[error("field `{field}` has more than {max} elements")]
+    TooMany { field: &'static str, max: usize },
+    #[error("field `{field}` of {length} bytes exceeds the limit of {max}")]
     TooLong {
-        /// The field.
         field: &'static str,
-        /// Its length.
         length: usize,
-        /// The bound.
         max: usize,
     },
-    /// No message type that goes from member to member: local to one, or of a later etcd.
-    #[error("message type {0} is none that members send each other")]
+    /// A local message type, or one from a later etcd version.
+    #[error("message type {0} is not valid between members")]
     MessageType(u64),
-    /// No entry type.
     #[error("unknown entry type {0}")]
     EntryType(u64),
-    /// No kind of membership change.
-    #[error("unknown type of membership change {0}")]
+    #[error("unknown ConfChange type {0}")]
     ChangeType(u64),
 }
 
-/// Why a message can't leave.
+/// Why a message cannot be encoded for a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unsendable {
-    /// It is from this member to itself.
-    #[error("messages of type {0} don't leave their member")]
+    #[error("message type {0} is local and cannot be sent to a peer")]
     Local(i32),
-    /// It asks for a snapshot in raft-rs's way, which raftpb has no word for.
-    #[error("raftpb has no word for the request of a snapshot")]
+    #[error("raft-rs snapshot requests have no equivalent in raftpb")]
     RequestSnapshot,
 }

@@ -1,5 +1,4 @@
-//! The translation against itself and against bytes written down by hand. Against etcd's code:
-//! `tests/blackbox/etcd/peer_codec.rs`.
+//! Round trips and fixed byte sequences. `tests/blackbox/etcd/peer_codec.rs` tests against etcd's code.
 
 use super::*;
 use crate::limits::transport as limits;
@@ -10,12 +9,12 @@ use raft::eraftpb::{self, ConfChangeType, Entry, Message, MessageType, Snapshot}
 
 fn encoded(message: &Message) -> Vec<u8> {
     let mut out = Vec::new();
-    encode(message, &mut out).expect("a message that can leave");
+    encode(message, &mut out).expect("a sendable message");
     out
 }
 
 #[test]
-fn numbers_are_raftpbs() {
+fn field_numbers_match_raftpb() {
     let mut message = Message {
         to: 1,
         from: 2,
@@ -45,9 +44,8 @@ fn numbers_are_raftpbs() {
     assert_eq!(decode(Bytes::from(encoded(&message))), Ok(message));
 }
 
-/// Fields that raftpb has not, or not there, neither leave nor are they read.
 #[test]
-fn what_raft_rs_adds_stays_here() {
+fn raft_rs_only_fields_are_neither_sent_nor_decoded() {
     let mut vote = Message {
         term: 3,
         ..Message::default()
@@ -79,7 +77,7 @@ fn what_raft_rs_adds_stays_here() {
 }
 
 #[test]
-fn messages_to_oneself_neither_leave_nor_come() {
+fn local_message_types_are_neither_sent_nor_decoded() {
     for number in [0, 1, 10, 11, 12, 19, 20, 21, 22, 23, 99] {
         let message = Message {
             msg_type: number,
@@ -93,18 +91,18 @@ fn messages_to_oneself_neither_leave_nor_come() {
 }
 
 #[test]
-fn a_snapshot_that_is_none_is_dropped() {
-    // An older member's heartbeat: every field is there, the snapshot too.
+fn snapshot_field_is_decoded_only_in_msg_snap() {
+    // A heartbeat from an older etcd version, which includes an empty snapshot.
     let bytes = [0x08, 8, 0x4a, 4, 0x12, 2, 0x10, 0];
     assert_eq!(decode(Bytes::copy_from_slice(&bytes)).unwrap().snapshot, None);
-    // Two parts of one message field are one.
+    // Two occurrences of an embedded message are merged.
     let bytes = [0x08, 7, 0x4a, 2, 0x0a, 0, 0x4a, 4, 0x12, 2, 0x10, 6];
     let message = decode(Bytes::copy_from_slice(&bytes)).unwrap();
     assert_eq!(message.get_snapshot().get_metadata().index, 6);
 }
 
 #[test]
-fn packed_lists_are_read_too() {
+fn packed_repeated_fields_are_decoded() {
     let state = [0x0a, 3, 1, 2, 3, 0x10, 9];
     let metadata = [&[0x0a, state.len() as u8][..], &state].concat();
     let snapshot = [&[0x12, metadata.len() as u8][..], &metadata].concat();
@@ -115,20 +113,20 @@ fn packed_lists_are_read_too() {
 }
 
 #[test]
-fn what_is_malformed_is_named() {
+fn malformed_input_returns_specific_errors() {
     let cases: [(&[u8], WireError); 10] = [
-        (&[0x08], WireError::Malformed("a varint without an end")),
-        (&[0x3a, 5, 0], WireError::Malformed("a field longer than its message")),
-        (&[0x00, 0], WireError::Malformed("a field number out of range")),
-        (&[0x0b], WireError::Malformed("a group, or an unknown wire type")),
-        (&[0x6d, 0, 0], WireError::Malformed("a field longer than its message")),
+        (&[0x08], WireError::Malformed("truncated varint")),
+        (&[0x3a, 5, 0], WireError::Malformed("field is longer than its message")),
+        (&[0x00, 0], WireError::Malformed("field number out of range")),
+        (&[0x0b], WireError::Malformed("unsupported wire type")),
+        (&[0x6d, 0, 0], WireError::Malformed("field is longer than its message")),
         (&[0x3a, 2, 0x08, 3], WireError::EntryType(3)),
         (&[0x38, 0], WireError::FieldType("entries")),
         (&[0x0a, 0], WireError::FieldType("type")),
         (&[0x4d, 0, 0, 0, 0], WireError::FieldType("snapshot")),
         (
             &[0x20, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02],
-            WireError::Malformed("a varint of more than 64 bits"),
+            WireError::Malformed("varint overflows 64 bits"),
         ),
     ];
     for (bytes, error) in cases {
@@ -164,7 +162,7 @@ fn lists_and_contexts_are_bounded() {
 }
 
 #[test]
-fn changes_have_raftpbs_numbers() {
+fn conf_change_numbers_match_raftpb() {
     let change = ConfChange {
         id: 4,
         change: Change::AddLearnerNode,
@@ -204,14 +202,14 @@ fn changes_have_raftpbs_numbers() {
 
 proptest! {
     #[test]
-    fn messages_come_back(message in arbitrary::message()) {
+    fn messages_round_trip(message in arbitrary::message()) {
         let bytes = encoded(&message);
         prop_assert_eq!(bytes.len(), encoded_length(&message));
         prop_assert_eq!(decode(bytes.into()), Ok(message));
     }
 
     #[test]
-    fn entries_come_back(entry in arbitrary::entry()) {
+    fn entries_round_trip(entry in arbitrary::entry()) {
         let mut bytes = Vec::new();
         encode_entry(&entry, &mut bytes);
         prop_assert_eq!(bytes.len(), entry_length(&entry));
@@ -219,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let bytes = Bytes::from(bytes);
         if let Ok(message) = decode(bytes.clone()) {
             prop_assert_eq!(decode(encoded(&message).into()), Ok(message));
@@ -228,7 +226,7 @@ proptest! {
     }
 
     #[test]
-    fn cut_messages_do_not_panic(message in arbitrary::message(), cut: proptest::sample::Index) {
+    fn truncated_messages_do_not_panic(message in arbitrary::message(), cut: proptest::sample::Index) {
         let mut bytes = encoded(&message);
         bytes.truncate(cut.index(bytes.len()));
         let _ = decode(bytes.into());

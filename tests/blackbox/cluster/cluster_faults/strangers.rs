@@ -138,7 +138,7 @@ async fn fall_silent(stage: &mut Stage, proxies: &Proxies, leader: usize) {
     let name = format!("{:x}", stage.cluster.id(silent).await);
     let lines = |stage: &Stage, name: &str| {
         let log = stage.cluster.members[hearing].log();
-        let about = |line: &&str| line.contains(&format!("\"peer-id\":\"{name}\"")) && line.contains("nothing came");
+        let about = |line: &&str| line.contains(&format!("\"peer-id\":\"{name}\"")) && line.contains("read timed out");
         log.lines().filter(about).count()
     };
     let before = lines(stage, &name);

@@ -194,7 +194,12 @@ fn messages_and_strangers_are_refused() {
     assert_eq!(ask(&address, "POST /raft/snapshot", &[], &[0xff; 20]).status, 400);
     assert_eq!(ask(&address, "GET /raft/probing", &[], &[]).status, 200);
     let said = logged();
-    for reason in ["cluster `c2`", "version is `2.3.0`", "says it is of 78", "was removed"] {
+    for reason in [
+        "cluster `c2`",
+        "version is `2.3.0`",
+        "claims to be from 78",
+        "was removed",
+    ] {
         assert!(said.contains(reason), "{reason} in {said}");
     }
     // The same again is not said again.
@@ -222,7 +227,10 @@ fn bodies_are_bounded() {
     let mut envelope = (1u64 << 60).to_be_bytes().to_vec();
     envelope.extend_from_slice(&[0; 100]);
     let answer = ask(&address, "POST /raft/snapshot", &[], &envelope);
-    assert!(answer.status == 400 && answer.body.contains("announced"), "{answer:?}");
+    assert!(
+        answer.status == 400 && answer.body.contains("exceeds the limit"),
+        "{answer:?}"
+    );
     // A database that ends too soon.
     let mut message = message(MessageType::MsgSnapshot, OTHER, OURS);
     let metadata = message.mut_snapshot().mut_metadata();
@@ -363,11 +371,11 @@ fn streams_that_break_are_dialed_again() {
     let huge = u64::MAX.to_be_bytes();
     let garbage = [9u8; 100];
     let answers: [(&str, Vec<u8>); 6] = [
-        ("announced", stream_of(&[&[2][..], &huge].concat())),
+        ("exceeds the limit", stream_of(&[&[2][..], &huge].concat())),
         ("", stream_of(&garbage)),
         ("no head of a response", b"SSH-2.0-none\r\n\r\n".to_vec()),
         (
-            "no streams",
+            "does not support this stream type",
             b"HTTP/1.1 200 OK\r\nX-Server-Version: 2.0.0\r\n\r\n".to_vec(),
         ),
         ("cluster ID mismatch", answer(412, "cluster ID mismatch\n")),
@@ -387,7 +395,7 @@ fn streams_that_break_are_dialed_again() {
     let lines = logged();
     let lines = lines
         .lines()
-        .filter(|line| line.contains("no streams that this member knows"));
+        .filter(|line| line.contains("does not support this stream type"));
     assert!(lines.count() <= 4, "one reason is said again and again");
 }
 

@@ -185,9 +185,9 @@ impl Sink for Handle {
                 }
             }
             assert_eq!(message.msg_type(), MessageType::MsgSnapshot);
-            let report = Report::SnapshotReceived(body.taken());
+            let report = Report::SnapshotReceived(body.consumed());
             inbox.reports.borrow_mut().push(report);
-            Ok(body.taken())
+            Ok(body.consumed())
         })
     }
 }

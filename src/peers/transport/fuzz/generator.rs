@@ -1,14 +1,14 @@
-//! Messages made of a fuzzer's bytes: near enough to a member's state to get through the gate now and then.
+//! Builds messages from fuzzer input, close enough to a member's state that some pass validation.
 
 use super::member::Member;
 use crate::peers::transport::gate::RaftState;
 use crate::peers::transport::wire::{Change, ConfChange, kind_of};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
 
-/// The bytes left.
-pub struct Drawn<'a>(pub &'a [u8]);
+/// The remaining fuzzer input.
+pub struct Generator<'a>(pub &'a [u8]);
 
-impl Drawn<'_> {
+impl Generator<'_> {
     pub fn byte(&mut self) -> u8 {
         let Some((&first, rest)) = self.0.split_first() else {
             return 0;
@@ -38,7 +38,7 @@ impl Drawn<'_> {
         }
     }
 
-    /// A message of a peer of `member`.
+    /// A message to `member` from one of its peers.
     pub fn message(&mut self, member: &Member) -> Message {
         let kind = self.byte();
         let mut message = Message {
@@ -112,7 +112,7 @@ impl Drawn<'_> {
     }
 
     fn snapshot(&mut self, message: &Message) -> Option<Snapshot> {
-        let mut ids = |most: u8| (0..self.byte() % most).map(|_| self.member()).collect::<Vec<_>>();
+        let mut ids = |limit: u8| (0..self.byte() % limit).map(|_| self.member()).collect::<Vec<_>>();
         let (voters, learners) = (ids(5), ids(3));
         let odd = self.byte() > 240;
         let conf_state = ConfState {
