@@ -10,7 +10,7 @@ use crate::limits::backup::{
 use crate::log_core::mailbox::rpc;
 use crate::net::Net;
 use crate::pages::Root;
-use crate::peers::snapshots::Sending;
+use crate::peers::snapshots::SnapshotSender;
 use crate::peers::transport::SnapshotSource;
 use crate::proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, SnapshotRequest, SnapshotResponse};
 use crate::reactor::serve::{self, PageFileReader};
@@ -47,7 +47,7 @@ async fn stored(cx: &Context) -> Result<Root, Ended> {
 async fn send(cx: Context, file: PageFileReader) -> Result<(), Ended> {
     let status = cx.ask(rpc::Status {}).await?;
     let version = storage_version(status.cluster_version.as_deref());
-    let mut source = Sending::new(stored(&cx).await?, file, API_SNAPSHOT_BYTES_PER_SECOND);
+    let mut source = SnapshotSender::new(stored(&cx).await?, file, API_SNAPSHOT_BYTES_PER_SECOND);
     let (mut hasher, mut sent) = (digest::Context::new(&SHA256), 0);
     while let Some(mut chunk) = source.next_part().await.map_err(|error| failed(&error))? {
         hasher.update(&chunk);

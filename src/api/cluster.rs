@@ -8,7 +8,7 @@ use crate::grpc::{Code, Status};
 use crate::limits::MEMBER_ANSWER;
 use crate::log_core::mailbox::messages::{MemberChange, MemberError, MoveError};
 use crate::log_core::mailbox::rpc;
-use crate::peers::transport::Question;
+use crate::peers::transport::PeerRequest;
 use crate::proto::etcdserverpb::{
     Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
@@ -27,7 +27,7 @@ async fn answering(overseer: &Overseer) -> Vec<u64> {
     let others = members.iter().filter(|member| member.id != overseer.member_id);
     let asked = serve::join(others.map(async |member| {
         let asked = member.peer_urls.iter().map(async |url| {
-            let question = Question {
+            let question = PeerRequest {
                 url,
                 line: "GET /version",
                 content_type: "",

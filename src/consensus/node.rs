@@ -208,7 +208,7 @@ impl Node {
         self.unpersisted.iter().any(|batch| batch.has_entries) || !self.raw.raft.raft_log.unstable_entries().is_empty()
     }
 
-    /// Takes a message of another member. Messages that can't be right are refused before (`transport::gate`); what
+    /// Takes a message of another member. Messages that can't be right are refused before (`transport::validate`); what
     /// raft itself ignores, it ignores.
     pub fn step(&mut self, message: Message) {
         if message.get_msg_type() == MessageType::MsgAppendResponse {

@@ -5,9 +5,9 @@ use crate::pages::Root;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
 
-/// A snapshot imported into a durable page file named [`RECEIVED_FILE`](super::intake::RECEIVED_FILE).
+/// A snapshot imported into a durable page file named [`RECEIVED_FILE`](super::snapshot_receiver::RECEIVED_FILE).
 #[derive(Debug)]
-pub struct Received {
+pub struct ReceivedSnapshot {
     /// The `MsgSnap` that preceded it.
     pub message: Box<Message>,
     /// The last entry that it contains.
@@ -16,23 +16,23 @@ pub struct Received {
 
 /// The log core's decision about a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum SnapshotDecision {
     /// The member already has this state, so the page file is discarded.
-    Known,
-    /// Durably rename the page file to [`INSTALLING_FILE`](super::intake::INSTALLING_FILE) and report the result to the
-    /// log core.
-    Installs,
+    AlreadyApplied,
+    /// Durably rename the page file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE) and report the
+    /// result to the log core.
+    Install,
 }
 
 /// The result of renaming a snapshot's page file to the name from which startup installs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Placed {
+pub enum StagingResult {
     /// The rename is durable.
-    Yes,
+    Staged,
     /// The rename did not happen, so the member keeps its state.
-    No(String),
+    Failed(String),
     /// The rename may or may not be durable; only the next startup can tell.
-    Unknown(String),
+    Uncertain(String),
 }
 
 /// Events from the transport to the log core.
@@ -47,11 +47,11 @@ pub enum FromPeers {
     /// A peer became active or inactive.
     Connected { id: u64, is_connected: bool },
     /// A snapshot has started to arrive and will need disk space.
-    SnapshotComes,
+    SnapshotStarted,
     /// A snapshot was received and imported into a page file.
-    Snapshot(Received),
+    Snapshot(ReceivedSnapshot),
     /// The result of staging the snapshot that the log core decided to install.
-    SnapshotInPlace(Placed),
+    SnapshotStaged(StagingResult),
     /// An outgoing snapshot transfer has finished.
     SnapshotSent {
         id: u64,
@@ -68,7 +68,7 @@ pub enum ToPeers {
     /// Sends a `MsgSnap`, followed by the state at `root`.
     Snapshot { message: Box<Message>, root: Root },
     /// The decision about the most recently received snapshot.
-    SnapshotTaken(Result<Taken, String>),
+    SnapshotDecided(Result<SnapshotDecision, String>),
     /// Updates the cluster membership.
     Members {
         /// All members except this one.

@@ -4,8 +4,8 @@
 //! core's mailboxes, which carry the types in `messages`. `snapshots` sends and receives raft snapshots, and
 //! `snapshot_receiver` converts a received one into a page file.
 
-pub mod intake;
+pub mod bridge;
 pub mod messages;
-pub mod seat;
+pub mod snapshot_receiver;
 pub mod snapshots;
 pub mod transport;

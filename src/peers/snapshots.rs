@@ -9,8 +9,8 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
 use crate::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES};
 use crate::pages::{PageAddress, PageCache, ReadFailure, Root};
-use crate::peers::intake::{self, Intake};
-use crate::peers::messages::{Placed, Received};
+use crate::peers::messages::{ReceivedSnapshot, StagingResult};
+use crate::peers::snapshot_receiver::{self, SnapshotReceiver};
 use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
 use crate::reactor::Doorbell;
 use crate::reactor::disk::{DiskOptions, ThreadDisk};
@@ -25,7 +25,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Streams the state at one root as an etcd database.
-pub struct Sending {
+pub struct SnapshotSender {
     export: Export,
     cache: PageCache,
     file: PageFileReader,
@@ -36,10 +36,10 @@ pub struct Sending {
     sent: u64,
 }
 
-impl Sending {
+impl SnapshotSender {
     /// Streams `root` from the page file `file`, at no more than `bytes_per_second`.
-    pub fn new(root: Root, file: PageFileReader, bytes_per_second: u64) -> Sending {
-        Sending {
+    pub fn new(root: Root, file: PageFileReader, bytes_per_second: u64) -> SnapshotSender {
+        SnapshotSender {
             export: Export::new(root),
             cache: PageCache::new(SNAPSHOT_CACHE_BYTES),
             file,
@@ -162,21 +162,25 @@ impl ReadAhead {
     }
 }
 
-impl SnapshotSource for Sending {
+impl SnapshotSource for SnapshotSender {
     fn next_part(&mut self) -> LocalFuture<'_, io::Result<Option<Bytes>>> {
         Box::pin(self.next())
     }
 }
 
 /// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
-pub async fn receive(directory: PathBuf, message: Message, mut body: SnapshotBody) -> Result<(Received, u64), String> {
+pub async fn receive(
+    directory: PathBuf,
+    message: Message,
+    mut body: SnapshotBody,
+) -> Result<(ReceivedSnapshot, u64), String> {
     let started = Instant::now();
     let opened = serve::run_blocking(move || {
         let mut disk = disk()?;
-        let intake = Intake::begin(&mut disk, &directory, message)?;
-        Ok::<_, String>((disk, intake))
+        let receiver = SnapshotReceiver::begin(&mut disk, &directory, message)?;
+        Ok::<_, String>((disk, receiver))
     });
-    let (mut disk, mut intake) = opened.await?;
+    let (mut disk, mut receiver) = opened.await?;
     let mut buffered: Vec<u8> = Vec::with_capacity(SNAPSHOT_WRITE_BYTES);
     loop {
         let failed = match body.next_part().await {
@@ -186,22 +190,22 @@ pub async fn receive(directory: PathBuf, message: Message, mut body: SnapshotBod
                     continue;
                 }
                 let result;
-                (disk, intake, buffered, result) = write_buffer(disk, intake, buffered).await;
+                (disk, receiver, buffered, result) = write_buffer(disk, receiver, buffered).await;
                 result.err()
             }
             Ok(None) => break,
             Err(error) => Some(error.to_string()),
         };
         if let Some(reason) = failed {
-            serve::run_long(move || intake.abandon(&mut disk)).await;
+            serve::run_long(move || receiver.abandon(&mut disk)).await;
             return Err(reason);
         }
     }
-    let (mut disk, intake, _, written) = write_buffer(disk, intake, buffered).await;
+    let (mut disk, receiver, _, written) = write_buffer(disk, receiver, buffered).await;
     let finished = serve::run_long(move || match written {
-        Ok(()) => intake.finish(&mut disk),
+        Ok(()) => receiver.finish(&mut disk),
         Err(reason) => {
-            intake.abandon(&mut disk);
+            receiver.abandon(&mut disk);
             Err(reason)
         }
     });
@@ -214,31 +218,31 @@ pub async fn receive(directory: PathBuf, message: Message, mut body: SnapshotBod
 /// Writes the buffer on a blocking thread, and returns ownership of all arguments.
 async fn write_buffer(
     mut disk: ThreadDisk,
-    mut intake: Intake,
+    mut receiver: SnapshotReceiver,
     mut buffered: Vec<u8>,
-) -> (ThreadDisk, Intake, Vec<u8>, Result<(), String>) {
+) -> (ThreadDisk, SnapshotReceiver, Vec<u8>, Result<(), String>) {
     serve::run_blocking(move || {
-        let result = intake.append(&mut disk, &buffered);
+        let result = receiver.append(&mut disk, &buffered);
         buffered.clear();
-        (disk, intake, buffered, result)
+        (disk, receiver, buffered, result)
     })
     .await
 }
 
-/// Runs [`intake::put_in_place`] on a blocking thread.
-pub async fn put_in_place(directory: PathBuf) -> Placed {
+/// Runs [`snapshot_receiver::stage`] on a blocking thread.
+pub async fn stage(directory: PathBuf) -> StagingResult {
     serve::run_blocking(move || match disk() {
-        Ok(mut disk) => intake::put_in_place(&mut disk, &directory),
-        Err(reason) => Placed::No(reason),
+        Ok(mut disk) => snapshot_receiver::stage(&mut disk, &directory),
+        Err(reason) => StagingResult::Failed(reason),
     })
     .await
 }
 
-/// Runs [`intake::throw_away`] on a background thread.
-pub async fn throw_away(directory: PathBuf) {
+/// Runs [`snapshot_receiver::discard`] on a background thread.
+pub async fn discard(directory: PathBuf) {
     serve::run_long(move || {
         if let Ok(mut disk) = disk() {
-            intake::throw_away(&mut disk, &directory);
+            snapshot_receiver::discard(&mut disk, &directory);
         }
     })
     .await;

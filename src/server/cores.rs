@@ -27,9 +27,9 @@ use crate::limits::{
 use crate::log_core::boot::directory::PAGE_FILE;
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::mvcc::readers::Readers;
-use crate::peers::seat::{PeerSeat, Peers};
+use crate::peers::bridge::{PeerBridge, PeerMailboxes};
 use crate::peers::transport::Transport;
-use crate::peers::transport::identity::Local;
+use crate::peers::transport::identity::LocalMember;
 use crate::reactor::Doorbell;
 use crate::reactor::accept::Target;
 use crate::reactor::mailbox::{Receiver, Sender, mailbox};
@@ -87,7 +87,7 @@ struct Seat {
     readers: Readers,
     requests: Sender<Request, 1>,
     replies: Receiver<Reply, 2>,
-    peers: Option<(Local, PeerSeat)>,
+    peers: Option<(LocalMember, PeerMailboxes)>,
     /// Where to say that the member holds what these others hold, if that is wanted.
     compared: Option<(Vec<members::Member>, mpsc::Sender<End>)>,
     comparisons: Comparisons,
@@ -104,7 +104,7 @@ fn bell_of(name: &str) -> Result<Doorbell, ServerError> {
 }
 
 /// The mailboxes between the log core and the transport, which lives on the core with `bell`.
-fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerSeat) {
+fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailboxes) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_bell, bell);
     let (order_sender, orders) = mailbox([PEER_MAILBOX], bell, log_bell);
     let port = PeerPort {
@@ -112,16 +112,16 @@ fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerSeat) 
         orders: order_sender,
         kept: Vec::new(),
     };
-    let seat = PeerSeat {
+    let seat = PeerMailboxes {
         events: event_sender,
-        orders,
+        commands: orders,
     };
     (port, seat)
 }
 
 /// This member as peers are told of it.
-fn local(config: &Config, security: &Securities, identity: Identity) -> Local {
-    Local {
+fn local(config: &Config, security: &Securities, identity: Identity) -> LocalMember {
+    LocalMember {
         member_id: identity.member_id,
         cluster_id: identity.cluster_id,
         peer_urls: config.advertise_peer_urls.clone(),
@@ -270,7 +270,7 @@ impl Seat {
         serve::spawn(api::thinning::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, seat)| {
-            let peers = Peers::start(local, counters, seat, &self.page_file);
+            let peers = PeerBridge::start(local, counters, seat, &self.page_file);
             connections.with(|core, _| api::hash_compactions::begin(core));
             connections.with(|core, _| api::preload::spawn(core));
             serve::spawn(api::peers::versions::watch(connections.clone()));
@@ -332,7 +332,7 @@ async fn expire(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
 async fn take_replies(
     connections: net::Connections<ApiCore>,
     mut replies: Receiver<Reply, 2>,
-    mut peers: Option<Peers>,
+    mut peers: Option<PeerBridge>,
     mut waiter: BellWaiter,
     stop: &AtomicBool,
 ) {
@@ -352,7 +352,7 @@ async fn take_replies(
             serve::spawn(async move { ended.shutdown(SHUTDOWN_CONNECTIONS).await });
         }
         if stopping && connections.with(|_, net| net.statistics().connections == 0) {
-            peers.iter().for_each(Peers::stop);
+            peers.iter().for_each(PeerBridge::stop);
             return;
         }
         if stopping {
@@ -364,15 +364,15 @@ async fn take_replies(
         } else {
             waiter
                 .wait_unless(|| {
-                    let has_orders = peers.as_mut().is_some_and(Peers::has_orders);
-                    has_orders || !replies.is_empty() || stop.load(Ordering::Acquire)
+                    let has_commands = peers.as_mut().is_some_and(PeerBridge::has_commands);
+                    has_commands || !replies.is_empty() || stop.load(Ordering::Acquire)
                 })
                 .await;
         }
     }
 }
 
-fn settings(config: &Config, budget: &Budget, member: &Member, local: Local, cores: usize) -> Settings {
+fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMember, cores: usize) -> Settings {
     let identity = member.identity;
     Settings {
         identity: api::Identity {

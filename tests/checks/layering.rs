@@ -57,7 +57,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
 /// Directories and files that are exempt from part of their layer's `FORBIDDEN` list.
 const EXEMPT: &[(&str, &[&str])] = &[
     ("src/peers/transport/driver/", &["reactor", "http"]),
-    ("src/peers/seat.rs", &["reactor"]),
+    ("src/peers/bridge.rs", &["reactor"]),
     ("src/peers/snapshots.rs", &["reactor"]),
 ];
 

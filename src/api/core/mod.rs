@@ -58,8 +58,8 @@ use crate::mvcc::index::Index;
 use crate::mvcc::readers::Readers;
 use crate::mvcc::view::View;
 use crate::net::{Connections, Exchange, Net};
-use crate::peers::transport::identity::Local;
-use crate::peers::transport::{Asker, Transport};
+use crate::peers::transport::identity::LocalMember;
+use crate::peers::transport::{PeerClient, Transport};
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use crate::reactor::activity::Activities;
 use crate::reactor::mailbox::Sender;
@@ -119,7 +119,7 @@ pub struct Settings {
     /// What is counted of other members.
     pub peers: Arc<crate::peers::transport::counters::Counters>,
     /// This member, as it tells others of itself.
-    pub local: Local,
+    pub local: LocalMember,
     /// Its place in the cluster.
     pub standing: Arc<SharedRaftStatus>,
     /// Where the log core's time begins.
@@ -189,7 +189,7 @@ pub struct ApiCore {
     /// On the core where peers' connections live, what serves them.
     transport: Option<Transport>,
     /// Asks other members.
-    pub(super) asker: Asker,
+    pub(super) asker: PeerClient,
     /// Requests that are passed on to the leader.
     pub(super) forwards: Slots,
     /// Hashes that are being made for other members.
@@ -245,7 +245,7 @@ impl ApiCore {
             renewers: Default::default(),
             compaction_hashes: Default::default(),
             transport: None,
-            asker: Asker::new(settings.local.clone()),
+            asker: PeerClient::new(settings.local.clone()),
             forwards: Slots::default(),
             peer_hashes: Slots::default(),
             tracer: None,

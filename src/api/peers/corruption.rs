@@ -11,7 +11,7 @@ use crate::api::peers::overseer::Overseer;
 use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::KvHash;
 use crate::net::Connections;
-use crate::peers::transport::Question;
+use crate::peers::transport::PeerRequest;
 use crate::reactor::serve;
 use crate::state::members::Member;
 use serde::Deserialize;
@@ -72,7 +72,7 @@ pub(super) async fn request_hash(overseer: &Overseer, member: &Member, revision:
     let body = format!(r#"{{"revision":{revision}}}"#);
     let mut last = String::new();
     for url in &member.peer_urls {
-        let question = Question {
+        let question = PeerRequest {
             url,
             line: "GET /members/hashkv",
             content_type: "application/json",

@@ -10,7 +10,7 @@ use crate::limits::transport::ASK_PAUSE;
 use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MemberError};
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
-use crate::peers::transport::{Asker, PeerAnswer, Question};
+use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
 use crate::proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use crate::reactor::serve;
@@ -25,7 +25,7 @@ type Promoted = Result<Vec<Member>, MemberError>;
 /// A request on its way to whoever leads.
 pub(in crate::api) struct Forward {
     connections: Connections<ApiCore>,
-    asker: Asker,
+    asker: PeerClient,
     until: Instant,
     /// The client's token, where the leader checks it.
     token: Option<String>,
@@ -78,7 +78,7 @@ impl Forward {
         &self,
         line: &str,
         body: &[u8],
-        read: impl Fn(PeerAnswer) -> Option<T>,
+        read: impl Fn(PeerResponse) -> Option<T>,
         here: impl AsyncFn() -> Option<T>,
     ) -> Result<T, Status> {
         loop {
@@ -90,14 +90,14 @@ impl Forward {
             }
             let urls = leader.peer_urls.iter().filter(|_| !leader.is_self);
             for url in urls {
-                let question = Question {
+                let question = PeerRequest {
                     url,
                     line,
                     content_type: "application/protobuf",
                     body,
                     token: self.token.as_deref(),
                 };
-                match self.asker.ask(&question, self.left()).await {
+                match self.asker.send(&question, self.left()).await {
                     Ok(answer) => {
                         let status = answer.status;
                         if let Some(answer) = read(answer) {
@@ -121,7 +121,7 @@ impl Forward {
     /// Renews a lease; 0 when there is none.
     pub async fn renew(&self, id: i64) -> Result<i64, Status> {
         let body = LeaseKeepAliveRequest { id }.encode_to_vec();
-        let read = |answer: PeerAnswer| match answer.status {
+        let read = |answer: PeerResponse| match answer.status {
             404 => Some(0),
             200 => LeaseKeepAliveResponse::decode(&answer.body[..])
                 .ok()
@@ -141,7 +141,7 @@ impl Forward {
         let request = LeaseInternalRequest {
             lease_time_to_live_request: Some(LeaseTimeToLiveRequest { id, keys }),
         };
-        let read = |answer: PeerAnswer| match answer.status {
+        let read = |answer: PeerResponse| match answer.status {
             404 => Some(None),
             200 => {
                 let answer = LeaseInternalResponse::decode(&answer.body[..]).ok()?;
@@ -170,7 +170,7 @@ impl Forward {
         token: Option<String>,
     ) -> Result<Promoted, Status> {
         self.token = token;
-        let read = |answer: PeerAnswer| {
+        let read = |answer: PeerResponse| {
             let text = String::from_utf8_lossy(&answer.body);
             match answer.status {
                 200 => Some(Ok(serde_json::from_slice(&answer.body).ok()?)),

@@ -5,7 +5,7 @@ use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
-use crate::peers::transport::{Asker, PeerAnswer, Question};
+use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(in crate::api) struct Overseer {
     pub member_id: u64,
     /// How long a member may take to answer.
     pub timeout: Duration,
-    asker: Asker,
+    asker: PeerClient,
     standing: Arc<SharedRaftStatus>,
 }
 
@@ -67,7 +67,7 @@ impl Overseer {
     }
 
     /// Asks another member.
-    pub async fn ask(&self, question: &Question<'_>) -> Result<PeerAnswer, String> {
-        self.asker.ask(question, self.timeout).await
+    pub async fn ask(&self, question: &PeerRequest<'_>) -> Result<PeerResponse, String> {
+        self.asker.send(question, self.timeout).await
     }
 }

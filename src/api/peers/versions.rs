@@ -7,7 +7,7 @@ use crate::config::ETCD_VERSION;
 use crate::limits::{MEMBER_ANSWER, VERSIONS_LOOK, VERSIONS_PAUSE};
 use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
 use crate::net::Connections;
-use crate::peers::transport::Question;
+use crate::peers::transport::PeerRequest;
 use crate::reactor::serve;
 use crate::state::members::{Member, parse_version};
 use crate::state::version::{self, Minor};
@@ -97,7 +97,7 @@ async fn ask(overseer: &Overseer, member: &Member) -> Option<String> {
         return Some(ETCD_VERSION.to_string());
     }
     for url in &member.peer_urls {
-        let question = Question {
+        let question = PeerRequest {
             url,
             line: "GET /version",
             content_type: "application/json",

@@ -8,7 +8,7 @@ use super::{Boot, BootError, applied};
 use crate::consensus::bootstrap::restart_from_snapshot;
 use crate::io::disk::{Disk, DiskError, Operation};
 use crate::pages::PageStore;
-use crate::peers::intake::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
+use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use std::path::Path;
 
 /// Finishes an installation that the last life of the member began.

@@ -10,7 +10,7 @@ use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
 use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space::{self, Admission};
-use crate::peers::messages::{FromPeers, Received, Taken};
+use crate::peers::messages::{FromPeers, ReceivedSnapshot, SnapshotDecision};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use bytes::Bytes;
 use std::time::Duration;
@@ -266,7 +266,7 @@ impl LogCore {
                 | FromPeers::Unreachable(_)
                 | FromPeers::SnapshotSent { .. }
                 | FromPeers::Removed { .. }
-                | FromPeers::SnapshotComes
+                | FromPeers::SnapshotStarted
         );
         if self.snapshot_install.is_in_progress() && for_state {
             // It would be the old state's answer.
@@ -287,14 +287,14 @@ impl LogCore {
                 is_connected: false,
             } => self.connected.on_disconnect(id),
             FromPeers::Snapshot(received) => self.handle_snapshot(received, now),
-            FromPeers::SnapshotComes => self.checkpoints.release_spare_wal(&mut self.replica),
-            FromPeers::SnapshotInPlace(placed) => self.snapshot_install.placed(placed),
+            FromPeers::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
+            FromPeers::SnapshotStaged(placed) => self.snapshot_install.placed(placed),
         }
     }
 
     /// Takes a snapshot that was received, and says what is to become of its page file. One that says nothing new, or
     /// that the gate refuses, is thrown away. With any other this member's life on its old state is over.
-    fn handle_snapshot(&mut self, received: Received, now: Duration) {
+    fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let Position { index, term } = received.position;
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
@@ -303,14 +303,14 @@ impl LogCore {
         } else if is_known {
             // raft moves its commit index up to it, or answers that it has it.
             self.incoming.step(*received.message, node, members, now);
-            Ok(Taken::Known)
+            Ok(SnapshotDecision::AlreadyApplied)
         } else {
             let admitted = admit(&received.message, node, members);
             admitted
-                .map(|()| Taken::Installs)
+                .map(|()| SnapshotDecision::Install)
                 .map_err(|refusal| refusal.to_string())
         };
-        if taken == Ok(Taken::Installs) {
+        if taken == Ok(SnapshotDecision::Install) {
             self.snapshot_install.begin(index);
         }
         self.outgoing.reply_to_snapshot(taken);

@@ -7,7 +7,7 @@ use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
 use crate::log_core::fatal::Fatal;
-use crate::peers::transport::gate::{self, RaftState, Refusal};
+use crate::peers::transport::validate::{self, InvalidMessage, RaftState};
 use crate::state::members::Members;
 use raft::StateRole;
 use raft::eraftpb::Message;
@@ -69,8 +69,8 @@ impl RaftState for RaftView<'_> {
 }
 
 /// Whether the gate lets a message pass.
-pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), Refusal> {
-    gate::check(message, &RaftView { node, members })
+pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), InvalidMessage> {
+    validate::against_raft_state(message, &RaftView { node, members })
 }
 
 impl Incoming {
@@ -100,7 +100,7 @@ impl Incoming {
         }
     }
 
-    fn reject(&mut self, message: &Message, refusal: &Refusal, now: Duration) {
+    fn reject(&mut self, message: &Message, refusal: &InvalidMessage, now: Duration) {
         self.rejected += 1;
         if now >= self.report_at {
             tracing::warn!(

@@ -26,7 +26,7 @@
 use crate::consensus::node::Node;
 use crate::limits::LOG_LOST_HEARTBEATS;
 use crate::log_core::fatal::LogLost;
-use crate::peers::transport::gate::Refusal;
+use crate::peers::transport::validate::InvalidMessage;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ impl LogLossDetector {
     }
 
     /// Notes what a message, of which the gate has judged and which raft has not seen yet, says of this member's log.
-    pub fn note(&mut self, message: &Message, validation: &Result<(), Refusal>, node: &Node, now: Duration) {
+    pub fn note(&mut self, message: &Message, validation: &Result<(), InvalidMessage>, node: &Node, now: Duration) {
         if message.term < node.term() {
             return;
         }
@@ -96,7 +96,7 @@ impl LogLossDetector {
             self.streak = None;
             return;
         }
-        let Err(Refusal::BeyondLog { index, last }) = *validation else {
+        let Err(InvalidMessage::BeyondLog { index, last }) = *validation else {
             return;
         };
         // In a term of which a member knows the leader, nobody else is believed to be it. One that has lost everything

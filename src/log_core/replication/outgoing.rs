@@ -4,7 +4,7 @@ use crate::consensus::node::Node;
 use crate::log_core::counters::Counters;
 use crate::log_core::storage::conf_state;
 use crate::pages::Root;
-use crate::peers::messages::{Taken, ToPeers};
+use crate::peers::messages::{SnapshotDecision, ToPeers};
 use crate::state::legacy;
 use crate::state::members::Members;
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
@@ -99,7 +99,7 @@ impl Outgoing {
     }
 
     /// Says what is to become of the snapshot that was received last.
-    pub fn reply_to_snapshot(&mut self, taken: Result<Taken, String>) {
-        self.commands.push(ToPeers::SnapshotTaken(taken));
+    pub fn reply_to_snapshot(&mut self, taken: Result<SnapshotDecision, String>) {
+        self.commands.push(ToPeers::SnapshotDecided(taken));
     }
 }

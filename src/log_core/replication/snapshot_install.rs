@@ -6,7 +6,7 @@
 //! (`boot::install`), as by any start that finds the work half done.
 
 use crate::log_core::fatal::Fatal;
-use crate::peers::messages::Placed;
+use crate::peers::messages::StagingResult;
 
 /// How far it is.
 #[derive(Default)]
@@ -14,7 +14,7 @@ pub struct SnapshotInstall {
     /// Whether another member's state is to take the place of this one, which is not used any more then.
     is_in_progress: bool,
     /// Whether it can, once that is known.
-    placed: Option<Placed>,
+    placed: Option<StagingResult>,
 }
 
 impl SnapshotInstall {
@@ -30,8 +30,8 @@ impl SnapshotInstall {
     }
 
     /// The page file that replaces this state is where a start finds it, or not.
-    pub fn placed(&mut self, placed: Placed) {
-        if let Placed::No(reason) = &placed {
+    pub fn placed(&mut self, placed: StagingResult) {
+        if let StagingResult::Failed(reason) = &placed {
             tracing::warn!("a snapshot is not installed: {reason}");
             self.is_in_progress = false;
         }
@@ -41,10 +41,10 @@ impl SnapshotInstall {
     /// An error when another log core has to go on, with another member's state.
     pub fn check(&self) -> Result<(), Fatal> {
         match &self.placed {
-            Some(Placed::Yes) => Err(Fatal::Installed),
+            Some(StagingResult::Staged) => Err(Fatal::Installed),
             // What this state promised from here on, the next start could throw away.
-            Some(Placed::Unknown(reason)) => Err(Fatal::HalfInstalled(reason.clone())),
-            Some(Placed::No(_)) | None => Ok(()),
+            Some(StagingResult::Uncertain(reason)) => Err(Fatal::HalfInstalled(reason.clone())),
+            Some(StagingResult::Failed(_)) | None => Ok(()),
         }
     }
 }

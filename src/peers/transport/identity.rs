@@ -26,7 +26,7 @@ pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
 /// This member's identity as presented to peers.
 #[derive(Clone, Debug, Default)]
-pub struct Local {
+pub struct LocalMember {
     pub member_id: u64,
     pub cluster_id: u64,
     /// The advertised peer URLs.
@@ -63,7 +63,7 @@ impl Incompatible {
     }
 }
 
-impl Local {
+impl LocalMember {
     /// The headers sent with every request.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         vec![
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     fn check_compatible(fields: &[(&str, &str)]) -> Result<(), Incompatible> {
-        let local = Local {
+        let local = LocalMember {
             member_id: 1,
             cluster_id: 0xabc,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],

@@ -9,10 +9,10 @@ pub mod codec;
 pub mod counters;
 mod driver;
 pub mod fuzz;
-pub mod gate;
 pub mod identity;
 pub mod outbox;
+pub mod validate;
 pub mod wire;
 
-pub use driver::{Asker, PeerAnswer, Question};
 pub use driver::{LocalFuture, Sink, SnapshotBody, SnapshotSource, Transport};
+pub use driver::{PeerClient, PeerRequest, PeerResponse};

@@ -423,7 +423,7 @@ fn a_full_disk_gets_back_what_the_log_keeps_for_others() {
 fn a_snapshot_that_comes_finds_the_room_that_the_log_can_spare() {
     let mut harness = with_spare_segments();
     let before = harness.disk.volume().allocated();
-    harness.core.handle_peer(FromPeers::SnapshotComes, harness.now);
+    harness.core.handle_peer(FromPeers::SnapshotStarted, harness.now);
     harness.settle();
     assert!(harness.core.replica.wal().segments().len() <= 2);
     assert!(harness.disk.volume().allocated() + (400 << 10) < before);

@@ -189,7 +189,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_input_does_not_panic(bytes in vec(prop_oneof![3 => Just(0u8), 2 => 1..9u8, 1 => any::<u8>()], 0..300)) {
+    fn random_input_does_not_panic(bytes in vec(prop_oneof![3 => Just(0u8), 2 => 1..9u8, 1 => any::<u8>()], 0..300)) {
         let mut appends = AppendDecoder::new(1, 2);
         appends.receive(bytes.clone().into());
         while let Ok(Some(_)) = appends.next_item() {}

@@ -5,7 +5,7 @@ use super::wait;
 use crate::config::values::{Place, is_secured};
 use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, Responses};
 use crate::limits::transport as limits;
-use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, Local, truncated};
+use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMember, truncated};
 use crate::reactor::serve::{self, Stream};
 use bytes::Bytes;
 use std::io;
@@ -56,7 +56,7 @@ pub(super) struct Exchange {
 }
 
 /// Connects to a peer, with TLS if the URL requires it.
-async fn connect_stream(url: &str, place: &Place, local: &Local) -> io::Result<Stream> {
+async fn connect_stream(url: &str, place: &Place, local: &LocalMember) -> io::Result<Stream> {
     let stream = Stream::connect(place, limits::DIAL_TIMEOUT).await?;
     if !is_secured(url) {
         return Ok(stream);
@@ -73,7 +73,7 @@ impl Exchange {
     /// Connects to a peer's URL. Response bodies are limited to `body_max` bytes.
     pub async fn connect(
         url: &str,
-        local: &Local,
+        local: &LocalMember,
         connections: &Rc<Connections>,
         body_max: u64,
     ) -> Result<Exchange, DialError> {
@@ -103,7 +103,7 @@ impl Exchange {
     pub async fn send_head(
         &mut self,
         request_line: &str,
-        local: &Local,
+        local: &LocalMember,
         more: &[(&str, String)],
     ) -> Result<(), DialError> {
         let mut head = format!("{request_line} HTTP/1.1\r\nHost: {}\r\n", self.authority);

@@ -5,7 +5,7 @@
 //! incoming messages go to the [`Sink`]. Messages that cannot be sent are dropped, and the peer is reported to raft as
 //! unreachable. Waits for a peer time out after `limits::transport::CONNECTION_SILENCE`, except during snapshots.
 
-mod ask;
+mod client;
 mod clock;
 mod connections;
 mod dial;
@@ -20,13 +20,13 @@ mod snapshot;
 mod wait;
 mod write;
 
-pub use ask::{Asker, PeerAnswer, Question};
+pub use client::{PeerClient, PeerRequest, PeerResponse};
 pub use served::SnapshotBody;
 
 use self::connections::Connections;
 use self::peer::Peer;
 use super::counters::Counters;
-use super::identity::Local;
+use super::identity::LocalMember;
 use super::outbox::{Channel, split_append};
 use super::wire;
 use crate::config::values::Place;
@@ -77,7 +77,7 @@ pub trait SnapshotSource {
 
 /// State shared by the transport's tasks.
 struct Inner {
-    local: Local,
+    local: LocalMember,
     sink: Rc<dyn Sink>,
     counters: Arc<Counters>,
     members: RefCell<BTreeMap<u64, Rc<Peer>>>,
@@ -201,7 +201,7 @@ pub struct Transport {
 
 impl Transport {
     /// Creates a transport without peers on the calling serve core. `counters` may be read from any core.
-    pub fn new(local: Local, sink: Rc<dyn Sink>, counters: Arc<Counters>) -> Transport {
+    pub fn new(local: LocalMember, sink: Rc<dyn Sink>, counters: Arc<Counters>) -> Transport {
         let transport = Transport {
             inner: Rc::new(Inner {
                 local,

@@ -6,7 +6,7 @@ use crate::limits::transport as limits;
 use crate::peers::transport::codec::{AppendDecoder, CodecError, Item, MessageDecoder};
 use crate::peers::transport::identity::{Version, field};
 use crate::peers::transport::outbox::Channel;
-use crate::peers::transport::{gate, wire};
+use crate::peers::transport::{validate, wire};
 use crate::reactor::serve;
 use bytes::Bytes;
 use raft::eraftpb::Message;
@@ -143,8 +143,10 @@ async fn decode(peer: &Peer, channel: Channel, exchange: &mut Exchange) -> Resul
 /// Validates a message and passes it to the sink.
 fn deliver(peer: &Peer, message: Message) {
     let local = peer.inner.local.member_id;
-    match gate::form(&message, local, Some(peer.id)) {
-        Ok(()) if peer.inner.is_removed(message.from) => drop_message(peer, &gate::Refusal::Removed(message.from)),
+    match validate::stateless(&message, local, Some(peer.id)) {
+        Ok(()) if peer.inner.is_removed(message.from) => {
+            drop_message(peer, &validate::InvalidMessage::Removed(message.from))
+        }
         Ok(()) => {
             if !peer.inner.sink.step(message) {
                 drop_message(peer, &"receiving buffer is full");

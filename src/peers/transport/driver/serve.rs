@@ -9,7 +9,7 @@ use crate::limits::transport as limits;
 use crate::peers::transport::codec::{Item, MessageDecoder};
 use crate::peers::transport::identity::{Incompatible, field, parse_id, truncated};
 use crate::peers::transport::outbox::Channel;
-use crate::peers::transport::{gate, wire};
+use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::Stream;
 use raft::eraftpb::{Message, MessageType};
 use std::cell::Cell;
@@ -225,9 +225,9 @@ fn process(inner: &Inner, request: &Request, message: Message) -> Response {
 fn validate_message(inner: &Inner, request: &Request, message: &Message) -> Result<(), Response> {
     let from = header(request, field::FROM).and_then(parse_id);
     let checked = if inner.is_removed(message.from) {
-        Err(gate::Refusal::Removed(message.from))
+        Err(validate::InvalidMessage::Removed(message.from))
     } else {
-        gate::form(message, inner.local.member_id, from)
+        validate::stateless(message, inner.local.member_id, from)
     };
     let Err(refusal) = checked else { return Ok(()) };
     inner.counters.of(message.from).received_failures.add(1);

@@ -1,7 +1,7 @@
 //! Builds messages from fuzzer input, close enough to a member's state that some pass validation.
 
 use super::member::Member;
-use crate::peers::transport::gate::RaftState;
+use crate::peers::transport::validate::RaftState;
 use crate::peers::transport::wire::{Change, ConfChange, kind_of};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
 

@@ -1,6 +1,6 @@
 //! A raft-rs node with an in-memory log and caller-controlled persistence, for testing validation.
 
-use crate::peers::transport::gate::{RaftState, Refusal, check};
+use crate::peers::transport::validate::{InvalidMessage, RaftState, against_raft_state};
 use crate::peers::transport::wire::ConfChange;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::storage::MemStorage;
@@ -47,8 +47,8 @@ impl Member {
     }
 
     /// Steps a message if it passes validation.
-    pub fn receive(&mut self, message: Message) -> Result<(), Refusal> {
-        check(&message, self)?;
+    pub fn receive(&mut self, message: Message) -> Result<(), InvalidMessage> {
+        against_raft_state(&message, self)?;
         // raft returns an error for messages that it drops.
         let _ = self.raw.step(message);
         Ok(())

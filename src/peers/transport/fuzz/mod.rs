@@ -6,7 +6,7 @@ pub(super) mod member;
 use self::generator::Generator;
 use self::member::Member;
 use super::codec::{AppendDecoder, AppendEncoder, Item, MessageDecoder, encode_message};
-use super::{gate, wire};
+use super::{validate, wire};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 
@@ -103,7 +103,7 @@ pub fn validation(input: &[u8]) {
             64..=71 => {
                 let entry = generator.entry(0, 0);
                 // A member's own proposals are always well-formed.
-                if gate::is_sound(&entry) {
+                if validate::is_applicable(&entry) {
                     member.propose(entry);
                 }
             }

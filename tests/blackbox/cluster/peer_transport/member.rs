@@ -4,8 +4,8 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Mes
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 use ringd::peers::transport::counters::Counters;
-use ringd::peers::transport::gate::{RaftState, check};
-use ringd::peers::transport::identity::Local;
+use ringd::peers::transport::identity::LocalMember;
+use ringd::peers::transport::validate::{RaftState, against_raft_state};
 use ringd::peers::transport::wire;
 use ringd::peers::transport::{LocalFuture, Sink, SnapshotBody, SnapshotSource, Transport};
 use ringd::reactor::serve::{self, CoreOptions, ServeCore, Stream};
@@ -345,14 +345,14 @@ fn with_lists(members: &[(u64, String)]) -> Vec<(u64, Vec<String>)> {
     members.iter().map(|(id, url)| (*id, vec![url.clone()])).collect()
 }
 
-fn local(setup: &Setup) -> Local {
+fn local(setup: &Setup) -> LocalMember {
     let own = setup.members.iter().find(|(id, _)| *id == setup.id);
-    Local {
+    LocalMember {
         member_id: setup.id,
         cluster_id: setup.cluster_id,
         peer_urls: own.map(|(_, url)| url.clone()).into_iter().collect(),
         version: "3.7.4",
-        ..Local::default()
+        ..LocalMember::default()
     }
 }
 
@@ -390,7 +390,7 @@ async fn run(
         }
         let mut refused = Vec::new();
         while let Some(message) = inbox.messages.borrow_mut().pop_front() {
-            match check(&message, &replica) {
+            match against_raft_state(&message, &replica) {
                 Ok(()) => {
                     let _ = replica.raw.step(message);
                 }

@@ -19,7 +19,7 @@ use ringd::log_core::core::{Fatal, LogCore};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::Readers;
 use ringd::pages::Root;
-use ringd::peers::messages::{FromPeers, Taken, ToPeers};
+use ringd::peers::messages::{FromPeers, SnapshotDecision, ToPeers};
 use ringd::state::lease::Renewer;
 use ringd::state::members::Member as Described;
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ pub struct Member {
     /// Whether it receives a snapshot: one at a time.
     pub is_receiving: bool,
     /// What its log core says of the one that it was given.
-    pub taken: Option<Result<Taken, String>>,
+    pub taken: Option<Result<SnapshotDecision, String>>,
     /// Whether its disk was told to fail.
     pub is_disk_failing: bool,
     /// In a swarm run.
@@ -312,7 +312,7 @@ impl Member {
             match order {
                 ToPeers::Messages(some) => messages.extend(some),
                 ToPeers::Snapshot { message, root } => snapshots.push((*message, root)),
-                ToPeers::SnapshotTaken(taken) => self.taken = Some(taken),
+                ToPeers::SnapshotDecided(taken) => self.taken = Some(taken),
                 ToPeers::Members { .. } => {}
             }
         }

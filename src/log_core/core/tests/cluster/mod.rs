@@ -121,7 +121,7 @@ impl Cluster {
                     match order {
                         ToPeers::Messages(messages) => self.in_flight.extend(messages),
                         ToPeers::Snapshot { message, root } => self.snapshots.push((*message, root)),
-                        ToPeers::SnapshotTaken(_) | ToPeers::Members { .. } => {}
+                        ToPeers::SnapshotDecided(_) | ToPeers::Members { .. } => {}
                     }
                 }
             }

@@ -6,8 +6,8 @@ use crate::io::disk::OpenMode;
 use crate::limits::SNAPSHOT_CATCHUP_TIME;
 use crate::log_core::core::Fatal;
 use crate::pages::{PageCache, ReadFailure, Root};
-use crate::peers::intake::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
-use crate::peers::messages::{Placed, Received, Taken};
+use crate::peers::messages::{ReceivedSnapshot, SnapshotDecision, StagingResult};
+use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use crate::state::backend::{Export, ExportError, Exported, Import, ImportProgress};
 use std::path::{Path, PathBuf};
 
@@ -173,13 +173,13 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let position = import(&mut follower.disk.clone(), &bytes);
     assert_eq!(position.index, message.get_snapshot().get_metadata().index);
     let position = import(&mut follower.disk, &bytes);
-    let received = Received {
+    let received = ReceivedSnapshot {
         message: Box::new(message),
         position,
     };
     follower.core.handle_peer(FromPeers::Snapshot(received), follower.now);
     let taken: Vec<_> = follower.core.take_to_peers().collect();
-    let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotTaken(Ok(Taken::Installs)));
+    let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::Install)));
     assert!(taken.iter().any(installs), "{taken:?}");
     // Whatever comes meanwhile is nothing to the old state, not even what speaks against its log.
     let forged = log_loss::forged(cluster, leader);
@@ -196,7 +196,7 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     follower.disk.call(renamed).unwrap();
     follower
         .core
-        .handle_peer(FromPeers::SnapshotInPlace(Placed::Yes), follower.now);
+        .handle_peer(FromPeers::SnapshotStaged(StagingResult::Staged), follower.now);
     let end = follower.core.turn(&mut follower.disk, follower.now);
     assert!(matches!(end, Err(Fatal::Installed)), "{end:?}");
 }
@@ -317,7 +317,7 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
     // The leader tries once more; what it sends is known by now.
     let (message, _) = snapshot_of(&mut cluster);
     let harness = cluster.up.get_mut(&3).unwrap();
-    let received = Received {
+    let received = ReceivedSnapshot {
         message: Box::new(message),
         position,
     };
@@ -343,13 +343,13 @@ fn a_snapshot_of_what_is_known_is_thrown_away() {
         ..Default::default()
     };
     message.set_msg_type(MessageType::MsgSnapshot);
-    let received = Received {
+    let received = ReceivedSnapshot {
         message: Box::new(message),
         position: Position { index, term: 2 },
     };
     harness.core.handle_peer(FromPeers::Snapshot(received), harness.now);
     let taken: Vec<_> = harness.core.take_to_peers().collect();
-    let known = |order: &ToPeers| matches!(order, ToPeers::SnapshotTaken(Ok(Taken::Known)));
+    let known = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::AlreadyApplied)));
     assert!(taken.iter().any(known), "{taken:?}");
     cluster.put(leader, "b");
     cluster.tick();
@@ -421,24 +421,24 @@ fn a_snapshot_that_gets_no_name_leaves_the_old_state_and_one_of_which_nobody_kno
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
     let follower = cluster.up.get_mut(&3).unwrap();
     let position = import(&mut follower.disk, &bytes);
-    let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotTaken(Ok(Taken::Installs)));
+    let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::Install)));
     for _ in 0..2 {
-        let received = Received {
+        let received = ReceivedSnapshot {
             message: Box::new(message.clone()),
             position,
         };
         follower.core.handle_peer(FromPeers::Snapshot(received), follower.now);
         let taken: Vec<_> = follower.core.take_to_peers().collect();
         assert!(taken.iter().any(installs), "{taken:?}");
-        let no = Placed::No("the disk is full".to_string());
-        follower.core.handle_peer(FromPeers::SnapshotInPlace(no), follower.now);
+        let no = StagingResult::Failed("the disk is full".to_string());
+        follower.core.handle_peer(FromPeers::SnapshotStaged(no), follower.now);
         follower.core.turn(&mut follower.disk, follower.now).unwrap();
         follower.now += TICK;
     }
-    let unknown = Placed::Unknown("the sync failed".to_string());
+    let unknown = StagingResult::Uncertain("the sync failed".to_string());
     follower
         .core
-        .handle_peer(FromPeers::SnapshotInPlace(unknown), follower.now);
+        .handle_peer(FromPeers::SnapshotStaged(unknown), follower.now);
     let end = follower.core.turn(&mut follower.disk, follower.now);
     assert!(matches!(end, Err(Fatal::HalfInstalled(_))), "{end:?}");
 }

@@ -10,9 +10,9 @@ use raft::eraftpb::Message;
 use ringd::io::faulty::FaultyDisk;
 use ringd::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
 use ringd::pages::{PageCache, ReadFailure, Root};
-use ringd::peers::intake::{self, Intake};
-use ringd::peers::messages::{FromPeers, Placed, Taken};
-use ringd::peers::transport::gate;
+use ringd::peers::messages::{FromPeers, SnapshotDecision, StagingResult};
+use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
+use ringd::peers::transport::validate;
 use ringd::state::backend::{Export, ExportError, Exported};
 use std::path::PathBuf;
 
@@ -49,9 +49,9 @@ enum Stage {
     /// The sender dials.
     Dialing,
     /// Parts go over.
-    Sending(Intake),
+    Sending(SnapshotReceiver),
     /// All of it is there.
-    Received(Intake),
+    Received(SnapshotReceiver),
     /// The log core is asked.
     Asking,
     /// The page file gets its name.
@@ -186,8 +186,8 @@ impl World {
         let stage = std::mem::replace(&mut transfer.stage, Stage::Dialing);
         let next = match stage {
             Stage::Dialing => self.dial(&mut transfer),
-            Stage::Sending(intake) => self.send_part(&mut transfer, intake)?,
-            Stage::Received(intake) => self.make_pages(&mut transfer, intake),
+            Stage::Sending(incoming) => self.send_part(&mut transfer, incoming)?,
+            Stage::Received(incoming) => self.make_pages(&mut transfer, incoming),
             Stage::Asking => self.ask_log_core(&transfer),
             Stage::Placing => self.place(&transfer),
             Stage::Answering(received) => self.answer_sender(&transfer, received),
@@ -218,11 +218,11 @@ impl World {
 
     /// The receiver sees the body end too early, and the sender that it failed.
     fn break_off(&mut self, mut transfer: Transfer) -> Result<(), String> {
-        if let Stage::Sending(intake) = transfer.stage
+        if let Stage::Sending(incoming) = transfer.stage
             && let Some(receiver) = self.members.get_mut(&transfer.message.to)
             && transfer.receiver.is_some()
         {
-            intake.abandon(&mut receiver.disk.aside(u64::MAX));
+            incoming.abandon(&mut receiver.disk.aside(u64::MAX));
             receiver.is_receiving = false;
         }
         if transfer.sender.is_some() {
@@ -253,19 +253,19 @@ impl World {
             }
             return self.fails();
         }
-        if receiver.is_receiving || gate::form(&transfer.message, to, Some(from)).is_err() {
+        if receiver.is_receiving || validate::stateless(&transfer.message, to, Some(from)).is_err() {
             return self.fails();
         }
         let message = transfer.message.clone();
-        let Ok(intake) = Intake::begin(&mut receiver.disk.aside(u64::MAX), &directory(), message) else {
+        let Ok(incoming) = SnapshotReceiver::begin(&mut receiver.disk.aside(u64::MAX), &directory(), message) else {
             return self.fails();
         };
         receiver.is_receiving = true;
         transfer.receiver = Some(receiver.lives);
-        Next::At(self.soon(), Box::new(Stage::Sending(intake)))
+        Next::At(self.soon(), Box::new(Stage::Sending(incoming)))
     }
 
-    fn send_part(&mut self, transfer: &mut Transfer, mut intake: Intake) -> Result<Next, String> {
+    fn send_part(&mut self, transfer: &mut Transfer, mut incoming: SnapshotReceiver) -> Result<Next, String> {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let disk = self.members.get(&from).map(|member| &member.disk);
         let part = transfer.part(disk)?;
@@ -274,24 +274,24 @@ impl World {
         let Some(mut part) = part.filter(|_| !breaks) else {
             if breaks {
                 self.report.broken_snapshots += 1;
-                intake.abandon(&mut receiver.disk.aside(u64::MAX));
+                incoming.abandon(&mut receiver.disk.aside(u64::MAX));
                 receiver.is_receiving = false;
                 return Ok(self.fails());
             }
             self.repeat(transfer);
-            return Ok(Next::At(self.soon(), Box::new(Stage::Received(intake))));
+            return Ok(Next::At(self.soon(), Box::new(Stage::Received(incoming))));
         };
         if self.canary == Canary::AlteredSnapshot {
             alter_value(&mut part);
         }
-        if intake.take(&mut receiver.disk.aside(u64::MAX), &part).is_err() {
-            intake.abandon(&mut receiver.disk.aside(u64::MAX));
+        if incoming.append(&mut receiver.disk.aside(u64::MAX), &part).is_err() {
+            incoming.abandon(&mut receiver.disk.aside(u64::MAX));
             receiver.is_receiving = false;
             return Ok(self.fails());
         }
         transfer.sent.extend(part);
         transfer.until_us = self.now_us + PATIENCE_US;
-        Ok(Next::At(self.soon(), Box::new(Stage::Sending(intake))))
+        Ok(Next::At(self.soon(), Box::new(Stage::Sending(incoming))))
     }
 
     /// Now and then a snapshot comes once more, later, and nobody waits for it.
@@ -321,11 +321,11 @@ impl World {
         }
     }
 
-    fn make_pages(&mut self, transfer: &mut Transfer, intake: Intake) -> Next {
+    fn make_pages(&mut self, transfer: &mut Transfer, incoming: SnapshotReceiver) -> Next {
         let (to, left) = (transfer.message.to, self.death());
         let receiver = self.members.get_mut(&to).expect("it is up");
         let mut aside = receiver.disk.aside(left);
-        let finished = intake.finish(&mut aside);
+        let finished = incoming.finish(&mut aside);
         if aside.is_dead() {
             self.crash(to);
             return self.fails();
@@ -345,10 +345,10 @@ impl World {
         let Some(taken) = receiver.taken.take() else {
             return Next::At(self.now_us + LOOK_US, Box::new(Stage::Asking));
         };
-        if taken == Ok(Taken::Installs) {
+        if taken == Ok(SnapshotDecision::Install) {
             return Next::At(self.soon(), Box::new(Stage::Placing));
         }
-        intake::throw_away(&mut receiver.disk.aside(u64::MAX), &directory());
+        snapshot_receiver::discard(&mut receiver.disk.aside(u64::MAX), &directory());
         receiver.is_receiving = false;
         self.report.known_snapshots += u64::from(taken.is_ok());
         Next::At(self.soon(), Box::new(Stage::Answering(taken.is_ok())))
@@ -360,15 +360,15 @@ impl World {
         let left = if left == u64::MAX { left } else { 1 + left % 3 };
         let receiver = self.members.get_mut(&to).expect("it is up");
         let mut aside = receiver.disk.aside(left);
-        let placed = intake::put_in_place(&mut aside, &directory());
+        let placed = snapshot_receiver::stage(&mut aside, &directory());
         if aside.is_dead() {
             self.crash(to);
             return self.fails();
         }
         receiver.is_receiving = false;
-        receiver.inbox.push(FromPeers::SnapshotInPlace(placed.clone()));
+        receiver.inbox.push(FromPeers::SnapshotStaged(placed.clone()));
         receiver.wake(self.now_us);
-        Next::At(self.soon(), Box::new(Stage::Answering(placed == Placed::Yes)))
+        Next::At(self.soon(), Box::new(Stage::Answering(placed == StagingResult::Staged)))
     }
 
     /// The answer may get lost; then the sender takes it for failed.

@@ -5,7 +5,7 @@
 use super::connections::Connections;
 use super::dial::{DialError, Exchange};
 use crate::limits::transport as limits;
-use crate::peers::transport::identity::Local;
+use crate::peers::transport::identity::LocalMember;
 use crate::reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// An HTTP request to a peer.
-pub struct Question<'a> {
+pub struct PeerRequest<'a> {
     /// The peer's URL, without a path.
     pub url: &'a str,
     /// Method and path.
@@ -26,19 +26,19 @@ pub struct Question<'a> {
 
 /// A peer's HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAnswer {
+pub struct PeerResponse {
     pub status: u16,
     pub body: Vec<u8>,
 }
 
 /// Sends requests to other members from one serve core. Clones share the connection pool.
 #[derive(Clone)]
-pub struct Asker {
+pub struct PeerClient {
     shared: Rc<Shared>,
 }
 
 struct Shared {
-    local: Local,
+    local: LocalMember,
     open: Rc<Connections>,
     /// Idle connections with their URLs, most recently used last.
     idle: RefCell<Vec<(String, Exchange)>>,
@@ -84,10 +84,10 @@ impl Drop for WaitGuard<'_> {
     }
 }
 
-impl Asker {
+impl PeerClient {
     /// Creates a client for the calling serve core.
-    pub fn new(local: Local) -> Asker {
-        Asker {
+    pub fn new(local: LocalMember) -> PeerClient {
+        PeerClient {
             shared: Rc::new(Shared {
                 local,
                 open: Rc::default(),
@@ -99,7 +99,7 @@ impl Asker {
     }
 
     /// Sends a request. `timeout` includes the wait for a permit. The error is a description for the log.
-    pub async fn send(&self, request: &Question<'_>, timeout: Duration) -> Result<PeerAnswer, String> {
+    pub async fn send(&self, request: &PeerRequest<'_>, timeout: Duration) -> Result<PeerResponse, String> {
         let sending = async {
             let _permit = self.acquire().await;
             self.send_with_retry(request).await
@@ -129,7 +129,7 @@ impl Asker {
         Permit(shared)
     }
 
-    async fn send_with_retry(&self, request: &Question<'_>) -> Result<PeerAnswer, DialError> {
+    async fn send_with_retry(&self, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {
         // The peer may have closed an idle connection, so retry on another. These requests are safe to repeat.
         while let Some(idle) = self.take_idle(request.url) {
             if let Ok(response) = self.send_on(idle, request).await {
@@ -147,7 +147,7 @@ impl Asker {
         Some(idle.remove(at).1)
     }
 
-    async fn send_on(&self, mut exchange: Exchange, request: &Question<'_>) -> Result<PeerAnswer, DialError> {
+    async fn send_on(&self, mut exchange: Exchange, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {
         let mut fields = vec![
             ("Content-Type", request.content_type.to_string()),
             ("Content-Length", request.body.len().to_string()),
@@ -167,7 +167,7 @@ impl Asker {
             }
             idle.push((request.url.to_string(), exchange));
         }
-        Ok(PeerAnswer {
+        Ok(PeerResponse {
             status: head.status,
             body,
         })

@@ -1,11 +1,11 @@
 //! Runs the peer transport on a serve core and connects it to the log core's mailboxes.
 
-use super::snapshots::{self, Sending};
+use super::snapshots::{self, SnapshotSender};
 use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_TAKEN_LOOK, SNAPSHOT_TAKEN_TIMEOUT};
 use crate::pages::Root;
-use crate::peers::messages::{FromPeers, Placed, Taken, ToPeers};
+use crate::peers::messages::{FromPeers, SnapshotDecision, StagingResult, ToPeers};
 use crate::peers::transport::counters::Counters;
-use crate::peers::transport::identity::Local;
+use crate::peers::transport::identity::LocalMember;
 use crate::peers::transport::{LocalFuture, Sink, SnapshotBody, Transport};
 use crate::reactor::mailbox::{Receiver, Refused, Sender};
 use crate::reactor::serve::{self, PageFileReader};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The transport's ends of the mailboxes that it shares with the log core.
-pub struct PeerSeat {
+pub struct PeerMailboxes {
     /// To the log core.
     pub events: Sender<FromPeers, 1>,
     /// From the log core.
@@ -26,7 +26,7 @@ pub struct PeerSeat {
 }
 
 /// The running transport and its link to the log core.
-pub struct Peers {
+pub struct PeerBridge {
     transport: Transport,
     commands: Receiver<ToPeers, 1>,
     link: Rc<LogCoreLink>,
@@ -43,7 +43,7 @@ struct LogCoreLink {
     /// Only one snapshot is received at a time.
     receiving: Cell<bool>,
     decision_state: Cell<DecisionState>,
-    decision: RefCell<Option<Result<Taken, String>>>,
+    decision: RefCell<Option<Result<SnapshotDecision, String>>>,
 }
 
 /// The state of the request for the log core's decision about a snapshot.
@@ -97,26 +97,26 @@ impl LogCoreLink {
             serve::sleep(SNAPSHOT_TAKEN_LOOK).await;
             let Some(decision) = self.decision.take() else { continue };
             return match decision {
-                Ok(Taken::Installs) => {
-                    let staged = snapshots::put_in_place(self.directory.clone()).await;
-                    self.send(FromPeers::SnapshotInPlace(staged.clone()));
+                Ok(SnapshotDecision::Install) => {
+                    let staged = snapshots::stage(self.directory.clone()).await;
+                    self.send(FromPeers::SnapshotStaged(staged.clone()));
                     match staged {
-                        Placed::Yes => Ok(bytes),
-                        Placed::No(reason) | Placed::Unknown(reason) => Err(reason),
+                        StagingResult::Staged => Ok(bytes),
+                        StagingResult::Failed(reason) | StagingResult::Uncertain(reason) => Err(reason),
                     }
                 }
-                Ok(Taken::Known) => {
-                    snapshots::throw_away(self.directory.clone()).await;
+                Ok(SnapshotDecision::AlreadyApplied) => {
+                    snapshots::discard(self.directory.clone()).await;
                     Ok(bytes)
                 }
                 Err(reason) => {
-                    snapshots::throw_away(self.directory.clone()).await;
+                    snapshots::discard(self.directory.clone()).await;
                     Err(reason)
                 }
             };
         }
         // No other snapshot is accepted until this one is deleted and the log core's decision has arrived.
-        snapshots::throw_away(self.directory.clone()).await;
+        snapshots::discard(self.directory.clone()).await;
         match self.decision.take() {
             Some(decision) => self.reject_late_decision(&decision),
             None => self.decision_state.set(DecisionState::TimedOut),
@@ -125,7 +125,7 @@ impl LogCoreLink {
     }
 
     /// Handles the log core's decision about a snapshot.
-    fn decided(&self, decision: Result<Taken, String>) {
+    fn decided(&self, decision: Result<SnapshotDecision, String>) {
         if self.decision_state.replace(DecisionState::Idle) == DecisionState::Pending {
             *self.decision.borrow_mut() = Some(decision);
             return;
@@ -134,11 +134,11 @@ impl LogCoreLink {
         self.reject_late_decision(&decision);
     }
 
-    fn reject_late_decision(&self, decision: &Result<Taken, String>) {
-        if *decision == Ok(Taken::Installs) {
+    fn reject_late_decision(&self, decision: &Result<SnapshotDecision, String>) {
+        if *decision == Ok(SnapshotDecision::Install) {
             let reason =
                 "the snapshot was discarded because the decision to install it came after the timeout".to_string();
-            self.send(FromPeers::SnapshotInPlace(Placed::No(reason)));
+            self.send(FromPeers::SnapshotStaged(StagingResult::Failed(reason)));
         }
     }
 }
@@ -174,7 +174,7 @@ impl Sink for LinkSink {
             if link.receiving.replace(true) {
                 return Err("another snapshot is being received".to_string());
             }
-            link.send(FromPeers::SnapshotComes);
+            link.send(FromPeers::SnapshotStarted);
             let result = link.receive(message, body).await;
             link.receiving.set(link.decision_state.get() == DecisionState::TimedOut);
             result
@@ -182,11 +182,16 @@ impl Sink for LinkSink {
     }
 }
 
-impl Peers {
+impl PeerBridge {
     /// Starts the transport on the calling core.
     ///
     /// Snapshots are sent from `page_file` and received into its directory.
-    pub fn start(local: Local, counters: Arc<Counters>, mailboxes: PeerSeat, page_file: &Path) -> Peers {
+    pub fn start(
+        local: LocalMember,
+        counters: Arc<Counters>,
+        mailboxes: PeerMailboxes,
+        page_file: &Path,
+    ) -> PeerBridge {
         let link = Rc::new(LogCoreLink {
             events: RefCell::new(mailboxes.events),
             backlog: RefCell::default(),
@@ -196,7 +201,7 @@ impl Peers {
             decision: RefCell::default(),
         });
         let transport = Transport::new(local, Rc::new(LinkSink(link.clone())), counters);
-        Peers {
+        PeerBridge {
             transport,
             commands: mailboxes.commands,
             link,
@@ -210,7 +215,7 @@ impl Peers {
     }
 
     /// Whether commands from the log core are waiting.
-    pub fn has_orders(&mut self) -> bool {
+    pub fn has_commands(&mut self) -> bool {
         !self.commands.is_empty()
     }
 
@@ -221,7 +226,7 @@ impl Peers {
             match command {
                 ToPeers::Messages(messages) => self.transport.send(messages),
                 ToPeers::Snapshot { message, root } => self.send_snapshot(*message, root),
-                ToPeers::SnapshotTaken(decision) => self.link.decided(decision),
+                ToPeers::SnapshotDecided(decision) => self.link.decided(decision),
                 ToPeers::Members { members, removed } => {
                     let members = members.into_iter().map(|member| (member.id, member.peer_urls));
                     self.transport.set_members(members.collect(), removed);
@@ -234,9 +239,10 @@ impl Peers {
         let (transport, link, path) = (self.transport.clone(), self.link.clone(), self.page_file.clone());
         serve::spawn(async move {
             match PageFileReader::open(&path).await {
-                Ok((file, _)) => {
-                    transport.send_snapshot(message, Box::new(Sending::new(root, file, SNAPSHOT_BYTES_PER_SECOND)))
-                }
+                Ok((file, _)) => transport.send_snapshot(
+                    message,
+                    Box::new(SnapshotSender::new(root, file, SNAPSHOT_BYTES_PER_SECOND)),
+                ),
                 Err(error) => {
                     tracing::warn!("failed to open the page file to send a snapshot: {error}");
                     link.send(FromPeers::SnapshotSent {

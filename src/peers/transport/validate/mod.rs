@@ -20,7 +20,7 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
 /// Why a message must not reach raft.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum InvalidMessage {
     #[error("message is addressed to another member, {0:x}")]
     NotForUs(u64),
     /// The sender is 0 or this member.
@@ -90,37 +90,40 @@ pub trait RaftState {
 }
 
 /// The checks that need only the message. `sender` is the peer that delivered it, if known.
-pub fn form(message: &Message, local: u64, sender: Option<u64>) -> Result<(), Refusal> {
+pub fn stateless(message: &Message, local: u64, sender: Option<u64>) -> Result<(), InvalidMessage> {
     let kind = u64::try_from(message.msg_type).ok().and_then(wire::kind_of);
-    let kind = kind.ok_or(Refusal::Kind(message.msg_type))?;
+    let kind = kind.ok_or(InvalidMessage::Kind(message.msg_type))?;
     if message.to != local {
-        return Err(Refusal::NotForUs(message.to));
+        return Err(InvalidMessage::NotForUs(message.to));
     }
     if message.from == 0 || message.from == local {
-        return Err(Refusal::Sender(message.from));
+        return Err(InvalidMessage::Sender(message.from));
     }
     // Messages forwarded to the leader keep the original sender in `from`; a leadership transfer has the transferee.
     use MessageType::{MsgPropose, MsgReadIndex, MsgTransferLeader};
     let is_forwarded = matches!(kind, MsgPropose | MsgReadIndex | MsgTransferLeader);
     if let Some(peer) = sender.filter(|sender| *sender != message.from && !is_forwarded) {
         let claimed = message.from;
-        return Err(Refusal::OtherSender { peer, claimed });
+        return Err(InvalidMessage::OtherSender { peer, claimed });
     }
     check_ranges(message)?;
     // raft cannot forward a proposal or ReadIndex that has a term, and treats any other message without one as local.
     let has_term = !matches!(kind, MsgPropose | MsgReadIndex);
     if has_term != (message.term != 0) || message.term > POSITION_MAX {
-        return Err(Refusal::Term(message.term));
+        return Err(InvalidMessage::Term(message.term));
     }
     if message.context.len() > CONTEXT_BYTES_MAX {
-        return Err(Refusal::Context(message.context.len()));
+        return Err(InvalidMessage::Context(message.context.len()));
     }
     match kind {
         MessageType::MsgAppend => check_entry_sequence(message)?,
         MessageType::MsgPropose => check_proposal(message)?,
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => check_read_index(message)?,
         _ if !message.entries.is_empty() => {
-            return Err(Refusal::Entries(format!("{} must not have entries", wire::name(kind))));
+            return Err(InvalidMessage::Entries(format!(
+                "{} must not have entries",
+                wire::name(kind)
+            )));
         }
         _ => {}
     }
@@ -131,7 +134,7 @@ pub fn form(message: &Message, local: u64, sender: Option<u64>) -> Result<(), Re
 }
 
 /// raft does unchecked arithmetic on these fields.
-fn check_ranges(message: &Message) -> Result<(), Refusal> {
+fn check_ranges(message: &Message) -> Result<(), InvalidMessage> {
     let fields = [
         ("index", message.index),
         ("logTerm", message.log_term),
@@ -139,15 +142,15 @@ fn check_ranges(message: &Message) -> Result<(), Refusal> {
         ("rejectHint", message.reject_hint),
     ];
     match fields.into_iter().find(|(_, value)| *value > POSITION_MAX) {
-        Some((field, value)) => Err(Refusal::Number { field, value }),
+        Some((field, value)) => Err(InvalidMessage::Number { field, value }),
         None => Ok(()),
     }
 }
 
 /// Entries must be contiguous and follow the entry that they are appended to. raft does not check index or term: it
 /// panics on a gap, and assumes that it already has an entry with term 0.
-fn check_entry_sequence(message: &Message) -> Result<(), Refusal> {
-    let invalid = |text: String| Err(Refusal::Entries(text));
+fn check_entry_sequence(message: &Message) -> Result<(), InvalidMessage> {
+    let invalid = |text: String| Err(InvalidMessage::Entries(text));
     // Only index 0 has term 0. raft also reports term 0 for indexes past the end of the log, so those would match.
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
         return invalid(format!(
@@ -174,9 +177,9 @@ fn check_entry_sequence(message: &Message) -> Result<(), Refusal> {
 }
 
 /// An empty proposal makes a leader panic.
-fn check_proposal(message: &Message) -> Result<(), Refusal> {
+fn check_proposal(message: &Message) -> Result<(), InvalidMessage> {
     if message.entries.is_empty() {
-        return Err(Refusal::Entries("empty proposal".to_string()));
+        return Err(InvalidMessage::Entries("empty proposal".to_string()));
     }
     let mut entries = message.entries.iter();
     entries.try_for_each(|entry| check_entry_content(entry.entry_type, &entry.data))
@@ -184,40 +187,40 @@ fn check_proposal(message: &Message) -> Result<(), Refusal> {
 
 /// Rejects entries that no member could apply. This must not reject anything that a leader, ringd or etcd, would
 /// append: the leader would resend the entry forever.
-fn check_entry_content(kind: i32, data: &bytes::Bytes) -> Result<(), Refusal> {
+fn check_entry_content(kind: i32, data: &bytes::Bytes) -> Result<(), InvalidMessage> {
     match EntryType::try_from(kind) {
         Ok(EntryType::EntryNormal) => Ok(()),
         Ok(EntryType::EntryConfChange) => match ConfChange::decode(data.clone()) {
             Ok(_) => Ok(()),
-            Err(error) => Err(Refusal::Entries(format!("malformed ConfChange: {error}"))),
+            Err(error) => Err(InvalidMessage::Entries(format!("malformed ConfChange: {error}"))),
         },
-        Ok(EntryType::EntryConfChangeV2) => Err(Refusal::Entries("ConfChangeV2 is not supported".to_string())),
-        Err(_) => Err(Refusal::Entries(format!("unknown entry type {kind}"))),
+        Ok(EntryType::EntryConfChangeV2) => Err(InvalidMessage::Entries("ConfChangeV2 is not supported".to_string())),
+        Err(_) => Err(InvalidMessage::Entries(format!("unknown entry type {kind}"))),
     }
 }
 
 /// Whether an entry is well-formed enough for every member to apply it.
-pub fn is_sound(entry: &Entry) -> bool {
+pub fn is_applicable(entry: &Entry) -> bool {
     check_entry_content(entry.entry_type, &entry.data).is_ok()
 }
 
 /// raft uses the first entry without checking that there is one, and keeps its data as the ReadIndex context.
-fn check_read_index(message: &Message) -> Result<(), Refusal> {
+fn check_read_index(message: &Message) -> Result<(), InvalidMessage> {
     let [entry] = &message.entries[..] else {
-        return Err(Refusal::Entries(format!(
+        return Err(InvalidMessage::Entries(format!(
             "found {} entries, expected 1",
             message.entries.len()
         )));
     };
     match entry.data.len() {
         1..=CONTEXT_BYTES_MAX => Ok(()),
-        length => Err(Refusal::Context(length)),
+        length => Err(InvalidMessage::Context(length)),
     }
 }
 
 /// raft restores a snapshot's configuration and panics if the result differs from the snapshot's.
-fn check_snapshot(message: &Message) -> Result<(), Refusal> {
-    let invalid = |text| Err(Refusal::Snapshot(text));
+fn check_snapshot(message: &Message) -> Result<(), InvalidMessage> {
+    let invalid = |text| Err(InvalidMessage::Snapshot(text));
     let metadata = message.get_snapshot().get_metadata();
     if metadata.index == 0 || metadata.index > POSITION_MAX {
         return invalid("index is 0 or out of range");
@@ -244,10 +247,10 @@ fn check_snapshot(message: &Message) -> Result<(), Refusal> {
 }
 
 /// All checks, including the stateless ones. Call this immediately before raft steps the message.
-pub fn check(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
-    form(message, state.id(), None)?;
+pub fn against_raft_state(message: &Message, state: &impl RaftState) -> Result<(), InvalidMessage> {
+    stateless(message, state.id(), None)?;
     if state.is_removed(message.from) {
-        return Err(Refusal::Removed(message.from));
+        return Err(InvalidMessage::Removed(message.from));
     }
     // raft looks only at the term of a message from an earlier term.
     if message.term != 0 && message.term < state.term() {
@@ -263,7 +266,7 @@ pub fn check(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
         MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if is_current_leader(message, state) => {
             // A leader outside its configuration panics when it looks up its own progress.
             if !state.is_member() {
-                return Err(Refusal::NotLeading);
+                return Err(InvalidMessage::NotLeading);
             }
             // Otherwise the leader would send the follower a commit index beyond the follower's log.
             within_log(if message.reject { 0 } else { message.index }, state)
@@ -274,7 +277,7 @@ pub fn check(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
         }
         MessageType::MsgTimeoutNow => may_lead(state.role() != StateRole::Follower && !is_newer(message, state), state),
         // The message has a term, so a follower would panic when forwarding it.
-        MessageType::MsgTransferLeader if state.role() != StateRole::Leader => Err(Refusal::NotLeading),
+        MessageType::MsgTransferLeader if state.role() != StateRole::Leader => Err(InvalidMessage::NotLeading),
         _ => Ok(()),
     }
 }
@@ -288,37 +291,37 @@ fn is_current_leader(message: &Message, state: &impl RaftState) -> bool {
 }
 
 /// raft panics if it starts or wins an election with unpersisted state.
-fn may_lead(changes_nothing: bool, state: &impl RaftState) -> Result<(), Refusal> {
+fn may_lead(changes_nothing: bool, state: &impl RaftState) -> Result<(), InvalidMessage> {
     if changes_nothing || state.may_campaign() {
         Ok(())
     } else {
-        Err(Refusal::MayNotLead)
+        Err(InvalidMessage::MayNotLead)
     }
 }
 
-fn within_log(index: u64, state: &impl RaftState) -> Result<(), Refusal> {
+fn within_log(index: u64, state: &impl RaftState) -> Result<(), InvalidMessage> {
     let last = state.last_index();
     if index > last {
-        return Err(Refusal::BeyondLog { index, last });
+        return Err(InvalidMessage::BeyondLog { index, last });
     }
     Ok(())
 }
 
 /// An append must not contradict a committed entry.
-fn check_append(message: &Message, state: &impl RaftState) -> Result<(), Refusal> {
+fn check_append(message: &Message, state: &impl RaftState) -> Result<(), InvalidMessage> {
     same_as_committed(message.index, message.log_term, state)?;
     let committed = state.committed();
     let mut known = message.entries.iter().take_while(|entry| entry.index <= committed);
     known.try_for_each(|entry| same_as_committed(entry.index, entry.term, state))
 }
 
-fn same_as_committed(index: u64, theirs: u64, state: &impl RaftState) -> Result<(), Refusal> {
+fn same_as_committed(index: u64, theirs: u64, state: &impl RaftState) -> Result<(), InvalidMessage> {
     if index > state.committed() {
         return Ok(());
     }
     match state.term_at(index) {
         // No entry has term 0: raft returns that for entries that it does not have.
-        Some(ours) if ours != theirs && ours != 0 => Err(Refusal::Diverged { index, theirs, ours }),
+        Some(ours) if ours != theirs && ours != 0 => Err(InvalidMessage::Diverged { index, theirs, ours }),
         _ => Ok(()),
     }
 }

@@ -190,9 +190,9 @@ fn panicking_messages() -> Vec<PanicCase> {
 }
 
 #[test]
-fn what_ends_raft_does_not_come_through() {
+fn messages_that_panic_raft_are_rejected() {
     for (what, mut member, message) in panicking_messages().into_iter().chain(panicking_snapshots()) {
-        let refusal = check(&message, &member);
+        let refusal = against_raft_state(&message, &member);
         assert!(refusal.is_err(), "{what} was accepted");
         let panicked = catch_unwind(AssertUnwindSafe(|| {
             let _ = member.raw.step(message);
@@ -203,23 +203,23 @@ fn what_ends_raft_does_not_come_through() {
 }
 
 #[test]
-fn what_would_be_believed_does_not_come_through() {
+fn messages_that_would_corrupt_raft_state_are_rejected() {
     use MessageType::*;
-    let refused = |member: &Member, message: Message| check(&message, member).unwrap_err();
+    let refused = |member: &Member, message: Message| against_raft_state(&message, member).unwrap_err();
     let member = leader();
     let response = Message {
         index: 7,
         ..message(MsgAppendResponse, 2)
     };
-    let beyond = Refusal::BeyondLog { index: 7, last: 6 };
+    let beyond = InvalidMessage::BeyondLog { index: 7, last: 6 };
     assert_eq!(refused(&member, response.clone()), beyond);
     let rejection = Message {
         reject: true,
         ..response
     };
-    assert_eq!(check(&rejection, &member), Ok(()));
+    assert_eq!(against_raft_state(&rejection, &member), Ok(()));
     let member = follower();
-    let diverged = |index, theirs, ours| Refusal::Diverged { index, theirs, ours };
+    let diverged = |index, theirs, ours| InvalidMessage::Diverged { index, theirs, ours };
     assert_eq!(refused(&member, append(3, 2, 3, vec![])), diverged(3, 2, 1));
     assert_eq!(refused(&member, append(3, 2, 2, vec![])), diverged(2, 2, 1));
     let replaced = append(3, 1, 2, vec![entry(2, 3)]);
@@ -228,16 +228,19 @@ fn what_would_be_believed_does_not_come_through() {
     // raft responds to a message from an earlier term but ignores its contents.
     let mut later = follower();
     later.receive(append(4, 1, 5, vec![])).unwrap();
-    assert_eq!(check(&replaced, &later), Ok(()));
+    assert_eq!(against_raft_state(&replaced, &later), Ok(()));
     // Uncommitted entries may be replaced.
-    assert_eq!(check(&append(3, 1, 3, vec![entry(2, 4)]), &member), Ok(()));
+    assert_eq!(against_raft_state(&append(3, 1, 3, vec![entry(2, 4)]), &member), Ok(()));
     let timeout = message(MsgTimeoutNow, 2);
     assert_eq!(
         refused(&unpersisted_candidate(), message(MsgTimeoutNow, 3)),
-        Refusal::MayNotLead
+        InvalidMessage::MayNotLead
     );
-    assert_eq!(check(&timeout, &member), Ok(()));
-    assert_eq!(refused(&Member::new(1, &[2], &[1]), timeout), Refusal::MayNotLead);
+    assert_eq!(against_raft_state(&timeout, &member), Ok(()));
+    assert_eq!(
+        refused(&Member::new(1, &[2], &[1]), timeout),
+        InvalidMessage::MayNotLead
+    );
 }
 
 #[test]
@@ -249,24 +252,27 @@ fn wrong_sender_recipient_or_type_is_rejected() {
         from,
         ..heartbeat.clone()
     };
-    assert_eq!(form(&with(5, 2), 1, None), Err(Refusal::NotForUs(5)));
-    assert_eq!(form(&with(1, 0), 1, None), Err(Refusal::Sender(0)));
-    assert_eq!(form(&with(1, 1), 1, None), Err(Refusal::Sender(1)));
-    let other = Refusal::OtherSender { peer: 3, claimed: 2 };
-    assert_eq!(form(&heartbeat, 1, Some(3)), Err(other));
-    assert_eq!(form(&heartbeat, 1, Some(2)), Ok(()));
+    assert_eq!(stateless(&with(5, 2), 1, None), Err(InvalidMessage::NotForUs(5)));
+    assert_eq!(stateless(&with(1, 0), 1, None), Err(InvalidMessage::Sender(0)));
+    assert_eq!(stateless(&with(1, 1), 1, None), Err(InvalidMessage::Sender(1)));
+    let other = InvalidMessage::OtherSender { peer: 3, claimed: 2 };
+    assert_eq!(stateless(&heartbeat, 1, Some(3)), Err(other));
+    assert_eq!(stateless(&heartbeat, 1, Some(2)), Ok(()));
     let mut forwarded = message(MsgPropose, 0);
     forwarded.entries.push(entry(0, 0));
-    assert_eq!(form(&forwarded, 1, Some(3)), Ok(()));
+    assert_eq!(stateless(&forwarded, 1, Some(3)), Ok(()));
     let mut removed = follower();
     removed.removed.push(2);
-    assert_eq!(check(&heartbeat, &removed), Err(Refusal::Removed(2)));
+    assert_eq!(
+        against_raft_state(&heartbeat, &removed),
+        Err(InvalidMessage::Removed(2))
+    );
     for kind in [0, 1, 10, 11, 12, 19, -1, i32::MAX] {
         let local = Message {
             msg_type: kind,
             ..heartbeat.clone()
         };
-        assert_eq!(form(&local, 1, None), Err(Refusal::Kind(kind)));
+        assert_eq!(stateless(&local, 1, None), Err(InvalidMessage::Kind(kind)));
     }
 }
 
@@ -280,7 +286,10 @@ fn inapplicable_entries_are_rejected() {
         };
         let mut proposal = message(MessageType::MsgPropose, 0);
         proposal.entries.push(entry.clone());
-        let both = [form(&append(1, 1, 5, vec![entry]), 1, None), form(&proposal, 1, None)];
+        let both = [
+            stateless(&append(1, 1, 5, vec![entry]), 1, None),
+            stateless(&proposal, 1, None),
+        ];
         assert_eq!(both[0].is_ok(), both[1].is_ok());
         both[0].is_ok()
     };
@@ -311,7 +320,7 @@ fn removed_leader_rejects_append_responses() {
         index: 6,
         ..message(MessageType::MsgAppendResponse, 2)
     };
-    assert_eq!(check(&response, &member), Err(Refusal::NotLeading));
+    assert_eq!(against_raft_state(&response, &member), Err(InvalidMessage::NotLeading));
     let from = |from| Message {
         from,
         ..response.clone()
@@ -326,7 +335,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn no_drawn_life_panics(input in proptest::collection::vec(any::<u8>(), 0..2000)) {
+    fn validated_random_messages_do_not_panic(input in proptest::collection::vec(any::<u8>(), 0..2000)) {
         fuzz::validation(&input);
     }
 }

@@ -4,7 +4,7 @@
 //! [`INSTALLING_FILE`], a failure or crash leaves the member on its current state, and startup deletes the partial
 //! files (rule 9).
 
-use super::messages::{Placed, Received};
+use super::messages::{ReceivedSnapshot, StagingResult};
 use crate::consensus::position::Position;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, FileId, OpenMode, Operation, Outcome};
@@ -25,7 +25,7 @@ pub const RECEIVED_FILE: &str = "db.ringd.received";
 pub const SNAPSHOT_FILE: &str = "snapshot.received";
 
 /// Writes one incoming snapshot to disk.
-pub struct Intake {
+pub struct SnapshotReceiver {
     directory: PathBuf,
     message: Message,
     file: FileId,
@@ -35,13 +35,13 @@ pub struct Intake {
     written: u64,
 }
 
-impl Intake {
+impl SnapshotReceiver {
     /// Creates the file for the database that follows `message`. `directory` is the page file's directory.
-    pub fn begin<D: Disk>(disk: &mut D, directory: &Path, message: Message) -> Result<Intake, String> {
+    pub fn begin<D: Disk>(disk: &mut D, directory: &Path, message: Message) -> Result<SnapshotReceiver, String> {
         let opened = remove(disk, directory, SNAPSHOT_FILE)
             .and_then(|()| disk.open(&directory.join(SNAPSHOT_FILE), OpenMode::CreateNew));
         let (file, _) = opened.map_err(|error| error.to_string())?;
-        Ok(Intake {
+        Ok(SnapshotReceiver {
             directory: directory.to_path_buf(),
             message,
             file,
@@ -83,7 +83,7 @@ impl Intake {
 
     /// Imports the complete snapshot into a durable page file named [`RECEIVED_FILE`]. Also returns the snapshot's size
     /// in bytes.
-    pub fn finish<D: Disk>(mut self, disk: &mut D) -> Result<(Received, u64), String> {
+    pub fn finish<D: Disk>(mut self, disk: &mut D) -> Result<(ReceivedSnapshot, u64), String> {
         if let Err(error) = self.close(disk) {
             self.abandon(disk);
             return Err(error.to_string());
@@ -98,13 +98,13 @@ impl Intake {
         };
         let announced = self.message.get_snapshot().get_metadata().index;
         if position.index < announced {
-            throw_away(disk, &self.directory);
+            discard(disk, &self.directory);
             let applied = position.index;
             return Err(format!(
                 "snapshot metadata has index {announced}, but its database is only applied to index {applied}"
             ));
         }
-        let received = Received {
+        let received = ReceivedSnapshot {
             message: Box::new(self.message),
             position,
         };
@@ -151,21 +151,21 @@ fn import_database<D: Disk>(disk: &mut D, directory: &Path) -> Result<Imported, 
 }
 
 /// Durably renames [`RECEIVED_FILE`] to [`INSTALLING_FILE`].
-pub fn put_in_place<D: Disk>(disk: &mut D, directory: &Path) -> Placed {
+pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> StagingResult {
     let (from, to) = (directory.join(RECEIVED_FILE), directory.join(INSTALLING_FILE));
     if let Err(error) = disk.call(Operation::Rename { from, to }) {
-        return Placed::No(error.to_string());
+        return StagingResult::Failed(error.to_string());
     }
     let path = directory.to_path_buf();
     match disk.call(Operation::SyncDirectory { path }) {
-        Ok(_) => Placed::Yes,
+        Ok(_) => StagingResult::Staged,
         // The rename is visible, but may not survive a power failure.
-        Err(error) => Placed::Unknown(error.to_string()),
+        Err(error) => StagingResult::Uncertain(error.to_string()),
     }
 }
 
 /// Deletes [`RECEIVED_FILE`].
-pub fn throw_away<D: Disk>(disk: &mut D, directory: &Path) {
+pub fn discard<D: Disk>(disk: &mut D, directory: &Path) {
     // If this fails, the next startup deletes the file.
     let _ = remove(disk, directory, RECEIVED_FILE);
 }
