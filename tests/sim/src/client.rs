@@ -1,6 +1,6 @@
-//! A client that watches, and holds what it gets against what happened: each of its watches gets every event of its
-//! keys from its start on, once, in order, a main revision at a time, over restarts of the member too; no progress is
-//! ahead of an event that is still to come, and none goes back.
+//! A watch client that checks its responses against the model. Each watch must get every event for its keys from its
+//! start revision, exactly once, in order and in whole revisions, even across restarts of the member. Progress
+//! notifications must neither overtake events nor go backwards.
 
 use super::load::Profile;
 use super::model::{Model, Record};
@@ -14,30 +14,30 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-/// What a client knows of the store when it takes a message.
+/// The state that a response is checked against.
 #[derive(Clone, Copy)]
-pub struct Now<'a> {
-    /// What happened.
+pub struct Expected<'a> {
     pub model: &'a Model,
-    /// The compact revision that is published.
+    /// The published compact revision.
     pub compact_revision: i64,
 }
 
 /// A watch as its client sees it.
 #[derive(Clone)]
-pub struct Watched {
+pub struct ClientWatch {
     key: Vec<u8>,
     range_end: Vec<u8>,
     options: WatchOptions,
-    /// The start revision that was asked for; 0 for what is to come.
+    /// The requested start revision; 0 for the current revision.
     start: i64,
-    /// All up to here was received, or is not wanted; `None` until the member says where "from now on" is.
+    /// All events up to this revision were received or are not wanted. For a watch from the current revision, `None`
+    /// until the member reports that revision.
     seen: Option<i64>,
-    /// Events of fragments whose last has not come.
+    /// Events of a fragmented response whose last fragment is still missing.
     partial: Vec<Event>,
 }
 
-impl fmt::Debug for Watched {
+impl fmt::Debug for ClientWatch {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, end) = (self.key.escape_ascii(), self.range_end.escape_ascii());
         let (start, seen, options) = (self.start, self.seen, self.options);
@@ -48,9 +48,9 @@ impl fmt::Debug for Watched {
     }
 }
 
-impl Watched {
-    /// A watch from now on, from before or from later on, of one key, some keys or all.
-    pub fn draw(random: &mut Random, profile: &Profile, model: &Model) -> Watched {
+impl ClientWatch {
+    /// A random watch on one key, a range or all keys, starting at the current, a past or a future revision.
+    pub fn draw(random: &mut Random, profile: &Profile, model: &Model) -> ClientWatch {
         let key = |at: u64| format!("key{at:04}").into_bytes();
         let at = random.below(profile.keys);
         let (key, range_end) = match random.below(4) {
@@ -72,7 +72,7 @@ impl Watched {
             2 => Some(random.below(newest as u64) as i64),
             _ => Some(newest + random.below(20) as i64),
         };
-        Watched {
+        ClientWatch {
             key,
             range_end,
             options,
@@ -82,7 +82,7 @@ impl Watched {
         }
     }
 
-    /// The request for what is missing.
+    /// The request that creates the watch, or resumes it after the last revision seen.
     pub fn request(&mut self) -> CreateRequest<'_> {
         self.start = self.seen.map_or(0, |seen| seen + 1);
         CreateRequest {
@@ -95,7 +95,7 @@ impl Watched {
         }
     }
 
-    /// Events that have to come next.
+    /// The events that the watch must receive next.
     fn due<'a>(&'a self, model: &'a Model) -> impl Iterator<Item = &'a Arc<Record>> {
         let end = RangeEnd::from_request(&self.range_end);
         let options = self.options;
@@ -110,7 +110,7 @@ impl Watched {
         })
     }
 
-    fn check_event(&self, now: Now<'_>, event: &Event, record: &Record) -> Result<(), String> {
+    fn check_event(&self, state: Expected<'_>, event: &Event, record: &Record) -> Result<(), String> {
         let main = record.revision.main;
         let expected = KeyValue {
             mod_revision: main,
@@ -122,24 +122,24 @@ impl Watched {
                 "got an event of revision {revision:?} where {record:?} was due"
             ));
         }
-        let previous = now.model.alive_at(&record.key, main - 1);
+        let previous = state.model.alive_at(&record.key, main - 1);
         let previous = previous.filter(|_| self.options.prev_kv);
         match (&event.prev_kv, previous) {
             (Some(found), Some(previous)) if *found == key_value(previous) => Ok(()),
             (None, None) => Ok(()),
-            // It may be gone, but only if the revision before the event was compacted.
-            (None, Some(_)) if main - 1 < now.compact_revision => Ok(()),
-            (found, previous) => Err(format!("got {found:?} as what was before, {previous:?} was due")),
+            // `prev_kv` may be missing only if the revision before the event was compacted.
+            (None, Some(_)) if main - 1 < state.compact_revision => Ok(()),
+            (found, previous) => Err(format!("got {found:?} as prev_kv, expected {previous:?}")),
         }
     }
 
-    /// Takes the events of a whole message.
-    fn take_events(&mut self, now: Now<'_>, events: &[Event]) -> Result<(), String> {
-        let mut due = self.due(now.model);
+    /// Checks the events of a complete response.
+    fn on_events(&mut self, state: Expected<'_>, events: &[Event]) -> Result<(), String> {
+        let mut due = self.due(state.model);
         let mut last = 0;
         for event in events {
             let record = due.next().ok_or("got an event where none was due")?;
-            self.check_event(now, event, record)?;
+            self.check_event(state, event, record)?;
             last = record.revision.main;
         }
         if due.next().is_some_and(|record| record.revision.main == last) {
@@ -150,23 +150,23 @@ impl Watched {
         Ok(())
     }
 
-    fn take_progress(&mut self, now: Now<'_>, revision: i64) -> Result<(), String> {
-        if let Some(record) = self.due(now.model).next()
+    fn on_progress(&mut self, state: Expected<'_>, revision: i64) -> Result<(), String> {
+        if let Some(record) = self.due(state.model).next()
             && record.revision.main <= revision
         {
-            return Err(format!("was told progress {revision}, which is ahead of {record:?}"));
+            return Err(format!("got progress {revision}, which is ahead of {record:?}"));
         }
         if revision < self.start || self.seen.is_some_and(|seen| revision < seen) {
-            return Err(format!("was told progress {revision}, which takes it back"));
+            return Err(format!("got progress {revision}, which goes backwards"));
         }
         self.seen = self.seen.map(|seen| seen.max(revision));
         Ok(())
     }
 
-    /// The member has compacted what the watch needs next: it goes on behind that.
-    fn take_compaction(&mut self, now: Now<'_>, compact_revision: i64) -> Result<(), String> {
+    /// The watch's next revision was compacted, so it resumes at the compact revision.
+    fn on_compaction(&mut self, state: Expected<'_>, compact_revision: i64) -> Result<(), String> {
         let next = self.seen.map_or(i64::MAX, |seen| seen + 1);
-        if next >= compact_revision || compact_revision > now.compact_revision {
+        if next >= compact_revision || compact_revision > state.compact_revision {
             return Err(format!(
                 "was canceled for compact revision {compact_revision}, its next is {next}"
             ));
@@ -176,164 +176,163 @@ impl Watched {
     }
 }
 
-/// A record as the API shows it; in a tombstone, but for the mod revision.
+/// A record as the API returns it, except that a tombstone lacks its mod revision.
 fn key_value(record: &Record) -> KeyValue {
     KeyValue::decode(&record.stored()[..]).expect("the model encodes it")
 }
 
-/// What a message asks the client to do.
+/// The follow-up that a response requires.
 #[derive(Debug)]
-pub enum Taken {
-    /// Nothing.
+pub enum FollowUp {
     Nothing,
-    /// An answer to a progress request came.
+    /// A progress request was answered.
     Progress,
-    /// Cancel this watch, which a compaction has ended, and watch again.
-    Again(i64, Watched),
+    /// A compaction canceled this watch: cancel its ID and create it again.
+    Recreate(i64, ClientWatch),
 }
 
 /// A client with one stream.
 pub struct Client {
-    /// The number of its stream; another after every start of the stream.
+    /// Changes on every reconnect.
     pub stream: StreamId,
-    /// Messages on their way to it.
+    /// Responses that the client has not read yet.
     pub inbox: VecDeque<WatchResponse>,
-    /// How many may be.
-    pub room: usize,
+    /// The inbox size at which the stream applies backpressure.
+    pub capacity: usize,
     /// Watches by id.
-    pub watches: BTreeMap<i64, Watched>,
-    /// Watches that were asked for.
-    pub asked: VecDeque<Watched>,
-    /// Ids whose end was asked for.
+    pub watches: BTreeMap<i64, ClientWatch>,
+    /// Watches whose creation was requested but not yet confirmed.
+    pub creating: VecDeque<ClientWatch>,
+    /// Watches whose cancellation was requested but not yet confirmed.
     pub canceling: Vec<i64>,
-    /// The newest progress or event that its stream was told.
+    /// The highest revision received on this stream, in an event or a progress notification.
     floor: i64,
 }
 
 impl Client {
     /// A client without watches.
-    pub fn new(room: usize) -> Client {
+    pub fn new(capacity: usize) -> Client {
         Client {
             stream: 0,
             inbox: VecDeque::new(),
-            room,
+            capacity,
             watches: BTreeMap::new(),
-            asked: VecDeque::new(),
+            creating: VecDeque::new(),
             canceling: Vec::new(),
             floor: 0,
         }
     }
 
-    /// Its stream is gone: what it wants to watch again on a new one, from where it was.
-    pub fn disconnected(&mut self, stream: StreamId) -> Vec<Watched> {
+    /// Switches to a new stream, and returns the watches to resume on it.
+    pub fn disconnected(&mut self, stream: StreamId) -> Vec<ClientWatch> {
         self.stream = stream;
         self.inbox.clear();
         self.floor = 0;
         let canceling = std::mem::take(&mut self.canceling);
         let known = std::mem::take(&mut self.watches).into_iter();
         let known = known.filter(|(id, _)| !canceling.contains(id)).map(|(_, watch)| watch);
-        let mut again: Vec<Watched> = known.chain(std::mem::take(&mut self.asked)).collect();
+        let mut again: Vec<ClientWatch> = known.chain(std::mem::take(&mut self.creating)).collect();
         for watch in &mut again {
             watch.partial.clear();
         }
         again
     }
 
-    /// Takes its next message.
-    pub fn take(&mut self, now: Now<'_>, response: WatchResponse) -> Result<Taken, String> {
+    /// Checks the next response.
+    pub fn receive(&mut self, state: Expected<'_>, response: WatchResponse) -> Result<FollowUp, String> {
         let revision = response.header.as_ref().map_or(-1, |header| header.revision);
-        if revision > now.model.revision() {
-            return Err(format!("was told revision {revision}, which does not exist"));
+        if revision > state.model.revision() {
+            return Err(format!("got revision {revision}, which does not exist"));
         }
         if response.created {
-            let mut watch = self.asked.pop_front().ok_or("a watch nobody asked for was created")?;
+            let mut watch = self.creating.pop_front().ok_or("an unrequested watch was created")?;
             if response.canceled {
                 return Err(format!("{watch:?} was refused: {}", response.cancel_reason));
             }
             watch.seen = watch.seen.or(Some(revision));
-            let taken = self.watches.insert(response.watch_id, watch).is_some();
-            return if taken {
-                Err("an id was given twice".into())
+            let is_duplicate = self.watches.insert(response.watch_id, watch).is_some();
+            return if is_duplicate {
+                Err("a watch ID was assigned twice".into())
             } else {
-                Ok(Taken::Nothing)
+                Ok(FollowUp::Nothing)
             };
         }
         if response.watch_id == -1 {
-            return self.take_progress(now, revision);
+            return self.on_progress(state, revision);
         }
         if response.canceled {
-            return self.take_canceled(now, &response);
+            return self.on_canceled(state, &response);
         }
         let id = response.watch_id;
         let watch = self
             .watches
             .get_mut(&id)
-            .ok_or_else(|| format!("a message for watch {id}, which is not there"))?;
+            .ok_or_else(|| format!("response for unknown watch {id}"))?;
         if response.events.is_empty() {
             watch
-                .take_progress(now, revision)
+                .on_progress(state, revision)
                 .map_err(|reason| format!("{watch:?} {reason}"))?;
             self.floor = self.floor.max(revision);
-            return Ok(Taken::Nothing);
+            return Ok(FollowUp::Nothing);
         }
         watch.partial.extend(response.events);
         if response.fragment {
-            return Ok(Taken::Nothing);
+            return Ok(FollowUp::Nothing);
         }
         let events = std::mem::take(&mut watch.partial);
         watch
-            .take_events(now, &events)
+            .on_events(state, &events)
             .map_err(|reason| format!("{watch:?} {reason}"))?;
         let last = watch.seen.unwrap_or(0);
         if last > revision {
-            return Err(format!("the header of events up to {last} says {revision}"));
+            return Err(format!("the header of events up to {last} has revision {revision}"));
         }
         self.floor = self.floor.max(last);
-        Ok(Taken::Nothing)
+        Ok(FollowUp::Nothing)
     }
 
-    fn take_canceled(&mut self, now: Now<'_>, response: &WatchResponse) -> Result<Taken, String> {
+    fn on_canceled(&mut self, state: Expected<'_>, response: &WatchResponse) -> Result<FollowUp, String> {
         let id = response.watch_id;
         if response.compact_revision > 0 {
             let mut watch = self.watches.remove(&id).ok_or("a watch was canceled twice")?;
-            let result = watch.take_compaction(now, response.compact_revision);
+            let result = watch.on_compaction(state, response.compact_revision);
             result.map_err(|reason| format!("{watch:?} {reason}"))?;
             if self.canceling.contains(&id) {
-                return Ok(Taken::Nothing);
+                return Ok(FollowUp::Nothing);
             }
-            return Ok(Taken::Again(id, watch));
+            return Ok(FollowUp::Recreate(id, watch));
         }
         if !response.cancel_reason.is_empty() {
             return Err(format!("watch {id} was canceled: {}", response.cancel_reason));
         }
         let at = self.canceling.iter().position(|canceling| *canceling == id);
-        let at = at.ok_or_else(|| format!("watch {id} was canceled, which nobody asked for"))?;
+        let at = at.ok_or_else(|| format!("watch {id} was canceled without a request"))?;
         self.canceling.swap_remove(at);
         self.watches.remove(&id);
-        Ok(Taken::Nothing)
+        Ok(FollowUp::Nothing)
     }
 
-    fn take_progress(&mut self, now: Now<'_>, revision: i64) -> Result<Taken, String> {
+    fn on_progress(&mut self, state: Expected<'_>, revision: i64) -> Result<FollowUp, String> {
         if revision < self.floor {
-            return Err(format!("was told progress {revision} after {}", self.floor));
+            return Err(format!("got progress {revision} after {}", self.floor));
         }
         self.floor = revision;
         for watch in self.watches.values_mut() {
             watch
-                .take_progress(now, revision)
+                .on_progress(state, revision)
                 .map_err(|reason| format!("{watch:?} {reason}"))?;
         }
-        Ok(Taken::Progress)
+        Ok(FollowUp::Progress)
     }
 
-    /// The newest progress or event that its stream was told.
+    /// The highest revision received on this stream, in an event or a progress notification.
     pub fn floor(&self) -> i64 {
         self.floor
     }
 
-    /// Nothing is on its way any more: nothing may be due.
+    /// Checks that no watch is missing anything. Call this only when no response is pending.
     pub fn check_complete(&self, model: &Model) -> Result<(), String> {
-        if !self.asked.is_empty() {
+        if !self.creating.is_empty() {
             return Err("a watch was never created".to_string());
         }
         for watch in self.watches.values() {
@@ -347,7 +346,8 @@ impl Client {
         Ok(())
     }
 
-    /// Whether it has watches and all get events already, so that progress requests are answered.
+    /// Whether the client has watches and all have reached their start revision, so that progress requests get a
+    /// response.
     pub fn has_started(&self, revision: i64) -> bool {
         !self.watches.is_empty() && self.watches.values().all(|watch| watch.start <= revision)
     }

@@ -1,7 +1,8 @@
-//! Runs seeds on all CPUs, for the test programs of the simulations.
+//! Runs simulation seeds on all CPUs.
 //!
-//! A seed that fails ends the run, and the message says how to repeat it. Without more, as many seeds are run as fit
-//! into a short time. Variables of the environment ask for others, here of a program that calls itself `X`: `X_SEEDS` a
+//! By default a suite runs as many seeds as fit into a short time. The first failure stops it and prints a command that
+//! reproduces the seed. For a suite with the prefix `X`, the environment variable `X_SEEDS` selects a number of seeds
+//! or a range `from..to`, `X_SEED` selects one seed, and `X_ALL` continues after a failure.
 //! number of seeds or a range `from..to`, `X_SEED` one; with `X_ALL` the run goes on behind a failure.
 
 use super::report::Failure;
@@ -13,40 +14,38 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The form that runs when nobody asks for more.
+/// The seeds to run when no environment variable selects any.
 #[derive(Clone, Copy, Debug)]
-pub struct Quick {
-    /// How long it draws seeds.
+pub struct DefaultSeeds {
+    /// How long to keep starting new seeds.
     pub time: Duration,
-    /// Seeds that it runs however slow the machine is.
+    /// The minimum number of seeds, however slow the machine is.
     pub seeds_min: usize,
-    /// Seeds that it runs however fast the machine is: further ones are for longer runs.
+    /// The maximum number of seeds, however fast the machine is.
     pub seeds_max: u64,
-    /// Seeds that it begins with: they show what few do.
+    /// Seeds that run first because they cover rare cases.
     pub first: &'static [u64],
 }
 
-/// A test program.
+/// A simulation test and its seed selection.
 #[derive(Clone, Copy, Debug)]
-pub struct Program {
-    /// What its variables begin with.
-    pub name: &'static str,
-    /// What `cargo test` is told to repeat a seed.
+pub struct Suite {
+    /// The prefix of its environment variables.
+    pub env_prefix: &'static str,
+    /// The `cargo test` arguments that run it, for the reproduction command.
     pub test: &'static str,
-    /// Its quick form.
-    pub quick: Quick,
+    pub default_seeds: DefaultSeeds,
 }
 
-/// Runs that went well.
+/// The results of the successful runs.
 #[derive(Debug)]
 pub struct Runs<R> {
-    /// What each has done.
     pub reports: Vec<R>,
     elapsed: Duration,
     is_single: bool,
 }
 
-/// A run in which a failed assertion is a failure like any other.
+/// Runs a seed, converting a panic into a [`Failure`].
 pub fn run_caught<R>(seed: u64, run: impl FnOnce(u64) -> Result<R, Failure>) -> Result<R, Failure> {
     catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -58,15 +57,15 @@ pub fn run_caught<R>(seed: u64, run: impl FnOnce(u64) -> Result<R, Failure>) -> 
 
 fn number(text: &str) -> u64 {
     let parsed = text.trim().parse();
-    parsed.unwrap_or_else(|_| panic!("not a seed: {text}"))
+    parsed.unwrap_or_else(|_| panic!("invalid seed: {text}"))
 }
 
-impl Program {
-    fn variable(&self, end: &str) -> Option<String> {
-        env::var(format!("{}_{end}", self.name)).ok()
+impl Suite {
+    fn variable(&self, suffix: &str) -> Option<String> {
+        env::var(format!("{}_{suffix}", self.env_prefix)).ok()
     }
 
-    /// The seeds asked for, and whether time may end the run before.
+    /// The selected seeds, and whether the time limit applies.
     fn seeds(&self) -> (Vec<u64>, bool) {
         if let Some(seed) = self.variable("SEED") {
             return (vec![number(&seed)], false);
@@ -74,8 +73,8 @@ impl Program {
         let range = |Range { start, end }: Range<u64>| (start..end).collect();
         match self.variable("SEEDS") {
             None => {
-                let drawn = 1..self.quick.seeds_max + 1;
-                (self.quick.first.iter().copied().chain(drawn).collect(), true)
+                let drawn = 1..self.default_seeds.seeds_max + 1;
+                (self.default_seeds.first.iter().copied().chain(drawn).collect(), true)
             }
             Some(text) => match text.split_once("..") {
                 Some((from, to)) => (range(number(from)..number(to)), false),
@@ -84,31 +83,33 @@ impl Program {
         }
     }
 
-    /// Runs the seeds asked for. Panics when one fails, and says how to repeat it.
+    /// Runs the selected seeds. If one fails, panics with a command that reproduces it.
     pub fn run<R: Send>(&self, run: impl Fn(u64) -> Result<R, Failure> + Sync) -> Runs<R> {
-        let (seeds, is_quick) = self.seeds();
-        let begun = Instant::now();
+        let (seeds, is_time_limited) = self.seeds();
+        let started = Instant::now();
         let next = AtomicUsize::new(0);
-        let is_over = AtomicBool::new(false);
-        let goes_on = self.variable("ALL").is_some();
+        let should_stop = AtomicBool::new(false);
+        let keep_going = self.variable("ALL").is_some();
         let done: Mutex<(Vec<R>, Vec<Failure>)> = Mutex::new((Vec::new(), Vec::new()));
         let work = || {
             loop {
-                let place = next.fetch_add(1, Ordering::Relaxed);
-                let in_time = !is_quick || begun.elapsed() < self.quick.time || place < self.quick.seeds_min;
-                let Some(seed) = seeds.get(place).copied().filter(|_| in_time) else {
+                let position = next.fetch_add(1, Ordering::Relaxed);
+                let in_time = !is_time_limited
+                    || started.elapsed() < self.default_seeds.time
+                    || position < self.default_seeds.seeds_min;
+                let Some(seed) = seeds.get(position).copied().filter(|_| in_time) else {
                     return;
                 };
-                if is_over.load(Ordering::Relaxed) {
+                if should_stop.load(Ordering::Relaxed) {
                     return;
                 }
                 let result = run_caught(seed, &run);
-                let mut done = done.lock().expect("no panic while it is held");
+                let mut done = done.lock().expect("the lock is not poisoned");
                 match result {
                     Ok(report) => done.0.push(report),
                     Err(failure) => {
                         println!("seed {} failed: {}", failure.seed, failure.reason);
-                        is_over.store(!goes_on, Ordering::Relaxed);
+                        should_stop.store(!keep_going, Ordering::Relaxed);
                         done.1.push(failure);
                     }
                 }
@@ -116,52 +117,55 @@ impl Program {
         };
         let threads = thread::available_parallelism().map_or(1, |count| count.get());
         thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-        let (reports, failures) = done.into_inner().expect("no panic while it was held");
+        let (reports, failures) = done.into_inner().expect("the lock is not poisoned");
         if let Some(Failure { seed, reason }) = failures.first() {
             panic!(
-                "{} of {} seeds failed; seed {seed}: {reason}\nrepeat it: {}_SEED={seed} cargo test {}",
+                "{} of {} seeds failed; seed {seed}: {reason}\nreproduce with: {}_SEED={seed} cargo test {}",
                 failures.len(),
                 failures.len() + reports.len(),
-                self.name,
+                self.env_prefix,
                 self.test
             );
         }
         Runs {
             reports,
-            elapsed: begun.elapsed(),
+            elapsed: started.elapsed(),
             is_single: seeds.len() == 1,
         }
     }
 }
 
-/// A name and what it counts in a run.
+/// A label, and a function that reads the corresponding counter from a report.
 pub type Count<R> = (&'static str, fn(&R) -> u64);
 
 impl<R> Runs<R> {
-    /// Says what the runs have done, and panics when something that they are for never happened.
+    /// Prints the totals. Panics if an event never occurred, because the suite then no longer covers it.
     pub fn summarize(&self, counts: &[Count<R>]) {
         let sums: Vec<(&str, u64)> = counts
             .iter()
-            .map(|(what, field)| (*what, self.reports.iter().map(field).sum()))
+            .map(|(label, field)| (*label, self.reports.iter().map(field).sum()))
             .collect();
         println!("{} seeds in {:.1?}: {sums:?}", self.reports.len(), self.elapsed);
-        for (what, count) in sums {
-            assert!(self.is_single || count > 0, "no {what} in {} seeds", self.reports.len());
+        for (label, count) in sums {
+            assert!(
+                self.is_single || count > 0,
+                "no {label} in {} seeds",
+                self.reports.len()
+            );
         }
     }
 }
 
-/// Runs seeds, in which a promise is broken on purpose, until that is noticed by the check that it is for: one of
-/// `said` is part of what that says. Panics when none does. Failed assertions are expected here.
-pub fn notice<R>(what: &str, seeds: Range<u64>, said: &[&str], run: impl Fn(u64) -> Result<R, Failure>) {
+/// Runs seeds with a canary until one fails with a reason that contains any of `expected`. Panics if none does.
+pub fn assert_detected<R>(label: &str, seeds: Range<u64>, expected: &[&str], run: impl Fn(u64) -> Result<R, Failure>) {
     let count = seeds.end - seeds.start;
     for seed in seeds {
         if let Err(failure) = run_caught(seed, &run) {
-            println!("{what}: seed {seed}: {}", failure.reason);
-            if said.iter().any(|said| failure.reason.contains(said)) {
+            println!("{label}: seed {seed}: {}", failure.reason);
+            if expected.iter().any(|expected| failure.reason.contains(expected)) {
                 return;
             }
         }
     }
-    panic!("{what} was not noticed in {count} seeds");
+    panic!("{label} was not detected in {count} seeds");
 }

@@ -1,103 +1,109 @@
-//! When leases may end, and when they have to: what a client reckons from the answers it got.
+//! Bounds on lease expiry times, as a client can derive them from its responses.
 //!
-//! A lease lives for its time at least, from its grant, its last renewal or the member's last start on. It ends soon
-//! after. Only short leases are watched; the others outlive the run.
+//! A lease lives for at least its TTL after its grant, its last renewal or the member's last startup, and expires soon
+//! afterwards. Only short leases are tracked; the others outlive the run.
 
 use super::load::{SHORT_LEASES, SHORT_TTL_S};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a short lease lives.
 const TTL: Duration = Duration::from_secs(SHORT_TTL_S as u64);
-/// A lease with less left than this may end before what is under way is done.
-const ALMOST_OVER: Duration = Duration::from_secs(30);
-/// How much later than its time a lease may end on a member that gets turns: a revocation that got lost is proposed
-/// again after three seconds.
-const LATE: Duration = Duration::from_secs(10);
+/// A lease with less time left than this may expire before the requests in flight complete.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
+/// How late a lease may expire on a running member. A lost revocation is proposed again after three seconds.
+const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// The time of a lease.
+/// The interval in which a lease's TTL runs out.
 #[derive(Clone, Copy, Debug)]
-struct Term {
-    /// It lives until then.
+struct ExpiryBounds {
     not_before: Duration,
-    /// It does not live much longer than until then.
     not_after: Duration,
 }
 
-/// The short leases and their times.
+/// The expiry bounds of the short leases.
 #[derive(Debug, Default)]
 pub struct LeaseTimes {
-    terms: BTreeMap<i64, Term>,
+    leases: BTreeMap<i64, ExpiryBounds>,
 }
 
 impl LeaseTimes {
-    /// A lease was granted or renewed: asked for at `asked`, known at `known`.
-    pub fn begin(&mut self, id: i64, asked: Duration, known: Duration) {
+    /// Records a grant or renewal, requested at `sent` and acknowledged at `acknowledged`.
+    pub fn begin(&mut self, id: i64, sent: Duration, acknowledged: Duration) {
         if SHORT_LEASES.contains(&id) {
-            let term = Term {
-                not_before: asked + TTL,
-                not_after: known + TTL,
+            let bounds = ExpiryBounds {
+                not_before: sent + TTL,
+                not_after: acknowledged + TTL,
             };
-            self.terms.insert(id, term);
+            self.leases.insert(id, bounds);
         }
     }
 
     /// A lease was revoked by a client.
     pub fn revoked(&mut self, id: i64) {
-        self.terms.remove(&id);
+        self.leases.remove(&id);
     }
 
-    /// The member was started: the leases that are there have all their time again.
+    /// After a restart, every lease has its full TTL again.
     pub fn restarted(&mut self, ids: impl Iterator<Item = i64>, now: Duration) {
-        self.terms.clear();
+        self.leases.clear();
         for id in ids {
             self.begin(id, now, now);
         }
     }
 
-    /// A lease is gone and no client has revoked it.
+    /// Checks a lease that disappeared without a client's revocation.
     pub fn expired(&mut self, id: i64, now: Duration) -> Result<(), String> {
-        match self.terms.remove(&id) {
-            None => Err(format!("the member revoked lease {id}, which does not end")),
-            Some(term) if now < term.not_before => {
-                let early = term.not_before - now;
-                Err(format!("lease {id} ended {early:?} early"))
+        match self.leases.remove(&id) {
+            None => Err(format!("the member revoked lease {id}, which should not expire")),
+            Some(bounds) if now < bounds.not_before => {
+                let early = bounds.not_before - now;
+                Err(format!("lease {id} expired {early:?} early"))
             }
             Some(_) => Ok(()),
         }
     }
 
-    /// Whether a lease may end before what is proposed now is done. The first to end, too, if it is late.
-    pub fn is_ending(&self, now: Duration) -> bool {
-        self.terms.values().any(|term| term.not_before < now + ALMOST_OVER)
+    /// Whether any lease is overdue, or may expire before a request proposed now completes.
+    pub fn is_expiry_near(&self, now: Duration) -> bool {
+        self.leases
+            .values()
+            .any(|bounds| bounds.not_before < now + EXPIRY_MARGIN)
     }
 
-    /// Leases that may have ended, or may do so at once.
-    pub fn ending(&self, now: Duration) -> Vec<i64> {
-        let ending = self
-            .terms
+    /// Leases that may have expired or are about to.
+    pub fn near_expiry(&self, now: Duration) -> Vec<i64> {
+        let near_expiry = self
+            .leases
             .iter()
-            .filter(|(_, term)| term.not_before < now + ALMOST_OVER);
-        ending.map(|(id, _)| *id).collect()
+            .filter(|(_, bounds)| bounds.not_before < now + EXPIRY_MARGIN);
+        near_expiry.map(|(id, _)| *id).collect()
     }
 
-    /// When the last of them has to be gone.
+    /// The time by which all leases must have expired.
     pub fn all_gone_at(&self) -> Option<Duration> {
-        self.terms.values().map(|term| term.not_after + LATE).max()
+        self.leases
+            .values()
+            .map(|bounds| bounds.not_after + EXPIRY_DELAY_MAX)
+            .max()
     }
 
-    /// A lease that should be gone.
+    /// A lease that should have expired by now.
     pub fn overdue(&self, now: Duration) -> Option<i64> {
-        let overdue = self.terms.iter().find(|(_, term)| term.not_after + LATE < now);
+        let overdue = self
+            .leases
+            .iter()
+            .find(|(_, bounds)| bounds.not_after + EXPIRY_DELAY_MAX < now);
         overdue.map(|(id, _)| *id)
     }
 
-    /// Checks what the member says is left of a lease.
+    /// Checks the remaining TTL that the member reports.
     pub fn check_left(&self, id: i64, left_s: i64, now: Duration) -> Result<(), String> {
-        let Some(term) = self.terms.get(&id) else { return Ok(()) };
-        let least = term.not_before.saturating_sub(now).as_secs() as i64;
-        let most = term.not_after.saturating_sub(now).as_secs() as i64;
-        if left_s <= most && (left_s >= least || now >= term.not_before) {
+        let Some(bounds) = self.leases.get(&id) else {
+            return Ok(());
+        };
+        let least = bounds.not_before.saturating_sub(now).as_secs() as i64;
+        let most = bounds.not_after.saturating_sub(now).as_secs() as i64;
+        if left_s <= most && (left_s >= least || now >= bounds.not_before) {
             return Ok(());
         }
         Err(format!(
@@ -111,11 +117,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leases_end_neither_early_nor_late() {
+    fn early_and_late_expiry_are_detected() {
         let at = Duration::from_secs;
         let mut times = LeaseTimes::default();
         times.begin(SHORT_LEASES.start, at(10), at(12));
-        assert!(!times.is_ending(at(20)) && times.is_ending(at(60)));
+        assert!(!times.is_expiry_near(at(20)) && times.is_expiry_near(at(60)));
         assert_eq!(
             (times.overdue(at(82)), times.overdue(at(83))),
             (None, Some(SHORT_LEASES.start))
@@ -129,13 +135,13 @@ mod tests {
         }
         times.begin(SHORT_LEASES.start, at(50), at(50));
         let mut early = LeaseTimes {
-            terms: times.terms.clone(),
+            leases: times.leases.clone(),
         };
         assert!(early.expired(SHORT_LEASES.start, at(109)).is_err());
         assert!(times.expired(SHORT_LEASES.start, at(110)).is_ok());
         assert!(
             times.expired(SHORT_LEASES.start, at(110)).is_err(),
-            "it was gone already"
+            "the lease had already expired"
         );
     }
 }

@@ -1,13 +1,16 @@
-//! A whole member on a simulated disk and clock, for tests and soak runs only.
+//! Deterministic simulation of ringd: a single member here, and whole clusters in [`cluster`].
 //!
-//! Runs the shipped log, page store, raft loop and state on [`ringd::io::faulty::FaultyDisk`]: mixed load, power cuts
-//! that drop, tear and reorder what was not synced, ends of the process, slow disks, full disks and I/O errors, starts
-//! that are interrupted. A naive [`model::Model`] of the requests acknowledged, and of those that may have been under
-//! way, says after every start and in between what has to be there. Everything is decided by a seed: the same seed is
-//! the same run, to the byte. A [`Canary`] breaks one promise, to show that the checks would notice.
+//! Runs the production WAL, page store, raft loop and state machine on [`ringd::io::faulty::FaultyDisk`] under a mixed
+//! workload. The faults are power cuts that drop, tear and reorder unsynced writes, process kills, slow and full disks,
+//! I/O errors, and interrupted startups. After every startup, and periodically in between, the member's state is
+//! compared with a naive [`model::Model`] of the acknowledged and possibly applied requests. The seed determines the
+//! run exactly. A [`Canary`] injects a deliberate bug to show that the checks detect it.
 //!
-//! [`run`] uses small values and files, so that its seeds see many faults. With [`run_swarm`] a seed also draws the
-//! configuration and the sizes, and the memory and liveness checkers run.
+//! [`run`] uses small values and files, so that each seed sees many faults. With [`run_swarm`] the seed also selects
+//! the configuration and the sizes, and the memory and liveness checkers run.
+//!
+//! A *lifetime* is the span from one startup of a member to its exit or crash. A *turn* is one iteration of a core's
+//! loop.
 
 #![deny(unsafe_code, clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Random requests, and their form in the log.
+//! The workload: random requests and their encoding as log entries.
 
 use super::member::MEMBER_ID;
 use super::model::{Condition, Model, Op, Put};
@@ -11,21 +11,21 @@ use ringd::proto::etcdserverpb::{
 };
 use std::ops::Range;
 
-/// A lease that outlives every run.
+/// The TTL of leases that outlive every run.
 pub const LONG_TTL_S: i64 = 1_000_000_000;
-/// A lease that expires in a run.
+/// The TTL of leases that expire during a run.
 pub const SHORT_TTL_S: i64 = 60;
-/// The ids that short leases have; the others are below.
+/// The IDs of short leases. Long leases have lower IDs.
 pub const SHORT_LEASES: Range<i64> = 100..103;
 
-/// What the requests of a run look like.
+/// A run's workload parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
-    /// How many keys there are.
+    /// The size of the key space.
     pub keys: u64,
     /// The longest value, in bytes.
     pub value_bytes_max: u64,
-    /// In a hundred requests, how many compact.
+    /// The percentage of requests that are compactions.
     pub compactions: u64,
     /// The large requests of a swarm run.
     pub bulk: Option<Bulk>,
@@ -38,13 +38,13 @@ pub struct Bulk {
     pub value_bytes_min: u64,
     /// The length of long keys.
     pub key_bytes: u64,
-    /// One key in so many is long.
+    /// Every n-th key is long.
     pub long_key_stride: u64,
     /// The longest request.
     pub request_bytes: u64,
-    /// In a hundred requests, how many put a run of keys.
+    /// The percentage of requests that put a run of keys.
     pub sweeps: u64,
-    /// In a hundred requests, how many delete a large part of all keys.
+    /// The percentage of requests that delete a large part of the key space.
     pub mass_deletions: u64,
     /// Once the history has this many bytes, requests are small.
     pub bytes_max: u64,
@@ -54,7 +54,6 @@ pub struct Bulk {
 const TXN_OPERATIONS_MAX: u64 = 128;
 
 impl Profile {
-    /// A profile drawn from a seed.
     pub fn draw(random: &mut Random) -> Profile {
         let keys = [4, 30, 300][random.below(3) as usize];
         let value_bytes_max = [40, 40, 700, 3_000, 20_000][random.below(5) as usize];
@@ -67,7 +66,7 @@ impl Profile {
         }
     }
 
-    /// The next request on a store in about this state.
+    /// A random request that suits a store in roughly the model's state.
     pub fn draw_op(&self, random: &mut Random, model: &Model) -> Op {
         let Some(bulk) = self.bulk else {
             return self.draw_simple_op(random, model);
@@ -115,7 +114,7 @@ impl Profile {
 
     fn draw_simple_op(&self, random: &mut Random, model: &Model) -> Op {
         if model.is_full() && random.below(4) > 0 {
-            return self.make_room(random, model);
+            return self.quota_recovery_op(random, model);
         }
         match random.below(100) {
             at if at < self.compactions => {
@@ -129,7 +128,7 @@ impl Profile {
             73..90 => self.txn(random, model),
             90..97 if random.below(3) == 0 => {
                 let id = short_lease(random);
-                // Not one that is there: its time would not be the second grant's.
+                // Never grant an existing lease: it would keep the first grant's deadline.
                 if model.leases().contains_key(&id) {
                     Op::Revoke { id }
                 } else {
@@ -146,8 +145,8 @@ impl Profile {
         }
     }
 
-    /// What an operator does about a full quota.
-    fn make_room(&self, random: &mut Random, model: &Model) -> Op {
+    /// A step of an operator's recovery from a full quota.
+    fn quota_recovery_op(&self, random: &mut Random, model: &Model) -> Op {
         match random.below(8) {
             0..4 => Op::Delete {
                 key: self.key(random),
@@ -193,7 +192,7 @@ impl Profile {
         Put { key, value, lease }
     }
 
-    /// A get at its place, or at a revision that can be read unless a compaction comes before.
+    /// A get at the current revision, or at an older one that is readable unless a compaction comes first.
     fn get(&self, random: &mut Random, lowest: i64, newest: i64) -> Op {
         let at = random.below(self.keys);
         let end = random.coin().then(|| format!("key{:04}", at + random.below(20)));
@@ -212,7 +211,7 @@ impl Profile {
         Op::Delete { key, end }
     }
 
-    /// A transaction whose branches touch a key at most once, as the API demands.
+    /// A transaction whose branches write each key at most once, as the API requires.
     fn txn(&self, random: &mut Random, model: &Model) -> Op {
         let key = self.key(random);
         let newest = model
@@ -268,7 +267,7 @@ fn short_lease(random: &mut Random) -> i64 {
     ids.start + random.below((ids.end - ids.start) as u64) as i64
 }
 
-/// A request as the log carries it.
+/// The log entry payload for an operation.
 pub fn request(op: &Op) -> InternalRaftRequest {
     let mut request = InternalRaftRequest::default();
     match op {
@@ -310,7 +309,7 @@ fn alarm_request(action: AlarmAction) -> AlarmRequest {
     }
 }
 
-/// The range that a get of a transaction is.
+/// The request for a get in a transaction.
 pub fn range_request(key: &str, end: Option<&str>, revision: i64) -> RangeRequest {
     RangeRequest {
         key: key.to_string().into_bytes().into(),

@@ -1,4 +1,4 @@
-//! How the simulated member is set up.
+//! The simulated member's configuration.
 
 use ringd::consensus::replica::{Identity, ReplicaOptions};
 use ringd::io::medium::Random;
@@ -17,17 +17,13 @@ use std::time::Duration;
 /// The member's data directory.
 const DATA: &str = "/data";
 
-/// The cluster's id.
 pub const CLUSTER_ID: u64 = 0xc;
-/// The member's id.
 pub const MEMBER_ID: u64 = 0x7;
 
-/// Where the page file is.
 pub fn page_file() -> PathBuf {
     PathBuf::from(DATA).join("member").join("snap").join(PAGE_FILE)
 }
 
-/// How the page store is opened.
 pub fn page_options() -> pages::Options {
     pages::Options {
         reserve_pages: 128,
@@ -35,9 +31,9 @@ pub fn page_options() -> pages::Options {
     }
 }
 
-/// A member whose files are small enough for all that happens to large ones to happen to them.
+/// A random configuration with files small enough that a short run exercises segment rotation, purging and the quota.
 ///
-/// A segment is always longer than a batch, as it is with the real sizes.
+/// As in production, a WAL segment is always larger than a batch.
 pub fn draw(random: &mut Random, value_bytes_max: u64) -> Boot {
     let segment_bytes = match value_bytes_max {
         ..100 => 64 << 10,

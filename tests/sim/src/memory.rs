@@ -8,7 +8,7 @@ use ringd::server::budget::Budget;
 /// A window block with its table of heads, which for the shortest records is three times as large as the block.
 const BLOCK_BYTES_MAX: usize = 4 * WINDOW_BLOCK_BYTES;
 
-/// Follows one member across its restarts.
+/// Tracks one member across restarts.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryChecker {
     budget: Budget,

@@ -1,8 +1,6 @@
-//! What a store ought to hold: etcd's rules for keys, leases and the quota's alarm, as naively as they can be written
-//! down.
+//! The reference model: a deliberately naive implementation of etcd's rules for keys, leases and the NOSPACE alarm.
 //!
-//! Keeps the whole history for ever and answers from it by looking at everything. Shares no code with what it judges
-//! but the type of a revision.
+//! It keeps the entire history and scans it. It shares no logic with the code under test, only the `Revision` type.
 
 use crc32c::crc32c_append;
 use prost::Message;
@@ -17,7 +15,7 @@ use std::sync::Arc;
 pub enum Op {
     /// Puts a key.
     Put(Put),
-    /// Deletes the keys from the first up to, not including, the second; one key without it.
+    /// Deletes the range `[key, end)`, or the single key if `end` is `None`.
     Delete { key: String, end: Option<String> },
     /// Compares, then runs one of two lists of puts, deletes and gets.
     Txn {
@@ -26,7 +24,7 @@ pub enum Op {
         then: Vec<Op>,
         otherwise: Vec<Op>,
     },
-    /// In a transaction only: reads the keys as a delete names them, at a revision or, with 0, at its place.
+    /// Only in a transaction: reads a key or range at `revision`, or at the current state if that is 0.
     Get {
         key: String,
         end: Option<String>,
@@ -38,9 +36,9 @@ pub enum Op {
     Revoke { id: i64 },
     /// Compacts the history.
     Compact { revision: i64, physical: bool },
-    /// The member's own: the quota is used up.
+    /// Raises the NOSPACE alarm. Proposed by the member itself.
     Alarm,
-    /// Takes that alarm back.
+    /// Disarms the NOSPACE alarm.
     Disarm,
 }
 
@@ -55,22 +53,19 @@ impl Op {
         }
     }
 
-    /// Whether the quota counts it and its alarm refuses it.
-    pub fn takes_room(&self) -> bool {
+    /// Whether the request counts against the quota, and so is rejected under the NOSPACE alarm.
+    pub fn uses_quota(&self) -> bool {
         match self {
             Op::Put(_) | Op::Grant { .. } => true,
-            Op::Txn { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::takes_room),
+            Op::Txn { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::uses_quota),
             _ => false,
         }
     }
 }
 
-/// A put.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Put {
-    /// The key.
     pub key: String,
-    /// The value.
     pub value: Vec<u8>,
     /// The lease, 0 for none.
     pub lease: i64,
@@ -83,23 +78,20 @@ impl fmt::Debug for Put {
     }
 }
 
-/// What a transaction compares of one key.
+/// A transaction's comparison on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Its version is this, 0 for a key that does not exist.
+    /// The key has this version; 0 if it does not exist.
     Version(i64),
-    /// It has this value; a key that does not exist has none.
+    /// The key exists and has this value.
     Value(Vec<u8>),
 }
 
 /// One version of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// When it was written.
     pub revision: Revision,
-    /// The key.
     pub key: String,
-    /// The value.
     pub value: Vec<u8>,
     /// Main revision of its creation; 0 in a tombstone.
     pub create_revision: i64,
@@ -112,7 +104,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// The bytes of the `key` bucket.
+    /// The record as etcd stores it in the `key` bucket.
     pub fn stored(&self) -> Vec<u8> {
         let key = self.key.clone().into_bytes().into();
         if self.tombstone {
@@ -134,18 +126,18 @@ impl Record {
     }
 }
 
-/// What a request has to be answered.
+/// The expected response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     /// The store's revision afterwards.
     pub revision: i64,
-    /// Whether it was carried out.
+    /// Whether the request succeeded.
     pub is_ok: bool,
-    /// Keys deleted by a delete, and whether a transaction's condition held.
+    /// For a delete, the number of deleted keys. For a transaction, 1 if its condition held.
     pub detail: i64,
     /// The record that a put replaced.
     pub previous: Option<Revision>,
-    /// What the gets of a transaction found, in order of the keys.
+    /// The results of a transaction's gets, each in key order.
     pub found: Vec<Vec<Revision>>,
 }
 
@@ -189,7 +181,7 @@ impl Model {
         self.compact_revision
     }
 
-    /// Whether the alarm of a full quota is raised.
+    /// Whether the NOSPACE alarm is raised.
     pub fn is_full(&self) -> bool {
         self.is_full
     }
@@ -199,7 +191,7 @@ impl Model {
         self.bytes
     }
 
-    /// All that ever happened, in order.
+    /// All records ever written, in revision order.
     pub fn history(&self) -> &[Arc<Record>] {
         &self.history
     }
@@ -218,11 +210,11 @@ impl Model {
     /// The record that a key had at a main revision, if it was alive.
     pub fn alive_at(&self, key: &str, main: i64) -> Option<&Arc<Record>> {
         let versions = self.versions.get(key)?;
-        let behind = versions.partition_point(|record| record.revision.main <= main);
-        versions[..behind].last().filter(|record| !record.tombstone)
+        let count = versions.partition_point(|record| record.revision.main <= main);
+        versions[..count].last().filter(|record| !record.tombstone)
     }
 
-    /// What a range over the keys finds at a main revision.
+    /// The result of a range at a main revision.
     pub fn range(&self, key: &str, end: Option<&str>, main: i64) -> Vec<Revision> {
         let keys = self.versions.range(key.to_string()..);
         keys.map(|(key, _)| key.as_str())
@@ -235,7 +227,7 @@ impl Model {
             .collect()
     }
 
-    /// What happened after main revision `after`.
+    /// The records after main revision `after`.
     pub fn events_after(&self, after: i64) -> &[Arc<Record>] {
         let at = self.history.partition_point(|record| record.revision.main <= after);
         &self.history[at..]
@@ -247,8 +239,8 @@ impl Model {
         until.map(|record| (record.key.as_str(), record)).collect()
     }
 
-    /// HashKV by etcd's rules: of what lies at or below the compact revision it counts what a compaction at the asked
-    /// revision would keep, or if that keeps nothing, what the last compaction kept.
+    /// HashKV by etcd's rules. At or below the compact revision it covers the records that a compaction at `main` would
+    /// keep or, if there are none, those that the last compaction kept.
     pub fn hash(&self, main: i64) -> u32 {
         let alive_at = |main: i64| -> BTreeSet<Revision> {
             let newest = self.newest_at(main).into_values();
@@ -271,12 +263,12 @@ impl Model {
         crc
     }
 
-    /// Carries a request out.
-    pub fn apply(&mut self, op: &Op) -> Answer {
+    /// Applies a request.
+    pub fn apply(&mut self, op: &Op) -> Response {
         let main = self.revision + 1;
         let (mut sub, mut found) = (0, Vec::new());
         let (is_ok, detail, previous) = match op {
-            _ if self.is_full && op.takes_room() => (false, 0, None),
+            _ if self.is_full && op.uses_quota() => (false, 0, None),
             Op::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => (false, 0, None),
             Op::Put(put) => {
                 let previous = self.live.get(&put.key).map(|record| record.revision);
@@ -320,7 +312,7 @@ impl Model {
         if sub > 0 {
             self.revision = main;
         }
-        Answer {
+        Response {
             revision: self.revision,
             is_ok,
             detail,

@@ -1,4 +1,4 @@
-//! Everything that can be read of a member, compared with what ought to be there.
+//! Reads a member's entire state and compares it with the model.
 
 use super::member::page_file;
 use super::model::{Model, Record};
@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 /// A record as it was read: revision, whether it is a tombstone, and the stored bytes.
 pub type Stored = (Revision, bool, Bytes);
 
-/// Loads a page of a root into a cache, as any process would read it now.
+/// Loads one of a root's pages into a cache, from the current contents of the simulated disk.
 pub fn load_page(disk: &FaultyDisk, root: &Root, cache: &mut PageCache, address: &PageAddress) -> Result<(), String> {
     let volume = disk.volume();
     let contents = volume
@@ -36,20 +36,20 @@ pub fn load_page(disk: &FaultyDisk, root: &Root, cache: &mut PageCache, address:
         .map_err(|failure| failure.to_string())
 }
 
-/// Reads records of views, from the window and from the page file as any process would see it now.
+/// Reads a view's records from the event window and the page file.
 pub struct Reader<'a> {
     disk: &'a FaultyDisk,
     cache: PageCache,
 }
 
 impl<'a> Reader<'a> {
-    /// Reads the page file on `disk`, past what is in flight.
+    /// Reads the page file on `disk` directly, bypassing its queue of operations.
     pub fn new(disk: &'a FaultyDisk) -> Reader<'a> {
         let cache = PageCache::new(LOG_CORE_CACHE_BYTES);
         Reader { disk, cache }
     }
 
-    /// Retries a read until all its pages are there.
+    /// Retries a read, loading missing pages, until it succeeds or fails otherwise.
     fn pages<T>(
         &mut self,
         root: &Root,
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The stored bytes of a record; where both window and page store have it, they must agree.
+    /// A record's stored bytes. If both the window and the page store have the record, they must agree.
     pub fn record(&mut self, view: &View, revision: Revision) -> Result<Bytes, String> {
         let in_window = view
             .window
@@ -105,8 +105,8 @@ impl<'a> Reader<'a> {
             })? != Scanned::End
             {}
         }
-        let behind = view.window.scan(Revision::new(after.max(held) + 1, 0));
-        found.extend(behind.map(|record| {
+        let later = view.window.scan(Revision::new(after.max(held) + 1, 0));
+        found.extend(later.map(|record| {
             let stored = Bytes::copy_from_slice(record.stored());
             (record.revision, record.tombstone, stored)
         }));
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// All that a member holds at one moment.
+/// A member's entire state at one moment.
 pub struct Observed {
     readable: Readable,
     records: Vec<Stored>,
@@ -123,7 +123,6 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Reads everything.
     pub fn of(core: &LogCore, disk: &FaultyDisk) -> Result<Observed, String> {
         let view = published(core);
         let records = Reader::new(disk).records_after(&view, 0)?;
@@ -148,19 +147,19 @@ impl Observed {
         })
     }
 
-    /// For a canary: the newest record was never found.
+    /// For the `DroppedRecord` canary.
     pub fn drop_newest(&mut self) {
         self.records.pop();
     }
 
-    /// What differs from the model, if anything does.
+    /// Describes the first difference from the model, if there is one.
     pub fn differs(&self, model: &Model) -> Option<String> {
         let wanted = Readable {
             revision: model.revision(),
             compact_revision: model.compact_revision(),
         };
         if self.readable != wanted {
-            return Some(format!("{:?} is there, {wanted:?} was expected", self.readable));
+            return Some(format!("found {:?}, expected {wanted:?}", self.readable));
         }
         let leases: BTreeMap<i64, Vec<String>> = model
             .leases()
@@ -168,23 +167,22 @@ impl Observed {
             .map(|(id, keys)| (*id, keys.iter().cloned().collect()))
             .collect();
         if self.leases != leases {
-            return Some(format!("leases {:?} are there, {leases:?} were expected", self.leases));
+            return Some(format!("found leases {:?}, expected {leases:?}", self.leases));
         }
         if self.is_full != model.is_full() {
-            return Some(format!("the alarm of a full quota is {}", self.is_full));
+            return Some(format!("the NOSPACE alarm is unexpectedly {}", self.is_full));
         }
         differing_record(&self.records, model)
     }
 
-    /// Whether there is such a lease.
     pub fn has_lease(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
     }
 
-    /// The key of the first record behind a main revision.
+    /// The key of the first record after a main revision.
     pub fn key_after(&self, main: i64) -> Option<String> {
-        let mut behind = self.records.iter().filter(|(revision, _, _)| revision.main > main);
-        behind.next().and_then(|(_, _, stored)| key_of(stored))
+        let mut later = self.records.iter().filter(|(revision, _, _)| revision.main > main);
+        later.next().and_then(|(_, _, stored)| key_of(stored))
     }
 }
 
@@ -194,12 +192,12 @@ pub fn key_of(stored: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(fields.key).into_owned())
 }
 
-/// Records above the compact revision are all there; of those below, what is visible at it has to be, and what a
-/// compaction removes may still be.
+/// All records above the compact revision must exist, and so must older ones that are visible at it. Records that
+/// compaction removes may still exist.
 fn differing_record(records: &[Stored], model: &Model) -> Option<String> {
     let compact_revision = model.compact_revision();
     let kept = model.newest_at(compact_revision);
-    let must = |record: &Record| {
+    let is_required = |record: &Record| {
         record.revision.main > compact_revision
             || kept
                 .get(record.key.as_str())
@@ -209,7 +207,7 @@ fn differing_record(records: &[Stored], model: &Model) -> Option<String> {
     for expected in model.history() {
         let here = found.next_if(|(revision, _, _)| *revision == expected.revision);
         match here {
-            None if must(expected) => {
+            None if is_required(expected) => {
                 return Some(format!(
                     "the record {:?} of {} is missing",
                     expected.revision, expected.key
@@ -227,7 +225,7 @@ fn differing_record(records: &[Stored], model: &Model) -> Option<String> {
     }
     found
         .next()
-        .map(|(revision, _, _)| format!("nobody wrote the record {revision:?}"))
+        .map(|(revision, _, _)| format!("unexpected record {revision:?}"))
 }
 
 /// The newest published view.
@@ -235,7 +233,7 @@ pub fn published(core: &LogCore) -> View {
     core.state().index().pin().view().clone()
 }
 
-/// Compares index, values and HashKV of a view with the model, at its newest revision and at some remembered ones.
+/// Compares a view's index, values and HashKV with the model, at the newest revision and at some older ones.
 pub fn check_view(
     core: &LogCore,
     view: &View,
@@ -252,12 +250,12 @@ pub fn check_view(
     }
     let mut reader = Reader::new(disk);
     let lowest = model.compact_revision().max(1);
-    let remembered = lowest + random.below((model.revision() - lowest + 1) as u64) as i64;
-    for main in [model.revision(), remembered, lowest] {
+    let older = lowest + random.below((model.revision() - lowest + 1) as u64) as i64;
+    for main in [model.revision(), older, lowest] {
         check_keys(core, view, &mut reader, model, main).map_err(|reason| format!("at revision {main}: {reason}"))?;
     }
     let records = reader.records_after(view, 0)?;
-    for main in [model.revision(), remembered] {
+    for main in [model.revision(), older] {
         check_hash(core, view, &records, model, main)?;
     }
     Ok(())
@@ -282,10 +280,10 @@ fn check_keys(core: &LogCore, view: &View, reader: &mut Reader<'_>, model: &Mode
             && meta.version == expected.version
             && (main != model.revision() || meta.lease == expected.lease);
         if !same {
-            return Err(format!("the index has {key} as {meta:?}, expected was {expected:?}"));
+            return Err(format!("the index has {key} as {meta:?}, expected {expected:?}"));
         }
         if reader.record(view, meta.revision)?[..] != expected.stored()[..] {
-            return Err(format!("{key} has another value than was put"));
+            return Err(format!("{key} has a different value than was put"));
         }
     }
     match rows.next() {
@@ -294,9 +292,9 @@ fn check_keys(core: &LogCore, view: &View, reader: &mut Reader<'_>, model: &Mode
     }
 }
 
-/// Holds all records of a member that may lag against the model, as of the member's own revision. Only where both are
-/// compacted alike: what went is in neither hash.
-pub fn check_behind(core: &LogCore, disk: &FaultyDisk, model: &Model) -> Result<(), String> {
+/// Compares the HashKV of a possibly lagging member with the model at the member's revision. Skipped unless both have
+/// the same compact revision, because the hash depends on it.
+pub fn check_lagging_member(core: &LogCore, disk: &FaultyDisk, model: &Model) -> Result<(), String> {
     let view = published(core);
     if view.compact_revision != model.compact_revision() || view.revision > model.revision() {
         return Ok(());
@@ -314,7 +312,7 @@ fn check_hash(core: &LogCore, view: &View, records: &[Stored], model: &Model, ma
     let mut hasher = KvHasher::new(main, readable).map_err(|error| format!("HashKV at {main}: {error}"))?;
     while !hasher.prepare(&index.pin()) {}
     for (revision, tombstone, stored) in records {
-        let fields = KeyValueView::decode(stored).ok_or("a stored record is no KeyValue")?;
+        let fields = KeyValueView::decode(stored).ok_or("a stored record is not a KeyValue")?;
         if !hasher.feed(&index.pin(), *revision, *tombstone, fields.key, stored) {
             break;
         }
@@ -322,7 +320,7 @@ fn check_hash(core: &LogCore, view: &View, records: &[Stored], model: &Model, ma
     let (found, expected) = (hasher.finish().hash, model.hash(main));
     if found != expected {
         return Err(format!(
-            "HashKV at revision {main} is {found:08x}, expected was {expected:08x}"
+            "HashKV at revision {main} is {found:08x}, expected {expected:08x}"
         ));
     }
     Ok(())

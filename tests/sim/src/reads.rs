@@ -1,5 +1,5 @@
-//! Reads that take their time beside compactions: ranges that answers on their way still have to run, and reads in
-//! slices that a serve core has registered. Both find at their end what was there at their revision.
+//! Slow reads that race with compactions: ranges that a pending transaction response still has to evaluate, and sliced
+//! reads registered by a serve core. Both must return the state at their revision.
 
 use super::load::range_request;
 use super::model::Model;
@@ -13,26 +13,26 @@ use ringd::proto::etcdserverpb::RangeRequest;
 use ringd::state::outcome::{Answer, OperationOutcome, Outcome, RangeOutcome};
 use ringd::state::range::RangeRun;
 
-/// Slow reads under way at once.
+/// Concurrent sliced reads.
 const REGISTERED_MAX: usize = 3;
-/// In how many turns a read gets on.
+/// On average, a read advances once in this many turns.
 const TURNS_PER_STEP: u64 = 12;
 
-/// What keeps a compaction from what a read needs.
+/// How a read protects its revision from compaction.
 enum Pin {
-    Hold(#[expect(dead_code, reason = "it is kept")] Hold),
+    Hold(#[expect(dead_code, reason = "held for its destructor")] Hold),
     Registered,
     Nothing,
 }
 
-/// One range, and what it has to find.
+/// A range and its expected result.
 struct Read {
     run: RangeRun,
     expected: Vec<Revision>,
     pin: Pin,
 }
 
-/// The reads under way on the one serve core.
+/// The serve core's reads in progress.
 pub struct SlowReads {
     canary: Canary,
     random: Random,
@@ -41,7 +41,6 @@ pub struct SlowReads {
 }
 
 impl SlowReads {
-    /// None yet.
     pub fn new(canary: Canary, seed: u64, readers: Readers) -> SlowReads {
         SlowReads {
             canary,
@@ -51,14 +50,14 @@ impl SlowReads {
         }
     }
 
-    /// The process is gone, and the reads with it.
+    /// Drops all reads, as a process exit does.
     pub fn forget(&mut self) {
         self.reads.clear();
         self.publish();
     }
 
-    /// Takes an answer: its ranges are run some time later, under its hold.
-    pub fn answered(
+    /// Queues a transaction's ranges, to be evaluated later under the response's hold.
+    pub fn queue_ranges(
         &mut self,
         outcome: &Outcome,
         found: &[Vec<Revision>],
@@ -85,7 +84,7 @@ impl SlowReads {
         }
     }
 
-    /// Begins a read of everything at a revision that can be read.
+    /// Starts a read of all keys at a random uncompacted revision.
     pub fn begin(&mut self, core: &LogCore, model: &Model) {
         let registered = self.reads.iter().filter(|read| !matches!(read.pin, Pin::Hold(_)));
         if registered.count() >= REGISTERED_MAX {
@@ -104,7 +103,7 @@ impl SlowReads {
         self.publish();
     }
 
-    /// A turn of the serve core: some reads go on and end.
+    /// One turn of the serve core: advances some reads and checks those that finish.
     pub fn turn(&mut self, core: &LogCore) -> Result<(), String> {
         let mut at = 0;
         while at < self.reads.len() {
@@ -117,7 +116,7 @@ impl SlowReads {
             if found != read.expected {
                 let (at_main, expected) = (read.run.at_main(), read.expected);
                 return Err(format!(
-                    "a slow read at revision {at_main} found {found:?}, expected was {expected:?}"
+                    "a slow read at revision {at_main} found {found:?}, expected {expected:?}"
                 ));
             }
         }
@@ -125,7 +124,7 @@ impl SlowReads {
         Ok(())
     }
 
-    /// Tells the log core the lowest revision that is read here.
+    /// Publishes the lowest registered revision to the log core.
     fn publish(&self) {
         let registered = self.reads.iter().filter(|read| matches!(read.pin, Pin::Registered));
         let lowest = registered.map(|read| read.run.at_main()).min();

@@ -1,83 +1,77 @@
-//! What a run is told to break, and what it says in the end.
+//! The canaries that a run can inject, and its results.
 
-/// A promise broken on purpose.
+/// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Canary {
-    /// None: the run has to succeed.
+    /// No bug: the run must succeed.
     None,
-    /// The disk says that it has synced and has not.
+    /// The disk acknowledges syncs without performing them.
     SyncsLie,
     /// Requests are acknowledged when they are proposed.
     AnswerBeforePersist,
-    /// The barrier between the pages and the meta page of a checkpoint does nothing.
+    /// The barrier between a checkpoint's data pages and its meta page has no effect.
     MetaBeforeData,
     /// A watch misses an event.
     DroppedEvent,
     /// A watch gets an event twice.
     RepeatedEvent,
-    /// Progress is told ahead of the events.
+    /// A progress notification overtakes events.
     EarlyProgress,
-    /// A lease is revoked before its time.
+    /// A lease is revoked before its TTL has passed.
     EarlyExpiry,
-    /// A lease that is due stays.
+    /// An expired lease is never revoked.
     LateExpiry,
-    /// The quota is not looked at.
+    /// The quota is not enforced.
     QuotaIgnored,
-    /// An answer on its way holds nothing back that it will read.
+    /// A pending response does not protect the revisions that it will read from compaction.
     DroppedHold,
-    /// A read in slices is not registered.
+    /// A sliced read does not register its revision.
     UnregisteredRead,
-    /// A start loses a record.
+    /// Recovery loses a record.
     DroppedRecord,
     /// A read sees the state before the last write.
     StaleRead,
-    /// The page store never hears of its completions.
+    /// The page store never receives its I/O completions.
     CheckpointHangs,
-    /// The member has the largest memory budget instead of the drawn one.
+    /// The member has the largest memory budget instead of the selected one.
     BudgetIgnored,
 }
 
-/// A run that went wrong.
+/// A failed run.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The seed.
     pub seed: u64,
-    /// What was wrong, and when.
     pub reason: String,
 }
 
-/// What a run that went well has done.
+/// Statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Starts that succeeded.
+    /// Successful startups.
     pub starts: u64,
-    /// Starts that were interrupted.
     pub interrupted_starts: u64,
-    /// Power cuts.
     pub power_cuts: u64,
-    /// Lives ended by an I/O error.
+    /// Lifetimes ended by an I/O error.
     pub disk_errors: u64,
     /// NOSPACE alarms that the quota raised.
     pub alarms: u64,
-    /// Leases renewed.
+    /// Lease renewals through the log core.
     pub renewed: u64,
-    /// Those renewed without asking the log core.
-    pub renewed_here: u64,
-    /// Leases that ended by themselves.
+    /// Lease renewals on the serve core alone.
+    pub renewed_locally: u64,
     pub expired: u64,
-    /// Ranges of answers run after the answer.
+    /// Ranges in transactions that were evaluated after apply.
     pub late_ranges: u64,
-    /// Messages that watches got.
+    /// Watch responses received.
     pub messages: u64,
-    /// Watches that a compaction ended.
+    /// Watches canceled by a compaction.
     pub compacted_watches: u64,
-    /// Progress requests answered.
+    /// Responses to progress requests.
     pub progresses: u64,
-    /// Requests refused for lack of room.
+    /// Requests rejected for lack of space.
     pub refused: u64,
-    /// Requests acknowledged.
     pub acknowledged: u64,
-    /// Checkpoints that the lives ended with.
+    /// The sum of the checkpoint generations at the end of each lifetime.
     pub checkpoints: u64,
     /// Disks that filled up and stayed full.
     pub full_disks: u64,
@@ -85,6 +79,6 @@ pub struct Report {
     pub full_disk_recoveries: u64,
     /// Turns in which apply waited for a checkpoint or overran its limit.
     pub saturated_turns: u64,
-    /// Checksum over everything that was observed: equal for equal runs.
+    /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

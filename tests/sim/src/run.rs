@@ -1,4 +1,5 @@
-//! One run: lives of a member, each ended by a power cut, a kill, an I/O error or in order, judged at the next start.
+//! One run: several lifetimes of a member. Each ends with a power cut, a kill, an I/O error or a clean shutdown, and is
+//! verified at the next startup.
 
 mod liveness;
 pub(super) mod serve;
@@ -23,24 +24,22 @@ use ringd::log_core::memory::Memory;
 use ringd::mvcc::view::View;
 use ringd::pages::PageStore;
 use ringd::state::lease::Renewer;
-use serve::{Flight, Renewing, revoked_next};
+use serve::{InFlightRequest, PendingRenewal, revoked_next};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Requests under way at once.
 const IN_FLIGHT_MAX: usize = 40;
 /// The most history that a swarm run writes in large requests.
 const SWARM_BYTES_MAX: u64 = 64 << 20;
 /// Checks that read everything become rarer as the history grows beyond this.
 const CHECKED_BYTES: u64 = 512 << 10;
 
-/// How a life goes on.
+/// The member's state after a turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
-    /// It does.
-    On,
-    /// An injected error has ended it.
-    Ended,
+pub(super) enum Status {
+    Running,
+    /// An injected I/O error was fatal.
+    Failed,
 }
 
 pub(super) struct Run {
@@ -50,25 +49,25 @@ pub(super) struct Run {
     pub profile: Profile,
     pub disk: FaultyDisk,
     pub model: Model,
-    pub in_flight: VecDeque<Flight>,
-    pub renewing: Vec<Renewing>,
-    /// What leases are renewed with without asking the log core.
+    pub in_flight: VecDeque<InFlightRequest>,
+    pub renewing: Vec<PendingRenewal>,
+    /// Handles that renew leases without the log core.
     pub renewers: BTreeMap<i64, Renewer>,
-    /// Leases that were said to be gone in this turn.
+    /// Leases whose renewal reported them as not found in this turn.
     pub not_renewed: Vec<i64>,
     pub next_token: u64,
     pub leases: LeaseTimes,
-    /// Leases that the member may have revoked before its last end, unseen.
-    ending: Vec<i64>,
+    /// Leases that the member may have revoked, unobserved, before it last stopped.
+    near_expiry: Vec<i64>,
     pub watchers: Watchers,
     pub reads: SlowReads,
-    /// A view read earlier, for the stale read.
+    /// An earlier view, for the stale read canary.
     pub earlier: Option<View>,
-    /// Whether the canary has done its harm, where once is enough.
-    pub sung: bool,
-    /// Whether I/O errors were injected that may end the life.
+    /// Whether a one-shot canary has fired.
+    pub canary_fired: bool,
+    /// Whether possibly fatal I/O errors were injected.
     pub errors_injected: bool,
-    /// The drawn configuration and its memory checker, in a swarm run.
+    /// In a swarm run, the configuration and its memory checker.
     pub swarm: Option<(Swarm, MemoryChecker)>,
     /// Whether the disk stays full across restarts.
     pub is_disk_stuck_full: bool,
@@ -80,7 +79,7 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
     run_with(seed, canary, None)
 }
 
-/// Runs a seed with a configuration that it draws.
+/// Runs a seed that also selects the configuration.
 pub fn run_swarm(seed: u64, canary: Canary) -> Result<Report, Failure> {
     let swarm = Swarm::draw(seed, SWARM_BYTES_MAX);
     run_with(seed, canary, Some(swarm)).map_err(|failure| Failure {
@@ -121,11 +120,11 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
         not_renewed: Vec::new(),
         next_token: 0,
         leases: LeaseTimes::default(),
-        ending: Vec::new(),
+        near_expiry: Vec::new(),
         watchers,
         reads,
         earlier: None,
-        sung: false,
+        canary_fired: false,
         errors_injected: false,
         swarm: swarm.map(|swarm| (swarm, swarm.memory_checker())),
         is_disk_stuck_full: false,
@@ -133,9 +132,9 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
     };
     run.disk.set_syncs_lie(canary == Canary::SyncsLie);
     run.disk.set_barriers_lie(canary == Canary::MetaBeforeData);
-    run.lives().map_err(|reason| Failure {
+    run.run_lifetimes().map_err(|reason| Failure {
         seed,
-        reason: format!("life {}, {} us: {reason}", run.report.starts, run.disk.now()),
+        reason: format!("lifetime {}, {} us: {reason}", run.report.starts, run.disk.now()),
     })?;
     run.report.messages = run.watchers.messages;
     run.report.compacted_watches = run.watchers.compacted;
@@ -144,10 +143,10 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
 }
 
 impl Run {
-    fn lives(&mut self) -> Result<(), String> {
+    fn run_lifetimes(&mut self) -> Result<(), String> {
         for _ in 0..3 + self.random.below(4) {
             let core = self.start()?;
-            self.live(core)?;
+            self.run_lifetime(core)?;
         }
         let mut core = self.start()?;
         self.settle(&mut core)?;
@@ -176,11 +175,11 @@ impl Run {
         self.report.digest = crc32c::crc32c_append(self.report.digest, &value.to_be_bytes());
     }
 
-    /// Starts the member, now and then after starts that are interrupted, and judges what it found.
+    /// Starts the member, sometimes after interrupted startups, and verifies the recovered state.
     fn start(&mut self) -> Result<LogCore, String> {
-        self.calm();
+        self.heal_disk();
         while self.canary == Canary::None && self.one_in(4) {
-            // Not of reads: the checkpoint that follows a start raises the CORRUPT alarm over one, for good.
+            // No read faults: in the checkpoint after startup, one would raise a permanent CORRUPT alarm.
             let operations = ["write", "sync", "sync directory", "rename", "open"];
             let operation = operations[self.random.below(operations.len() as u64) as usize];
             self.disk.add_fault(Fault {
@@ -203,14 +202,14 @@ impl Run {
             .iter()
             .find(|(_, renewer)| renewer.renew(now).is_some())
         {
-            return Err(format!("lease {id} was renewed behind the end of its lessor"));
+            return Err(format!("lease {id} was renewed after its lessor was dropped"));
         }
-        // A revocation that got lost with the last life is made again.
-        self.sung &= self.canary != Canary::EarlyExpiry;
+        // The canary's revocation may have been lost in the crash, so let it fire again.
+        self.canary_fired &= self.canary != Canary::EarlyExpiry;
         self.reads.forget();
         let now = self.now();
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))
-            .map_err(|error| format!("start: {error}"))?;
+            .map_err(|error| format!("startup failed: {error}"))?;
         let timeout = 10 + self.random.below(10) as usize;
         core.set_election_timeout(timeout);
         self.report.starts += 1;
@@ -225,8 +224,8 @@ impl Run {
         Ok(core)
     }
 
-    /// No faults, no limits, a fast disk.
-    pub fn calm(&mut self) {
+    /// Removes faults, capacity limits and delays from the disk.
+    pub fn heal_disk(&mut self) {
         self.disk.clear_faults();
         if !self.is_disk_stuck_full {
             self.disk.set_capacity(None);
@@ -245,7 +244,7 @@ impl Run {
         }
     }
 
-    /// Walks the page file as it lies there, before anybody else touches it.
+    /// Checks the page file as the crash left it, before recovery touches it.
     fn check_pages(&self) -> Result<(), String> {
         if self.disk.volume().resolve(&page_file()).is_err() {
             return Ok(());
@@ -259,8 +258,8 @@ impl Run {
         }
     }
 
-    /// Finds out how many of the requests under way at the end of the last life were carried out: some first ones, in
-    /// the order of the log, at least all that were acknowledged or seen.
+    /// Determines which of the requests in flight at the crash were applied. They must be a prefix in log order that
+    /// includes everything acknowledged or observed.
     fn reconcile(&mut self, core: &LogCore) -> Result<(), String> {
         let mut observed = Observed::of(core, &self.disk)?;
         if self.canary == Canary::DroppedRecord {
@@ -274,23 +273,23 @@ impl Run {
             };
             first.get_or_insert(reason);
             let next = flights.find(|flight| flight.answer.is_none()).map(|flight| flight.op);
-            match next.or_else(|| self.next_end(&observed)) {
+            match next.or_else(|| self.next_expiry(&observed)) {
                 Some(op) => drop(self.model.apply(&op)),
-                None => return Err(format!("after the start: {}", first.unwrap_or_default())),
+                None => return Err(format!("after startup: {}", first.unwrap_or_default())),
             }
         }
     }
 
-    /// The end of a lease that the member has put into the log before its own end, behind everything else.
-    fn next_end(&self, observed: &Observed) -> Option<Op> {
-        let gone = self.ending.iter().copied();
+    /// A lease revocation that the member itself logged before the crash, after all client requests.
+    fn next_expiry(&self, observed: &Observed) -> Option<Op> {
+        let gone = self.near_expiry.iter().copied();
         let gone = gone.filter(|id| self.model.leases().contains_key(id) && !observed.has_lease(*id));
         let gone: Vec<i64> = gone.collect();
         let key = observed.key_after(self.model.revision());
         revoked_next(&self.model, &gone, key.as_deref()).map(|id| Op::Revoke { id })
     }
 
-    /// Compares everything that can be read with the model. Nothing may be under way.
+    /// Compares all readable state with the model. No request may be in flight.
     pub fn check(&mut self, core: &LogCore) -> Result<(), String> {
         let observed = Observed::of(core, &self.disk)?;
         if let Some(difference) = observed.differs(&self.model) {
@@ -309,12 +308,12 @@ impl Run {
         check_view(core, &view, &self.disk, &self.model, &mut self.random)
     }
 
-    /// One life, from after its start to its end.
-    fn live(&mut self, mut core: LogCore) -> Result<(), String> {
+    /// Runs one lifetime, from after startup to the crash or shutdown.
+    fn run_lifetime(&mut self, mut core: LogCore) -> Result<(), String> {
         self.disk.set_capacity(self.disk_bytes());
         let steps = 20 + self.random.below(400);
         for _ in 0..steps {
-            if self.step(&mut core)? == Life::Ended {
+            if self.step(&mut core)? == Status::Failed {
                 self.report.disk_errors += 1;
                 break;
             }
@@ -327,14 +326,14 @@ impl Run {
             }
         }
         if let Some(violation) = self.disk.violations().first() {
-            return Err(format!("a file was written on after an error: {violation:?}"));
+            return Err(format!("a file was written after an I/O error: {violation:?}"));
         }
-        self.end_life(core);
+        self.end_lifetime(core);
         Ok(())
     }
 
-    fn end_life(&mut self, core: LogCore) {
-        self.ending = self.leases.ending(self.now());
+    fn end_lifetime(&mut self, core: LogCore) {
+        self.near_expiry = self.leases.near_expiry(self.now());
         drop(core);
         self.crash();
     }
@@ -344,11 +343,11 @@ impl Run {
         self.swarm.and_then(|(swarm, _)| swarm.disk_bytes)
     }
 
-    fn step(&mut self, core: &mut LogCore) -> Result<Life, String> {
-        self.weather();
+    fn step(&mut self, core: &mut LogCore) -> Result<Status, String> {
+        self.vary_disk();
         let expiring = self.is_expiring();
         if self.in_flight.is_empty() && self.one_in(if expiring { 2 } else { 12 }) {
-            // Time for a checkpoint, or for a lease to end.
+            // Advance the clock so that a checkpoint or a lease expiry becomes due.
             let seconds = if expiring { 10 } else { 31 };
             self.disk.set_now(self.disk.now() + seconds * 1_000_000);
         }
@@ -358,15 +357,15 @@ impl Run {
                 self.submit(core);
             }
         }
-        let life = self.turn(core)?;
-        if life == Life::On && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20) {
+        let status = self.turn(core)?;
+        if status == Status::Running && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20) {
             self.check(core)?;
         }
-        Ok(life)
+        Ok(status)
     }
 
-    /// Changes how the disk behaves, now and then.
-    fn weather(&mut self) {
+    /// Occasionally changes the disk's latency, capacity or faults.
+    fn vary_disk(&mut self) {
         if self.one_in(30) {
             let delays = [0..1, 10..200, 1_000..20_000, 20_000..100_000];
             let chosen = self.random.below(delays.len() as u64) as usize;
@@ -376,10 +375,10 @@ impl Run {
             return;
         }
         if self.boot.options.quota_bytes.is_some() && self.swarm.is_none() {
-            // These runs are for the quota.
+            // These runs test the quota, so the disk must not fill up first.
         } else if self.one_in(60) {
-            let room = self.random.below(1 << 20);
-            let capacity = self.disk.volume().allocated() + room;
+            let free_bytes = self.random.below(1 << 20);
+            let capacity = self.disk.volume().allocated() + free_bytes;
             self.disk.set_capacity(Some(capacity));
         } else if self.one_in(20) {
             self.disk.set_capacity(self.disk_bytes());
@@ -397,10 +396,10 @@ impl Run {
         }
     }
 
-    /// Whether a lease is about to be revoked by the member itself. Nothing else is proposed meanwhile, so that the
-    /// order of the log is known.
+    /// Whether the member is about to revoke a lease itself. Nothing else is proposed meanwhile, so that the log order
+    /// is known.
     pub fn is_expiring(&self) -> bool {
-        let is_revoking = self.canary == Canary::EarlyExpiry && self.sung;
-        is_revoking || self.leases.is_ending(self.now())
+        let is_revoking = self.canary == Canary::EarlyExpiry && self.canary_fired;
+        is_revoking || self.leases.is_expiry_near(self.now())
     }
 }

@@ -1,4 +1,4 @@
-//! Swarm testing: each seed draws its own configuration and workload, so that combinations run which nobody chose.
+//! Swarm testing: each seed selects its own configuration and workload, which covers combinations that nobody planned.
 
 use super::load::{Bulk, Profile};
 use super::memory::MemoryChecker;
@@ -34,7 +34,6 @@ const VALUE_CLASSES: [u64; 9] = [
 pub struct Swarm {
     /// The memory budget. The smallest is below the allowed minimum: its shares fill after a few MB.
     pub budget: Budget,
-    /// The workload.
     pub profile: Profile,
     /// `--quota-backend-bytes`.
     pub quota_bytes: Option<u64>,
@@ -51,7 +50,7 @@ fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
 }
 
 impl Swarm {
-    /// The configuration of a seed. A run writes about `bytes_max` at most.
+    /// A seed's configuration. The run writes at most about `bytes_max`.
     pub fn draw(seed: u64, bytes_max: u64) -> Swarm {
         let random = &mut Random::new(!seed);
         let min = MEMORY_BUDGET_MIN;

@@ -1,7 +1,7 @@
-//! The watches of the simulated serve core: the shipped hub, with clients that are slow, come and go, and go on where
-//! they were after each of the member's ends.
+//! The simulated serve core's watches: the production hub, with clients that are slow, reconnect, and resume their
+//! watches after every restart of the member.
 
-use super::client::{Client, Now, Taken, Watched};
+use super::client::{Client, ClientWatch, Expected, FollowUp};
 use super::load::Profile;
 use super::member::{CLUSTER_ID, MEMBER_ID};
 use super::model::Model;
@@ -25,20 +25,20 @@ use std::time::Duration;
 
 /// Clients, each with a stream.
 const CLIENTS: usize = 4;
-/// Watches of a client.
+/// Watches per client.
 const WATCHES_MAX: usize = 5;
-/// Responses longer than this are sent in pieces.
+/// Longer responses are fragmented.
 const FRAGMENT_BYTES: usize = 2_000;
-/// Once nothing new happens, rounds within which the next message arrives until all have.
+/// While draining, the number of rounds within which the next event must arrive.
 const DRAIN_ROUNDS: u32 = 10_000;
 
-/// What the hub reads beside the view.
-struct Reads<'a> {
+/// The hub's access to the page cache and the index.
+struct HubHistory<'a> {
     cache: &'a mut PageCache,
     index: &'a Index<View>,
 }
 
-impl History for Reads<'_> {
+impl History for HubHistory<'_> {
     fn cache(&mut self) -> &mut PageCache {
         self.cache
     }
@@ -48,7 +48,7 @@ impl History for Reads<'_> {
     }
 
     fn damage(&self, _address: &PageAddress) -> Option<Corrupt> {
-        // Damage fails the run where a page is loaded.
+        // A corrupt page fails the run when it is loaded.
         None
     }
 
@@ -57,22 +57,22 @@ impl History for Reads<'_> {
     }
 }
 
-/// Messages that come in parts: by stream, the length and what there is so far.
+/// Responses that arrive in parts: for each stream, the total length and the bytes so far.
 type Partial = BTreeMap<StreamId, (usize, Vec<u8>)>;
 
-/// Where messages go.
+/// Delivers the hub's responses to the clients.
 struct Sink<'a> {
     clients: &'a mut [Client],
     partial: &'a mut Partial,
     canary: Canary,
-    /// Whether the canary has done its harm.
-    sung: &'a Cell<bool>,
+    /// Whether a one-shot canary has fired.
+    canary_fired: &'a Cell<bool>,
 }
 
 impl WatchSink for Sink<'_> {
     fn can_send(&self, stream: StreamId) -> bool {
         let client = self.clients.iter().find(|client| client.stream == stream);
-        client.is_none_or(|client| client.inbox.len() < client.room)
+        client.is_none_or(|client| client.inbox.len() < client.capacity)
     }
 
     fn send(&mut self, stream: StreamId, message: Message<'_>) {
@@ -99,20 +99,20 @@ impl Sink<'_> {
     fn deliver(&mut self, stream: StreamId, bytes: &[u8]) {
         assert!(!self.partial.contains_key(&stream), "a message is sent inside another");
         let mut response = WatchResponse::decode(bytes).expect("the hub encodes a WatchResponse");
-        self.break_promise(&mut response);
+        self.inject_canary(&mut response);
         let client = self.clients.iter_mut().find(|client| client.stream == stream);
         if let Some(client) = client {
             client.inbox.push_back(response);
         }
     }
 
-    fn break_promise(&self, response: &mut WatchResponse) {
+    fn inject_canary(&self, response: &mut WatchResponse) {
         let is_progress = response.events.is_empty() && !response.created && !response.canceled;
         match self.canary {
-            Canary::DroppedEvent if response.events.len() > 1 && !self.sung.replace(true) => {
+            Canary::DroppedEvent if response.events.len() > 1 && !self.canary_fired.replace(true) => {
                 response.events.remove(0);
             }
-            Canary::RepeatedEvent if !response.events.is_empty() && !self.sung.replace(true) => {
+            Canary::RepeatedEvent if !response.events.is_empty() && !self.canary_fired.replace(true) => {
                 response.events.push(response.events[0].clone());
             }
             Canary::EarlyProgress if is_progress => {
@@ -123,26 +123,26 @@ impl Sink<'_> {
     }
 }
 
-/// The hub of the one serve core, and its clients, who outlive it.
+/// The serve core's watch hub and its clients. The clients survive restarts.
 pub struct Watchers {
     canary: Canary,
-    sung: Cell<bool>,
+    canary_fired: Cell<bool>,
     random: Random,
     profile: Profile,
     hub: Hub,
     cache: PageCache,
-    /// Pages that the hub waits for, and whose they are.
+    /// Pages that the hub is waiting for, and the view that they belong to.
     loading: Option<(View, Vec<PageAddress>)>,
-    /// Turns in which the core has no time for watches.
+    /// The remaining turns in which the hub is not advanced.
     stalled: u64,
     clients: Vec<Client>,
     partial: Partial,
     next_stream: StreamId,
-    /// Messages taken.
+    /// Responses received.
     pub messages: u64,
-    /// Watches that a compaction has ended.
+    /// Watches canceled by a compaction.
     pub compacted: u64,
-    /// Answers to progress requests.
+    /// Responses to progress requests.
     pub progresses: u64,
 }
 
@@ -159,13 +159,13 @@ fn new_hub(random: &mut Random, revision: i64) -> Hub {
 }
 
 impl Watchers {
-    /// Clients who do not watch anything yet.
+    /// Creates clients without watches.
     pub fn new(canary: Canary, seed: u64, profile: Profile) -> Watchers {
         let mut random = Random::new(seed);
         let clients = (0..CLIENTS).map(|_| Client::new(1 + random.below(30) as usize));
         Watchers {
             canary,
-            sung: Cell::new(false),
+            canary_fired: Cell::new(false),
             clients: clients.collect(),
             partial: Partial::new(),
             hub: new_hub(&mut random, 1),
@@ -186,7 +186,7 @@ impl Watchers {
         self.cache = PageCache::new(bytes);
     }
 
-    /// The member was started: everybody comes back.
+    /// Reconnects all clients after a startup.
     pub fn restarted(&mut self, core: &LogCore, now: Duration) {
         let view = published(core);
         self.hub = new_hub(&mut self.random, view.revision);
@@ -197,13 +197,13 @@ impl Watchers {
         }
     }
 
-    /// Another member's state took the place of this one's. Nobody is told.
+    /// Drops cached pages after a snapshot was installed. Clients stay connected.
     pub fn follow_store(&mut self) {
         self.cache.clear();
         self.loading = None;
     }
 
-    /// Opens a new stream for a client, who goes on where it was.
+    /// Opens a new stream for a client and resumes its watches.
     fn connect(&mut self, at: usize, view: &View, now: Duration) {
         self.next_stream += 1;
         self.hub.open(self.next_stream, now);
@@ -211,11 +211,11 @@ impl Watchers {
         let is_open = |stream: &StreamId| (0..CLIENTS).any(|other| other != at && clients[other].stream == *stream);
         self.partial.retain(|stream, _| is_open(stream));
         for watch in self.clients[at].disconnected(self.next_stream) {
-            self.ask(at, watch, view, now);
+            self.create_watch(at, watch, view, now);
         }
     }
 
-    /// A client of this member and one of another's change places, each with what it watches.
+    /// Swaps a client, with its watches, between this member and another.
     pub fn exchange(
         &mut self,
         core: &LogCore,
@@ -232,16 +232,16 @@ impl Watchers {
         other.connect(at, &published(other_core), other_now);
     }
 
-    fn ask(&mut self, at: usize, mut watch: Watched, view: &View, now: Duration) {
+    fn create_watch(&mut self, at: usize, mut watch: ClientWatch, view: &View, now: Duration) {
         let stream = self.clients[at].stream;
         let mut sink = Sink {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
-            sung: &self.sung,
+            canary_fired: &self.canary_fired,
         };
         self.hub.create(stream, watch.request(), view, now, &mut sink);
-        self.clients[at].asked.push_back(watch);
+        self.clients[at].creating.push_back(watch);
     }
 
     fn cancel(&mut self, at: usize, id: i64, view: &View) {
@@ -252,7 +252,7 @@ impl Watchers {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
-            sung: &self.sung,
+            canary_fired: &self.canary_fired,
         };
         self.hub.cancel(stream, id, view, &mut sink);
     }
@@ -279,17 +279,17 @@ impl Watchers {
         self.advance(core, view, now).map(drop)
     }
 
-    /// A client asks for something. As in the server, nothing is taken from a stream that has no room for the answer.
+    /// A random client sends a request. As in the server, a stream under backpressure is not read.
     fn act(&mut self, model: &Model, view: &View, now: Duration) {
         let at = self.random.below(CLIENTS as u64) as usize;
         let client = &self.clients[at];
-        if client.inbox.len() >= client.room || self.hub.is_busy(client.stream) {
+        if client.inbox.len() >= client.capacity || self.hub.is_busy(client.stream) {
             return;
         }
         match self.random.below(20) {
-            0..8 if client.watches.len() + client.asked.len() < WATCHES_MAX => {
-                let watch = Watched::draw(&mut self.random, &self.profile, model);
-                self.ask(at, watch, view, now);
+            0..8 if client.watches.len() + client.creating.len() < WATCHES_MAX => {
+                let watch = ClientWatch::draw(&mut self.random, &self.profile, model);
+                self.create_watch(at, watch, view, now);
             }
             8..11 => {
                 let count = client.watches.len().max(1) as u64;
@@ -307,33 +307,33 @@ impl Watchers {
         }
     }
 
-    /// A client takes some of its messages.
+    /// A client reads up to `count` responses.
     fn consume(&mut self, at: usize, count: u64, model: &Model, view: &View, now: Duration) -> Result<(), String> {
         let client = &self.clients[at];
-        let was_full = client.inbox.len() >= client.room;
+        let was_full = client.inbox.len() >= client.capacity;
         for _ in 0..count {
             let client = &mut self.clients[at];
             let Some(response) = client.inbox.pop_front() else {
                 break;
             };
             self.messages += 1;
-            let known = Now {
+            let state = Expected {
                 model,
                 compact_revision: view.compact_revision,
             };
-            let taken = client.take(known, response);
-            match taken.map_err(|reason| format!("watch client {at}: {reason}"))? {
-                Taken::Nothing => {}
-                Taken::Progress => self.progresses += 1,
-                Taken::Again(id, watch) => {
+            let follow_up = client.receive(state, response);
+            match follow_up.map_err(|reason| format!("watch client {at}: {reason}"))? {
+                FollowUp::Nothing => {}
+                FollowUp::Progress => self.progresses += 1,
+                FollowUp::Recreate(id, watch) => {
                     self.compacted += 1;
                     self.cancel(at, id, view);
-                    self.ask(at, watch, view, now);
+                    self.create_watch(at, watch, view, now);
                 }
             }
         }
         let client = &self.clients[at];
-        if was_full && client.inbox.len() < client.room {
+        if was_full && client.inbox.len() < client.capacity {
             self.hub.writable(client.stream);
         }
         Ok(())
@@ -349,9 +349,9 @@ impl Watchers {
             .try_for_each(|address| load_page(disk, &view.pages, &mut self.cache, address))
     }
 
-    /// Advances the hub. True when it has more to do.
+    /// Advances the hub, and returns whether it has more work.
     fn advance(&mut self, core: &LogCore, view: View, now: Duration) -> Result<bool, String> {
-        let mut reads = Reads {
+        let mut reads = HubHistory {
             cache: &mut self.cache,
             index: core.state().index(),
         };
@@ -359,7 +359,7 @@ impl Watchers {
             clients: &mut self.clients,
             partial: &mut self.partial,
             canary: self.canary,
-            sung: &self.sung,
+            canary_fired: &self.canary_fired,
         };
         let advance = self.hub.advance(&view, &mut reads, &mut sink, now);
         if let Some(failure) = advance.failures.first() {
@@ -378,10 +378,11 @@ impl Watchers {
         Ok(has_more)
     }
 
-    /// Lets everybody take everything. Then nothing may be missing, and progress is at the newest revision.
+    /// Delivers all pending responses, then checks that nothing is missing and that progress reaches the newest
+    /// revision.
     pub fn drain(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
         self.stalled = 0;
-        self.rest(core, disk, model, now)?;
+        self.run_until_idle(core, disk, model, now)?;
         let view = published(core);
         for at in 0..CLIENTS {
             let client = &self.clients[at];
@@ -393,20 +394,26 @@ impl Watchers {
             }
             let before = self.progresses;
             self.hub.request_progress(client.stream);
-            self.rest(core, disk, model, now)?;
-            let told = self.clients[at].floor();
-            if self.progresses == before || told != view.revision {
+            self.run_until_idle(core, disk, model, now)?;
+            let progress = self.clients[at].floor();
+            if self.progresses == before || progress != view.revision {
                 let revision = view.revision;
                 return Err(format!(
-                    "watch client {at} was told progress {told} at rest at revision {revision}"
+                    "watch client {at} got progress {progress} while idle at revision {revision}"
                 ));
             }
         }
         Ok(())
     }
 
-    /// Turns until nothing is on its way any more.
-    fn rest(&mut self, core: &LogCore, disk: &FaultyDisk, model: &Model, now: Duration) -> Result<(), String> {
+    /// Runs until no response is pending.
+    fn run_until_idle(
+        &mut self,
+        core: &LogCore,
+        disk: &FaultyDisk,
+        model: &Model,
+        now: Duration,
+    ) -> Result<(), String> {
         let mut idle_rounds = 0;
         while idle_rounds < DRAIN_ROUNDS {
             let view = published(core);

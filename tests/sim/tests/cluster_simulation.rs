@@ -1,35 +1,35 @@
-//! Whole clusters on simulated disks, clocks and a simulated network that loses, repeats and reorders, judged by a
-//! naive model and by a search for an order of what clients saw. Each seed is one run and repeats to the byte.
+//! Simulates clusters with faulty disks, clocks and networks, and checks them against a naive model and for
+//! linearizability. Each seed is one exactly reproducible run.
 //!
-//! Without more it runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` gives a number of seeds, or a
-//! range `from..to`; `RINGD_CLUSTER_SEED` repeats one; with `RINGD_CLUSTER_ALL` it goes on behind a failure.
+//! By default this runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` selects a number of seeds or a
+//! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
 use ringd_sim::cluster::{Canary, Failure, Report, run, run_swarm};
-use ringd_sim::driver::{self, Program, Quick};
+use ringd_sim::driver::{self, DefaultSeeds, Suite};
 use std::time::Duration;
 
-const PROGRAM: Program = Program {
-    name: "RINGD_CLUSTER",
-    test: "--test cluster_simulation -- --exact clusters_keep_every_promise",
-    quick: Quick {
+const SUITE: Suite = Suite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation -- --exact cluster_invariants_hold",
+    default_seeds: DefaultSeeds {
         time: Duration::from_secs(25),
         seeds_min: 81,
         seeds_max: 300,
-        // What few have: a snapshot that breaks off, and a full disk that refuses a request.
+        // Rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
         first: &[91, 133],
     },
 };
-const SWARM: Program = Program {
-    name: "RINGD_CLUSTER",
+const SWARM: Suite = Suite {
+    env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation in_any_configuration",
-    quick: Quick {
+    default_seeds: DefaultSeeds {
         time: Duration::from_secs(15),
         seeds_min: 12,
         seeds_max: 100,
         first: &[],
     },
 };
-/// Seeds within which every canary has to be noticed.
+/// Every canary must be detected within this many seeds.
 const CANARY_SEEDS: u64 = 60;
 
 fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
@@ -37,47 +37,49 @@ fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
 }
 
 #[test]
-fn clusters_keep_every_promise() {
-    PROGRAM.run(|seed| run(seed, Canary::None)).summarize(&[
+fn cluster_invariants_hold() {
+    SUITE.run(|seed| run(seed, Canary::None)).summarize(&[
         ("entries", |report| report.entries),
         ("writes acknowledged", |report| report.acknowledged),
         ("requests dropped", |report| report.dropped),
-        ("requests given up", |report| report.unknown),
+        ("requests timed out", |report| report.unknown),
         ("linearizable reads", |report| report.reads),
         ("serializable reads", |report| report.local_reads),
         ("crashes", |report| report.crashes),
-        ("starts", |report| report.starts),
+        ("startups", |report| report.starts),
         ("pauses", |report| report.pauses),
-        ("cuts", |report| report.cuts),
-        ("jumps of clocks", |report| report.jumps),
+        ("partitions", |report| report.partitions),
+        ("clock jumps", |report| report.jumps),
         ("terms with a leader", |report| report.leaders),
         ("transfers", |report| report.transfers),
         ("members joined", |report| report.joined),
         ("leases renewed", |report| report.renewed),
-        ("leases renewed without a log core", |report| report.renewed_here),
-        ("leases ended", |report| report.expired),
-        ("messages of watches", |report| report.watch_messages),
+        ("leases renewed without a log core", |report| report.renewed_locally),
+        ("leases expired", |report| report.expired),
+        ("watch messages", |report| report.watch_messages),
         ("messages arrived", |report| report.messages),
         ("messages lost", |report| report.lost),
         ("checkpoints", |report| report.checkpoints),
         ("snapshots", |report| report.snapshots),
-        ("snapshots that broke off", |report| report.broken_snapshots),
-        ("snapshots that came again", |report| report.repeated_snapshots),
-        ("snapshots of what was known", |report| report.known_snapshots),
+        ("snapshots aborted", |report| report.broken_snapshots),
+        ("snapshots duplicated", |report| report.repeated_snapshots),
+        ("snapshots already applied", |report| report.known_snapshots),
         ("snapshots installed", |report| report.installed),
-        ("members that went on with one", |report| report.went_on),
-        ("entries read back from logs", |report| report.read_back),
+        ("snapshots installed without a restart", |report| {
+            report.installed_in_process
+        }),
+        ("entries read back from the WAL", |report| report.read_back),
         ("members promoted", |report| report.promoted),
         ("members removed", |report| report.removed),
-        ("starts in vain", |report| report.interrupted_starts),
-        ("lives ended by disk errors", |report| report.disk_errors),
+        ("interrupted startups", |report| report.interrupted_starts),
+        ("lifetimes ended by disk errors", |report| report.disk_errors),
         ("full disks", |report| report.full_disks),
-        ("requests refused for want of room", |report| report.refused),
+        ("requests rejected for lack of space", |report| report.refused),
     ]);
 }
 
 #[test]
-fn clusters_keep_every_promise_in_any_configuration() {
+fn cluster_invariants_hold_in_any_configuration() {
     SWARM.run(run_swarm).summarize(&[
         ("writes acknowledged", |report| report.acknowledged),
         ("crashes", |report| report.crashes),
@@ -86,9 +88,10 @@ fn clusters_keep_every_promise_in_any_configuration() {
     ]);
 }
 
-/// What a deposed leader had appended behind the end of its successor's log was waited for until somebody wrote again.
+/// Requests that a deposed leader had appended beyond the end of its successor's log stayed pending until the next
+/// write.
 #[test]
-fn seeds_that_failed_once() {
+fn regression_seeds_pass() {
     for seed in [12472] {
         if let Err(failure) = run_caught(seed, Canary::None) {
             panic!("seed {seed} failed: {}", failure.reason);
@@ -97,7 +100,7 @@ fn seeds_that_failed_once() {
 }
 
 #[test]
-fn a_seed_repeats_to_the_byte() {
+fn seed_is_deterministic() {
     for seed in [3, 8] {
         let first = run_caught(seed, Canary::None).unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.reason));
         let again = run_caught(seed, Canary::None).expect("it succeeded before");
@@ -105,16 +108,16 @@ fn a_seed_repeats_to_the_byte() {
     }
 }
 
-/// Runs seeds until a canary is noticed by the check that it is for: one of `said` is part of what that says. Begins
-/// with `from`, which noticed it once.
-fn notice_as(canary: Canary, from: u64, said: &[&str]) {
+/// Runs seeds until the canary causes a failure whose reason contains any of `expected`. `from` is a seed that detected
+/// it before.
+fn assert_detected_as(canary: Canary, from: u64, expected: &[&str]) {
     let seeds = from..from + CANARY_SEEDS;
-    driver::notice(&format!("{canary:?}"), seeds, said, |seed| run(seed, canary));
+    driver::assert_detected(&format!("{canary:?}"), seeds, expected, |seed| run(seed, canary));
 }
 
 #[test]
-fn sending_before_persisting_is_noticed() {
-    notice_as(
+fn sending_before_persisting_is_detected() {
+    assert_detected_as(
         Canary::SendBeforePersist,
         1,
         &["not linearizable", "both lead", "was applied"],
@@ -122,35 +125,35 @@ fn sending_before_persisting_is_noticed() {
 }
 
 #[test]
-fn disks_that_lie_about_syncs_are_noticed() {
-    notice_as(Canary::SyncsLie, 1, &[""]);
+fn lying_syncs_are_detected() {
+    assert_detected_as(Canary::SyncsLie, 1, &[""]);
 }
 
 #[test]
-fn a_stale_read_is_noticed() {
-    notice_as(Canary::StaleRead, 1, &["not linearizable"]);
+fn stale_read_is_detected() {
+    assert_detected_as(Canary::StaleRead, 1, &["not linearizable"]);
 }
 
 #[test]
-fn a_dropped_event_is_noticed() {
-    notice_as(Canary::DroppedEvent, 1, &["watch client"]);
+fn dropped_event_is_detected() {
+    assert_detected_as(Canary::DroppedEvent, 1, &["watch client"]);
 }
 
 #[test]
-fn an_answer_before_commit_is_noticed() {
-    notice_as(Canary::AnswerBeforeCommit, 1, &["not linearizable"]);
+fn response_before_commit_is_detected() {
+    assert_detected_as(Canary::AnswerBeforeCommit, 1, &["not linearizable"]);
 }
 
 #[test]
-fn an_expiry_without_confirmed_leadership_is_noticed() {
-    notice_as(
+fn expiry_without_confirmed_leadership_is_detected() {
+    assert_detected_as(
         Canary::UnconfirmedExpiry,
         25,
-        &["a member ended lease", "was renewed and is gone"],
+        &["a member revoked lease", "was renewed but expired"],
     );
 }
 
 #[test]
-fn a_value_that_a_snapshot_brought_differently_is_noticed() {
-    notice_as(Canary::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
+fn corrupted_snapshot_value_is_detected() {
+    assert_detected_as(Canary::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
 }

@@ -1,38 +1,38 @@
-//! Thousands of lives of a member on a disk that drops, tears and reorders what was not synced, that is slow, full or
-//! failing, judged by a naive model. Each seed is one run and repeats to the byte.
+//! Simulates a member on a disk that drops, tears and reorders unsynced writes, or is slow, full or failing, and checks
+//! it against a naive model. Each seed is one exactly reproducible run.
 //!
-//! Without more it runs as many seeds as fit into a short time. `RINGD_SIM_SEEDS` gives a number of seeds, or a range
-//! `from..to`; `RINGD_SIM_SEED` repeats one.
+//! By default this runs as many seeds as fit into a short time. `RINGD_SIM_SEEDS` selects a number of seeds or a range
+//! `from..to`, and `RINGD_SIM_SEED` selects one.
 
-use ringd_sim::driver::{self, Program, Quick};
+use ringd_sim::driver::{self, DefaultSeeds, Suite};
 use ringd_sim::{Canary, Failure, Report, run, run_swarm};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-const PROGRAM: Program = Program {
-    name: "RINGD_SIM",
+const SUITE: Suite = Suite {
+    env_prefix: "RINGD_SIM",
     test: "--test simulation small_files",
-    quick: Quick {
+    default_seeds: DefaultSeeds {
         time: Duration::from_secs(20),
         seeds_min: 20,
         seeds_max: 1000,
-        // The quota gets full in them, which it does in few.
+        // These seeds exhaust the quota, which few do.
         first: &[36, 63, 71],
     },
 };
-const SWARM: Program = Program {
-    name: "RINGD_SIM",
+const SWARM: Suite = Suite {
+    env_prefix: "RINGD_SIM",
     test: "--test simulation in_any_configuration",
-    quick: Quick {
+    default_seeds: DefaultSeeds {
         time: Duration::from_secs(20),
         seeds_min: 24,
         seeds_max: 200,
-        // In it the read-ahead of watches once evicted the pages that they were waiting for.
+        // Regression: watch read-ahead evicted the pages that the watches were waiting for.
         first: &[27],
     },
 };
-/// Seeds within which every canary has to be noticed.
+/// Every canary must be detected within this many seeds.
 const CANARY_SEEDS: u64 = 60;
 
 fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
@@ -41,18 +41,18 @@ fn run_caught(seed: u64, canary: Canary) -> Result<Report, Failure> {
 
 #[test]
 fn nothing_acknowledged_is_lost_with_small_files() {
-    PROGRAM.run(|seed| run(seed, Canary::None)).summarize(&[
-        ("starts", |report| report.starts),
-        ("interrupted starts", |report| report.interrupted_starts),
+    SUITE.run(|seed| run(seed, Canary::None)).summarize(&[
+        ("startups", |report| report.starts),
+        ("interrupted startups", |report| report.interrupted_starts),
         ("power cuts", |report| report.power_cuts),
-        ("lives ended by disk errors", |report| report.disk_errors),
+        ("lifetimes ended by disk errors", |report| report.disk_errors),
         ("requests refused", |report| report.refused),
-        ("alarms of a full quota", |report| report.alarms),
+        ("NOSPACE alarms", |report| report.alarms),
         ("leases renewed", |report| report.renewed),
-        ("leases renewed without the log core", |report| report.renewed_here),
-        ("leases ended", |report| report.expired),
-        ("ranges run after their answer", |report| report.late_ranges),
-        ("messages of watches", |report| report.messages),
+        ("leases renewed without the log core", |report| report.renewed_locally),
+        ("leases expired", |report| report.expired),
+        ("ranges evaluated after apply", |report| report.late_ranges),
+        ("watch messages", |report| report.messages),
         ("watches compacted", |report| report.compacted_watches),
         ("progress requests answered", |report| report.progresses),
         ("requests acknowledged", |report| report.acknowledged),
@@ -63,7 +63,7 @@ fn nothing_acknowledged_is_lost_with_small_files() {
 #[test]
 fn nothing_acknowledged_is_lost_in_any_configuration() {
     SWARM.run(|seed| run_swarm(seed, Canary::None)).summarize(&[
-        ("starts", |report| report.starts),
+        ("startups", |report| report.starts),
         ("requests acknowledged", |report| report.acknowledged),
         ("NOSPACE alarms", |report| report.alarms),
         ("turns with too much unstored", |report| report.saturated_turns),
@@ -73,12 +73,13 @@ fn nothing_acknowledged_is_lost_in_any_configuration() {
     ]);
 }
 
-/// All but the last found a checkpoint that left a state from which the next start read something else: a removed
-/// tombstone that was never stored, deletions forgotten with a checkpoint that was given up, one page high up in a
-/// short file that was never moved down, a last checkpoint that was skipped for a shortage long over. The last found a
-/// start that believed what the failed sync of an interrupted start had dropped from the log, since reads showed it.
+/// All but the last seed found a checkpoint from which the next startup recovered a different state: a removed
+/// tombstone that was never stored, deletions lost with an aborted checkpoint, a page near the end of a short file that
+/// was never moved down, and a final checkpoint skipped because of a space shortage that had long passed. The last seed
+/// found a startup that trusted WAL bytes which were still readable although an interrupted startup had failed to sync
+/// them.
 #[test]
-fn seeds_that_failed_once() {
+fn regression_seeds_pass() {
     for seed in [112, 322, 568, 584, 968, 1033, 1116, 1259, 1315, 1562] {
         if let Err(failure) = run_caught(seed, Canary::None) {
             panic!("seed {seed} failed: {}", failure.reason);
@@ -87,127 +88,126 @@ fn seeds_that_failed_once() {
 }
 
 #[test]
-fn a_seed_repeats_to_the_byte() {
+fn seed_is_deterministic() {
     for seed in [3, 17, 2026] {
-        let first = run_caught(seed, Canary::None).expect("it succeeds");
+        let first = run_caught(seed, Canary::None).expect("the seed succeeds");
         assert_eq!(
-            run_caught(seed, Canary::None).expect("it succeeds"),
+            run_caught(seed, Canary::None).expect("the seed succeeds"),
             first,
             "seed {seed}"
         );
     }
 }
 
-/// Guards of the index count for the whole process: while another thread has one, as a run beside this one does,
-/// nothing that was replaced goes, nor the pages that old views hold. (So seed 1580 did not come below its quota, now
-/// and then.)
+/// Epoch guards are process-wide: while a concurrent run holds one, replaced index nodes and the pages of old views are
+/// not freed. That once made seed 1580 intermittently fail to get below its quota.
 #[test]
-fn a_seed_repeats_beside_others() {
+fn seed_is_deterministic_under_concurrent_epoch_guards() {
     const SEEDS: [u64; 2] = [17, 1580];
-    let ended = AtomicBool::new(false);
-    let beside = thread::scope(|scope| {
+    let done = AtomicBool::new(false);
+    let concurrent = thread::scope(|scope| {
         scope.spawn(|| {
-            while !ended.load(Ordering::Relaxed) {
+            while !done.load(Ordering::Relaxed) {
                 let guard = crossbeam_epoch::pin();
                 thread::sleep(Duration::from_millis(3));
                 drop(guard);
                 thread::sleep(Duration::from_millis(3));
             }
         });
-        let beside = SEEDS.map(|seed| run_caught(seed, Canary::None));
-        ended.store(true, Ordering::Relaxed);
-        beside
+        let concurrent = SEEDS.map(|seed| run_caught(seed, Canary::None));
+        done.store(true, Ordering::Relaxed);
+        concurrent
     });
-    for (seed, beside) in SEEDS.into_iter().zip(beside) {
-        let alone = run_caught(seed, Canary::None).expect("it succeeds");
-        assert_eq!(beside.expect("it succeeds"), alone, "seed {seed}");
+    for (seed, concurrent) in SEEDS.into_iter().zip(concurrent) {
+        let alone = run_caught(seed, Canary::None).expect("the seed succeeds");
+        assert_eq!(concurrent.expect("the seed succeeds"), alone, "seed {seed}");
     }
 }
 
-/// Runs seeds until a canary is noticed by the check that it is for: `said` is part of what that says.
-fn notice_as(canary: Canary, said: &str) {
+/// Runs seeds until the canary causes a failure whose reason contains `expected`.
+fn assert_detected_as(canary: Canary, expected: &str) {
     let seeds = 1..CANARY_SEEDS + 1;
-    driver::notice(&format!("{canary:?}"), seeds, &[said], |seed| run(seed, canary));
+    driver::assert_detected(&format!("{canary:?}"), seeds, &[expected], |seed| run(seed, canary));
 }
 
-/// Runs seeds until a canary is noticed, by whatever check.
-fn notice(canary: Canary) {
-    notice_as(canary, "");
-}
-
-#[test]
-fn a_disk_that_lies_about_syncs_is_noticed() {
-    notice(Canary::SyncsLie);
+/// Runs seeds until the canary causes any failure.
+fn assert_detected(canary: Canary) {
+    assert_detected_as(canary, "");
 }
 
 #[test]
-fn an_answer_before_persistence_is_noticed() {
-    notice(Canary::AnswerBeforePersist);
+fn lying_syncs_are_detected() {
+    assert_detected(Canary::SyncsLie);
 }
 
 #[test]
-fn a_meta_page_before_its_data_is_noticed() {
-    notice(Canary::MetaBeforeData);
+fn response_before_persistence_is_detected() {
+    assert_detected(Canary::AnswerBeforePersist);
 }
 
 #[test]
-fn a_dropped_event_is_noticed() {
-    notice_as(Canary::DroppedEvent, "watch client");
+fn meta_page_before_its_data_is_detected() {
+    assert_detected(Canary::MetaBeforeData);
 }
 
 #[test]
-fn a_repeated_event_is_noticed() {
-    notice_as(Canary::RepeatedEvent, "watch client");
+fn dropped_event_is_detected() {
+    assert_detected_as(Canary::DroppedEvent, "watch client");
 }
 
 #[test]
-fn progress_ahead_of_events_is_noticed() {
-    notice_as(Canary::EarlyProgress, "watch client");
+fn repeated_event_is_detected() {
+    assert_detected_as(Canary::RepeatedEvent, "watch client");
 }
 
 #[test]
-fn a_lease_that_ends_early_is_noticed() {
-    notice_as(Canary::EarlyExpiry, " early");
+fn progress_ahead_of_events_is_detected() {
+    assert_detected_as(Canary::EarlyProgress, "watch client");
 }
 
 #[test]
-fn a_lease_that_never_ends_is_noticed() {
-    notice_as(Canary::LateExpiry, "outlives its time");
+fn early_lease_expiry_is_detected() {
+    assert_detected_as(Canary::EarlyExpiry, " early");
 }
 
 #[test]
-fn a_write_above_the_quota_is_noticed() {
-    notice_as(Canary::QuotaIgnored, "the quota was used up");
+fn missing_lease_expiry_is_detected() {
+    assert_detected_as(Canary::LateExpiry, "outlived its TTL");
 }
 
 #[test]
-fn an_answer_that_holds_nothing_is_noticed() {
-    notice_as(Canary::DroppedHold, "a slow read");
+fn write_above_the_quota_is_detected() {
+    assert_detected_as(Canary::QuotaIgnored, "the quota was exhausted");
 }
 
 #[test]
-fn a_read_that_is_not_registered_is_noticed() {
-    notice_as(Canary::UnregisteredRead, "a slow read");
+fn response_without_a_compaction_hold_is_detected() {
+    assert_detected_as(Canary::DroppedHold, "a slow read");
 }
 
 #[test]
-fn a_dropped_record_is_noticed() {
-    notice(Canary::DroppedRecord);
+fn unregistered_read_is_detected() {
+    assert_detected_as(Canary::UnregisteredRead, "a slow read");
 }
 
 #[test]
-fn a_stale_read_is_noticed() {
-    notice(Canary::StaleRead);
+fn dropped_record_is_detected() {
+    assert_detected(Canary::DroppedRecord);
+}
+
+#[test]
+fn stale_read_is_detected() {
+    assert_detected(Canary::StaleRead);
 }
 
 #[test]
 fn a_checkpoint_that_hangs_fails_the_liveness_check() {
     let run = |seed| run_swarm(seed, Canary::CheckpointHangs);
-    driver::notice("CheckpointHangs", 1..CANARY_SEEDS, &["liveness: "], run);
+    driver::assert_detected("CheckpointHangs", 1..CANARY_SEEDS, &["liveness: "], run);
 }
 
 #[test]
 fn an_ignored_budget_fails_the_memory_check() {
     let run = |seed| run_swarm(seed, Canary::BudgetIgnored);
-    driver::notice("BudgetIgnored", 1..CANARY_SEEDS, &["memory: "], run);
+    driver::assert_detected("BudgetIgnored", 1..CANARY_SEEDS, &["memory: "], run);
 }

@@ -1,9 +1,9 @@
-//! What the members agree on: the log as it was applied, entry by entry, and the model that carries it out.
+//! The committed log as the members applied it, and the model state that results from it.
 //!
-//! The member that applies an entry first writes it down; every other, and every later life of each, has to apply the
-//! same at the same index. The requests in it go through the naive model, which says what each has to be answered.
+//! The first member to apply an entry records it. Every other member, and every later lifetime, must apply the same
+//! entry at that index. The recorded requests run through the model, which yields their expected responses.
 
-use crate::model::{Answer, Model, Op};
+use crate::model::{Model, Op, Response};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Entry;
@@ -12,40 +12,33 @@ use std::collections::BTreeMap;
 
 /// An applied entry.
 #[derive(Debug)]
-struct Written {
+struct AppliedEntry {
     term: u64,
     kind: i32,
     data: Bytes,
 }
 
-/// What an entry has done to a lease.
+/// An entry's effect on a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseEvent {
-    /// It was granted by this request.
     Granted {
-        /// The lease.
         id: i64,
-        /// The request.
         request: u64,
     },
-    /// It was revoked: by a client, or, for `own`, by a member of its own accord.
+    /// Revoked by a client or, if `own`, by a member because it expired.
     Revoked {
-        /// The lease.
         id: i64,
-        /// The request.
         request: u64,
-        /// Whether a member did it.
         own: bool,
     },
 }
 
-/// The log and the store.
 #[derive(Default)]
 pub struct Ledger {
-    entries: Vec<Written>,
-    /// Requests of clients by id.
-    asked: BTreeMap<u64, Op>,
-    answers: BTreeMap<u64, Answer>,
+    entries: Vec<AppliedEntry>,
+    /// Client requests by ID.
+    requests: BTreeMap<u64, Op>,
+    answers: BTreeMap<u64, Response>,
     model: Model,
 }
 
@@ -55,12 +48,12 @@ pub fn request_id(request: &InternalRaftRequest) -> u64 {
 }
 
 impl Ledger {
-    /// A client asks for this.
-    pub fn ask(&mut self, id: u64, op: Op) {
-        self.asked.insert(id, op);
+    /// Registers a client's request.
+    pub fn register(&mut self, id: u64, op: Op) {
+        self.requests.insert(id, op);
     }
 
-    /// The store behind the last entry.
+    /// The state after the last entry.
     pub fn model(&self) -> &Model {
         &self.model
     }
@@ -70,40 +63,43 @@ impl Ledger {
         self.entries.len() as u64
     }
 
-    /// What a request has to be answered; `None` while it is applied nowhere.
-    pub fn answer(&self, id: u64) -> Option<&Answer> {
+    /// A request's expected response; `None` until some member has applied it.
+    pub fn answer(&self, id: u64) -> Option<&Response> {
         self.answers.get(&id)
     }
 
-    /// What a client asked for.
+    /// A client's request.
     pub fn op(&self, id: u64) -> Option<&Op> {
-        self.asked.get(&id)
+        self.requests.get(&id)
     }
 
-    /// A member has applied an entry.
-    pub fn applies(&mut self, entry: &Entry) -> Result<Option<LeaseEvent>, String> {
+    /// Checks and records an entry that a member has applied.
+    pub fn record_applied(&mut self, entry: &Entry) -> Result<Option<LeaseEvent>, String> {
         let index = entry.index;
-        if let Some(written) = self.entries.get(index as usize - 1) {
-            let same = written.term == entry.term && written.kind == entry.entry_type && written.data == entry.data;
+        if let Some(recorded) = self.entries.get(index as usize - 1) {
+            let same = recorded.term == entry.term && recorded.kind == entry.entry_type && recorded.data == entry.data;
             return if same {
                 Ok(None)
             } else {
                 Err(format!(
-                    "entry {index} was applied with term {}, now another is with term {}",
-                    written.term, entry.term
+                    "entry {index} was applied with term {}, and now a different one with term {}",
+                    recorded.term, entry.term
                 ))
             };
         }
         if index != self.applied() + 1 {
-            return Err(format!("entry {index} was applied, before it only {}", self.applied()));
+            return Err(format!(
+                "entry {index} was applied directly after entry {}",
+                self.applied()
+            ));
         }
         if self.entries.last().is_some_and(|last| last.term > entry.term) {
             return Err(format!(
-                "entry {index} is of term {}, the one before of a later",
+                "entry {index} has term {}, which is lower than its predecessor's",
                 entry.term
             ));
         }
-        self.entries.push(Written {
+        self.entries.push(AppliedEntry {
             term: entry.term,
             kind: entry.entry_type,
             data: entry.data.clone(),
@@ -112,14 +108,14 @@ impl Ledger {
             return Ok(None);
         }
         let request = InternalRaftRequest::decode(entry.data.clone())
-            .map_err(|error| format!("entry {index} can't be read: {error}"))?;
-        self.carry_out(&request)
+            .map_err(|error| format!("entry {index} cannot be decoded: {error}"))?;
+        self.apply_to_model(&request)
     }
 
-    fn carry_out(&mut self, request: &InternalRaftRequest) -> Result<Option<LeaseEvent>, String> {
+    fn apply_to_model(&mut self, request: &InternalRaftRequest) -> Result<Option<LeaseEvent>, String> {
         let id = request_id(request);
-        let Some(op) = self.asked.get(&id) else {
-            // One of a member itself.
+        let Some(op) = self.requests.get(&id) else {
+            // Proposed by a member, not a client.
             let Some(revoke) = &request.lease_revoke else {
                 return Ok(None);
             };

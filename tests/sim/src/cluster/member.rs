@@ -1,4 +1,4 @@
-//! One member of a simulated cluster: the shipped log core on a disk and a clock of its own, with its watches.
+//! One member of a simulated cluster: the production log core with its own disk, clock and watches.
 
 use super::clock::Clock;
 use crate::load::Profile;
@@ -21,86 +21,80 @@ use ringd::mvcc::readers::Readers;
 use ringd::pages::Root;
 use ringd::peers::messages::{FromPeers, SnapshotDecision, ToPeers};
 use ringd::state::lease::Renewer;
-use ringd::state::members::Member as Described;
+use ringd::state::members::Member as MemberRecord;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A member in the order of its ends and starts.
+/// A member, across all of its lifetimes.
 pub struct Member {
-    /// Its id.
     pub id: u64,
-    /// Its disk, whose time is true time.
+    /// The disk runs on true time.
     pub disk: FaultyDisk,
-    /// Its log core while it is up.
+    /// `None` while the member is down.
     pub core: Option<LogCore>,
     boot: Boot,
-    /// Its starts so far.
-    pub lives: u64,
-    /// Its clock.
+    /// The number of startups so far.
+    pub lifetimes: u64,
     pub clock: Clock,
-    /// What its clock showed when it was started.
+    /// The clock's reading at startup.
     started_us: u64,
-    /// When it has something to do, in true time.
+    /// The true time of the member's next turn.
     pub wake_us: u64,
-    /// It stands still until then.
+    /// The member is paused until this true time.
     pub paused_us: u64,
-    /// Messages and notes that it has not taken.
+    /// Unprocessed transport events.
     pub inbox: Vec<FromPeers>,
-    /// Requests that it has not taken.
+    /// Unprocessed client requests.
     pub requests: Vec<Request>,
-    /// What its serve cores renew leases with.
+    /// Handles with which serve cores renew leases.
     pub renewers: BTreeMap<i64, Renewer>,
-    /// Its watches.
     pub watchers: Watchers,
-    /// Reads beside compactions.
     pub reads: SlowReads,
-    /// Entries that it was seen to apply in this life.
+    /// The highest applied index observed in this lifetime.
     pub applied: u64,
-    /// Entries of its log that were looked at while it leads.
+    /// The highest log index scanned for lease revocations while this member is the leader.
     pub scanned: u64,
-    /// The newest revision that a read has seen in this life.
+    /// The highest revision that a read has seen in this lifetime.
     pub revision: i64,
-    /// For a canary: when leases end that it knew the time of.
+    /// For the `UnconfirmedExpiry` canary: lease deadlines remembered from when this member was the leader.
     pub deadlines: BTreeMap<i64, Duration>,
-    /// It was removed and has ended.
+    /// The member was removed from the cluster and has exited.
     pub is_gone: bool,
-    /// Whether it receives a snapshot: one at a time.
+    /// Only one snapshot is received at a time.
     pub is_receiving: bool,
-    /// What its log core says of the one that it was given.
-    pub taken: Option<Result<SnapshotDecision, String>>,
-    /// Whether its disk was told to fail.
+    /// The log core's decision about the received snapshot.
+    pub decision: Option<Result<SnapshotDecision, String>>,
+    /// Whether a disk fault was injected.
     pub is_disk_failing: bool,
     /// In a swarm run.
     pub memory: Option<MemoryChecker>,
 }
 
-/// What came of a turn.
+/// The output of one turn.
 pub struct Turn {
-    /// Its answers.
     pub replies: Vec<Reply>,
-    /// Its messages.
     pub messages: Vec<Message>,
-    /// Snapshots that it sends.
+    /// Snapshots to send.
     pub snapshots: Vec<(Message, Root)>,
-    /// Why it ended, if it did.
+    /// Set if the log core stopped.
     pub end: Option<Fatal>,
 }
 
-/// An end of a start that its disk is the reason of.
+/// A disk fault that interrupts a startup.
 pub struct Interruption {
-    /// The operation that fails, and all of its kind behind it.
+    /// The kind of operation that starts to fail.
     pub operation: &'static str,
-    /// How many of its kind succeed before.
+    /// How many operations of that kind succeed first.
     pub skip: u64,
-    /// How the member ends then.
+    /// The seed for the crash that follows.
     pub seed: u64,
-    /// By a power cut, or only by itself.
+    /// Whether that crash is a power cut rather than a process kill.
     pub is_power_cut: bool,
 }
 
-/// How a member is described to others before it has told anything of itself.
-pub fn described(id: u64) -> Described {
-    Described {
+/// The membership record of the member with this ID.
+pub fn member_record(id: u64) -> MemberRecord {
+    MemberRecord {
         id,
         name: format!("member {id}"),
         peer_urls: vec![format!("http://member{id}:2380")],
@@ -108,38 +102,35 @@ pub fn described(id: u64) -> Described {
     }
 }
 
-/// How all members of a run are set up.
+/// The configuration shared by all members of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What the requests look like.
     pub profile: Profile,
-    /// Entries kept behind a checkpoint for followers that lag.
+    /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
-    /// Bytes of entries that call for a checkpoint.
+    /// The entry bytes after which a checkpoint is due.
     pub checkpoint_at: u64,
-    /// Whether the log's segments are so small that some are kept for members that lag, being less than the data.
+    /// Whether WAL segments are so small that some are retained for lagging members, being smaller than a snapshot.
     pub has_small_segments: bool,
-    /// Whether changes of the membership that endanger the quorum are refused.
+    /// `--strict-reconfig-check`.
     pub strict_reconfiguration: bool,
-    /// Whether elections begin with a pre-vote.
     pub pre_vote: bool,
-    /// What the watches' checks are told to break.
+    /// The canary for the watch checks.
     pub watch_canary: report::Canary,
-    /// The drawn configuration of a swarm run, which replaces the sizes above.
+    /// In a swarm run, the configuration that overrides the sizes above.
     pub swarm: Option<Swarm>,
 }
 
 impl Member {
-    /// A member that is down and was never up. `founders` are those whom the cluster begins with, none for one that
-    /// joins.
+    /// Creates a member that has never run. `founders` are the initial members, or empty for a member that joins later.
     pub fn new(id: u64, founders: &[u64], plan: &Plan, random: &mut Random) -> Member {
         let mut boot = draw(random, plan.profile.value_bytes_max);
         boot.replica.identity = Some(Identity {
             cluster_id: CLUSTER_ID,
             member_id: id,
         });
-        boot.member = described(id);
-        boot.initial_members = founders.iter().copied().map(described).collect();
+        boot.member = member_record(id);
+        boot.initial_members = founders.iter().copied().map(member_record).collect();
         boot.readers = Readers::new(1);
         boot.replica.pre_vote = plan.pre_vote;
         boot.replica.catchup_entries = plan.catchup_entries;
@@ -160,7 +151,7 @@ impl Member {
             disk: FaultyDisk::new(random.bits()),
             core: None,
             boot,
-            lives: 0,
+            lifetimes: 0,
             clock: Clock::new(),
             started_us: 0,
             wake_us: 0,
@@ -176,23 +167,23 @@ impl Member {
             deadlines: BTreeMap::new(),
             is_gone: false,
             is_receiving: false,
-            taken: None,
+            decision: None,
             is_disk_failing: false,
             memory: plan.swarm.as_ref().map(Swarm::memory_checker),
         }
     }
 
-    /// The time since its start by its clock.
+    /// The time since startup, on the member's clock.
     pub fn now(&self, true_us: u64) -> Duration {
         Duration::from_micros(self.clock.at(true_us).saturating_sub(self.started_us))
     }
 
-    /// Whether it can do something.
+    /// Whether the member is up and not paused.
     pub fn is_awake(&self, true_us: u64) -> bool {
         self.core.is_some() && self.paused_us <= true_us
     }
 
-    /// Starts it. It is up when its disk is done with the start.
+    /// Starts the member. Its first turn is when the startup's disk I/O has completed.
     pub fn start(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
         self.disk.clear_faults();
         self.is_disk_failing = false;
@@ -208,20 +199,20 @@ impl Member {
         Ok(())
     }
 
-    /// Goes on with the state that it was given, in the same process: whoever waits, asks or watches sees a pause.
-    pub fn go_on(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
-        let left = self.core.take().expect("it is up").into_handoff();
+    /// Switches to an installed snapshot within the same process. Clients and watches see only a pause.
+    pub fn resume_after_install(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
+        let handoff = self.core.take().expect("the member is up").into_handoff();
         self.disk.close_in_order();
-        // What is being received meanwhile comes to nothing: the start removes it.
+        // Startup deletes any other snapshot received meanwhile.
         self.inbox.retain(|event| !matches!(event, FromPeers::Snapshot(_)));
-        (self.is_receiving, self.taken) = (false, None);
-        self.lives += 1;
+        (self.is_receiving, self.decision) = (false, None);
+        self.lifetimes += 1;
         self.disk.set_now(true_us);
         self.disk.set_delay_us(10..200);
         self.boot.prepare_restart();
         let now = self.now(true_us);
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))?;
-        core.inherit(left);
+        core.inherit(handoff);
         core.seed_election_timeouts(timeouts);
         self.wake_us = self.disk.now();
         self.reads.forget();
@@ -232,16 +223,16 @@ impl Member {
 
     fn try_start(&mut self, true_us: u64) -> Result<LogCore, BootError> {
         assert!(self.core.is_none() && !self.is_gone);
-        self.lives += 1;
+        self.lifetimes += 1;
         self.disk.set_now(true_us);
-        // A start waits for the disk at every step: on a slow one it would outlast the run.
+        // Startup waits for the disk at every step, so on a slow disk it would outlast the run.
         self.disk.set_delay_us(10..200);
-        self.boot.options.first_id = (self.id << 48) + (self.lives << 32);
+        self.boot.options.first_id = (self.id << 48) + (self.lifetimes << 32);
         start(&mut self.disk, self.boot.clone(), SimulatedClock::at(Duration::ZERO))
     }
 
-    /// Starts it, and ends it before it has done anything, or before it is done with the start.
-    pub fn start_in_vain(&mut self, true_us: u64, interruption: &Interruption) {
+    /// Starts the member with a disk fault, and crashes it during or right after startup.
+    pub fn start_interrupted(&mut self, true_us: u64, interruption: &Interruption) {
         self.disk.add_fault(Fault {
             operation: interruption.operation,
             path: String::new(),
@@ -254,9 +245,9 @@ impl Member {
         self.crash(interruption.seed, interruption.is_power_cut);
     }
 
-    /// Ends it without a word: the power, or the process only.
+    /// Crashes the member with a power cut or a process kill.
     pub fn crash(&mut self, seed: u64, is_power_cut: bool) {
-        self.ended();
+        self.clear_volatile_state();
         if is_power_cut {
             self.disk.power_cut(seed);
         } else {
@@ -264,32 +255,32 @@ impl Member {
         }
     }
 
-    /// It has ended by itself, and is started again.
-    pub fn end_in_order(&mut self) {
-        self.ended();
+    /// Exits the process without losing any writes.
+    pub fn exit_cleanly(&mut self) {
+        self.clear_volatile_state();
         self.disk.close_in_order();
     }
 
-    fn ended(&mut self) {
+    fn clear_volatile_state(&mut self) {
         self.core = None;
         self.inbox.clear();
         self.requests.clear();
         self.renewers.clear();
         self.is_receiving = false;
-        self.taken = None;
+        self.decision = None;
     }
 
-    /// It gets a message or a request, and looks at it soon.
+    /// Schedules a turn to handle a message or request.
     pub fn wake(&mut self, true_us: u64) {
         self.wake_us = self.wake_us.min(true_us).max(self.paused_us);
     }
 
-    /// One turn of its log core, as the server makes it.
+    /// One turn of the log core, in the same order as in the server.
     pub fn turn(&mut self, true_us: u64) -> Turn {
         let now = self.now(true_us);
         self.disk.set_now(true_us);
-        let core = self.core.as_mut().expect("it is up");
-        // Runs on other threads hold guards, too, and with them this one's old views and the pages of those.
+        let core = self.core.as_mut().expect("the member is up");
+        // Runs on other threads also hold epoch guards, which would keep this run's old views and their pages alive.
         core.state().index().wait_for_guards();
         for event in self.inbox.drain(..) {
             core.handle_peer(event, now);
@@ -299,29 +290,31 @@ impl Member {
         }
         let mut completions = Vec::new();
         self.disk.poll(&mut completions);
-        let taken = completions
+        let completed = completions
             .into_iter()
             .try_for_each(|completion| core.completed(completion));
-        let (busy, end) = match taken.and_then(|()| core.turn(&mut self.disk, now)) {
+        let (busy, end) = match completed.and_then(|()| core.turn(&mut self.disk, now)) {
             Ok(busy) => (busy, None),
             Err(end) => (false, Some(end)),
         };
         let mut replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         let (mut messages, mut snapshots) = (Vec::new(), Vec::new());
-        for order in core.take_to_peers() {
-            match order {
+        for command in core.take_to_peers() {
+            match command {
                 ToPeers::Messages(some) => messages.extend(some),
                 ToPeers::Snapshot { message, root } => snapshots.push((*message, root)),
-                ToPeers::SnapshotDecided(taken) => self.taken = Some(taken),
+                ToPeers::SnapshotDecided(decision) => self.decision = Some(decision),
                 ToPeers::Members { .. } => {}
             }
         }
         if end.is_some() {
-            // Nothing of its last turn leaves, but the answers of one that goes on.
+            // Discard the last turn's output, except for replies if the member continues with a snapshot.
             (messages, snapshots) = Default::default();
             replies.retain(|_| matches!(end, Some(Fatal::Installed)));
         }
-        let deadline = self.clock.shows(self.started_us + core.deadline().as_micros() as u64);
+        let deadline = self
+            .clock
+            .true_time_at(self.started_us + core.deadline().as_micros() as u64);
         let next = self.disk.next_due().unwrap_or(deadline).min(deadline);
         self.wake_us = if busy { true_us + 20 } else { next.max(true_us + 20) };
         Turn {

@@ -1,20 +1,19 @@
-//! Whole clusters, simulated: the shipped log cores of three or five members, each on a disk and a clock of its own,
-//! and a network between them.
+//! Deterministic simulation of clusters: production log cores, each with its own simulated disk and clock, connected by
+//! a simulated network.
 //!
-//! A seed decides everything: what clients ask of whom, how messages are delayed, lost, repeated and overtaken, who is
-//! cut off from whom and in which direction, which member stands still, loses power or is killed with what it had not
-//! synced, whose disk is slow, whose clock drifts or jumps, who is to lead, who joins and who leaves. Then all of that
-//! ends, and the cluster has to be whole again.
+//! The seed determines the client requests and all faults: delayed, lost, duplicated and reordered messages, symmetric
+//! and asymmetric partitions, pauses, power cuts and kills, slow disks, clock drift and jumps, leadership transfers,
+//! and membership changes. Then the faults stop, and the cluster must recover.
 //!
-//! Judged are: every applied entry against the one that any member applied at its index (`ledger`), every answer
-//! against the naive model, the histories of all clients by a search for an order (`linear`), watches on every member,
-//! the time that leases live (`leases`), one leader for a term at most; and in the end that all members hold the same.
-//! What is broken on purpose by a [`Canary`] has to be noticed.
+//! The checks are: all members apply the same entry at each index (`ledger`), every response matches the model, the
+//! client history is linearizable (`linearizability`), watches are correct on every member, leases do not expire early
+//! (`leases`), each term has at most one leader, and all members end with the same state. A [`Canary`] injects a
+//! deliberate bug to show that the checks detect it.
 
 mod clock;
 mod leases;
 mod ledger;
-mod linear;
+mod linearizability;
 mod member;
 mod network;
 mod world;
@@ -23,100 +22,97 @@ pub use super::report::Failure;
 use world::World;
 pub use world::{run, run_swarm};
 
-/// A promise broken on purpose.
+/// A deliberately injected bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Canary {
-    /// None: the run has to succeed.
+    /// No bug: the run must succeed.
     None,
-    /// Messages leave before what they promise is persisted.
+    /// Raft messages are sent before the state that they depend on is persisted.
     SendBeforePersist,
-    /// Disks say that they have synced and have not.
+    /// Disks acknowledge syncs without performing them.
     SyncsLie,
-    /// A linearizable read is answered without asking anybody.
+    /// Linearizable reads skip ReadIndex.
     StaleRead,
     /// A watch misses an event.
     DroppedEvent,
     /// Writes are acknowledged before they are committed.
     AnswerBeforeCommit,
-    /// Who led revokes leases without asking whether it still does.
+    /// A former leader revokes leases without confirming that it is still the leader.
     UnconfirmedExpiry,
-    /// One byte of one value is another one in a snapshot that arrives.
+    /// One byte of a value is flipped in each part of a snapshot in transit.
     AlteredSnapshot,
 }
 
-/// What a run that went well has done.
+/// Statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Members it began with.
-    pub founders: u64,
+    /// The size of the initial cluster.
+    pub initial_members: u64,
     /// Entries applied.
     pub entries: u64,
-    /// Writes answered.
+    /// Writes acknowledged.
     pub acknowledged: u64,
-    /// Requests that members gave up.
+    /// Requests that members dropped.
     pub dropped: u64,
-    /// Requests that clients gave up.
+    /// Requests that timed out at the client.
     pub unknown: u64,
-    /// Linearizable reads answered.
+    /// Linearizable reads.
     pub reads: u64,
     /// Serializable reads.
     pub local_reads: u64,
     /// Power cuts and kills.
     pub crashes: u64,
-    /// Starts of members.
+    /// Member startups.
     pub starts: u64,
-    /// Members that stood still.
+    /// Member pauses.
     pub pauses: u64,
-    /// Times that the network was cut.
-    pub cuts: u64,
-    /// Clocks that jumped.
+    /// Network partitions.
+    pub partitions: u64,
+    /// Clock jumps.
     pub jumps: u64,
     /// Terms that had a leader.
     pub leaders: u64,
-    /// Leaderships moved when told.
+    /// Successful leadership transfers.
     pub transfers: u64,
-    /// Members that joined, became voters and left.
+    /// Members added.
     pub joined: u64,
     /// Learners promoted.
     pub promoted: u64,
-    /// Members that left.
+    /// Members removed.
     pub removed: u64,
-    /// Leases renewed.
+    /// Lease renewals.
     pub renewed: u64,
-    /// Those renewed without asking a log core.
-    pub renewed_here: u64,
-    /// Leases ended by members.
+    /// Lease renewals on a serve core alone.
+    pub renewed_locally: u64,
+    /// Lease expiries.
     pub expired: u64,
-    /// Messages that watches got.
+    /// Watch responses received.
     pub watch_messages: u64,
-    /// Messages between members that arrived.
+    /// Raft messages delivered.
     pub messages: u64,
-    /// Messages between members that were lost.
+    /// Raft messages lost.
     pub lost: u64,
-    /// Checkpoints.
     pub checkpoints: u64,
-    /// Snapshots that members began to send.
+    /// Snapshot transfers started.
     pub snapshots: u64,
-    /// Those that broke off on the way.
+    /// Snapshot transfers aborted.
     pub broken_snapshots: u64,
-    /// Those that came once more.
+    /// Snapshots delivered a second time.
     pub repeated_snapshots: u64,
-    /// Those that said nothing new to who got them.
+    /// Snapshots whose state the receiver already had.
     pub known_snapshots: u64,
-    /// Those that took the place of a member's state.
+    /// Snapshots installed.
     pub installed: u64,
-    /// Entries that leaders read back from their logs for members that lagged.
+    /// Entries that leaders read from the WAL for lagging followers.
     pub read_back: u64,
-    /// Members that went on with one, in the same process.
-    pub went_on: u64,
-    /// Starts that came to nothing.
+    /// Snapshots installed without a process restart.
+    pub installed_in_process: u64,
     pub interrupted_starts: u64,
-    /// Lives ended by errors of disks.
+    /// Lifetimes ended by an I/O error.
     pub disk_errors: u64,
-    /// Disks that got full.
     pub full_disks: u64,
-    /// Requests refused for want of room.
+    /// Requests rejected for lack of space.
     pub refused: u64,
-    /// Checksum over what was observed: equal for equal runs.
+    /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

@@ -1,4 +1,4 @@
-//! A run: whose turn it is next, and what every turn is judged by.
+//! The cluster simulation's event loop, and the checks after every turn.
 
 pub(super) mod admin;
 pub(super) mod clients;
@@ -8,13 +8,13 @@ pub(super) mod snapshots;
 
 use super::leases::{Clocks, LeaseTimes};
 use super::ledger::{LeaseEvent, Ledger, request_id};
-use super::linear::Operation;
+use super::linearizability::Operation;
 use super::member::{Interruption, Member, Plan};
 use super::network::Network;
 use super::{Canary, Failure, Report};
 use crate::load::Profile;
 use crate::model::Op;
-use crate::observe::check_behind;
+use crate::observe::check_lagging_member;
 use crate::report;
 use crate::swarm::Swarm;
 use clients::Client;
@@ -29,9 +29,8 @@ use ringd::proto::etcdserverpb::InternalRaftRequest;
 use snapshots::Transfer;
 use std::collections::BTreeMap;
 
-/// Clients of a run.
 const CLIENTS: u64 = 5;
-/// In how many turns of a log core its watches get one.
+/// On average, watches advance once in this many turns of a log core.
 const TURNS_PER_WATCH_TURN: u64 = 4;
 /// The most history that a swarm run writes in large requests.
 const SWARM_BYTES_MAX: u64 = 16 << 20;
@@ -44,24 +43,24 @@ pub struct World {
     pub(super) now_us: u64,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) network: Network,
-    /// Snapshots on their way.
+    /// Snapshot transfers in progress.
     pub(super) transfers: Vec<Transfer>,
     pub(super) nemesis: Nemesis,
     pub(super) clients: Vec<Client>,
     /// Clients pause for less than this between two requests.
     pub(super) pause_us: u64,
-    /// Whether clients ask for anything new.
-    pub(super) is_asking: bool,
+    /// Whether clients send new requests.
+    pub(super) is_load_running: bool,
     pub(super) ledger: Ledger,
     pub(super) history: Vec<Operation>,
     pub(super) moments: u64,
     pub(super) tokens: u64,
     pub(super) leases: LeaseTimes,
-    /// What the clocks showed when a lease was asked for, by the request.
-    pub(super) grants_asked: BTreeMap<u64, Clocks>,
-    /// What the operator has asked for, by token.
-    pub(super) admin_asked: BTreeMap<u64, MemberChange>,
-    /// Who led in which term.
+    /// The clock readings when each lease grant was requested, by request ID.
+    pub(super) grant_times: BTreeMap<u64, Clocks>,
+    /// Pending membership changes, by token.
+    pub(super) pending_changes: BTreeMap<u64, MemberChange>,
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     pub(super) report: Report,
 }
@@ -71,14 +70,14 @@ pub fn run(seed: u64, canary: Canary) -> Result<Report, Failure> {
     run_with(seed, canary, None)
 }
 
-/// Runs a seed with a memory budget and request sizes that it draws.
+/// Runs a seed that also selects the memory budget and request sizes.
 pub fn run_swarm(seed: u64) -> Result<Report, Failure> {
     run_with(seed, Canary::None, Some(Swarm::draw(seed, SWARM_BYTES_MAX)))
 }
 
 fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, Failure> {
     let mut world = World::new(seed, canary, swarm);
-    let result = world.live();
+    let result = world.run();
     let seconds = world.now_us as f64 / 1e6;
     result.map_err(|reason| Failure {
         seed,
@@ -116,7 +115,7 @@ impl World {
             swarm,
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
-        // Now and then a member decides alone until others join.
+        // Some runs start as a single-node cluster that others join.
         let count = if seed % 8 == 5 { 1 } else { drawn };
         let founders: Vec<u64> = (1..=count).collect();
         let members = founders
@@ -135,30 +134,30 @@ impl World {
             plan,
             now_us: 0,
             members,
-            is_asking: true,
+            is_load_running: true,
             ledger: Ledger::default(),
             history: Vec::new(),
             moments: 0,
             tokens: 0,
             leases: LeaseTimes::default(),
-            grants_asked: BTreeMap::new(),
+            grant_times: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            admin_asked: BTreeMap::new(),
+            pending_changes: BTreeMap::new(),
             report: Report {
-                founders: count,
+                initial_members: count,
                 ..Report::default()
             },
         }
     }
 
-    fn live(&mut self) -> Result<(), String> {
+    fn run(&mut self) -> Result<(), String> {
         let ids: Vec<u64> = self.members.keys().copied().collect();
         for id in ids {
             self.start(id)?;
         }
         while self.now_us < self.nemesis.ends_us {
             self.step()?;
-            self.do_harm()?;
+            self.inject_faults()?;
         }
         self.finish()
     }
@@ -171,67 +170,67 @@ impl World {
         self.report.digest = crc32c::crc32c_append(self.report.digest, &value.to_be_bytes());
     }
 
-    /// Members that are up, standing still or not.
+    /// Members that are up, including paused ones.
     pub(super) fn up(&self) -> impl Iterator<Item = u64> + '_ {
         let up = self.members.values().filter(|member| member.core.is_some());
         up.map(|member| member.id)
     }
 
-    /// Members that believe to lead.
+    /// Members that consider themselves the leader.
     pub(super) fn leading(&mut self) -> Vec<u64> {
         let up = self.members.values_mut();
         let leading = up.filter_map(|member| member.core.as_mut()?.is_leader().then_some(member.id));
         leading.collect()
     }
 
-    /// What every clock shows.
+    /// Every member's clock reading.
     pub(super) fn clocks(&self) -> Clocks {
-        let shows = self
+        let readings = self
             .members
             .values()
             .map(|member| (member.id, member.clock.at(self.now_us)));
-        shows.collect()
+        readings.collect()
     }
 
-    /// Starts a member, now and then after starts that come to nothing.
+    /// Starts a member, sometimes after interrupted startups.
     pub(super) fn start(&mut self, id: u64) -> Result<(), String> {
         while self.canary == Canary::None && self.one_in(5) {
             let interruption = self.draw_interruption();
             self.report.interrupted_starts += 1;
-            let member = self.members.get_mut(&id).expect("there is such a member");
-            member.start_in_vain(self.now_us, &interruption);
+            let member = self.members.get_mut(&id).expect("the member exists");
+            member.start_interrupted(self.now_us, &interruption);
         }
         let timeouts = self.random.bits();
         self.report.starts += 1;
-        let member = self.members.get_mut(&id).expect("there is such a member");
+        let member = self.members.get_mut(&id).expect("the member exists");
         match member.start(self.now_us, timeouts) {
             Ok(()) => {}
             Err(error) if error.to_string().contains("os error 28") => {
-                // There is no room: it says so, and is started again.
+                // ENOSPC: the member exits and is restarted later.
                 self.crash(id);
                 return Ok(());
             }
-            Err(error) => return Err(format!("member {id} does not start: {error}")),
+            Err(error) => return Err(format!("member {id} failed to start: {error}")),
         }
         let early = self.canary == Canary::SendBeforePersist;
         member.disk.set_syncs_lie(self.canary == Canary::SyncsLie);
-        let core = member.core.as_mut().expect("it has started");
+        let core = member.core.as_mut().expect("the member is up");
         core.node().set_sends_early(early);
         if early && id > 1 {
-            // What left early is on its way to the disk for long.
+            // A slow disk widens the window between sending and persisting.
             member.disk.set_delay_us(100_000..600_000);
         }
-        self.has_started(id)
+        self.check_startup(id)
     }
 
-    /// Looks at what a member begins with.
-    fn has_started(&mut self, id: u64) -> Result<(), String> {
+    /// Checks a member's state after startup.
+    fn check_startup(&mut self, id: u64) -> Result<(), String> {
         self.observe(id)?;
         let member = &self.members[&id];
-        let core = member.core.as_ref().expect("it has started");
+        let core = member.core.as_ref().expect("the member is up");
         let memory = member.memory.map_or(Ok(()), |memory| memory.check_startup(core));
-        let checked = memory.and_then(|()| check_behind(core, &member.disk, self.ledger.model()));
-        checked.map_err(|reason| format!("member {id} starts: {reason}"))
+        let checked = memory.and_then(|()| check_lagging_member(core, &member.disk, self.ledger.model()));
+        checked.map_err(|reason| format!("member {id} after startup: {reason}"))
     }
 
     fn draw_interruption(&mut self) -> Interruption {
@@ -253,7 +252,7 @@ impl World {
         }
     }
 
-    /// Goes on to the next thing that happens, and lets it happen.
+    /// Advances to the next event and processes it.
     pub(super) fn step(&mut self) -> Result<(), String> {
         let members = self.members.values().filter(|member| member.core.is_some());
         let wakes = members.map(|member| member.wake_us.max(member.paused_us));
@@ -268,7 +267,7 @@ impl World {
         for message in self.network.arrive(self.now_us) {
             self.deliver(message);
         }
-        self.carry_snapshots()?;
+        self.advance_transfers()?;
         self.clients_act()?;
         let due: Vec<u64> = self
             .members
@@ -284,9 +283,9 @@ impl World {
         let Some(member) = self.members.get_mut(&to).filter(|member| member.core.is_some()) else {
             return;
         };
-        let core = member.core.as_ref().expect("it is up");
+        let core = member.core.as_ref().expect("the member is up");
         if core.state().members().is_removed(from) {
-            // What the transport of the one answers that of the other.
+            // The transport rejects removed members, which tells the sender of its removal.
             if let Some(sender) = self.members.get_mut(&from).filter(|member| member.core.is_some()) {
                 sender.inbox.push(FromPeers::Removed { by: to });
                 sender.wake(now_us);
@@ -297,10 +296,10 @@ impl World {
         member.wake(now_us);
     }
 
-    /// One turn of a member, and what it has to be.
+    /// Runs one turn of a member and checks the result.
     fn turn(&mut self, id: u64) -> Result<(), String> {
         let voters = self.members.len();
-        let member = self.members.get_mut(&id).expect("it has a turn");
+        let member = self.members.get_mut(&id).expect("the member exists");
         let turn = member.turn(self.now_us);
         if let (Some(memory), Some(core)) = (&mut member.memory, &member.core) {
             let checked = memory.check_serving(core, voters);
@@ -308,30 +307,30 @@ impl World {
         }
         self.observe(id)?;
         for reply in turn.replies {
-            self.answered(id, reply)?;
+            self.on_reply(id, reply)?;
         }
         if let Some(end) = turn.end {
-            return self.has_ended(id, end);
+            return self.handle_exit(id, end);
         }
-        let life = self.members[&id].lives;
+        let lifetime = self.members[&id].lifetimes;
         for (message, root) in turn.snapshots {
             self.report.snapshots += 1;
-            self.transfers.push(Transfer::new(message, root, life, self.now_us));
+            self.transfers.push(Transfer::new(message, root, lifetime, self.now_us));
         }
         for message in turn.messages {
             let to = message.to;
             if !self.network.send(message, self.now_us) {
-                let member = self.members.get_mut(&id).expect("it had a turn");
+                let member = self.members.get_mut(&id).expect("the member exists");
                 member.inbox.push(FromPeers::Unreachable(to));
             }
         }
-        self.expire_unasked(id);
+        self.expire_without_quorum(id);
         self.serve(id)
     }
 
-    /// A member has ended by itself.
-    fn has_ended(&mut self, id: u64, end: Fatal) -> Result<(), String> {
-        let member = self.members.get_mut(&id).expect("it had a turn");
+    /// Handles a log core that has stopped.
+    fn handle_exit(&mut self, id: u64, end: Fatal) -> Result<(), String> {
+        let member = self.members.get_mut(&id).expect("the member exists");
         match end {
             Fatal::Removed => {
                 member.core = None;
@@ -341,11 +340,11 @@ impl World {
             Fatal::Installed => {
                 self.report.installed += 1;
                 if self.canary == Canary::None && self.one_in(2) {
-                    return self.go_on(id);
+                    return self.resume_after_install(id);
                 }
-                // Its process ends before it goes on.
-                let member = self.members.get_mut(&id).expect("it had a turn");
-                member.end_in_order();
+                // The process exits before it switches to the snapshot.
+                let member = self.members.get_mut(&id).expect("the member exists");
+                member.exit_cleanly();
                 self.start(id)
             }
             _ if member.is_disk_failing => {
@@ -353,51 +352,51 @@ impl World {
                 self.crash(id);
                 Ok(())
             }
-            error => Err(format!("member {id} gave up: {error}")),
+            error => Err(format!("member {id} failed: {error}")),
         }
     }
 
-    /// A member goes on with the state that it was given.
-    fn go_on(&mut self, id: u64) -> Result<(), String> {
+    /// Switches a member to an installed snapshot without restarting its process.
+    fn resume_after_install(&mut self, id: u64) -> Result<(), String> {
         let timeouts = self.random.bits();
-        let member = self.members.get_mut(&id).expect("it had a turn");
-        match member.go_on(self.now_us, timeouts) {
+        let member = self.members.get_mut(&id).expect("the member exists");
+        match member.resume_after_install(self.now_us, timeouts) {
             Ok(()) => {}
-            // Its disk fails, or there is no room: it says so, and is started again.
+            // An I/O error or ENOSPC: the member exits and is restarted later.
             Err(error) if member.is_disk_failing || error.to_string().contains("os error 28") => {
                 self.crash(id);
                 return Ok(());
             }
-            Err(error) => return Err(format!("member {id} does not go on: {error}")),
+            Err(error) => return Err(format!("member {id} failed to install a snapshot: {error}")),
         }
-        self.report.went_on += 1;
-        self.has_started(id)
+        self.report.installed_in_process += 1;
+        self.check_startup(id)
     }
 
-    /// What a serve core does beside answers: watches and reads.
+    /// The serve core's other work: watches and reads.
     fn serve(&mut self, id: u64) -> Result<(), String> {
         if !self.one_in(TURNS_PER_WATCH_TURN) {
             return Ok(());
         }
-        let member = self.members.get_mut(&id).expect("it had a turn");
+        let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
-        let core = member.core.as_ref().expect("it is up");
+        let core = member.core.as_ref().expect("the member is up");
         let served = member.watchers.turn(core, &member.disk, self.ledger.model(), now);
         served
             .and_then(|()| member.reads.turn(core))
             .map_err(|reason| format!("member {id}: {reason}"))
     }
 
-    /// The next entry that a member was not seen to apply, up to `applied`. The inner `None` is one that a checkpoint
-    /// holds, that is in its memory no more, and that others were seen to apply.
+    /// The member's next unobserved applied entry, up to `applied`. The inner `None` is an entry that is no longer in
+    /// the member's memory and that the ledger already has.
     fn next_applied(&mut self, id: u64, applied: u64) -> Result<Option<Option<Entry>>, String> {
-        let member = self.members.get_mut(&id).expect("there is such a member");
+        let member = self.members.get_mut(&id).expect("the member exists");
         if member.applied >= applied {
             return Ok(None);
         }
         member.applied += 1;
         let index = member.applied;
-        let core = member.core.as_mut().expect("it is up");
+        let core = member.core.as_mut().expect("the member is up");
         if let Some(entry) = core.node().entry(index) {
             return Ok(Some(Some(entry.clone())));
         }
@@ -405,28 +404,28 @@ impl World {
             return Ok(Some(None));
         }
         let others = self.members.values_mut().filter_map(|member| member.core.as_mut());
-        let mut knowing = others.filter_map(|core| {
+        let mut holders = others.filter_map(|core| {
             let is_committed = core.node().commit_index() >= index;
             core.node().entry(index).filter(|_| is_committed).cloned()
         });
-        match knowing.next() {
+        match holders.next() {
             Some(entry) => Ok(Some(Some(entry))),
-            None => Err(format!("member {id} has applied entry {index}, which nobody has")),
+            None => Err(format!("member {id} has applied entry {index}, which no member has")),
         }
     }
 
-    /// Looks at what a member has applied and proposed, and whether it leads.
+    /// Checks a member's leadership and its newly proposed and applied entries.
     fn observe(&mut self, id: u64) -> Result<(), String> {
         let clocks = self.clocks();
-        let member = self.members.get_mut(&id).expect("there is such a member");
-        let core = member.core.as_mut().expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member exists");
+        let core = member.core.as_mut().expect("the member is up");
         let (leads, term, last) = (core.is_leader(), core.node().term(), core.last_index());
         if leads {
             let leader = *self.leaders.entry(term).or_insert(id);
             if leader != id {
                 return Err(format!("members {leader} and {id} both lead in term {term}"));
             }
-            // A member's own revocations are looked for where they enter the log.
+            // Record when the leader's lease revocations enter the log.
             for index in member.scanned.max(member.applied) + 1..=last {
                 let Some(entry) = core.node().entry(index) else {
                     continue;
@@ -440,7 +439,7 @@ impl World {
             member.scanned = 0;
         }
         let applied = core.state().applied_index();
-        let (mut digest, mut ended) = (Vec::new(), Vec::new());
+        let (mut digest, mut expired) = (Vec::new(), Vec::new());
         loop {
             let Some(entry) = self.next_applied(id, applied)? else {
                 break;
@@ -449,7 +448,7 @@ impl World {
             digest.push(entry.index ^ entry.term << 32);
             let event = self
                 .ledger
-                .applies(&entry)
+                .record_applied(&entry)
                 .map_err(|reason| format!("member {id}: {reason}"))?;
             match event {
                 Some(LeaseEvent::Granted { id: lease, request }) => {
@@ -457,8 +456,8 @@ impl World {
                         Some(Op::Grant { ttl_s, .. }) => *ttl_s,
                         other => unreachable!("{other:?} granted a lease"),
                     };
-                    let asked = self.grants_asked.remove(&request).unwrap_or_default();
-                    self.leases.granted(lease, ttl_s, asked);
+                    let requested = self.grant_times.remove(&request).unwrap_or_default();
+                    self.leases.granted(lease, ttl_s, requested);
                 }
                 Some(LeaseEvent::Revoked {
                     id: lease, own: false, ..
@@ -468,19 +467,19 @@ impl World {
                     request,
                     own: true,
                 }) => {
-                    self.leases.ended(lease, request, &clocks)?;
-                    ended.push(lease);
+                    self.leases.expired(lease, request, &clocks)?;
+                    expired.push(lease);
                 }
                 None => {}
             }
         }
         digest.into_iter().for_each(|value| self.note(value));
-        ended.into_iter().for_each(|id| self.ended_by_itself(id));
+        expired.into_iter().for_each(|id| self.record_expiry(id));
         Ok(())
     }
 }
 
-/// The request by which a member revokes a lease of its own accord.
+/// The request ID, if the entry is a lease revocation.
 fn own_revocation(entry: &Entry) -> Option<u64> {
     if entry.entry_type != 0 || entry.data.is_empty() {
         return None;

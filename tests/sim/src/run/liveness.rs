@@ -1,9 +1,10 @@
-//! The liveness checker: once faults stop, compactions and checkpoints finish in a bounded number of turns. And on a
-//! disk that stays full, deleting and compacting gets the member out. (`settle` covers writes, `startup` startup.)
+//! The liveness checker: once faults stop, compactions and checkpoints finish in a bounded number of turns, and
+//! deleting and compacting recovers from a disk that stays full. (`settle` covers writes, and `startup` covers
+//! startup.)
 
 use crate::model::{Op, Put};
 use crate::run::Run;
-use crate::run::serve::{NOBODY, is_full};
+use crate::run::serve::{NO_WAITER, is_full};
 use ringd::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::Request;
@@ -11,14 +12,15 @@ use std::time::Duration;
 
 /// Turns for a background job, however much data it handles.
 const JOB_TURNS: u32 = 20_000;
-/// The puts that fill a disk.
+/// The value size of the puts that fill a disk.
 const FILL_BYTES: usize = 100 << 10;
 const FILL_PUTS_MAX: u64 = 100;
 /// Enough keys to fill a leaf.
 const FRAGMENTED_KEYS: usize = 256;
 
 impl Run {
-    /// A compaction of everything is answered, and checkpoints then store the state and delete what it removed.
+    /// Checks that a full compaction completes, and that checkpoints then store the state and delete the removed
+    /// records.
     pub(crate) fn check_background_jobs(&mut self, core: &mut LogCore) -> Result<(), String> {
         if self.one_in(2) {
             if self.one_in(4) {
@@ -39,14 +41,14 @@ impl Run {
                 let (key, value) = (format!("key6{number:03}"), vec![*number as u8 | 1; length]);
                 Op::Put(Put { key, value, lease: 0 })
             };
-            self.ask(core, Op::unconditional(numbers.iter().map(put).collect()))?;
+            self.execute(core, Op::unconditional(numbers.iter().map(put).collect()))?;
         }
         self.await_checkpoints(core)
     }
 
     fn compact_all(&mut self, core: &mut LogCore) -> Result<(), String> {
         let (revision, physical) = (self.model.revision(), true);
-        self.ask(core, Op::Compact { revision, physical })
+        self.execute(core, Op::Compact { revision, physical })
     }
 
     fn await_checkpoints(&mut self, core: &mut LogCore) -> Result<(), String> {
@@ -56,10 +58,10 @@ impl Run {
             let root = core.pages().root();
             let is_stored = root.fields().applied_index >= applied && core.state().compaction_target().is_none();
             if is_stored && !core.has_removed() && core.pages().is_idle() {
-                return self.rest(core);
+                return self.run_until_idle(core);
             }
             if requested_after.replace(root.generation()) != Some(root.generation()) {
-                let (token, shrink) = (NOBODY, false);
+                let (token, shrink) = (NO_WAITER, false);
                 core.handle(0, Request::Checkpoint { token, shrink }, self.now());
             }
             self.turn(core)?;
@@ -87,7 +89,7 @@ impl Run {
         self.report.full_disks += u64::from(self.report.refused > refused);
         core = self.maybe_restart(core)?;
         let (key, end) = ("key".to_string(), Some("key9".to_string()));
-        self.ask(&mut core, Op::Delete { key, end })?;
+        self.execute(&mut core, Op::Delete { key, end })?;
         let revision = self.model.revision();
         core = self.maybe_restart(core)?;
         self.compact_all(&mut core)?;
@@ -98,7 +100,7 @@ impl Run {
         }
         let freed = in_use.saturating_sub(core.pages().size_in_use());
         if freed > needed && !is_full(&core) {
-            self.write_again(&mut core, Duration::from_secs(300))?;
+            self.await_writes_resumed(&mut core, Duration::from_secs(300))?;
             self.report.full_disk_recoveries += 1;
         }
         self.is_disk_stuck_full = false;
@@ -108,7 +110,7 @@ impl Run {
     fn fill(&mut self, core: &mut LogCore, prefix: &str, puts: u64) -> Result<(), String> {
         (0..puts).try_for_each(|number| {
             let (key, value) = (format!("{prefix}{number:03}"), vec![number as u8 | 1; FILL_BYTES]);
-            self.ask(core, Op::Put(Put { key, value, lease: 0 }))
+            self.execute(core, Op::Put(Put { key, value, lease: 0 }))
         })
     }
 
@@ -116,7 +118,7 @@ impl Run {
         if !self.one_in(3) {
             return Ok(core);
         }
-        self.end_life(core);
+        self.end_lifetime(core);
         self.start()
     }
 }

@@ -1,10 +1,10 @@
-//! The serve core of a run: sends requests, takes answers, and holds them against the model.
+//! The simulated serve core: sends requests, and checks the responses against the model.
 
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
-use crate::model::{Answer, Op};
+use crate::model::{Op, Response};
 use crate::observe::{Reader, check_view, published};
 use crate::report::Canary;
-use crate::run::{Life, Run};
+use crate::run::{Run, Status};
 use bytes::Bytes;
 use prost::Message;
 use ringd::io::disk::Disk;
@@ -20,24 +20,24 @@ use ringd::state::outcome::{self, Outcome};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Token of what nobody waits for.
-pub(super) const NOBODY: u64 = 0;
+/// The token of requests whose response is ignored.
+pub(super) const NO_WAITER: u64 = 0;
 
-/// A request under way, in the order of the log.
-pub(crate) struct Flight {
+/// A request in flight. These are kept in log order.
+pub(crate) struct InFlightRequest {
     token: u64,
     pub(crate) op: Op,
-    /// What it has to be answered, once it is known that it was applied.
-    pub(crate) answer: Option<Answer>,
+    /// The expected response, once the request is known to be applied.
+    pub(crate) answer: Option<Response>,
     sent_at: Duration,
-    /// Whether the data took up the quota when it was sent.
+    /// Whether the quota was exhausted when the request was sent.
     is_above_quota: bool,
-    /// Whether the member proposed something for it: if it is refused, the NOSPACE alarm.
+    /// Whether the request caused a proposal. If the request was rejected, that proposal is the NOSPACE alarm.
     raises_alarm: bool,
 }
 
-/// A renewal on its way.
-pub(crate) struct Renewing {
+/// A lease renewal in flight.
+pub(crate) struct PendingRenewal {
     token: u64,
     id: i64,
     sent_at: Duration,
@@ -48,8 +48,8 @@ pub(crate) fn is_full(core: &LogCore) -> bool {
     core.state().alarms().is_raised(AlarmType::Nospace)
 }
 
-/// Which of the leases was revoked next, when the next record is of `key`: the one that had the key, or one that had
-/// none.
+/// Infers which of the `gone` leases was revoked next, given that the next record is for `key`: the lease that owned
+/// the key, or else one without keys.
 pub(crate) fn revoked_next(model: &crate::model::Model, gone: &[i64], key: Option<&str>) -> Option<i64> {
     let keys = |id: &i64| model.leases().get(id);
     let owner = key.and_then(|key| gone.iter().find(|id| keys(id).is_some_and(|keys| keys.contains(key))));
@@ -61,7 +61,7 @@ impl Run {
     pub(crate) fn submit(&mut self, core: &mut LogCore) {
         let mut op = self.profile.draw_op(&mut self.random, &self.model);
         if self.canary == Canary::AnswerBeforePersist && matches!(op, Op::Grant { .. }) {
-            // Only what is lost shall be noticed, not that a lease is there too early.
+            // The canary must be detected by a lost write, not by a lease that appears too early.
             op = Op::Revoke { id: 1 };
         }
         self.propose(core, op);
@@ -71,12 +71,12 @@ impl Run {
         self.next_token += 1;
         let token = self.next_token;
         let payload = Bytes::from(request(&op).encode_to_vec());
-        let counts = op.takes_room() && self.canary != Canary::QuotaIgnored;
+        let counts = op.uses_quota() && self.canary != Canary::QuotaIgnored;
         let quota_bytes = if counts { payload.len() } else { 0 };
         let quota = self.boot.options.quota_bytes;
         let now = self.now();
         let answer = (self.canary == Canary::AnswerBeforePersist).then(|| self.model.apply(&op));
-        let is_above_quota = op.takes_room() && quota.is_some_and(|quota| core.pages().size() >= quota);
+        let is_above_quota = op.uses_quota() && quota.is_some_and(|quota| core.pages().size() >= quota);
         let (id, pending) = (token, core.pending());
         let request = Request::Propose {
             token,
@@ -85,7 +85,7 @@ impl Run {
             quota_bytes,
         };
         core.handle(0, request, now);
-        self.in_flight.push_back(Flight {
+        self.in_flight.push_back(InFlightRequest {
             token,
             is_above_quota,
             raises_alarm: core.pending() > pending,
@@ -103,8 +103,8 @@ impl Run {
             // Only the member's own requests have a header here.
             let alarm = request.and_then(|request| request.header.and(request.alarm));
             if alarm.is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32) {
-                self.in_flight.push_back(Flight {
-                    token: NOBODY,
+                self.in_flight.push_back(InFlightRequest {
+                    token: NO_WAITER,
                     op: Op::Disarm,
                     answer: None,
                     sent_at: self.now(),
@@ -115,23 +115,23 @@ impl Run {
         }
     }
 
-    /// Renews a lease, now and then.
+    /// Occasionally renews a lease.
     pub(crate) fn renew(&mut self, core: &mut LogCore) -> Result<(), String> {
         let known: Vec<i64> = SHORT_LEASES.filter(|id| self.model.leases().contains_key(id)).collect();
         let now = self.now();
-        if self.canary == Canary::LateExpiry && self.leases.is_ending(now) {
+        if self.canary == Canary::LateExpiry && self.leases.is_expiry_near(now) {
             for id in known {
-                core.handle(0, Request::Renew { token: NOBODY, id }, now);
+                core.handle(0, Request::Renew { token: NO_WAITER, id }, now);
             }
             return Ok(());
         }
-        let seldom = if self.is_expiring() { 40 } else { 12 };
-        if known.is_empty() || !self.one_in(seldom) {
+        let period = if self.is_expiring() { 40 } else { 12 };
+        if known.is_empty() || !self.one_in(period) {
             return Ok(());
         }
         let id = known[self.random.below(known.len() as u64) as usize];
-        if self.canary == Canary::EarlyExpiry && !self.sung && self.in_flight.is_empty() {
-            self.sung = true;
+        if self.canary == Canary::EarlyExpiry && !self.canary_fired && self.in_flight.is_empty() {
+            self.canary_fired = true;
             let lease_revoke = Some(LeaseRevokeRequest { id });
             let request = InternalRaftRequest {
                 lease_revoke,
@@ -142,10 +142,10 @@ impl Run {
         }
         self.next_token += 1;
         let token = self.next_token;
-        if token.is_multiple_of(2) && self.renew_here(core, id)? {
+        if token.is_multiple_of(2) && self.renew_on_serve_core(core, id)? {
             return Ok(());
         }
-        self.renewing.push(Renewing {
+        self.renewing.push(PendingRenewal {
             token,
             id,
             sent_at: now,
@@ -154,24 +154,24 @@ impl Run {
         Ok(())
     }
 
-    /// Renews a lease without asking the log core, if that is possible.
-    fn renew_here(&mut self, core: &LogCore, id: i64) -> Result<bool, String> {
+    /// Tries to renew a lease without the log core.
+    fn renew_on_serve_core(&mut self, core: &LogCore, id: i64) -> Result<bool, String> {
         let now = self.now();
         let renewed = self.renewers.get(&id).and_then(|renewer| renewer.renew(now));
         if renewed.is_none() {
             return Ok(false);
         }
         if !core.state().lessor().contains(id) {
-            return Err(format!("lease {id} was renewed, and is gone"));
+            return Err(format!("lease {id} was renewed although it no longer exists"));
         }
-        self.report.renewed_here += 1;
+        self.report.renewed_locally += 1;
         self.leases.begin(id, now, now);
         Ok(true)
     }
 
     /// One turn of the log core, of the serve core, and of the clock.
-    pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<Life, String> {
-        // Runs on other threads hold guards, too, and with them this one's old views and the pages of those.
+    pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<Status, String> {
+        // Runs on other threads also hold epoch guards, which would keep this run's old views and their pages alive.
         core.state().index().wait_for_guards();
         let now = self.now();
         let last_index = core.last_index();
@@ -179,7 +179,7 @@ impl Run {
         self.note_own_disarm(core, last_index);
         let busy = match turned {
             Ok(busy) => busy,
-            Err(error) => return self.ended(core, error.to_string()),
+            Err(error) => return self.fatal_error(core, error.to_string()),
         };
         if let Some((swarm, memory)) = &mut self.swarm {
             memory.check_serving(core, 1)?;
@@ -189,7 +189,7 @@ impl Run {
         for reply in replies {
             self.replied(reply)?;
         }
-        self.own_entries(core)?;
+        self.apply_own_entries(core)?;
         self.serve(core)?;
         let mut completions = Vec::new();
         self.disk.poll(&mut completions);
@@ -203,16 +203,16 @@ impl Run {
         }
         for completion in completions {
             if let Err(error) = core.completed(completion) {
-                return self.ended(core, error.to_string());
+                return self.fatal_error(core, error.to_string());
             }
         }
-        Ok(Life::On)
+        Ok(Status::Running)
     }
 
-    /// What the serve core does beside answers: watches and reads.
+    /// The serve core's other work: watches and reads.
     fn serve(&mut self, core: &LogCore) -> Result<(), String> {
         if self.canary == Canary::AnswerBeforePersist {
-            // The model runs ahead of what can be seen.
+            // With this canary the model is ahead of the visible state.
             return Ok(());
         }
         let now = self.now();
@@ -227,19 +227,19 @@ impl Run {
         Ok(())
     }
 
-    /// A fatal error is right after an injected one only.
-    fn ended(&mut self, core: &mut LogCore, error: String) -> Result<Life, String> {
+    /// Handles a fatal error, which is only acceptable after an injected I/O error.
+    fn fatal_error(&mut self, core: &mut LogCore, error: String) -> Result<Status, String> {
         if !self.errors_injected {
-            return Err(format!("the member gave up: {error}"));
+            return Err(format!("unexpected fatal error: {error}"));
         }
-        // What was refused is in no log, whether its client was told or not.
+        // A rejected request is not in the log, whether or not its client received the rejection.
         let replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         for reply in replies {
             if let Reply::Dropped { token, reason } = reply {
                 self.dropped(token, reason)?;
             }
         }
-        Ok(Life::Ended)
+        Ok(Status::Failed)
     }
 
     fn replied(&mut self, reply: Reply) -> Result<(), String> {
@@ -252,12 +252,12 @@ impl Run {
                 ..
             } => self.applied(token, &outcome, &view, hold),
             Reply::Dropped { token, reason } => self.dropped(token, reason),
-            Reply::Renewed { token, ttl_s, renewer } if token != NOBODY => self.renewed(token, ttl_s, renewer),
+            Reply::Renewed { token, ttl_s, renewer } if token != NO_WAITER => self.renewed(token, ttl_s, renewer),
             _ => Ok(()),
         }
     }
 
-    /// A request was refused. The first one that the quota refuses has the member propose its alarm in its place.
+    /// Handles a rejection. For the first request over the quota, the member proposes the NOSPACE alarm in its place.
     fn dropped(&mut self, token: u64, reason: Dropped) -> Result<(), String> {
         self.report.refused += 1;
         let at = self.in_flight.iter().position(|flight| flight.token == token);
@@ -267,7 +267,7 @@ impl Run {
         let flight = &mut self.in_flight[at];
         if reason == Dropped::NoSpace && flight.raises_alarm {
             flight.op = Op::Alarm;
-            flight.token = NOBODY;
+            flight.token = NO_WAITER;
             self.report.alarms += 1;
         } else {
             self.in_flight.remove(at);
@@ -277,8 +277,8 @@ impl Run {
 
     fn renewed(&mut self, token: u64, ttl_s: Option<i64>, renewer: Option<Renewer>) -> Result<(), String> {
         let at = self.renewing.iter().position(|renewing| renewing.token == token);
-        let at = at.ok_or_else(|| format!("an answer for renewal {token}, which nobody waits for"))?;
-        let Renewing { id, sent_at, .. } = self.renewing.swap_remove(at);
+        let at = at.ok_or_else(|| format!("response to unknown renewal {token}"))?;
+        let PendingRenewal { id, sent_at, .. } = self.renewing.swap_remove(at);
         self.renewers.extend(renewer.map(|renewer| (id, renewer)));
         match ttl_s {
             Some(0) => self.not_renewed.push(id),
@@ -288,15 +288,15 @@ impl Run {
                     self.leases.begin(id, sent_at, self.now());
                 }
             }
-            other => return Err(format!("the renewal of lease {id} was answered {other:?}")),
+            other => return Err(format!("the renewal of lease {id} returned {other:?}")),
         }
         Ok(())
     }
 
-    /// An acknowledgement: everything before it in the log was applied as well, whether it was answered or not.
+    /// Handles an acknowledgement, which implies that all earlier entries were applied, acknowledged or not.
     fn applied(&mut self, token: u64, outcome: &Outcome, view: &View, hold: Option<Hold>) -> Result<(), String> {
         let Some(at) = self.in_flight.iter().position(|flight| flight.token == token) else {
-            return Err(format!("an answer for request {token}, which nobody waits for"));
+            return Err(format!("response to unknown request {token}"));
         };
         for flight in self.in_flight.iter_mut().take(at + 1) {
             if flight.answer.is_none() {
@@ -305,48 +305,46 @@ impl Run {
         }
         let flight = self.in_flight.remove(at).expect("it was just found");
         self.in_flight
-            .retain(|flight| flight.token != NOBODY || flight.answer.is_none());
+            .retain(|flight| flight.token != NO_WAITER || flight.answer.is_none());
         let expected = flight.answer.as_ref().expect("it was just applied");
-        let answered = answer_of(outcome, expected);
+        let actual = response_of(outcome, expected);
         self.report.acknowledged += 1;
-        self.note(answered.revision as u64);
-        if answered != *expected || (outcome.answer == Err(StateError::NoSpace)) != self.is_refused(&flight.op) {
+        self.note(actual.revision as u64);
+        if actual != *expected || (outcome.answer == Err(StateError::NoSpace)) != self.is_refused(&flight.op) {
             let error = outcome.answer.as_ref().err();
             return Err(format!(
-                "{:?} was answered {answered:?} ({error:?}), expected was {expected:?}",
+                "{:?} returned {actual:?} ({error:?}), expected {expected:?}",
                 flight.op
             ));
         }
-        if flight.is_above_quota && answered.is_ok {
-            return Err(format!("{:?} was taken although the quota was used up", flight.op));
+        if flight.is_above_quota && actual.is_ok {
+            return Err(format!("{:?} was accepted although the quota was exhausted", flight.op));
         }
-        if view.revision < answered.revision {
+        if view.revision < actual.revision {
             return Err(format!(
-                "the view of the answer shows revision {}, the answer says {}",
-                view.revision, answered.revision
+                "the response's view has revision {}, but the response has {}",
+                view.revision, actual.revision
             ));
         }
         match flight.op {
-            Op::Grant { id, .. } if answered.is_ok => self.leases.begin(id, flight.sent_at, self.now()),
-            Op::Revoke { id } if answered.is_ok => self.leases.revoked(id),
+            Op::Grant { id, .. } if actual.is_ok => self.leases.begin(id, flight.sent_at, self.now()),
+            Op::Revoke { id } if actual.is_ok => self.leases.revoked(id),
             _ => {}
         }
-        self.report.late_ranges += answered.found.len() as u64;
+        self.report.late_ranges += actual.found.len() as u64;
         self.reads
-            .answered(outcome, &answered.found, &gets(&flight.op, answered.detail == 1), hold);
-        self.check_previous(&answered, view)
+            .queue_ranges(outcome, &actual.found, &gets(&flight.op, actual.detail == 1), hold);
+        self.check_previous(&actual, view)
     }
 
-    /// Whether the alarm refuses a request; with the canary the model is ahead of it.
+    /// Whether the NOSPACE alarm rejects a request.
     fn is_refused(&self, op: &Op) -> bool {
-        self.model.is_full() && op.takes_room()
+        self.model.is_full() && op.uses_quota()
     }
 
-    /// The record that a put replaced is readable in the view that came with the answer.
-    fn check_previous(&self, answered: &Answer, view: &View) -> Result<(), String> {
-        let readable = answered
-            .previous
-            .filter(|previous| view.compact_revision < previous.main);
+    /// Checks that the record replaced by a put is readable in the response's view.
+    fn check_previous(&self, actual: &Response, view: &View) -> Result<(), String> {
+        let readable = actual.previous.filter(|previous| view.compact_revision < previous.main);
         if let Some(previous) = readable {
             let stored = Reader::new(&self.disk).record(view, previous)?;
             let expected = self.model.record(previous).map(|record| record.stored());
@@ -357,9 +355,10 @@ impl Run {
         Ok(())
     }
 
-    /// What the member itself put into the log: its alarm, and the ends of leases.
-    fn own_entries(&mut self, core: &LogCore) -> Result<(), String> {
-        let is_applied = |flight: &mut Flight| flight.token == NOBODY && (flight.op == Op::Alarm) == is_full(core);
+    /// Applies the entries that the member proposed itself to the model: alarms and lease expiries.
+    fn apply_own_entries(&mut self, core: &LogCore) -> Result<(), String> {
+        let is_applied =
+            |flight: &mut InFlightRequest| flight.token == NO_WAITER && (flight.op == Op::Alarm) == is_full(core);
         while let Some(flight) = self.in_flight.pop_front_if(is_applied) {
             self.model.apply(&flight.op);
         }
@@ -379,13 +378,13 @@ impl Run {
         }
         for id in std::mem::take(&mut self.not_renewed) {
             if self.model.leases().contains_key(&id) && !revoking(&self.in_flight, id) {
-                return Err(format!("lease {id} lives, but was not renewed"));
+                return Err(format!("lease {id} exists, but its renewal failed"));
             }
         }
         Ok(())
     }
 
-    /// Whether a lease is gone that the model has and no client has revoked.
+    /// Whether a lease in the model has disappeared without a client's revocation.
     fn is_gone(&self, core: &LogCore, id: i64) -> bool {
         self.model.leases().contains_key(&id) && !core.state().lessor().contains(id) && !revoking(&self.in_flight, id)
     }
@@ -405,14 +404,14 @@ impl Run {
             .iter()
             .any(|flight| matches!(flight.op, Op::Compact { .. }));
         if waiting {
-            // Its effect may be visible before its answer.
+            // The compaction may be visible before its response arrives.
             return Ok(());
         }
         check_view(core, &view, &self.disk, &self.model, &mut self.random)
     }
 }
 
-fn revoking(in_flight: &VecDeque<Flight>, wanted: i64) -> bool {
+fn revoking(in_flight: &VecDeque<InFlightRequest>, wanted: i64) -> bool {
     in_flight
         .iter()
         .any(|flight| matches!(flight.op, Op::Revoke { id } if id == wanted))
@@ -431,8 +430,8 @@ pub(crate) fn gets(op: &Op, succeeded: bool) -> Vec<RangeRequest> {
     ranges.collect()
 }
 
-/// What an outcome says, as far as the model predicts it. What its ranges find is seen later.
-pub(crate) fn answer_of(outcome: &Outcome, expected: &Answer) -> Answer {
+/// The parts of an outcome that the model predicts. Range results are checked later.
+pub(crate) fn response_of(outcome: &Outcome, expected: &Response) -> Response {
     let (mut detail, mut previous) = (0, None);
     match &outcome.answer {
         Ok(outcome::Answer::Put(put)) => previous = put.previous,
@@ -440,7 +439,7 @@ pub(crate) fn answer_of(outcome: &Outcome, expected: &Answer) -> Answer {
         Ok(outcome::Answer::Txn(txn)) => detail = i64::from(txn.succeeded),
         _ => {}
     }
-    Answer {
+    Response {
         revision: outcome.revision,
         is_ok: outcome.answer.is_ok(),
         detail,

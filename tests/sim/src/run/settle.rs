@@ -1,41 +1,41 @@
-//! The quiet end of a life: what is under way ends, leases that are due go, writes go on where they were held up, and
-//! watches are told everything.
+//! The fault-free end of a lifetime: requests in flight complete, due leases expire, blocked writes resume, and watches
+//! catch up.
 
 use crate::load::LONG_TTL_S;
 use crate::model::Op;
 use crate::report::Canary;
 use crate::run::serve::is_full;
-use crate::run::{Life, Run};
+use crate::run::{Run, Status};
 use ringd::log_core::core::LogCore;
 use std::time::Duration;
 
-/// Turns within which everything under way has to end once nothing fails any more.
+/// Turns within which all requests must complete once faults stop.
 const SETTLE_TURNS: u32 = 50_000;
-/// Turns within which a lease that is due has to go.
+/// Turns within which a due lease must expire.
 const EXPIRY_TURNS: u32 = 2_000;
-/// Virtual time within which writes go on after a full disk has room again.
-const ROOM_AGAIN: Duration = Duration::from_secs(120);
-/// Checkpoints within which what was deleted and compacted makes room below the quota.
-const ROOM_ROUNDS: u32 = 8;
-/// Turns that a member makes in each second of those, at least.
-const ROOM_TURNS: u32 = 100;
+/// Simulated time within which writes must resume after a full disk has space again.
+const WRITES_RESUME_TIMEOUT: Duration = Duration::from_secs(120);
+/// Rounds of deletion, compaction and checkpoint within which the store must fall below the quota.
+const QUOTA_RECOVERY_ROUNDS: u32 = 8;
+/// Turns per simulated second while waiting for writes to resume.
+const TURNS_PER_SECOND: u32 = 100;
 /// Time after which a checkpoint is due.
 const CHECKPOINT_DUE: Duration = Duration::from_secs(31);
 
 impl Run {
-    /// Lets everything under way end on a disk that works, and checks what there is then.
+    /// Lets all pending work complete on a healthy disk, then checks the state.
     pub(crate) fn settle(&mut self, core: &mut LogCore) -> Result<(), String> {
         self.disk.set_capacity(None);
         self.disk.set_delay_us(10..200);
-        self.rest(core)?;
+        self.run_until_idle(core)?;
         if self.one_in(2) {
-            self.let_leases_end(core)?;
+            self.await_lease_expiry(core)?;
         }
         if self.swarm.is_some() {
             self.check_background_jobs(core)?;
         }
-        self.make_room(core)?;
-        self.write_again(core, ROOM_AGAIN)?;
+        self.recover_from_full_quota(core)?;
+        self.await_writes_resumed(core, WRITES_RESUME_TIMEOUT)?;
         if self.canary != Canary::AnswerBeforePersist {
             let now = self.now();
             self.watchers.drain(core, &self.disk, &self.model, now)?;
@@ -43,34 +43,31 @@ impl Run {
         self.check(core)
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance_clock(&mut self, time: Duration) {
         self.disk.set_now(self.disk.now() + time.as_micros() as u64);
     }
 
-    /// Turns until nothing is under way.
-    pub(super) fn rest(&mut self, core: &mut LogCore) -> Result<(), String> {
+    /// Runs turns until no request is in flight and no lease is about to expire.
+    pub(super) fn run_until_idle(&mut self, core: &mut LogCore) -> Result<(), String> {
         let mut overdue = 0;
         for _ in 0..SETTLE_TURNS {
             if self.in_flight.is_empty() && !self.is_expiring() {
                 return Ok(());
             }
             self.renew(core)?;
-            if self.turn(core)? == Life::Ended {
-                return Err("an error without cause".to_string());
+            if self.turn(core)? == Status::Failed {
+                return Err("fatal error after faults had stopped".to_string());
             }
             overdue += u32::from(self.leases.overdue(self.now()).is_some());
             if overdue > EXPIRY_TURNS {
-                return Err(format!("lease {:?} outlives its time", self.leases.overdue(self.now())));
+                return Err(format!("lease {:?} outlived its TTL", self.leases.overdue(self.now())));
             }
         }
-        Err(format!(
-            "liveness: {} requests are never answered",
-            self.in_flight.len()
-        ))
+        Err(format!("liveness: {} requests never complete", self.in_flight.len()))
     }
 
-    /// Waits until all short leases are due; then they have to go.
-    fn let_leases_end(&mut self, core: &mut LogCore) -> Result<(), String> {
+    /// Advances time until all short leases are due, and checks that they expire.
+    fn await_lease_expiry(&mut self, core: &mut LogCore) -> Result<(), String> {
         for _ in 0..EXPIRY_TURNS {
             let Some(until) = self.leases.all_gone_at() else {
                 return Ok(());
@@ -83,45 +80,45 @@ impl Run {
             }
             self.turn(core)?;
         }
-        Err(format!("lease {:?} outlives its time", self.leases.overdue(self.now())))
+        Err(format!("lease {:?} outlived its TTL", self.leases.overdue(self.now())))
     }
 
-    /// Proposes a request and waits for its answer.
-    pub(super) fn ask(&mut self, core: &mut LogCore, op: Op) -> Result<(), String> {
+    /// Proposes a request and waits for its response.
+    pub(super) fn execute(&mut self, core: &mut LogCore, op: Op) -> Result<(), String> {
         self.propose(core, op);
-        self.rest(core)
+        self.run_until_idle(core)
     }
 
-    fn ask_for_room(&mut self, core: &mut LogCore) -> Result<(), String> {
+    fn probe_write(&mut self, core: &mut LogCore) -> Result<(), String> {
         let grant = Op::Grant {
             id: 1,
             ttl_s: LONG_TTL_S,
         };
-        self.ask(core, grant)
+        self.execute(core, grant)
     }
 
-    /// The way out of a full quota, as etcd's operators know it: delete, compact, disarm.
-    fn make_room(&mut self, core: &mut LogCore) -> Result<(), String> {
+    /// Recovers from a full quota as etcd's operators do: delete, compact, disarm.
+    fn recover_from_full_quota(&mut self, core: &mut LogCore) -> Result<(), String> {
         if self.boot.options.quota_bytes.is_none() && self.swarm.is_none() {
             return Ok(());
         }
-        for _ in 0..ROOM_ROUNDS {
-            self.ask_for_room(core)?;
+        for _ in 0..QUOTA_RECOVERY_ROUNDS {
+            self.probe_write(core)?;
             if !is_full(core) {
                 return Ok(());
             }
             let end = Some("key9".to_string());
             let key = "key".to_string();
-            self.ask(core, Op::Delete { key, end })?;
+            self.execute(core, Op::Delete { key, end })?;
             let revision = self.model.revision();
-            self.ask(
+            self.execute(
                 core,
                 Op::Compact {
                     revision,
                     physical: true,
                 },
             )?;
-            self.pass(CHECKPOINT_DUE);
+            self.advance_clock(CHECKPOINT_DUE);
             let generation = core.pages().root().generation();
             for _ in 0..EXPIRY_TURNS {
                 self.turn(core)?;
@@ -129,8 +126,8 @@ impl Run {
                     break;
                 }
             }
-            self.rest(core)?;
-            self.ask(core, Op::Disarm)?;
+            self.run_until_idle(core)?;
+            self.execute(core, Op::Disarm)?;
         }
         Err(format!(
             "with everything deleted and compacted, {} bytes are used, and the quota is full",
@@ -138,17 +135,17 @@ impl Run {
         ))
     }
 
-    /// Writes that lack of room held up go on by themselves.
-    pub(super) fn write_again(&mut self, core: &mut LogCore, within: Duration) -> Result<(), String> {
+    /// Checks that writes blocked by a full disk resume without intervention.
+    pub(super) fn await_writes_resumed(&mut self, core: &mut LogCore, within: Duration) -> Result<(), String> {
         let since = self.now();
         while self.now() < since + within {
             let refused = self.report.refused;
-            self.ask_for_room(core)?;
+            self.probe_write(core)?;
             if self.report.refused == refused {
                 return Ok(());
             }
-            self.pass(Duration::from_secs(1));
-            for _ in 0..ROOM_TURNS {
+            self.advance_clock(Duration::from_secs(1));
+            for _ in 0..TURNS_PER_SECOND {
                 self.turn(core)?;
             }
         }
@@ -163,7 +160,7 @@ impl Run {
         ))
     }
 
-    /// An orderly end: everything is in the page store afterwards.
+    /// Shuts down cleanly, and checks that the page store then holds everything.
     pub(crate) fn finish(&mut self, core: &mut LogCore) -> Result<(), String> {
         for _ in 0..SETTLE_TURNS {
             if core.finish_shutdown() {
@@ -173,12 +170,12 @@ impl Run {
                     Ok(())
                 } else {
                     Err(format!(
-                        "the member ended with entry {applied}, its page store holds {held}"
+                        "the member shut down at applied index {applied}, but its page store holds {held}"
                     ))
                 };
             }
             self.turn(core)?;
         }
-        Err("the member does not end".to_string())
+        Err("the member does not shut down".to_string())
     }
 }

@@ -1,26 +1,25 @@
-//! The operator: moves leadership, lets members join as learners, makes them voters, removes members.
+//! The simulated operator: transfers leadership, adds learners, promotes them, and removes members.
 
 use crate::cluster::World;
-use crate::cluster::member::{Member, described};
+use crate::cluster::member::{Member, member_record};
 use ringd::log_core::mailbox::messages::{MemberChange, Reply, Request};
-use ringd::state::members::Member as Described;
+use ringd::state::members::Member as MemberRecord;
 
-/// Members that a cluster has at most.
 const MEMBERS_MAX: usize = 6;
-/// Voters that it keeps.
+/// Voters are only removed while there are more than this.
 const VOTERS_MIN: usize = 3;
 
 impl World {
-    fn ask_as_operator(&mut self, member: u64, request: impl FnOnce(u64) -> Request) {
+    fn send_admin_request(&mut self, member: u64, request: impl FnOnce(u64) -> Request) {
         let token = self.next_token();
         let now_us = self.now_us;
-        let asked = self.members.get_mut(&member).expect("it is up");
-        asked.requests.push(request(token));
-        asked.wake(now_us);
+        let target = self.members.get_mut(&member).expect("the member is up");
+        target.requests.push(request(token));
+        target.wake(now_us);
     }
 
-    /// The membership as a member has it that believes to lead.
-    fn membership(&mut self) -> Option<(u64, Vec<Described>)> {
+    /// A member that considers itself the leader, and its view of the membership.
+    fn membership(&mut self) -> Option<(u64, Vec<MemberRecord>)> {
         let leader = self.leading().last().copied()?;
         let core = self.members[&leader].core.as_ref()?;
         Some((leader, core.state().members().iter().cloned().collect()))
@@ -31,7 +30,7 @@ impl World {
             return;
         };
         let to = members[self.random.below(members.len() as u64) as usize].id;
-        self.ask_as_operator(leader, |token| Request::MoveLeader { token, to });
+        self.send_admin_request(leader, |token| Request::MoveLeader { token, to });
     }
 
     pub(in crate::cluster) fn change_membership(&mut self) {
@@ -52,32 +51,32 @@ impl World {
             }
             (None, _) if members.len() < MEMBERS_MAX => {
                 let id = 1 + self.members.keys().last().copied().unwrap_or_default();
-                MemberChange::Add(Described {
+                MemberChange::Add(MemberRecord {
                     name: String::new(),
                     is_learner: true,
-                    ..described(id)
+                    ..member_record(id)
                 })
             }
             _ => return,
         };
-        // A promotion is the leader's to decide about; all else any member takes.
-        let asked = match &change {
+        // Only the leader can promote; any member accepts the other changes.
+        let target = match &change {
             MemberChange::Promote(_) => leader,
-            _ => self.somebody().unwrap_or(leader),
+            _ => self.pick_member().unwrap_or(leader),
         };
-        let noted = change.clone();
-        self.ask_as_operator(asked, |token| Request::ChangeMembers {
+        let pending = change.clone();
+        self.send_admin_request(target, |token| Request::ChangeMembers {
             token,
             id: token,
             change,
             reachable: None,
         });
-        self.admin_asked.insert(self.tokens, noted);
+        self.pending_changes.insert(self.tokens, pending);
     }
 
-    /// Counts what the operator was told.
-    pub(in crate::cluster) fn admin_answered(&mut self, token: u64, reply: &Reply) -> Result<(), String> {
-        match (reply, self.admin_asked.remove(&token)) {
+    /// Counts successful admin operations.
+    pub(in crate::cluster) fn on_admin_reply(&mut self, token: u64, reply: &Reply) -> Result<(), String> {
+        match (reply, self.pending_changes.remove(&token)) {
             (Reply::LeaderMoved { result: Ok(()), .. }, _) => self.report.transfers += 1,
             (Reply::Members { result: Ok(_), .. }, Some(MemberChange::Promote(_))) => self.report.promoted += 1,
             (Reply::Members { result: Ok(_), .. }, Some(MemberChange::Remove(_))) => self.report.removed += 1,
@@ -86,8 +85,8 @@ impl World {
         Ok(())
     }
 
-    /// Starts whoever was added, whether the operator was told or not, and notes who is no member any more.
-    pub(in crate::cluster) fn welcome(&mut self) -> Result<(), String> {
+    /// Starts every member that has been added, whether or not the operator got a response.
+    pub(in crate::cluster) fn start_added_members(&mut self) -> Result<(), String> {
         let mut added: Vec<u64> = Vec::new();
         for member in self.members.values() {
             let Some(core) = &member.core else { continue };

@@ -1,12 +1,12 @@
-//! Clients: each asks one thing after the other of some member, and gives up what is not answered.
+//! Simulated clients. Each sends one request at a time to some member, with a timeout.
 
 use crate::cluster::leases::Clocks;
-use crate::cluster::linear::{Asked, Operation, Told};
+use crate::cluster::linearizability::{Input, Operation, Output};
 use crate::cluster::{Canary, World};
 use crate::load::{LONG_TTL_S, SHORT_LEASES, request};
 use crate::model::Op;
 use crate::observe::published;
-use crate::run::serve::{answer_of, gets};
+use crate::run::serve::{gets, response_of};
 use prost::Message as _;
 use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::{Dropped, Reply, Request};
@@ -17,37 +17,36 @@ use ringd::state::outcome::Outcome;
 use ringd::state::read::for_each;
 use std::ops::ControlFlow;
 
-/// How long a client waits for an answer, in microseconds.
-const PATIENCE_US: u64 = 4_000_000;
+/// The request timeout, in microseconds.
+const REQUEST_TIMEOUT_US: u64 = 4_000_000;
 
-/// What a client waits for.
-struct Waiting {
+/// A client's request in flight.
+struct PendingRequest {
     token: u64,
     member: u64,
     since_us: u64,
-    what: What,
+    kind: RequestKind,
 }
 
-enum What {
-    /// An operation of the history, by its number.
+enum RequestKind {
+    /// An index into the history.
     Operation(usize),
     Renewal {
         id: i64,
         grants: u64,
-        asked: Clocks,
+        requested: Clocks,
     },
 }
 
-/// A client.
 pub struct Client {
-    waiting: Option<Waiting>,
+    waiting: Option<PendingRequest>,
     member: u64,
-    /// When it asks for something next.
+    /// When the client acts next.
     pub next_us: u64,
 }
 
 impl Client {
-    /// A client that begins with this member.
+    /// A client that initially connects to `member`.
     pub fn new(member: u64) -> Client {
         Client {
             waiting: None,
@@ -56,13 +55,12 @@ impl Client {
         }
     }
 
-    /// Whether nothing is on its way.
+    /// Whether the client has no request in flight.
     pub fn is_idle(&self) -> bool {
         self.waiting.is_none()
     }
 }
 
-/// The token that an answer is for.
 fn token_of(reply: &Reply) -> Option<u64> {
     match reply {
         Reply::Applied { token, .. }
@@ -76,7 +74,7 @@ fn token_of(reply: &Reply) -> Option<u64> {
 }
 
 impl World {
-    /// The moment of something in the order of all that clients see.
+    /// The next sequence number in the global order of client events.
     fn moment(&mut self) -> u64 {
         self.moments += 1;
         self.moments
@@ -87,17 +85,17 @@ impl World {
         self.tokens
     }
 
-    /// A lease was ended by a member: to clients, somebody's request whose answer nobody saw.
-    pub(in crate::cluster) fn ended_by_itself(&mut self, id: i64) {
+    /// Records a lease expiry in the history, as a revocation with an unknown outcome.
+    pub(in crate::cluster) fn record_expiry(&mut self, id: i64) {
         let called = self.moment();
         self.history.push(Operation {
-            asked: Asked::Write(Op::Revoke { id }),
+            input: Input::Write(Op::Revoke { id }),
             called,
             returned: None,
         });
     }
 
-    /// Lets the clients whose time has come ask, or give up.
+    /// Lets each client that is due send a request or time out.
     pub(in crate::cluster) fn clients_act(&mut self) -> Result<(), String> {
         for at in 0..self.clients.len() {
             let client = &mut self.clients[at];
@@ -107,21 +105,21 @@ impl World {
             let pause = self.random.below(self.pause_us);
             client.next_us = self.now_us + 1 + pause;
             if let Some(waiting) = &client.waiting {
-                if self.now_us < waiting.since_us + PATIENCE_US {
+                if self.now_us < waiting.since_us + REQUEST_TIMEOUT_US {
                     continue;
                 }
-                // Whatever it was may have happened, or happen yet.
+                // The request may have taken effect, or may still do so.
                 client.waiting = None;
                 self.report.unknown += 1;
             }
-            if self.is_asking {
-                self.ask_something(at)?;
+            if self.is_load_running {
+                self.send_random_request(at)?;
             }
         }
         Ok(())
     }
 
-    fn ask_something(&mut self, at: usize) -> Result<(), String> {
+    fn send_random_request(&mut self, at: usize) -> Result<(), String> {
         let up: Vec<u64> = self.up().collect();
         if up.is_empty() {
             return Ok(());
@@ -132,28 +130,28 @@ impl World {
         }
         let member = self.clients[at].member;
         match self.random.below(100) {
-            0..55 => self.ask_to_write(at, member),
-            55..75 => self.ask_to_read(at, member),
+            0..55 => self.send_write(at, member),
+            55..75 => self.send_read(at, member),
             75..88 => return self.read_locally(member),
-            _ => return self.ask_to_renew(at),
+            _ => return self.send_renewal(at),
         }
         Ok(())
     }
 
-    fn send(&mut self, at: usize, member: u64, what: What, token: u64, request: Request) {
-        self.clients[at].waiting = Some(Waiting {
+    fn send(&mut self, at: usize, member: u64, kind: RequestKind, token: u64, request: Request) {
+        self.clients[at].waiting = Some(PendingRequest {
             token,
             member,
             since_us: self.now_us,
-            what,
+            kind,
         });
         let now_us = self.now_us;
-        let asked = self.members.get_mut(&member).expect("it is up");
-        asked.requests.push(request);
-        asked.wake(now_us);
+        let target = self.members.get_mut(&member).expect("the member is up");
+        target.requests.push(request);
+        target.wake(now_us);
     }
 
-    /// The next request that changes something.
+    /// A random write.
     fn draw_op(&mut self) -> Op {
         let mut op = self.plan.profile.draw_op(&mut self.random, self.ledger.model());
         if let Op::Grant { id, ttl_s } = &mut op {
@@ -166,7 +164,7 @@ impl World {
         op
     }
 
-    fn ask_to_write(&mut self, at: usize, member: u64) {
+    fn send_write(&mut self, at: usize, member: u64) {
         let op = self.draw_op();
         let (token, called, clocks) = (self.next_token(), self.moment(), self.clocks());
         let mut request = request(&op);
@@ -181,25 +179,25 @@ impl World {
             quota_bytes: 1,
         };
         self.history.push(Operation {
-            asked: Asked::Write(op.clone()),
+            input: Input::Write(op.clone()),
             called,
             returned: None,
         });
         let number = self.history.len() - 1;
-        // What nobody can refuse.
+        // A put without a lease cannot fail.
         if self.canary == Canary::AnswerBeforeCommit && matches!(&op, Op::Put(put) if put.lease == 0) {
             // Acknowledged when it is sent.
             let returned = self.moment();
-            self.history[number].returned = Some((returned, Told::Done));
+            self.history[number].returned = Some((returned, Output::Done));
         }
         if matches!(op, Op::Grant { .. }) {
-            self.grants_asked.insert(token, clocks);
+            self.grant_times.insert(token, clocks);
         }
-        self.ledger.ask(token, op);
-        self.send(at, member, What::Operation(number), token, request);
+        self.ledger.register(token, op);
+        self.send(at, member, RequestKind::Operation(number), token, request);
     }
 
-    fn ask_to_read(&mut self, at: usize, member: u64) {
+    fn send_read(&mut self, at: usize, member: u64) {
         let called = self.moment();
         let keys = self.plan.profile.keys;
         let first = self.random.below(keys);
@@ -209,41 +207,47 @@ impl World {
             .then(|| format!("key{:04}", first + 1 + self.random.below(keys)));
         let key = self.plan.profile.key_at(first);
         self.history.push(Operation {
-            asked: Asked::Read { key, end },
+            input: Input::Read { key, end },
             called,
             returned: None,
         });
         let number = self.history.len() - 1;
         if self.canary == Canary::StaleRead {
-            // Answered without asking anybody.
+            // Skip ReadIndex.
             return self.read_for(number, member);
         }
         let token = self.next_token();
-        self.send(at, member, What::Operation(number), token, Request::ReadIndex { token });
+        self.send(
+            at,
+            member,
+            RequestKind::Operation(number),
+            token,
+            Request::ReadIndex { token },
+        );
     }
 
-    fn ask_to_renew(&mut self, at: usize) -> Result<(), String> {
+    fn send_renewal(&mut self, at: usize) -> Result<(), String> {
         let known: Vec<i64> = SHORT_LEASES
             .filter(|id| self.ledger.model().leases().contains_key(id))
             .collect();
-        // As the leader's alone can: whoever believes to be it.
+        // Only the leader renews leases, so pick any member that considers itself one.
         let leading: Vec<u64> = self.leading();
         if known.is_empty() || leading.is_empty() {
             return Ok(());
         }
         let id = known[self.random.below(known.len() as u64) as usize];
         let member = leading[self.random.below(leading.len() as u64) as usize];
-        let (grants, asked, token) = (self.leases.grants(), self.clocks(), self.next_token());
+        let (grants, requested, token) = (self.leases.grants(), self.clocks(), self.next_token());
         if token.is_multiple_of(2) && self.renew_without_log_core(id) {
-            self.report.renewed_here += 1;
-            return self.leases.renewed(id, grants, &asked);
+            self.report.renewed_locally += 1;
+            return self.leases.renewed(id, grants, &requested);
         }
-        let what = What::Renewal { id, grants, asked };
-        self.send(at, member, what, token, Request::Renew { token, id });
+        let kind = RequestKind::Renewal { id, grants, requested };
+        self.send(at, member, kind, token, Request::Renew { token, id });
         Ok(())
     }
 
-    /// Renews a lease at any member whose serve cores still believe that they may, leading or not.
+    /// Tries to renew a lease on the serve cores of any member, whether or not it is still the leader.
     fn renew_without_log_core(&self, id: i64) -> bool {
         let now_us = self.now_us;
         self.members
@@ -255,25 +259,25 @@ impl World {
             })
     }
 
-    /// A serializable read: never older than the last that this life of the member has answered.
+    /// A serializable read. Within one lifetime of a member, revisions must not go backwards.
     fn read_locally(&mut self, member: u64) -> Result<(), String> {
-        let asked = self.members.get_mut(&member).expect("it is up");
-        let Some(core) = asked.core.as_ref().filter(|_| asked.paused_us <= self.now_us) else {
+        let target = self.members.get_mut(&member).expect("the member is up");
+        let Some(core) = target.core.as_ref().filter(|_| target.paused_us <= self.now_us) else {
             return Ok(());
         };
         let view = published(core);
-        if view.revision < asked.revision {
+        if view.revision < target.revision {
             return Err(format!(
-                "member {member} shows revision {} behind {}",
-                view.revision, asked.revision
+                "member {member} went back to revision {} from {}",
+                view.revision, target.revision
             ));
         }
-        asked.revision = view.revision;
+        target.revision = view.revision;
         let rows = rows(core, "key", Some("key9"), view.revision);
         let expected = self.ledger.model().range("key", Some("key9"), view.revision);
         if view.revision > self.ledger.model().revision() || rows != expected {
             return Err(format!(
-                "a serializable read of member {member} finds {rows:?} at revision {}, {expected:?} was expected",
+                "a serializable read of member {member} finds {rows:?} at revision {}, expected {expected:?}",
                 view.revision
             ));
         }
@@ -281,10 +285,10 @@ impl World {
         Ok(())
     }
 
-    /// Reads what a linearizable read asked for.
+    /// Performs a linearizable read's range and records the result.
     fn read_for(&mut self, number: usize, member: u64) {
-        let Asked::Read { key, end } = self.history[number].asked.clone() else {
-            unreachable!("operation {number} is no read");
+        let Input::Read { key, end } = self.history[number].input.clone() else {
+            unreachable!("operation {number} is not a read");
         };
         let Some(core) = self.members[&member].core.as_ref() else {
             return;
@@ -295,11 +299,11 @@ impl World {
         let revision = view.revision;
         self.report.reads += 1;
         let moment = self.moment();
-        self.history[number].returned = Some((moment, Told::Found { revision, rows }));
+        self.history[number].returned = Some((moment, Output::Found { revision, rows }));
     }
 
-    /// Takes an answer of a member.
-    pub(in crate::cluster) fn answered(&mut self, member: u64, reply: Reply) -> Result<(), String> {
+    /// Handles a member's reply.
+    pub(in crate::cluster) fn on_reply(&mut self, member: u64, reply: Reply) -> Result<(), String> {
         let Some(token) = token_of(&reply) else { return Ok(()) };
         let is_for = |client: &Client| client.waiting.as_ref().is_some_and(|waiting| waiting.token == token);
         let at = self.clients.iter().position(is_for);
@@ -307,89 +311,89 @@ impl World {
             outcome, view, hold, ..
         } = &reply
         {
-            // Right or wrong, whether somebody still waits or not.
-            let told = self.judge(token, outcome)?;
+            // Check the reply even if its client has timed out.
+            let output = self.check_response(token, outcome)?;
             if view.revision < outcome.revision {
                 return Err(format!(
-                    "the answer to {token} is of revision {}, its view of {}",
+                    "the response to {token} has revision {}, but its view has {}",
                     outcome.revision, view.revision
                 ));
             }
             self.run_ranges(member, token, outcome, hold.clone());
-            if let Some(Waiting {
-                what: What::Operation(number),
+            if let Some(PendingRequest {
+                kind: RequestKind::Operation(number),
                 ..
             }) = at.and_then(|at| self.clients[at].waiting.take())
             {
                 self.report.acknowledged += 1;
                 let moment = self.moment();
                 if self.history[number].returned.is_none() {
-                    self.history[number].returned = Some((moment, told));
+                    self.history[number].returned = Some((moment, output));
                 }
             }
             return Ok(());
         }
         let Some(at) = at else {
-            return self.admin_answered(token, &reply);
+            return self.on_admin_reply(token, &reply);
         };
-        let waiting = self.clients[at].waiting.take().expect("it is its");
+        let waiting = self.clients[at].waiting.take().expect("the client is waiting");
         debug_assert_eq!(waiting.member, member);
-        match (waiting.what, reply) {
-            (What::Operation(number), Reply::ReadIndexConfirmed { .. }) => self.read_for(number, member),
-            (What::Operation(number), Reply::Dropped { reason, .. }) => {
+        match (waiting.kind, reply) {
+            (RequestKind::Operation(number), Reply::ReadIndexConfirmed { .. }) => self.read_for(number, member),
+            (RequestKind::Operation(number), Reply::Dropped { reason, .. }) => {
                 self.report.dropped += 1;
                 self.report.refused += u64::from(reason == Dropped::NoSpace);
                 let is_refused = matches!(reason, Dropped::TooManyRequests | Dropped::NoSpace);
                 if is_refused && self.ledger.answer(token).is_some() {
-                    return Err(format!("{:?} was refused and happened", self.history[number].asked));
+                    return Err(format!("{:?} was rejected but took effect", self.history[number].input));
                 }
             }
             (
-                What::Renewal { id, grants, asked },
+                RequestKind::Renewal { id, grants, requested },
                 Reply::Renewed {
                     ttl_s: Some(1..),
                     renewer,
                     ..
                 },
             ) => {
-                let answering = self.members.get_mut(&member).expect("it has answered");
-                answering.renewers.extend(renewer.map(|renewer| (id, renewer)));
-                self.leases.renewed(id, grants, &asked)?;
+                let responder = self.members.get_mut(&member).expect("the member has replied");
+                responder.renewers.extend(renewer.map(|renewer| (id, renewer)));
+                self.leases.renewed(id, grants, &requested)?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// The ranges of a transaction are run some time after its answer.
+    /// Queues a transaction's ranges, which are evaluated some time after apply.
     fn run_ranges(&mut self, member: u64, token: u64, outcome: &Outcome, hold: Option<Hold>) {
         if let (Some(op), Some(answer)) = (self.ledger.op(token), self.ledger.answer(token)) {
-            let member = self.members.get_mut(&member).expect("it has answered");
+            let member = self.members.get_mut(&member).expect("the member has replied");
             member
                 .reads
-                .answered(outcome, &answer.found, &gets(op, answer.detail == 1), hold);
+                .queue_ranges(outcome, &answer.found, &gets(op, answer.detail == 1), hold);
         }
     }
 
-    /// Holds an answer against the model.
-    fn judge(&self, token: u64, outcome: &Outcome) -> Result<Told, String> {
+    /// Checks a response against the model.
+    fn check_response(&self, token: u64, outcome: &Outcome) -> Result<Output, String> {
         let op = self.ledger.op(token);
         let Some(expected) = self.ledger.answer(token) else {
-            return Err(format!("{op:?} was answered and applied by nobody"));
+            return Err(format!("{op:?} was acknowledged, but no member applied it"));
         };
-        let answered = answer_of(outcome, expected);
-        if answered != *expected {
-            return Err(format!("{op:?} was answered {answered:?}, expected was {expected:?}"));
+        let actual = response_of(outcome, expected);
+        if actual != *expected {
+            return Err(format!("{op:?} returned {actual:?}, expected {expected:?}"));
         }
-        Ok(Told::Written {
-            revision: answered.revision,
-            is_ok: answered.is_ok,
-            detail: answered.detail,
+        Ok(Output::Written {
+            revision: actual.revision,
+            is_ok: actual.is_ok,
+            detail: actual.detail,
         })
     }
 }
 
-/// What a range finds in what a member has published.
+/// The result of a range on a member's published state.
 fn rows(core: &LogCore, key: &str, end: Option<&str>, main: i64) -> Vec<Revision> {
     let mut rows = Vec::new();
     let end = end.unwrap_or_default().as_bytes();

@@ -1,47 +1,49 @@
-//! The end of a run: nothing is wrong any more, the cluster becomes whole by itself, and then it is looked through.
+//! The end of a run: faults stop, the cluster must recover on its own, and its final state is checked.
 
-use crate::cluster::{World, linear};
+use crate::cluster::{World, linearizability};
 use crate::load::SHORT_LEASES;
 use crate::observe::{Observed, check_view, published};
 
-/// Within this time a cluster without faults has a leader and serves, in microseconds.
-const WHOLE_US: u64 = 20_000_000;
-/// How long clients ask on after that.
-const AFTERWARDS_US: u64 = 2_000_000;
-/// Within this time all leases that clients no longer renew have ended.
-const LEASES_US: u64 = 40_000_000;
+/// A cluster without faults must have a leader and serve requests within this time, in microseconds.
+const RECOVERY_TIMEOUT_US: u64 = 20_000_000;
+/// How long clients keep sending requests after faults stop.
+const LOAD_AFTER_FAULTS_US: u64 = 2_000_000;
+/// Leases that are no longer renewed must expire within this time.
+const EXPIRY_TIMEOUT_US: u64 = 40_000_000;
 
 impl World {
     pub(in crate::cluster) fn finish(&mut self) -> Result<(), String> {
-        self.calm()?;
-        let until = self.now_us + AFTERWARDS_US;
-        self.wait("writes are answered again", |world| {
+        self.stop_faults()?;
+        let until = self.now_us + LOAD_AFTER_FAULTS_US;
+        self.wait("writes succeed again", |world| {
             world.now_us >= until && world.has_recovered()
         })?;
-        self.is_asking = false;
-        self.wait("all members have applied everything", World::is_at_rest)?;
-        self.let_leases_end()?;
-        self.wait("all members have applied everything", World::is_at_rest)?;
-        self.judge_members()?;
-        linear::check(&self.history, self.ledger.model())
+        self.is_load_running = false;
+        self.wait("all members have applied everything", World::is_quiescent)?;
+        self.await_lease_expiry()?;
+        self.wait("all members have applied everything", World::is_quiescent)?;
+        self.check_members()?;
+        linearizability::check(&self.history, self.ledger.model())
     }
 
     fn wait(&mut self, what: &str, mut done: impl FnMut(&mut World) -> bool) -> Result<(), String> {
-        let until = self.now_us + WHOLE_US;
+        let until = self.now_us + RECOVERY_TIMEOUT_US;
         let acknowledged = self.report.acknowledged;
         while !done(self) {
             if self.now_us > until {
                 let since = self.report.acknowledged - acknowledged;
                 let states = self.describe();
-                return Err(format!("never: {what}; {since} requests were acknowledged; {states}"));
+                return Err(format!(
+                    "timed out waiting until {what}; {since} requests were acknowledged; {states}"
+                ));
             }
             self.step()?;
-            self.end_harm()?;
+            self.heal_due_faults()?;
         }
         Ok(())
     }
 
-    /// One line about every member.
+    /// The state of every member and snapshot transfer, for a failure message.
     fn describe(&mut self) -> String {
         let mut lines = Vec::new();
         for member in self.members.values_mut() {
@@ -54,7 +56,7 @@ impl World {
             let (term, commit) = (core.node().term(), core.node().commit_index());
             let progress = core.node().describe_progress();
             lines.push(format!(
-                "{}: term {term}, leads {leads}, leader {leader}, log {applied}/{commit}/{last}, open {pending}, \
+                "{}: term {term}, leads {leads}, leader {leader}, log {applied}/{commit}/{last}, pending {pending}, \
                  {progress}",
                 member.id
             ));
@@ -64,14 +66,14 @@ impl World {
         lines.join("; ")
     }
 
-    /// Whether writes go through, as all clients had an answer since the last look.
+    /// Whether there is exactly one leader and one of the latest requests has completed.
     fn has_recovered(&mut self) -> bool {
         let calls = self.history.iter().rev().take(5);
         calls.filter(|operation| operation.returned.is_some()).count() > 0 && self.leading().len() == 1
     }
 
-    /// Whether nothing is under way and every member that belongs to the cluster has everything.
-    fn is_at_rest(&mut self) -> bool {
+    /// Whether nothing is in flight and every current member has applied the whole log.
+    fn is_quiescent(&mut self) -> bool {
         let applied = self.ledger.applied();
         self.clients.iter().all(|client| client.is_idle())
             && self.transfers.is_empty()
@@ -83,7 +85,7 @@ impl World {
             })
     }
 
-    /// The members by the newest membership that any of them has.
+    /// The current members, according to the member with the highest applied index.
     fn current(&self) -> Vec<u64> {
         let up = self.members.values().filter_map(|member| member.core.as_ref());
         let newest = up.max_by_key(|core| core.state().applied_index());
@@ -92,8 +94,8 @@ impl World {
         })
     }
 
-    fn let_leases_end(&mut self) -> Result<(), String> {
-        let until = self.now_us + LEASES_US;
+    fn await_lease_expiry(&mut self) -> Result<(), String> {
+        let until = self.now_us + EXPIRY_TIMEOUT_US;
         let left = |world: &World| {
             SHORT_LEASES
                 .clone()
@@ -102,33 +104,33 @@ impl World {
         while left(self) {
             if self.now_us > until {
                 let leases: Vec<i64> = self.ledger.model().leases().keys().copied().collect();
-                return Err(format!("of the leases {leases:?} some outlive their time"));
+                return Err(format!("some of the leases {leases:?} outlived their TTL"));
             }
             self.step()?;
-            self.end_harm()?;
+            self.heal_due_faults()?;
         }
         Ok(())
     }
 
-    /// Everything that every member holds.
-    fn judge_members(&mut self) -> Result<(), String> {
+    /// Compares every member's entire state with the model.
+    fn check_members(&mut self) -> Result<(), String> {
         for id in self.current() {
-            let member = self.members.get_mut(&id).expect("it is at rest");
-            let core = member.core.as_ref().expect("it is at rest");
+            let member = self.members.get_mut(&id).expect("the member is up");
+            let core = member.core.as_ref().expect("the member is up");
             let now = member.clock.at(self.now_us);
             let model = self.ledger.model();
             let view = published(core);
-            let judged = Observed::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
+            let checked = Observed::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
                 Some(difference) => Err(difference),
                 None => check_view(core, &view, &member.disk, model, &mut self.random),
             });
             let now = std::time::Duration::from_micros(now);
-            let judged = judged.and_then(|()| member.watchers.drain(core, &member.disk, model, now));
-            judged.map_err(|reason| format!("member {id} in the end: {reason}"))?;
+            let checked = checked.and_then(|()| member.watchers.drain(core, &member.disk, model, now));
+            checked.map_err(|reason| format!("member {id} at the end of the run: {reason}"))?;
             self.report.checkpoints += core.pages().root().generation();
             self.report.read_back += core.entries_read_back();
             if let Some(violation) = member.disk.violations().first() {
-                return Err(format!("member {id} wrote on a file after an error: {violation:?}"));
+                return Err(format!("member {id} wrote to a file after an I/O error: {violation:?}"));
             }
             let revision = view.revision as u64;
             self.note(revision);

@@ -1,6 +1,6 @@
-//! What goes wrong, and when it is over.
+//! The nemesis: injects faults and later heals them.
 
-use crate::cluster::network::Weather;
+use crate::cluster::network::Conditions;
 use crate::cluster::{Canary, World};
 use crate::load::SHORT_LEASES;
 use ringd::io::faulty::Fault;
@@ -10,12 +10,12 @@ use ringd::proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often members are told who can be reached, in microseconds.
+/// How often members are notified of their peers' connectivity, in microseconds.
 const CONNECTIONS_US: u64 = 1_000_000;
-/// The time before anything goes wrong.
+/// The time before the first fault.
 const QUIET_US: u64 = 3_000_000;
 
-/// What fails of a disk that fails.
+/// The disk operations that can fail. Repeats increase the probability.
 const OPERATIONS: [&str; 9] = [
     "write",
     "write",
@@ -28,39 +28,39 @@ const OPERATIONS: [&str; 9] = [
     "sync directory",
 ];
 
-/// What is planned.
+/// The fault schedule.
 pub struct Nemesis {
-    /// From then on nothing goes wrong any more.
+    /// No new faults are injected after this time.
     pub ends_us: u64,
     next_us: u64,
     connections_us: u64,
-    /// Longest time between two blows.
-    rest_us: u64,
+    /// The maximum time between two faults.
+    interval_max_us: u64,
     /// Members that are down, and until when.
     pub down: BTreeMap<u64, u64>,
     /// Members whose disk is full, and until when.
     full: BTreeMap<u64, u64>,
-    /// Whether disks fail and get full.
+    /// Whether disks fail and fill up.
     bad_disks: bool,
-    /// Until when the network is cut.
+    /// When the current partition heals.
     cut_until_us: u64,
     /// Whether clocks drift and jump.
     clocks: bool,
-    /// Whether members come and go.
+    /// Whether the membership changes.
     pub membership: bool,
-    /// The last answer about connections.
+    /// The last reported connectivity of each pair of members.
     connected: BTreeMap<(u64, u64), bool>,
 }
 
 impl Nemesis {
-    /// Drawn from a seed. To a member that is alone others come.
+    /// A random schedule. A single-node cluster always gets membership changes, so that others join.
     pub fn draw(random: &mut Random, canary: Canary, is_alone: bool) -> Nemesis {
-        let rests_us = [400_000, 1_500_000, 4_000_000];
+        let intervals_us = [400_000, 1_500_000, 4_000_000];
         Nemesis {
             ends_us: QUIET_US + 5_000_000 + random.below(25_000_000),
             next_us: QUIET_US,
             connections_us: 0,
-            rest_us: rests_us[random.below(3) as usize],
+            interval_max_us: intervals_us[random.below(3) as usize],
             down: BTreeMap::new(),
             full: BTreeMap::new(),
             bad_disks: random.coin() && canary == Canary::None,
@@ -71,7 +71,7 @@ impl Nemesis {
         }
     }
 
-    /// When it has something to do.
+    /// The time of the nemesis's next action.
     pub fn next_us(&self) -> u64 {
         let over = self.down.values().chain(self.full.values()).min();
         let over = over.copied().unwrap_or(u64::MAX);
@@ -80,23 +80,23 @@ impl Nemesis {
 }
 
 impl World {
-    /// Lets go wrong what is to go wrong now, and what was wrong end.
-    pub(in crate::cluster) fn do_harm(&mut self) -> Result<(), String> {
-        self.end_harm()?;
+    /// Heals the faults that have run out, and injects the next one if it is due.
+    pub(in crate::cluster) fn inject_faults(&mut self) -> Result<(), String> {
+        self.heal_due_faults()?;
         if self.now_us < self.nemesis.next_us {
             return Ok(());
         }
-        self.nemesis.next_us = self.now_us + 1 + self.random.below(self.nemesis.rest_us);
+        self.nemesis.next_us = self.now_us + 1 + self.random.below(self.nemesis.interval_max_us);
         match self.random.below(23) {
             20 if self.nemesis.bad_disks => self.break_a_disk(),
-            // A batch that is longer than a small segment takes room that others have ahead.
+            // A batch larger than a small segment would need space beyond the preallocation.
             21 if self.nemesis.bad_disks && !self.plan.has_small_segments => self.fill_a_disk(),
-            0..4 => self.crash_somebody(),
-            4..6 => self.pause_somebody(),
-            6..10 => self.cut_network(),
+            0..4 => self.crash_members(),
+            4..6 => self.pause_member(),
+            6..10 => self.partition_network(),
             10..12 => {
-                let weather = Weather::draw(&mut self.random);
-                self.network.set_weather(weather);
+                let conditions = Conditions::draw(&mut self.random);
+                self.network.set_conditions(conditions);
             }
             12..14 => self.slow_a_disk(),
             14 if self.nemesis.clocks => self.disturb_a_clock(),
@@ -108,8 +108,8 @@ impl World {
         Ok(())
     }
 
-    /// What is over, and who is reached by whom.
-    pub(in crate::cluster) fn end_harm(&mut self) -> Result<(), String> {
+    /// Heals the faults that have run out, and reports connectivity.
+    pub(in crate::cluster) fn heal_due_faults(&mut self) -> Result<(), String> {
         let due: Vec<u64> = self
             .nemesis
             .down
@@ -123,7 +123,7 @@ impl World {
         }
         let now_us = self.now_us;
         for (id, _) in self.nemesis.full.extract_if(.., |_, until| *until <= now_us) {
-            let member = self.members.get_mut(&id).expect("there is such a member");
+            let member = self.members.get_mut(&id).expect("the member exists");
             member.disk.set_capacity(None);
         }
         if self.nemesis.cut_until_us <= self.now_us {
@@ -131,16 +131,16 @@ impl World {
         }
         if self.nemesis.connections_us <= self.now_us {
             self.nemesis.connections_us = self.now_us + CONNECTIONS_US;
-            self.tell_connections();
-            self.welcome()?;
+            self.report_connectivity();
+            self.start_added_members()?;
         }
         Ok(())
     }
 
-    /// Everything is well from now on.
-    pub(in crate::cluster) fn calm(&mut self) -> Result<(), String> {
+    /// Heals all faults and stops injecting new ones.
+    pub(in crate::cluster) fn stop_faults(&mut self) -> Result<(), String> {
         self.network.heal();
-        self.network.set_weather(Weather::fine());
+        self.network.set_conditions(Conditions::healthy());
         self.nemesis.cut_until_us = 0;
         self.nemesis.next_us = u64::MAX;
         for until in self.nemesis.down.values_mut().chain(self.nemesis.full.values_mut()) {
@@ -152,12 +152,12 @@ impl World {
             member.clock.drift(self.now_us, 0);
             member.disk.set_delay_us(10..200);
         }
-        self.end_harm()
+        self.heal_due_faults()
     }
 
-    pub(in crate::cluster) fn somebody(&mut self) -> Option<u64> {
+    pub(in crate::cluster) fn pick_member(&mut self) -> Option<u64> {
         let leading = self.leading();
-        // Leaders are hit most.
+        // Prefer leaders.
         if !leading.is_empty() && self.random.coin() {
             return leading.last().copied();
         }
@@ -165,19 +165,19 @@ impl World {
         (!up.is_empty()).then(|| up[self.random.below(up.len() as u64) as usize])
     }
 
-    fn crash_somebody(&mut self) {
-        let everybody = self.one_in(6) || self.canary == Canary::SendBeforePersist;
-        let Some(one) = self.somebody() else { return };
-        let ids: Vec<u64> = if everybody { self.up().collect() } else { vec![one] };
+    fn crash_members(&mut self) {
+        let all = self.one_in(6) || self.canary == Canary::SendBeforePersist;
+        let Some(one) = self.pick_member() else { return };
+        let ids: Vec<u64> = if all { self.up().collect() } else { vec![one] };
         ids.into_iter().for_each(|id| self.crash(id));
     }
 
-    /// A member ends without a word, for some time.
+    /// Crashes a member and schedules its restart.
     pub(in crate::cluster) fn crash(&mut self, id: u64) {
         self.report.crashes += 1;
         let (seed, is_power_cut) = (self.random.bits(), self.random.below(3) > 0);
         let down_us = self.random.below(3_000_000);
-        let member = self.members.get_mut(&id).expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member is up");
         if let Some(core) = &member.core {
             self.report.checkpoints += core.pages().root().generation();
             self.report.read_back += core.entries_read_back();
@@ -186,19 +186,19 @@ impl World {
         self.nemesis.down.insert(id, self.now_us + 1 + down_us);
     }
 
-    fn pause_somebody(&mut self) {
-        let Some(id) = self.somebody() else { return };
+    fn pause_member(&mut self) {
+        let Some(id) = self.pick_member() else { return };
         self.report.pauses += 1;
         let time_us = 100_000 + self.random.below(6_000_000);
-        let member = self.members.get_mut(&id).expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member is up");
         member.paused_us = self.now_us + time_us;
     }
 
-    /// Two sides, or one member on one of them, without messages from one to the other, or either way.
-    fn cut_network(&mut self) {
-        self.report.cuts += 1;
+    /// Splits the cluster in two or isolates one member, in one or both directions.
+    fn partition_network(&mut self) {
+        self.report.partitions += 1;
         let ids: Vec<u64> = self.members.keys().copied().collect();
-        let alone = self.somebody();
+        let alone = self.pick_member();
         let is_split = self.random.below(3) == 0;
         let bits = self.random.bits();
         let one_way = self.random.below(4);
@@ -225,16 +225,16 @@ impl World {
     }
 
     fn slow_a_disk(&mut self) {
-        let Some(id) = self.somebody() else { return };
+        let Some(id) = self.pick_member() else { return };
         let delays = [10..200, 1_000..20_000, 20_000..100_000, 300_000..2_500_000];
         let delay = delays[self.random.below(4) as usize].clone();
-        let member = self.members.get_mut(&id).expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member is up");
         member.disk.set_delay_us(delay);
     }
 
-    /// One of the next operations of a member's disk fails: of the log's, the page file's, or whichever comes.
+    /// Makes an upcoming operation on a member's WAL, page file or any file fail.
     fn break_a_disk(&mut self) {
-        let Some(id) = self.somebody() else { return };
+        let Some(id) = self.pick_member() else { return };
         let fault = Fault {
             operation: OPERATIONS[self.random.below(OPERATIONS.len() as u64) as usize],
             path: ["wal", "db", ""][self.random.below(3) as usize].to_string(),
@@ -242,30 +242,30 @@ impl World {
             times: 1,
             errno: libc::EIO,
         };
-        let member = self.members.get_mut(&id).expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member is up");
         member.disk.add_fault(fault);
         member.is_disk_failing = true;
     }
 
-    /// A member's disk has little room, or none, for some time.
+    /// Temporarily leaves a member's disk with little or no free space.
     fn fill_a_disk(&mut self) {
-        let Some(id) = self.somebody() else { return };
+        let Some(id) = self.pick_member() else { return };
         self.report.full_disks += 1;
-        let room = [0, 64 << 10, 2 << 20][self.random.below(3) as usize];
-        let room = self.random.below(room + 1);
+        let free_bytes = [0, 64 << 10, 2 << 20][self.random.below(3) as usize];
+        let free_bytes = self.random.below(free_bytes + 1);
         let until_us = self.now_us + 500_000 + self.random.below(8_000_000);
-        let member = self.members.get_mut(&id).expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member is up");
         let allocated = member.disk.volume().allocated();
-        member.disk.set_capacity(Some(allocated + room));
+        member.disk.set_capacity(Some(allocated + free_bytes));
         self.nemesis.full.insert(id, until_us);
     }
 
     fn disturb_a_clock(&mut self) {
-        let Some(id) = self.somebody() else { return };
+        let Some(id) = self.pick_member() else { return };
         let jumps = self.random.coin();
         let by = self.random.below(4_000_000);
         let drift = self.random.below(200_000) as i64 - 100_000;
-        let member = self.members.get_mut(&id).expect("it is up");
+        let member = self.members.get_mut(&id).expect("the member is up");
         if jumps {
             self.report.jumps += 1;
             member.clock.jump(self.now_us, by);
@@ -275,7 +275,7 @@ impl World {
         member.wake(self.now_us);
     }
 
-    /// A client takes its watches from one member to another.
+    /// Moves a client's watches from one member to another.
     fn move_watches(&mut self) {
         let up: Vec<u64> = self.up().collect();
         if up.len() < 2 {
@@ -287,8 +287,8 @@ impl World {
             return;
         }
         let now_us = self.now_us;
-        let mut one = self.members.remove(&one).expect("it is up");
-        let other = self.members.get_mut(&other).expect("it is up");
+        let mut one = self.members.remove(&one).expect("the member is up");
+        let other = self.members.get_mut(&other).expect("the member is up");
         if let [Some(core), Some(other_core)] = [&one.core, &other.core] {
             let (now, other_now) = (one.now(now_us), other.now(now_us));
             one.watchers
@@ -297,7 +297,7 @@ impl World {
         self.members.insert(one.id, one);
     }
 
-    fn tell_connections(&mut self) {
+    fn report_connectivity(&mut self) {
         let ids: Vec<u64> = self.members.keys().copied().collect();
         let now_us = self.now_us;
         for own in &ids {
@@ -306,13 +306,13 @@ impl World {
                 let is_connected = other_is_up && self.network.connects(*id, *own) && self.network.connects(*own, *id);
                 let other = self.members[id].core.as_ref();
                 let is_removed = is_connected && other.is_some_and(|core| core.state().members().is_removed(*own));
-                let member = self.members.get_mut(own).expect("it is one of them");
+                let member = self.members.get_mut(own).expect("the member exists");
                 if member.core.is_none() {
                     self.nemesis.connected.remove(&(*own, *id));
                     continue;
                 }
                 if is_removed {
-                    // Its connections are refused: one that only listens learns of it by that.
+                    // A removed member that sends nothing learns of its removal when its streams are rejected.
                     member.inbox.push(FromPeers::Removed { by: *id });
                     member.wake(now_us);
                 }
@@ -324,18 +324,19 @@ impl World {
         }
     }
 
-    /// For the canary: whoever led when a lease was renewed revokes it when its time is over, still leading or not.
-    pub(in crate::cluster) fn expire_unasked(&mut self, id: u64) {
+    /// The `UnconfirmedExpiry` canary: a member revokes a lease at the deadline that it saw as leader, even if it no
+    /// longer is.
+    pub(in crate::cluster) fn expire_without_quorum(&mut self, id: u64) {
         if self.canary != Canary::UnconfirmedExpiry {
             return;
         }
-        let member = self.members.get_mut(&id).expect("it had a turn");
+        let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
         let Some(core) = member.core.as_mut() else { return };
         for lease in SHORT_LEASES {
             let left = core.state().lessor().time_to_live(lease, false, now);
             if let Some(left) = left.as_ref().and_then(|lease| lease.remaining_s) {
-                // Whole seconds, cut.
+                // The remaining TTL is rounded down to whole seconds.
                 let ends = now + Duration::from_secs(left.unsigned_abs() + 1);
                 member.deadlines.insert(lease, ends);
             } else if member.deadlines.get(&lease).is_some_and(|ends| *ends <= now) {

@@ -1,6 +1,5 @@
-//! Snapshots on their way between members: read from the sender's pages and received as it is in the server, and
-//! carried in parts by a network that is slow, breaks off, and repeats them. Either side may die at any moment, the
-//! receiver also between any two operations of its disk.
+//! Snapshot transfers between members, using the production export and receive code over a network that is slow, aborts
+//! transfers and duplicates them. Either side may crash at any time, the receiver even between any two disk operations.
 
 use crate::cluster::member::Member;
 use crate::cluster::{Canary, World};
@@ -16,24 +15,24 @@ use ringd::peers::transport::validate;
 use ringd::state::backend::{Export, ExportError, Exported};
 use std::path::PathBuf;
 
-/// How often the log core is asked what becomes of a snapshot, in microseconds.
-const LOOK_US: u64 = 5_000;
-/// How long a sender waits for a part to come through.
-const PATIENCE_US: u64 = 8_000_000;
-/// Of a disk that dies: behind how many operations at most.
-const OPERATIONS_TO_DEATH: u64 = 60;
+/// How often the log core's decision about a snapshot is polled, in microseconds.
+const POLL_INTERVAL_US: u64 = 5_000;
+/// How long a sender waits for a part to be delivered.
+const SEND_TIMEOUT_US: u64 = 8_000_000;
+/// An injected crash happens after at most this many disk operations.
+const CRASH_OPERATIONS_MAX: u64 = 60;
 
-/// One of them.
+/// One snapshot transfer.
 pub struct Transfer {
     message: Message,
     body: Body,
     stage: Stage,
-    /// What was sent so far, for it to be repeated.
+    /// The bytes sent so far, kept for a duplicate transfer.
     sent: Vec<u8>,
-    /// Which lives of the two it belongs to. Nobody waits for what is repeated.
+    /// The lifetimes of sender and receiver that the transfer belongs to. A duplicate has no sender.
     sender: Option<u64>,
     receiver: Option<u64>,
-    /// When it goes on, and until when the network may hold it up.
+    /// The time of the next step, and the time at which a blocked transfer times out.
     next_us: u64,
     until_us: u64,
 }
@@ -41,40 +40,37 @@ pub struct Transfer {
 enum Body {
     /// Read from the sender's pages.
     Pages(Box<(Export, PageCache)>),
-    /// What somebody has recorded.
+    /// The recorded bytes of an earlier transfer.
     Copy(Vec<u8>),
 }
 
 enum Stage {
-    /// The sender dials.
     Dialing,
-    /// Parts go over.
     Sending(SnapshotReceiver),
-    /// All of it is there.
+    /// All bytes have arrived and are to be imported.
     Received(SnapshotReceiver),
-    /// The log core is asked.
-    Asking,
-    /// The page file gets its name.
-    Placing,
-    /// The sender is told whether it arrived.
-    Answering(bool),
+    /// Waiting for the log core's decision.
+    AwaitingDecision,
+    /// The page file is to be renamed for installation.
+    Staging,
+    /// The sender is to be notified of success or failure.
+    Responding(bool),
 }
 
-/// How it goes on.
+/// The result of one step of a transfer.
 enum Next {
-    /// At a later time.
+    /// Continue with this stage at this time.
     At(u64, Box<Stage>),
-    /// It is over.
-    Over,
+    Done,
 }
 
-/// Where members receive them.
+/// The directory into which snapshots are received.
 fn directory() -> PathBuf {
     page_file().parent().expect("it is in a directory").to_path_buf()
 }
 
 impl Transfer {
-    /// A member begins to send its state.
+    /// Starts a transfer of the state at `root`.
     pub fn new(message: Message, root: Root, sender: u64, now_us: u64) -> Transfer {
         let body = (Export::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
         Transfer {
@@ -85,30 +81,30 @@ impl Transfer {
             sender: Some(sender),
             receiver: None,
             next_us: now_us,
-            until_us: now_us + PATIENCE_US,
+            until_us: now_us + SEND_TIMEOUT_US,
         }
     }
 
-    /// One line about it.
+    /// The transfer's state, for a failure message.
     pub fn describe(&self) -> String {
         let stage = match self.stage {
-            Stage::Dialing => "dialed",
-            Stage::Sending(_) => "sent",
-            Stage::Received(_) => "imported",
-            Stage::Asking => "asked about",
-            Stage::Placing => "placed",
-            Stage::Answering(_) => "answered",
+            Stage::Dialing => "dialing",
+            Stage::Sending(_) => "sending",
+            Stage::Received(_) => "importing",
+            Stage::AwaitingDecision => "awaiting the decision",
+            Stage::Staging => "staging",
+            Stage::Responding(_) => "responding",
         };
         let (from, to) = (self.message.from, self.message.to);
-        format!("a snapshot of {from} for {to} is being {stage}")
+        format!("snapshot from {from} to {to}: {stage}")
     }
 
-    /// When it goes on.
+    /// The time of the next step.
     pub fn next_us(&self) -> u64 {
         self.next_us
     }
 
-    /// The next part; `None` behind the last.
+    /// The next part; `None` at the end.
     fn part(&mut self, disk: Option<&FaultyDisk>) -> Result<Option<Vec<u8>>, String> {
         let (export, cache) = match &mut self.body {
             Body::Copy(bytes) if bytes.is_empty() => return Ok(None),
@@ -125,13 +121,13 @@ impl Transfer {
                     let root = export.root().clone();
                     load_page(disk, &root, cache, &address)?;
                 }
-                Err(error) => return Err(format!("a snapshot can't be read: {error}")),
+                Err(error) => return Err(format!("failed to export a snapshot: {error}")),
             }
         }
     }
 }
 
-/// Changes a byte of the first value that is long enough: it repeats a word of eight bytes.
+/// Flips a bit in the first sufficiently long value, recognized by its repeating eight-byte word.
 fn alter_value(part: &mut [u8]) {
     let repeats = |at: &usize| {
         let (word, rest) = part[*at..at + 24].split_at(8);
@@ -143,42 +139,46 @@ fn alter_value(part: &mut [u8]) {
 }
 
 impl World {
-    /// Carries on with all snapshots whose time has come.
-    pub(in crate::cluster) fn carry_snapshots(&mut self) -> Result<(), String> {
+    /// Advances all transfers that are due.
+    pub(in crate::cluster) fn advance_transfers(&mut self) -> Result<(), String> {
         let (due, waiting) = std::mem::take(&mut self.transfers)
             .into_iter()
             .partition(|transfer: &Transfer| transfer.next_us <= self.now_us);
         self.transfers = waiting;
         for transfer in due {
             let transfer: Transfer = transfer;
-            self.carry(transfer)?;
+            self.advance_transfer(transfer)?;
         }
         Ok(())
     }
 
-    fn carry(&mut self, mut transfer: Transfer) -> Result<(), String> {
+    fn advance_transfer(&mut self, mut transfer: Transfer) -> Result<(), String> {
         let (from, to) = (transfer.message.from, transfer.message.to);
-        let lives = |member: Option<&Member>| member.filter(|member| member.core.is_some()).map(|member| member.lives);
-        if transfer.sender.is_some() && transfer.sender != lives(self.members.get(&from)) {
+        let lifetimes = |member: Option<&Member>| {
+            member
+                .filter(|member| member.core.is_some())
+                .map(|member| member.lifetimes)
+        };
+        if transfer.sender.is_some() && transfer.sender != lifetimes(self.members.get(&from)) {
             transfer.sender = None;
             if matches!(transfer.body, Body::Pages(_)) && matches!(transfer.stage, Stage::Dialing | Stage::Sending(_)) {
                 self.report.broken_snapshots += 1;
-                return self.break_off(transfer);
+                return self.abort_transfer(transfer);
             }
         }
-        if transfer.receiver.is_some() && transfer.receiver != lives(self.members.get(&to)) {
-            // What it had received is thrown away by its next start.
+        if transfer.receiver.is_some() && transfer.receiver != lifetimes(self.members.get(&to)) {
+            // The receiver's next startup deletes the partial snapshot.
             transfer.receiver = None;
-            if !matches!(transfer.stage, Stage::Answering(_)) {
-                transfer.stage = Stage::Answering(false);
+            if !matches!(transfer.stage, Stage::Responding(_)) {
+                transfer.stage = Stage::Responding(false);
             }
         }
-        if self.is_held_up(&transfer) {
+        if self.is_blocked(&transfer) {
             transfer.next_us = self.now_us + 50_000 + self.random.below(100_000);
             let may_end = matches!(transfer.stage, Stage::Dialing | Stage::Sending(_));
             if may_end && transfer.next_us > transfer.until_us {
                 self.report.broken_snapshots += 1;
-                return self.break_off(transfer);
+                return self.abort_transfer(transfer);
             }
             self.transfers.push(transfer);
             return Ok(());
@@ -187,10 +187,10 @@ impl World {
         let next = match stage {
             Stage::Dialing => self.dial(&mut transfer),
             Stage::Sending(incoming) => self.send_part(&mut transfer, incoming)?,
-            Stage::Received(incoming) => self.make_pages(&mut transfer, incoming),
-            Stage::Asking => self.ask_log_core(&transfer),
-            Stage::Placing => self.place(&transfer),
-            Stage::Answering(received) => self.answer_sender(&transfer, received),
+            Stage::Received(incoming) => self.import(&mut transfer, incoming),
+            Stage::AwaitingDecision => self.poll_decision(&transfer),
+            Stage::Staging => self.stage_snapshot(&transfer),
+            Stage::Responding(received) => self.respond_to_sender(&transfer, received),
         };
         if let Next::At(time, stage) = next {
             (transfer.stage, transfer.next_us) = (*stage, time);
@@ -199,25 +199,25 @@ impl World {
         Ok(())
     }
 
-    /// Whether one of the two stands still, or the network between them lets nothing through.
-    fn is_held_up(&self, transfer: &Transfer) -> bool {
+    /// Whether either member is paused or the network between them is partitioned.
+    fn is_blocked(&self, transfer: &Transfer) -> bool {
         let (from, to) = (transfer.message.from, transfer.message.to);
-        let stands_still = |id: u64| {
+        let is_paused = |id: u64| {
             let member = self.members.get(&id);
             member.is_some_and(|member| member.core.is_some() && !member.is_awake(self.now_us))
         };
         match transfer.stage {
             Stage::Dialing | Stage::Sending(_) => {
                 let is_cut = !self.network.connects(from, to) || !self.network.connects(to, from);
-                is_cut || stands_still(to) || transfer.sender.is_some() && stands_still(from)
+                is_cut || is_paused(to) || transfer.sender.is_some() && is_paused(from)
             }
-            Stage::Answering(_) => false,
-            _ => stands_still(to),
+            Stage::Responding(_) => false,
+            _ => is_paused(to),
         }
     }
 
-    /// The receiver sees the body end too early, and the sender that it failed.
-    fn break_off(&mut self, mut transfer: Transfer) -> Result<(), String> {
+    /// Aborts a transfer: the receiver sees a truncated body, and the sender a failure.
+    fn abort_transfer(&mut self, mut transfer: Transfer) -> Result<(), String> {
         if let Stage::Sending(incoming) = transfer.stage
             && let Some(receiver) = self.members.get_mut(&transfer.message.to)
             && transfer.receiver.is_some()
@@ -226,19 +226,19 @@ impl World {
             receiver.is_receiving = false;
         }
         if transfer.sender.is_some() {
-            (transfer.stage, transfer.next_us) = (Stage::Answering(false), self.now_us + 1_000);
+            (transfer.stage, transfer.next_us) = (Stage::Responding(false), self.now_us + 1_000);
             self.transfers.push(transfer);
         }
         Ok(())
     }
 
-    fn soon(&mut self) -> u64 {
+    fn after_latency(&mut self) -> u64 {
         let delay = self.network.delay_us();
         self.now_us + delay
     }
 
     fn fails(&mut self) -> Next {
-        Next::At(self.soon(), Box::new(Stage::Answering(false)))
+        Next::At(self.after_latency(), Box::new(Stage::Responding(false)))
     }
 
     fn dial(&mut self, transfer: &mut Transfer) -> Next {
@@ -246,7 +246,7 @@ impl World {
         let Some(receiver) = self.members.get_mut(&to).filter(|member| member.core.is_some()) else {
             return self.fails();
         };
-        let core = receiver.core.as_ref().expect("it is up");
+        let core = receiver.core.as_ref().expect("the member is up");
         if core.state().members().is_removed(from) {
             if let Some(sender) = self.members.get_mut(&from).filter(|member| member.core.is_some()) {
                 sender.inbox.push(FromPeers::Removed { by: to });
@@ -261,8 +261,8 @@ impl World {
             return self.fails();
         };
         receiver.is_receiving = true;
-        transfer.receiver = Some(receiver.lives);
-        Next::At(self.soon(), Box::new(Stage::Sending(incoming)))
+        transfer.receiver = Some(receiver.lifetimes);
+        Next::At(self.after_latency(), Box::new(Stage::Sending(incoming)))
     }
 
     fn send_part(&mut self, transfer: &mut Transfer, mut incoming: SnapshotReceiver) -> Result<Next, String> {
@@ -270,7 +270,7 @@ impl World {
         let disk = self.members.get(&from).map(|member| &member.disk);
         let part = transfer.part(disk)?;
         let breaks = part.is_some() && self.network.breaks();
-        let receiver = self.members.get_mut(&to).expect("it is up");
+        let receiver = self.members.get_mut(&to).expect("the member is up");
         let Some(mut part) = part.filter(|_| !breaks) else {
             if breaks {
                 self.report.broken_snapshots += 1;
@@ -279,7 +279,7 @@ impl World {
                 return Ok(self.fails());
             }
             self.repeat(transfer);
-            return Ok(Next::At(self.soon(), Box::new(Stage::Received(incoming))));
+            return Ok(Next::At(self.after_latency(), Box::new(Stage::Received(incoming))));
         };
         if self.canary == Canary::AlteredSnapshot {
             alter_value(&mut part);
@@ -290,11 +290,11 @@ impl World {
             return Ok(self.fails());
         }
         transfer.sent.extend(part);
-        transfer.until_us = self.now_us + PATIENCE_US;
-        Ok(Next::At(self.soon(), Box::new(Stage::Sending(incoming))))
+        transfer.until_us = self.now_us + SEND_TIMEOUT_US;
+        Ok(Next::At(self.after_latency(), Box::new(Stage::Sending(incoming))))
     }
 
-    /// Now and then a snapshot comes once more, later, and nobody waits for it.
+    /// Occasionally schedules a duplicate of the transfer, for which no sender is waiting.
     fn repeat(&mut self, transfer: &Transfer) {
         if !self.one_in(5) {
             return;
@@ -309,21 +309,21 @@ impl World {
             sender: None,
             receiver: None,
             next_us,
-            until_us: next_us + PATIENCE_US,
+            until_us: next_us + SEND_TIMEOUT_US,
         });
     }
 
-    /// Behind how many more operations the receiver's machine dies.
-    fn death(&mut self) -> u64 {
+    /// The number of disk operations after which the receiver crashes; `u64::MAX` for no crash.
+    fn operations_until_crash(&mut self) -> u64 {
         match self.now_us < self.nemesis.ends_us && self.one_in(4) {
-            true => 1 + self.random.below(OPERATIONS_TO_DEATH),
+            true => 1 + self.random.below(CRASH_OPERATIONS_MAX),
             false => u64::MAX,
         }
     }
 
-    fn make_pages(&mut self, transfer: &mut Transfer, incoming: SnapshotReceiver) -> Next {
-        let (to, left) = (transfer.message.to, self.death());
-        let receiver = self.members.get_mut(&to).expect("it is up");
+    fn import(&mut self, transfer: &mut Transfer, incoming: SnapshotReceiver) -> Next {
+        let (to, left) = (transfer.message.to, self.operations_until_crash());
+        let receiver = self.members.get_mut(&to).expect("the member is up");
         let mut aside = receiver.disk.aside(left);
         let finished = incoming.finish(&mut aside);
         if aside.is_dead() {
@@ -334,45 +334,48 @@ impl World {
             receiver.is_receiving = false;
             return self.fails();
         };
-        receiver.taken = None;
+        receiver.decision = None;
         receiver.inbox.push(FromPeers::Snapshot(received));
         receiver.wake(self.now_us);
-        Next::At(self.now_us + LOOK_US, Box::new(Stage::Asking))
+        Next::At(self.now_us + POLL_INTERVAL_US, Box::new(Stage::AwaitingDecision))
     }
 
-    fn ask_log_core(&mut self, transfer: &Transfer) -> Next {
-        let receiver = self.members.get_mut(&transfer.message.to).expect("it is up");
-        let Some(taken) = receiver.taken.take() else {
-            return Next::At(self.now_us + LOOK_US, Box::new(Stage::Asking));
+    fn poll_decision(&mut self, transfer: &Transfer) -> Next {
+        let receiver = self.members.get_mut(&transfer.message.to).expect("the member is up");
+        let Some(decision) = receiver.decision.take() else {
+            return Next::At(self.now_us + POLL_INTERVAL_US, Box::new(Stage::AwaitingDecision));
         };
-        if taken == Ok(SnapshotDecision::Install) {
-            return Next::At(self.soon(), Box::new(Stage::Placing));
+        if decision == Ok(SnapshotDecision::Install) {
+            return Next::At(self.after_latency(), Box::new(Stage::Staging));
         }
         snapshot_receiver::discard(&mut receiver.disk.aside(u64::MAX), &directory());
         receiver.is_receiving = false;
-        self.report.known_snapshots += u64::from(taken.is_ok());
-        Next::At(self.soon(), Box::new(Stage::Answering(taken.is_ok())))
+        self.report.known_snapshots += u64::from(decision.is_ok());
+        Next::At(self.after_latency(), Box::new(Stage::Responding(decision.is_ok())))
     }
 
-    fn place(&mut self, transfer: &Transfer) -> Next {
-        let (to, left) = (transfer.message.to, self.death());
-        // There are two operations, and it may die between them.
+    fn stage_snapshot(&mut self, transfer: &Transfer) -> Next {
+        let (to, left) = (transfer.message.to, self.operations_until_crash());
+        // Staging takes two operations, and the crash may fall between them.
         let left = if left == u64::MAX { left } else { 1 + left % 3 };
-        let receiver = self.members.get_mut(&to).expect("it is up");
+        let receiver = self.members.get_mut(&to).expect("the member is up");
         let mut aside = receiver.disk.aside(left);
-        let placed = snapshot_receiver::stage(&mut aside, &directory());
+        let staged = snapshot_receiver::stage(&mut aside, &directory());
         if aside.is_dead() {
             self.crash(to);
             return self.fails();
         }
         receiver.is_receiving = false;
-        receiver.inbox.push(FromPeers::SnapshotStaged(placed.clone()));
+        receiver.inbox.push(FromPeers::SnapshotStaged(staged.clone()));
         receiver.wake(self.now_us);
-        Next::At(self.soon(), Box::new(Stage::Answering(placed == StagingResult::Staged)))
+        Next::At(
+            self.after_latency(),
+            Box::new(Stage::Responding(staged == StagingResult::Staged)),
+        )
     }
 
-    /// The answer may get lost; then the sender takes it for failed.
-    fn answer_sender(&mut self, transfer: &Transfer, received: bool) -> Next {
+    /// If the response is lost, the sender reports a failure.
+    fn respond_to_sender(&mut self, transfer: &Transfer, received: bool) -> Next {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let arrives = self.network.connects(to, from) && !self.network.breaks();
         if transfer.sender.is_some()
@@ -382,6 +385,6 @@ impl World {
             sender.inbox.push(FromPeers::SnapshotSent { id: to, received });
             sender.wake(self.now_us);
         }
-        Next::Over
+        Next::Done
     }
 }

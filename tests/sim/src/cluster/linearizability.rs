@@ -1,62 +1,55 @@
-//! Whether a recorded history of clients is linearizable: Wing and Gong's search with Lowe's memory of what was tried.
+//! A linearizability checker: Wing and Gong's search with Lowe's memoization.
 //!
-//! The whole store is one object. Its states are the prefixes of the history of records that was read in the end, so
-//! a state is a revision: a write fits a state when it makes just the records of the next revision, and a read when it
-//! saw what was alive. That final history is itself an observation that any order has to end in. Requests whose
-//! outcome is unknown may have happened at any time after they were asked for, or never.
+//! The whole store is one object. Its states are the prefixes of the final record history, so a revision identifies a
+//! state. A write fits a state if it produces exactly the next revision's records, and a read fits if it returned the
+//! keys live in that state. The final history is itself an observation that every order must agree with. A request with
+//! an unknown outcome may have taken effect at any time after its invocation, or never.
 
 use crate::model::{Condition, Model, Op, Put, Record};
 use std::collections::HashSet;
 
-/// Steps after which a search is given up.
+/// The search fails after this many steps.
 const STEPS_MAX: usize = 4_000_000;
 
-/// What a client asked for.
+/// A client's request.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum Input {
     /// A request that goes through the log.
     Write(Op),
-    /// A linearizable range: the keys from the first up to, not including, the second; one key without it.
-    Read {
-        /// The first key.
-        key: String,
-        /// Behind the last.
-        end: Option<String>,
-    },
+    /// A linearizable read of `[key, end)`, or of the single key if `end` is `None`.
+    Read { key: String, end: Option<String> },
 }
 
-/// What it was told.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
-    /// The store's revision afterwards, whether the request was carried out, and keys deleted or the branch taken.
+pub enum Output {
+    /// The response to a write.
     Written {
-        /// The revision.
+        /// The store's revision after the write.
         revision: i64,
-        /// Whether it was carried out.
         is_ok: bool,
         /// Keys deleted, or 1 for a transaction whose condition held.
         detail: i64,
     },
-    /// Done, and nothing else.
+    /// An acknowledgement without details.
     Done,
-    /// Main revisions of the records found.
+    /// The response to a read.
     Found {
         /// The store's revision.
         revision: i64,
-        /// By key.
+        /// The main revisions of the records, in key order.
         rows: Vec<i64>,
     },
 }
 
-/// One operation. Moments are numbered in the order in which they happened.
+/// One operation in the history. Times are sequence numbers of a global event order.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// What was asked.
-    pub asked: Asked,
-    /// When.
+    pub input: Input,
+    /// The time of invocation.
     pub called: u64,
-    /// What the answer was and when it came; `None` when nothing is known.
-    pub returned: Option<(u64, Told)>,
+    /// The time and content of the response; `None` if the outcome is unknown.
+    pub returned: Option<(u64, Output)>,
 }
 
 /// Checks a history.
@@ -64,29 +57,29 @@ pub fn check(operations: &[Operation], model: &Model) -> Result<(), String> {
     Search::new(operations, model).run()
 }
 
-/// A place in the list of what happened; both ends and those taken out are in it.
+/// A node in the doubly linked list of calls and returns. Unlinked nodes keep their links for backtracking.
 #[derive(Clone, Copy)]
 struct Event {
     operation: usize,
     is_call: bool,
-    before: usize,
-    behind: usize,
+    previous: usize,
+    next: usize,
 }
 
 struct Search<'a> {
     operations: &'a [Operation],
     model: &'a Model,
-    /// The first is the list's head, the last its end.
+    /// The first and last elements are sentinels.
     events: Vec<Event>,
-    /// Of each operation: its call and its return.
-    places: Vec<(usize, Option<usize>)>,
-    /// One bit for each operation.
-    taken: Box<[u64]>,
+    /// For each operation, the indexes of its call and return events.
+    positions: Vec<(usize, Option<usize>)>,
+    /// A bitset of the linearized operations.
+    linearized: Box<[u64]>,
     revision: i64,
-    /// What was taken, and the revision before.
+    /// The linearized operations, each with the revision before it.
     stack: Vec<(usize, i64)>,
     tried: HashSet<(Box<[u64]>, i64)>,
-    /// The longest order found, and what came back next and was not in it.
+    /// The length of the longest order found, and the operation that could not be added to it.
     deepest: (usize, Option<usize>),
 }
 
@@ -100,30 +93,30 @@ impl<'a> Search<'a> {
         moments.sort_unstable();
         let end = (u64::MAX, usize::MAX, false);
         let events = [end].into_iter().chain(moments).chain([end]).enumerate();
-        let events = events.map(|(place, (_, operation, is_call))| Event {
+        let events = events.map(|(position, (_, operation, is_call))| Event {
             operation,
             is_call,
-            before: place.saturating_sub(1),
-            behind: place + 1,
+            previous: position.saturating_sub(1),
+            next: position + 1,
         });
         let mut search = Search {
             operations,
             model,
             events: events.collect(),
-            places: vec![(0, None); operations.len()],
-            taken: vec![0; operations.len().div_ceil(64)].into(),
+            positions: vec![(0, None); operations.len()],
+            linearized: vec![0; operations.len().div_ceil(64)].into(),
             revision: 1,
             stack: Vec::new(),
             tried: HashSet::new(),
             deepest: (0, None),
         };
-        for place in 1..search.events.len() - 1 {
-            let event = search.events[place];
-            let places = &mut search.places[event.operation];
+        for position in 1..search.events.len() - 1 {
+            let event = search.events[position];
+            let positions = &mut search.positions[event.operation];
             if event.is_call {
-                places.0 = place;
+                positions.0 = position;
             } else {
-                places.1 = Some(place);
+                positions.1 = Some(position);
             }
         }
         search
@@ -135,36 +128,36 @@ impl<'a> Search<'a> {
             .iter()
             .filter(|operation| operation.returned.is_some())
             .count();
-        let mut place = self.events[0].behind;
+        let mut position = self.events[0].next;
         for _ in 0..STEPS_MAX {
             if left == 0 {
                 return Ok(());
             }
-            let event = self.events[place];
+            let event = self.events[position];
             if event.is_call {
                 match self
                     .fits(event.operation)
                     .filter(|revision| self.is_new(event.operation, *revision))
                 {
                     Some(revision) => {
-                        self.take(event.operation, revision);
+                        self.linearize(event.operation, revision);
                         left -= usize::from(self.operations[event.operation].returned.is_some());
-                        place = self.events[0].behind;
+                        position = self.events[0].next;
                     }
-                    None => place = event.behind,
+                    None => position = event.next,
                 }
                 continue;
             }
-            // Something came back that is in no order found so far.
+            // An operation returned without having been linearized, so backtrack.
             if self.stack.len() >= self.deepest.0 {
                 self.deepest = (self.stack.len(), Some(event.operation));
             }
             let Some((operation, revision)) = self.stack.pop() else {
                 return Err(self.describe());
             };
-            self.give_back(operation, revision);
+            self.backtrack(operation, revision);
             left += usize::from(self.operations[operation].returned.is_some());
-            place = self.events[self.places[operation].0].behind;
+            position = self.events[self.positions[operation].0].next;
         }
         Err(format!("{} operations are too many to order", self.operations.len()))
     }
@@ -172,73 +165,72 @@ impl<'a> Search<'a> {
     fn describe(&self) -> String {
         let (length, next) = self.deepest;
         let next = next.map(|operation| &self.operations[operation]);
-        format!(
-            "the history is not linearizable: behind {length} operations in order nothing fits; waited for is {next:?}"
-        )
+        format!("the history is not linearizable: no operation fits after the first {length}; stuck at {next:?}")
     }
 
-    /// Whether this set of operations and the state behind them were not seen before.
+    /// Whether this combination of linearized operations and resulting state is unexplored.
     fn is_new(&mut self, operation: usize, revision: i64) -> bool {
-        let mut taken = self.taken.clone();
-        taken[operation / 64] |= 1 << (operation % 64);
-        self.tried.insert((taken, revision))
+        let mut linearized = self.linearized.clone();
+        linearized[operation / 64] |= 1 << (operation % 64);
+        self.tried.insert((linearized, revision))
     }
 
-    fn take(&mut self, operation: usize, revision: i64) {
-        self.taken[operation / 64] |= 1 << (operation % 64);
+    fn linearize(&mut self, operation: usize, revision: i64) {
+        self.linearized[operation / 64] |= 1 << (operation % 64);
         self.stack.push((operation, self.revision));
         self.revision = revision;
-        let (call, back) = self.places[operation];
-        for place in [Some(call), back].into_iter().flatten() {
-            let Event { before, behind, .. } = self.events[place];
-            self.events[before].behind = behind;
-            self.events[behind].before = before;
+        let (call, returned) = self.positions[operation];
+        for position in [Some(call), returned].into_iter().flatten() {
+            let Event { previous, next, .. } = self.events[position];
+            self.events[previous].next = next;
+            self.events[next].previous = previous;
         }
     }
 
-    /// The reverse of `take`, in reverse order.
-    fn give_back(&mut self, operation: usize, revision: i64) {
-        self.taken[operation / 64] &= !(1 << (operation % 64));
+    /// Undoes `linearize`. Calls must be in reverse order.
+    fn backtrack(&mut self, operation: usize, revision: i64) {
+        self.linearized[operation / 64] &= !(1 << (operation % 64));
         self.revision = revision;
-        let (call, back) = self.places[operation];
-        for place in [back, Some(call)].into_iter().flatten() {
-            let Event { before, behind, .. } = self.events[place];
-            self.events[before].behind = place;
-            self.events[behind].before = place;
+        let (call, returned) = self.positions[operation];
+        for position in [returned, Some(call)].into_iter().flatten() {
+            let Event { previous, next, .. } = self.events[position];
+            self.events[previous].next = position;
+            self.events[next].previous = position;
         }
     }
 
-    /// The revision behind an operation, if it can come next.
+    /// The revision after an operation, if the operation can be linearized next.
     fn fits(&self, operation: usize) -> Option<i64> {
-        let Operation { asked, returned, .. } = &self.operations[operation];
-        match (asked, returned.as_ref().map(|(_, told)| told)) {
-            (Asked::Read { key, end }, Some(Told::Found { revision, rows })) => {
+        let Operation { input, returned, .. } = &self.operations[operation];
+        match (input, returned.as_ref().map(|(_, output)| output)) {
+            (Input::Read { key, end }, Some(Output::Found { revision, rows })) => {
                 (*revision == self.revision && *rows == self.alive(key, end.as_deref())).then_some(self.revision)
             }
-            (Asked::Read { .. }, _) => None,
-            (Asked::Write(_), Some(Told::Written { is_ok: false, .. })) => Some(self.revision),
-            (Asked::Write(op), told) => self.write_fits(op, told),
+            (Input::Read { .. }, _) => None,
+            (Input::Write(_), Some(Output::Written { is_ok: false, .. })) => Some(self.revision),
+            (Input::Write(op), output) => self.write_fits(op, output),
         }
     }
 
-    fn write_fits(&self, op: &Op, told: Option<&Told>) -> Option<i64> {
+    fn write_fits(&self, op: &Op, output: Option<&Output>) -> Option<i64> {
         let (effect, detail) = self.effect(op);
-        let mut made = self.model.events_after(self.revision).iter();
+        let mut written = self.model.events_after(self.revision).iter();
         let revision = self.revision + i64::from(!effect.is_empty());
         for expected in &effect {
-            made.next()
+            written
+                .next()
                 .filter(|record| record.revision.main == revision && expected.is(record))?;
         }
-        if !effect.is_empty() && made.next().is_some_and(|record| record.revision.main == revision) {
+        if !effect.is_empty() && written.next().is_some_and(|record| record.revision.main == revision) {
             return None;
         }
-        match told {
-            Some(Told::Written {
-                revision: told_revision,
-                detail: told_detail,
+        match output {
+            Some(Output::Written {
+                revision: output_revision,
+                detail: output_detail,
                 ..
-            }) => (*told_revision == revision && *told_detail == detail).then_some(revision),
-            // What changes nothing and was not answered need not be looked at.
+            }) => (*output_revision == revision && *output_detail == detail).then_some(revision),
+            // A write with no effect and no response never needs to be linearized.
             None if effect.is_empty() => None,
             _ => Some(revision),
         }
@@ -249,14 +241,14 @@ impl<'a> Search<'a> {
         found.into_iter().map(|revision| revision.main).collect()
     }
 
-    /// What a request would change in the current state, and the detail of its answer.
+    /// A request's effects in the current state, and the `detail` of its response.
     fn effect<'o>(&self, op: &'o Op) -> (Vec<Effect<'o>>, i64) {
         match op {
             Op::Put(put) => (vec![Effect::Put(put)], 0),
             Op::Delete { key, end } => {
-                let gone = self.gone(key, end.as_deref());
-                let count = gone.len() as i64;
-                (gone, count)
+                let deletions = self.deletions(key, end.as_deref());
+                let count = deletions.len() as i64;
+                (deletions, count)
             }
             Op::Txn {
                 key,
@@ -269,7 +261,7 @@ impl<'a> Search<'a> {
                     Condition::Version(version) => record.map_or(0, |record| record.version) == *version,
                     Condition::Value(value) => record.is_some_and(|record| record.value == *value),
                 };
-                // A branch touches a key at most once, so nothing in it depends on what came before in it.
+                // A branch writes each key at most once, so its operations are independent.
                 let branch = if holds { then } else { otherwise };
                 let effects = branch.iter().flat_map(|op| self.effect(op).0);
                 (effects.collect(), i64::from(holds))
@@ -278,23 +270,23 @@ impl<'a> Search<'a> {
                 let keys = self.model.range("", Some("~"), self.revision).into_iter();
                 let records = keys.filter_map(|revision| self.model.record(revision));
                 let leased = records.filter(|record| record.lease == *id);
-                (leased.map(|record| Effect::Gone(record.key.clone())).collect(), 0)
+                (leased.map(|record| Effect::Delete(record.key.clone())).collect(), 0)
             }
             _ => (Vec::new(), 0),
         }
     }
 
-    fn gone<'o>(&self, key: &str, end: Option<&str>) -> Vec<Effect<'o>> {
+    fn deletions<'o>(&self, key: &str, end: Option<&str>) -> Vec<Effect<'o>> {
         let found = self.model.range(key, end, self.revision).into_iter();
         let records = found.filter_map(|revision| self.model.record(revision));
-        records.map(|record| Effect::Gone(record.key.clone())).collect()
+        records.map(|record| Effect::Delete(record.key.clone())).collect()
     }
 }
 
-/// One record that a request makes.
+/// One record that a request writes.
 enum Effect<'o> {
     Put(&'o Put),
-    Gone(String),
+    Delete(String),
 }
 
 impl Effect<'_> {
@@ -303,7 +295,7 @@ impl Effect<'_> {
             Effect::Put(put) => {
                 !record.tombstone && record.key == put.key && record.value == put.value && record.lease == put.lease
             }
-            Effect::Gone(key) => record.tombstone && record.key == *key,
+            Effect::Delete(key) => record.tombstone && record.key == *key,
         }
     }
 }
@@ -321,21 +313,21 @@ mod tests {
     }
 
     fn wrote(value: &str, called: u64, returned: u64, revision: i64) -> Operation {
-        let told = Told::Written {
+        let output = Output::Written {
             revision,
             is_ok: true,
             detail: 0,
         };
         Operation {
-            asked: Asked::Write(put(value)),
+            input: Input::Write(put(value)),
             called,
-            returned: Some((returned, told)),
+            returned: Some((returned, output)),
         }
     }
 
     fn unknown(value: &str, called: u64) -> Operation {
         Operation {
-            asked: Asked::Write(put(value)),
+            input: Input::Write(put(value)),
             called,
             returned: None,
         }
@@ -344,16 +336,16 @@ mod tests {
     fn read(called: u64, returned: u64, revision: i64) -> Operation {
         let rows = if revision > 1 { vec![revision] } else { Vec::new() };
         Operation {
-            asked: Asked::Read {
+            input: Input::Read {
                 key: "a".into(),
                 end: None,
             },
             called,
-            returned: Some((returned, Told::Found { revision, rows })),
+            returned: Some((returned, Output::Found { revision, rows })),
         }
     }
 
-    /// A store in which these were put one after the other.
+    /// A model in which the values were put in order.
     fn model(values: &[&str]) -> Model {
         let mut model = Model::default();
         for value in values {
@@ -363,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_are_found() {
+    fn linearizable_histories_are_accepted() {
         let model = model(&["x", "y", "z"]);
         let history = [
             wrote("y", 1, 9, 3),
@@ -374,7 +366,7 @@ mod tests {
             read(10, 11, 4),
         ];
         check(&history, &model).unwrap();
-        // The unknown one may have come between, but not before it was asked for.
+        // A write with an unknown outcome may take effect late, but not before its invocation.
         check(
             &[wrote("x", 1, 2, 2), unknown("y", 3), unknown("z", 4), read(5, 6, 4)],
             &model,
@@ -388,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_ordered_is_refused() {
+    fn non_linearizable_histories_are_rejected() {
         let two = model(&["x", "y"]);
         let stale = [wrote("x", 1, 2, 2), wrote("y", 3, 4, 3), read(5, 6, 2)];
         assert!(check(&stale, &two).unwrap_err().contains("not linearizable"));
@@ -396,7 +388,7 @@ mod tests {
         check(&lost, &two).unwrap_err();
         let order = [wrote("y", 1, 2, 3), wrote("x", 3, 4, 2)];
         check(&order, &two).unwrap_err();
-        let back = [unknown("x", 1), read(2, 3, 2), read(4, 5, 1)];
-        check(&back, &model(&["x"])).unwrap_err();
+        let returned = [unknown("x", 1), read(2, 3, 2), read(4, 5, 1)];
+        check(&returned, &model(&["x"])).unwrap_err();
     }
 }
