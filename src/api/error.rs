@@ -25,7 +25,7 @@ pub fn status(error: &StateError) -> Status {
         StateError::LeaseNotFound => Code::NotFound,
         StateError::LeaseExists => Code::FailedPrecondition,
         StateError::NestedTooDeep { .. } | StateError::Malformed { .. } => {
-            return Status::unreadable_request(unreadable(error).unwrap_or_default());
+            return Status::unreadable_request(decode_error_text(error).unwrap_or_default());
         }
         StateError::NotPrimary
         | StateError::EmptyRequest { .. }
@@ -66,11 +66,11 @@ pub fn access(error: AccessError) -> Status {
 
 /// The status of a refusal in a call that streams, where grpc-go has other words for a message that can't be read.
 pub fn stream_status(error: &StateError) -> Status {
-    unreadable(error).map_or_else(|| status(error), Status::unreadable_message)
+    decode_error_text(error).map_or_else(|| status(error), Status::unreadable_message)
 }
 
 /// What Go's protobuf says of a message that can't be read. What exactly is wrong would be another text than etcd's.
-fn unreadable(error: &StateError) -> Option<&'static str> {
+fn decode_error_text(error: &StateError) -> Option<&'static str> {
     match error {
         StateError::NestedTooDeep { .. } => Some("proto: exceeded maximum recursion depth"),
         StateError::Malformed { .. } => Some("proto: cannot parse invalid wire-format data"),
@@ -129,7 +129,7 @@ pub fn unknown_version() -> Status {
 }
 
 /// The answer would take more memory than there is for all reads together.
-pub fn too_much_memory(max: usize) -> Status {
+pub fn exceeds_read_memory(max: usize) -> Status {
     Status::new(
         Code::ResourceExhausted,
         format!(
@@ -140,7 +140,7 @@ pub fn too_much_memory(max: usize) -> Status {
 }
 
 /// A page that the answer needs could not be read. etcd has no words for it: it maps its file, and ends by a signal.
-pub fn page_not_read(description: &str) -> Status {
+pub fn page_read_failed(description: &str) -> Status {
     Status::new(
         Code::Internal,
         format!("etcdserver: a page could not be read: {description}"),
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_to_nothing_says_why_as_etcd_does() {
+    fn dropped_proposal_statuses_match_etcd() {
         let timed_out = "etcdserver: request timed out";
         for (reason, code, text) in [
             (Dropped::NoLeader, 14, "etcdserver: leader changed".to_string()),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_and_texts_are_etcds() {
+    fn codes_and_texts_match_etcd() {
         let table = [
             (StateError::EmptyKey, 3, "etcdserver: key is not provided"),
             (

@@ -10,7 +10,7 @@ macro_rules! methods {
     ($then:ident) => {
         $then! {
             Range = "etcdserverpb.KV" "Range" keys direct kv::range;
-            RangeStream = "etcdserverpb.KV" "RangeStream" keys direct sliced::range_stream;
+            RangeStream = "etcdserverpb.KV" "RangeStream" keys direct long_range::range_stream;
             Put = "etcdserverpb.KV" "Put" keys direct kv::put;
             DeleteRange = "etcdserverpb.KV" "DeleteRange" keys direct kv::delete_range;
             Txn = "etcdserverpb.KV" "Txn" keys direct kv::txn;
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_found() {
+    fn find_resolves_every_path_and_rejects_unknown_ones() {
         for method in Method::ALL {
             let (service, name) = method.path();
             assert_eq!(Method::find(service, name), Ok(*method));

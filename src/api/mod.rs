@@ -4,46 +4,19 @@
 //! `method` is the table of them, and `services` alone knows all. `answer` makes bytes of outcomes. Knows sockets only
 //! through `net`.
 
-pub mod answer;
-mod auth;
-mod backup;
-mod cluster;
-mod compactions;
+pub mod auth;
 pub mod core;
-mod debug_vars;
-mod downgrade;
-mod election;
+pub mod encode;
 pub mod error;
-mod gateway;
-mod hash;
-pub mod hash_compactions;
-mod health;
-mod http;
-mod keep_alive;
-mod kv;
-mod lease;
-mod lock;
-mod maintenance;
-pub mod memory;
+pub mod hash;
+pub mod http;
 pub mod method;
-mod metrics;
-mod passwords;
 pub mod peers;
-pub mod preload;
-mod queue;
-mod read;
-pub mod records;
-mod reflection;
-mod renewers;
-pub mod response;
+pub mod read;
 mod services;
-pub mod signed_tokens;
-mod slots;
-pub mod thinning;
-mod watch;
 
-pub use answer::Identity;
-pub use core::{ApiCore, MostWrites, Settings};
-pub use metrics::registry;
-pub use records::PageReads;
+pub use core::{ApiCore, Settings, WriteLimits};
+pub use encode::Identity;
+pub use http::metrics::registry;
+pub use read::records::PageReader;
 pub use services::{Api, reply};

@@ -7,7 +7,7 @@ pub const APPLY_STALL: Duration = Duration::from_secs(60);
 /// The quota cost of a put that is accepted without space, because a compaction needs its revision.
 pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 
-// Writes: `api::core::writes`.
+// Writes: `api::core::backpressure`.
 
 /// Writes of all serve cores that may be under way, above which connections with more than a few of them are not read
 /// for a moment. What is left of `PROPOSALS_PENDING_MAX` is for all others. Everybody waits for those before them: with

@@ -1,7 +1,7 @@
 //! What a process claims for itself before anything starts: its sockets, its directories.
 
 use super::ServerError;
-use crate::api::response::Offer;
+use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::values::{Place, bind_address};
 use crate::net::Speaks;
@@ -29,20 +29,30 @@ fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
         false => Speaks::Grpc,
     };
     let lists = [
-        ("listen-client-urls", &config.listen_client_urls, client, Offer::Client),
+        (
+            "listen-client-urls",
+            &config.listen_client_urls,
+            client,
+            ListenerRole::Client,
+        ),
         (
             "listen-client-http-urls",
             &config.listen_client_http_urls,
             Speaks::Http1,
-            Offer::Client,
+            ListenerRole::Client,
         ),
         (
             "listen-metrics-urls",
             &config.listen_metrics_urls,
             Speaks::Http1,
-            Offer::Metrics,
+            ListenerRole::Metrics,
         ),
-        ("listen-peer-urls", &config.listen_peer_urls, Speaks::Http1, Offer::Peer),
+        (
+            "listen-peer-urls",
+            &config.listen_peer_urls,
+            Speaks::Http1,
+            ListenerRole::Peer,
+        ),
     ];
     let mut endpoints: Vec<Endpoint<'_>> = Vec::new();
     for (flag, urls, speaks, offer) in lists {
@@ -51,7 +61,7 @@ fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
             let same = endpoints
                 .iter_mut()
                 .find(|other| other.flag == flag && other.place == place);
-            match same.filter(|_| offer == Offer::Client) {
+            match same.filter(|_| offer == ListenerRole::Client) {
                 Some(same) => {
                     same.is_mixed |= same.kind.is_secured != is_secured;
                     same.kind.is_secured |= is_secured;
@@ -84,8 +94,8 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Goes)>, ServerError>
     let mut sockets = Vec::new();
     for Endpoint { flag, place, kind, .. } in endpoints(config) {
         let goes = match kind.offer {
-            Offer::Peer => Goes::ToFirst,
-            Offer::Client | Offer::Metrics => Goes::ToLeastLoaded,
+            ListenerRole::Peer => Goes::ToFirst,
+            ListenerRole::Client | ListenerRole::Metrics => Goes::ToLeastLoaded,
         };
         let address = match place {
             Place::Unix(path) => ListenAddress::Unix(path.clone()),
@@ -106,7 +116,7 @@ pub struct Kind {
     /// What is spoken.
     pub speaks: Speaks,
     /// What is offered.
-    pub offer: Offer,
+    pub offer: ListenerRole,
     /// Whether its URL asks for TLS.
     pub is_secured: bool,
     /// The listener of its connections that do not begin with TLS, if those are served too.

@@ -10,13 +10,13 @@ use super::log_thread::{Member, PeerPort, Port, Ports};
 use super::security::Securities;
 use super::spans::Exporter;
 use super::system;
+use crate::api::auth::jwt::{self, KeyFiles};
 use crate::api::core::spans::Tracer;
 use crate::api::core::store::Store;
-use crate::api::memory::ReadMemory;
-use crate::api::peers::corruption::{self, Comparisons};
+use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
-use crate::api::signed_tokens::{self, KeyFiles};
-use crate::api::{self, ApiCore, MostWrites, PageReads, Settings};
+use crate::api::read::memory::ReadMemory;
+use crate::api::{self, ApiCore, PageReader, Settings, WriteLimits};
 use crate::config::{Config, ETCD_VERSION};
 use crate::consensus::replica::Identity;
 use crate::limits::overload::{WRITES_MOST, WRITES_OF_CORE};
@@ -90,7 +90,7 @@ struct Seat {
     peers: Option<(LocalMember, PeerMailboxes)>,
     /// Where to say that the member holds what these others hold, if that is wanted.
     compared: Option<(Vec<members::Member>, mpsc::Sender<End>)>,
-    comparisons: Comparisons,
+    comparisons: CorruptionChecks,
     tracer: Option<Tracer>,
     /// What signs users' tokens.
     token_keys: Option<KeyFiles>,
@@ -169,7 +169,7 @@ impl Cores {
             let seat = Seat {
                 number,
                 settings: settings.clone(),
-                token_keys: signed_tokens::open(&config.access.tokens)?,
+                token_keys: jwt::open(&config.access.tokens)?,
                 net: net.clone(),
                 page_file: config.data_directory.join("member").join("snap").join(PAGE_FILE),
                 cache_bytes: budget.page_caches / roles.serve.len(),
@@ -228,10 +228,10 @@ pub fn end(stops: &[StopCore], serving: Vec<ServeCore>) {
 }
 
 /// What is compared with other members, and how often.
-fn comparisons(config: &Config) -> Comparisons {
+fn comparisons(config: &Config) -> CorruptionChecks {
     let periodic = Some(config.corrupt_check_time).filter(|time| !time.is_zero());
     let compactions = config.gates.is_open("CompactHashCheck");
-    Comparisons {
+    CorruptionChecks {
         periodic,
         compactions: compactions.then_some(config.compact_hash_check_time),
     }
@@ -240,7 +240,7 @@ fn comparisons(config: &Config) -> Comparisons {
 impl Seat {
     /// A serve core's life.
     async fn serve(self) {
-        let pages = PageReads::new(PageFileReader::new(self.store.file()), self.cache_bytes);
+        let pages = PageReader::new(PageFileReader::new(self.store.file()), self.cache_bytes);
         let counters = self.settings.peers.clone();
         let core = ApiCore::new(
             &api::Api,
@@ -267,13 +267,13 @@ impl Seat {
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
         let done = Rc::new(Notify::new());
         serve::spawn(expire(connections.clone(), done.clone()));
-        serve::spawn(api::thinning::run(connections.clone()));
+        serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, seat)| {
             let peers = PeerBridge::start(local, counters, seat, &self.page_file);
-            connections.with(|core, _| api::hash_compactions::begin(core));
-            connections.with(|core, _| api::preload::spawn(core));
-            serve::spawn(api::peers::versions::watch(connections.clone()));
+            connections.with(|core, _| api::hash::compaction::enable(core));
+            connections.with(|core, _| api::read::preload::spawn(core));
+            serve::spawn(api::peers::versions::monitor(connections.clone()));
             compare(&connections, peers.transport().clone(), self.comparisons, self.compared);
             peers
         });
@@ -286,7 +286,7 @@ impl Seat {
 fn compare(
     connections: &net::Connections<ApiCore>,
     transport: Transport,
-    comparisons: Comparisons,
+    comparisons: CorruptionChecks,
     first: Option<(Vec<members::Member>, mpsc::Sender<End>)>,
 ) {
     if let Some((members, ends)) = first {
@@ -302,10 +302,10 @@ fn compare(
         connections.with(|core, _| core.serve_peers(transport));
     }
     if let Some(interval) = comparisons.periodic {
-        serve::spawn(corruption::watch(connections.clone(), interval));
+        serve::spawn(corruption::monitor(connections.clone(), interval));
     }
     if let Some(interval) = comparisons.compactions {
-        serve::spawn(corruption::watch_compactions(connections.clone(), interval));
+        serve::spawn(corruption::monitor_compactions(connections.clone(), interval));
     }
 }
 
@@ -379,13 +379,13 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
         },
-        request_ids: rand::random(),
+        first_request_id: rand::random(),
         max_txn_operations: config.max_txn_operations,
         max_request_bytes: config.max_request_bytes,
         quota_reported: config.quota_reported,
         has_gateway: config.has_gateway,
         gates: config.gates.clone(),
-        expected_duration: config.expected_duration,
+        slow_request_threshold: config.expected_duration,
         version: ETCD_VERSION,
         request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
         progress_interval: config.progress_interval,
@@ -394,10 +394,10 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
         peers: Arc::default(),
         local,
         standing: member.standing.clone(),
-        log_core_began: member.began,
+        log_core_epoch: member.began,
         election_timeout: config.election_timeout,
         access: config.access.clone(),
-        writes: MostWrites {
+        write_limits: WriteLimits {
             count: (WRITES_MOST / cores).max(WRITES_OF_CORE),
             bytes: budget.log_core.pending_max / 2 / cores,
         },
@@ -405,8 +405,8 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
         // Reads may hold twice as much for a time.
         read_memory: ReadMemory::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
-        offers: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
-        secured: listener_kinds(config).into_iter().map(|kind| kind.is_secured).collect(),
+        listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
+        listener_tls: listener_kinds(config).into_iter().map(|kind| kind.is_secured).collect(),
         browsers: config.browsers.clone(),
     }
 }

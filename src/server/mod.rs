@@ -20,7 +20,7 @@ mod security;
 mod spans;
 mod systemd;
 
-use crate::api::signed_tokens;
+use crate::api::auth::jwt;
 use crate::config::cluster::has_log;
 use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriter};
 use crate::consensus::replica::ReplicaOptions;
@@ -175,7 +175,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     logging::tell_resources(&roles, &budget);
     let security = Securities::open(config)?;
     // Each core reads them for itself; what can't be used is told before anything is made.
-    signed_tokens::open(&config.access.tokens)?;
+    jwt::open(&config.access.tokens)?;
     let listeners = listen(config)?;
     let (ends, ended) = mpsc::channel();
     watch_signals(termination, ends.clone())?;

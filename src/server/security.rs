@@ -2,7 +2,7 @@
 
 use super::ServerError;
 use super::claim::{Kind, listener_kinds};
-use crate::api::response::Offer;
+use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::security::TlsSettings;
 use crate::net::{Listener, Speaks};
@@ -45,7 +45,7 @@ impl Securities {
     }
 
     fn acceptor(&self, config: &Config, kind: Kind) -> Acceptor {
-        let is_peer = kind.offer == Offer::Peer;
+        let is_peer = kind.offer == ListenerRole::Peer;
         Acceptor {
             security: if is_peer {
                 self.peers.clone()
@@ -60,10 +60,10 @@ impl Securities {
                 Speaks::Http1 => &["http/1.1"],
             },
             checks_address: match kind.offer {
-                Offer::Peer => config.peer_tls.checks_address,
+                ListenerRole::Peer => config.peer_tls.checks_address,
                 // As in etcd.
-                Offer::Metrics => true,
-                Offer::Client => false,
+                ListenerRole::Metrics => true,
+                ListenerRole::Client => false,
             },
             of: if is_peer { "peer endpoint" } else { "client endpoint" },
         }

@@ -3,7 +3,7 @@
 //! The thread looks once a second into what the cores have for it. What there is no room for while a collector is slow
 //! or away is dropped, and the log says now and then how much that was.
 
-use crate::api::core::spans::{Span, Traced, Tracer};
+use crate::api::core::spans::{Span, SpanContext, Tracer};
 use crate::client::unary::{CallError, Patience, call};
 use crate::config::distributed_tracing::DistributedTracing;
 use crate::grpc::Code;
@@ -209,13 +209,13 @@ fn encoded(span: Span) -> otlp::Span {
     let name = format!("{service}/{method}");
     let text = |key, value: &str| KeyValue::new(key, Value::Text(value.to_string()));
     let mut attributes = vec![text("rpc.method", &name), text("rpc.system.name", "grpc")];
-    let Traced {
+    let SpanContext {
         trace,
         parent,
         flags,
         state,
         address,
-    } = *span.traced;
+    } = *span.span_context;
     if let Some(address) = address {
         attributes.push(text("server.address", &address.ip().to_string()));
         attributes.push(KeyValue::new("server.port", Value::Integer(address.port().into())));
@@ -260,7 +260,7 @@ mod tests {
     use crate::api::method::Method;
 
     fn span(code: Code, parent: Option<[u8; 8]>) -> Span {
-        let traced = Traced {
+        let span_context = SpanContext {
             trace: [1; 16],
             parent,
             flags: 1,
@@ -268,7 +268,7 @@ mod tests {
             address: Some(([127, 0, 0, 1], 2379).into()),
         };
         Span {
-            traced: Box::new(traced),
+            span_context: Box::new(span_context),
             method: Method::Put,
             began: UNIX_EPOCH + std::time::Duration::from_nanos(5),
             ended: UNIX_EPOCH + std::time::Duration::from_nanos(7),

@@ -52,12 +52,12 @@ impl Caller {
     }
 
     /// Whether the caller takes more now.
-    pub fn has_room(self, net: &Net) -> bool {
+    pub fn has_capacity(self, net: &Net) -> bool {
         net.capacity(self.call) > 0
     }
 
     /// Has the services told when there is room again.
-    pub fn await_room(self, net: &mut Net) {
+    pub fn request_writable(self, net: &mut Net) {
         net.notify_writable(self.call);
     }
 

@@ -1,14 +1,14 @@
 //! The calls of a core that are not over: what is kept of them, and their end.
 
 use super::ApiCore;
-use super::asked::Asked;
-use super::asker::Credentials;
+use super::authn::Credentials;
+use super::call_metrics::{CallTimes, CompletedCall};
 use super::caller::Caller;
-use super::counting::{Ended, Times};
-use super::slow::{Decided, SlowLines};
-use super::spans::Traced;
+use super::request_prefix::RequestPrefixes;
+use super::slow_log::{CallProgress, SlowLogLimiter};
+use super::spans::SpanContext;
+use crate::api::core::keep_alives::KeepAlives;
 use crate::api::error;
-use crate::api::keep_alive::KeepAlives;
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
 use crate::limits::API_HELD_BYTES;
@@ -35,15 +35,15 @@ pub struct CallState {
     pub paused: bool,
     /// Whether the caller has no more to ask.
     pub half_closed: bool,
-    pub(super) times: Times,
+    pub(super) times: CallTimes,
     /// What it waited for.
-    pub(super) decided: Decided,
+    pub(super) decided: CallProgress,
     /// Bytes of an answer that its caller takes bit by bit.
     pub(super) length: usize,
     /// When it ends by itself.
     pub(super) deadline: Option<Duration>,
     /// Wakes the task that produces the answer when there is room.
-    pub(super) room: Option<Rc<Notify>>,
+    pub(super) writable: Option<Rc<Notify>>,
     /// The message of a call that answers with a stream: as in grpc-go the call begins when its caller has sent all.
     pub(super) held: Option<Bytes>,
     /// Whether `client-api-version` is text, or not there.
@@ -51,7 +51,7 @@ pub struct CallState {
     /// Whether it asked for a leader.
     pub(super) wants_leader: bool,
     /// Its span, if it has one.
-    pub(super) traced: Option<Box<Traced>>,
+    pub(super) span_context: Option<Box<SpanContext>>,
     /// What it shows of its caller.
     pub(super) credentials: Rc<Credentials>,
     /// Whose watches are on the stream, once authentication has asked for that.
@@ -68,15 +68,15 @@ impl CallState {
             keep_alives: KeepAlives::default(),
             paused: false,
             half_closed: false,
-            times: Times::beginning(now),
-            decided: Decided::No,
+            times: CallTimes::beginning(now),
+            decided: CallProgress::Pending,
             length: 0,
             deadline: None,
-            room: None,
+            writable: None,
             held: None,
             has_version: true,
             wants_leader: false,
-            traced: None,
+            span_context: None,
             credentials,
             watcher: None,
         }
@@ -90,9 +90,9 @@ pub(super) struct Calls {
     /// Bytes of `CallState::held` of all of them.
     held_bytes: usize,
     /// Those that ended in this turn.
-    pub ended: Vec<Ended>,
-    pub asked: Asked,
-    pub slow_lines: SlowLines,
+    pub ended: Vec<CompletedCall>,
+    pub prefixes: RequestPrefixes,
+    pub slow_lines: SlowLogLimiter,
 }
 
 impl Calls {
@@ -132,8 +132,8 @@ impl Calls {
 
     /// Wakes all tasks that wait for room.
     pub fn wake_tasks(&self) {
-        let rooms = self.states.iter().filter_map(|(_, state)| state.room.as_ref());
-        rooms.for_each(|room| room.notify());
+        let rooms = self.states.iter().filter_map(|(_, state)| state.writable.as_ref());
+        rooms.for_each(|writable| writable.notify());
     }
 }
 
@@ -154,7 +154,7 @@ impl ApiCore {
     }
 
     /// What a call waited for is there.
-    pub(in crate::api) fn decided(&mut self, caller: Caller, decided: Decided) {
+    pub(in crate::api) fn decided(&mut self, caller: Caller, decided: CallProgress) {
         if let Some(state) = self.state(caller) {
             state.decided = decided;
         }
@@ -184,7 +184,7 @@ impl ApiCore {
     }
 
     /// A unary call's answer of `length` bytes begins to leave, as its caller takes it.
-    pub(in crate::api) fn answer_begins(&mut self, net: &Net, caller: Caller, length: usize) {
+    pub(in crate::api) fn response_started(&mut self, net: &Net, caller: Caller, length: usize) {
         self.count_sent_bytes(length);
         if let Some(state) = self.state(caller) {
             state.times.answered = Some(net.now());
@@ -193,7 +193,7 @@ impl ApiCore {
     }
 
     /// A call was answered to its end, with a message of `length` bytes if that leaves now.
-    pub(in crate::api) fn finished(&mut self, net: &Net, caller: Caller, length: usize) {
+    pub(in crate::api) fn complete_ok(&mut self, net: &Net, caller: Caller, length: usize) {
         self.count_sent_bytes(length);
         self.forget(net, caller, Ok(length));
     }
@@ -201,25 +201,25 @@ impl ApiCore {
     /// A call is over, with an answer of so many bytes or an error.
     pub(super) fn forget(&mut self, net: &Net, caller: Caller, result: Result<usize, &Status>) {
         let Some(state) = self.state(caller) else { return };
-        let (method, room, times) = (state.method, state.room.take(), state.times);
+        let (method, writable, times) = (state.method, state.writable.take(), state.times);
         let (decided, length) = (state.decided, state.length);
-        let (held, traced) = (state.held.take(), state.traced.take());
+        let (held, span_context) = (state.held.take(), state.span_context.take());
         self.calls.held_bytes -= held.map_or(0, |message| message.len());
         self.calls.states.remove(caller.tag as usize);
-        if times.took(net.now()) > self.settings.expected_duration {
+        if times.took(net.now()) > self.settings.slow_request_threshold {
             let result = result.map(|now| now.max(length));
             self.tell_slow(caller.tag as usize, method, &times, decided, net.now(), result);
         }
-        if let Some(traced) = traced {
-            self.end_span(traced, method, &times, net.now(), result.err());
+        if let Some(span_context) = span_context {
+            self.end_span(span_context, method, &times, net.now(), result.err());
         }
         let code = result.err().map_or(Code::Ok, |status| status.code);
-        self.calls.ended.push(Ended { method, code, times });
+        self.calls.ended.push(CompletedCall { method, code, times });
         if method == Method::Watch {
             self.watches.close(caller, self.settings.metrics.core(self.number));
         }
-        if let Some(room) = room {
-            room.notify();
+        if let Some(writable) = writable {
+            writable.notify();
         }
     }
 }

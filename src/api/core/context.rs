@@ -8,15 +8,15 @@
 
 use super::ApiCore;
 use super::caller::Caller;
-use super::confirm::confirmed;
-use super::requests::{ask, propose};
-use super::slow::Decided;
+use super::log_client::{propose, query};
+use super::read_index::read_index;
+use super::slow_log::CallProgress;
 use super::store::Store;
 use crate::access::Permissions;
 use crate::api::error;
-use crate::api::memory::{Grant, Grown, ReadMemory};
 use crate::api::method::Method;
-use crate::api::records::{PageReads, Records, Unreadable};
+use crate::api::read::memory::{Grant, GrowResult, ReadMemory};
+use crate::api::read::records::{PageReader, RecordError, Records};
 use crate::grpc::Status;
 use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX};
 use crate::log_core::mailbox::messages::{Dropped, Request};
@@ -42,14 +42,14 @@ use std::time::Instant;
 pub struct Context {
     pub(in crate::api) connections: Connections<ApiCore>,
     pub(in crate::api) caller: Caller,
-    room: Rc<Notify>,
+    writable: Rc<Notify>,
     store: Arc<Store>,
     /// The store's.
-    pub(in crate::api) pages: PageReads,
+    pub(in crate::api) pages: PageReader,
     pub(in crate::api) index: Arc<Index<View>>,
     memory: ReadMemory,
     /// Since when it has been under way, or come on.
-    began: Cell<Instant>,
+    started_at: Cell<Instant>,
     /// The main revision at which it is noted as a reader, while it is.
     reads_at: Rc<Cell<Option<i64>>>,
     /// Reads below this are not to wait for their callers any more.
@@ -58,17 +58,17 @@ pub struct Context {
 
 /// Among what a task gets its share of the core's time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Pace {
+pub enum Priority {
     /// The calls: it does no more than they do in their own turns.
-    Short,
+    Foreground,
     /// The long reads, aside.
-    Long,
+    Background,
 }
 
 /// Why a task ends without an answer of its own.
-pub enum Ended {
+pub enum TaskExit {
     /// The call is over.
-    Gone,
+    CallClosed,
     /// It gets this status.
     Failed(Status),
     /// A page is damaged.
@@ -77,21 +77,21 @@ pub enum Ended {
     HandedOver,
 }
 
-impl From<Status> for Ended {
-    fn from(status: Status) -> Ended {
-        Ended::Failed(status)
+impl From<Status> for TaskExit {
+    fn from(status: Status) -> TaskExit {
+        TaskExit::Failed(status)
     }
 }
 
-impl From<Unreadable> for Ended {
-    fn from(unreadable: Unreadable) -> Ended {
-        match unreadable {
-            Unreadable::Corrupt(description) => Ended::Corrupt(description),
-            Unreadable::Disk(description) => {
+impl From<RecordError> for TaskExit {
+    fn from(failure: RecordError) -> TaskExit {
+        match failure {
+            RecordError::Corrupt(description) => TaskExit::Corrupt(description),
+            RecordError::Disk(description) => {
                 tracing::error!("a page could not be read: {description}");
-                Ended::Failed(error::page_not_read(&description))
+                TaskExit::Failed(error::page_read_failed(&description))
             }
-            Unreadable::Expired => Ended::Failed(error::expired()),
+            RecordError::Expired => TaskExit::Failed(error::expired()),
         }
     }
 }
@@ -100,31 +100,31 @@ impl ApiCore {
     /// A task's hold on a call; `None` while the core shuts down.
     fn task(&mut self, caller: Caller, reads_at: Option<i64>) -> Option<Context> {
         let connections = self.connections.clone()?;
-        let room = Rc::new(Notify::new());
-        self.state(caller)?.room = Some(room.clone());
+        let writable = Rc::new(Notify::new());
+        self.state(caller)?.writable = Some(writable.clone());
         let (pages, index) = (self.pages.clone(), self.index.clone());
         Some(Context {
             connections,
             caller,
-            room,
+            writable,
             store: self.store.clone(),
             pages,
             index,
             memory: self.settings.read_memory.clone(),
-            began: Cell::new(Instant::now()),
+            started_at: Cell::new(Instant::now()),
             reads_at: Rc::new(Cell::new(reads_at)),
             overdue: self.reading.overdue(),
         })
     }
 
     /// Ends what `task` began.
-    fn task_ended(&mut self, net: &mut Net, caller: Caller, result: Result<(), Ended>) {
+    fn task_ended(&mut self, net: &mut Net, caller: Caller, result: Result<(), TaskExit>) {
         match result {
             // What it sent was counted as it went.
-            Ok(()) => self.finished(net, caller, 0),
-            Err(Ended::Gone | Ended::HandedOver) => {}
-            Err(Ended::Failed(status)) => self.fail(net, caller, &status),
-            Err(Ended::Corrupt(description)) => {
+            Ok(()) => self.complete_ok(net, caller, 0),
+            Err(TaskExit::CallClosed | TaskExit::HandedOver) => {}
+            Err(TaskExit::Failed(status)) => self.fail(net, caller, &status),
+            Err(TaskExit::Corrupt(description)) => {
                 self.post(Request::Corrupt { description });
                 self.fail(net, caller, &error::corrupt());
             }
@@ -134,18 +134,18 @@ impl ApiCore {
     /// Runs a read at `at_main` as a task. A compaction that went past that revision between the call's look at its
     /// view and now may have begun to remove what the read needs, so the read is refused as one that came after it
     /// (rule 10). One of a view whose store was replaced meanwhile can be tried again.
-    pub(in crate::api) fn run<F>(
+    pub(in crate::api) fn spawn_read<F>(
         &mut self,
         net: &mut Net,
         caller: Caller,
         view: View,
         at_main: i64,
-        pace: Pace,
+        priority: Priority,
         body: impl FnOnce(Context, View) -> F,
     ) where
-        F: Future<Output = Result<(), Ended>> + 'static,
+        F: Future<Output = Result<(), TaskExit>> + 'static,
     {
-        if !self.store.has(&view) {
+        if !self.store.owns(&view) {
             return self.fail(net, caller, &error::expired());
         }
         self.begin_reading(at_main);
@@ -157,7 +157,7 @@ impl ApiCore {
         if view.compact_revision.max(0) < at_main && at_main < view.revision {
             self.horizon.note_read(at_main);
         }
-        self.spawn_task(caller, pace, Some(at_main), |task| body(task, view));
+        self.spawn_task(caller, priority, Some(at_main), |task| body(task, view));
     }
 
     /// Runs a task, unless the call or the core is about to end. `reads_at` is the revision at which the caller of this
@@ -165,11 +165,11 @@ impl ApiCore {
     pub(in crate::api) fn spawn_task<F>(
         &mut self,
         caller: Caller,
-        pace: Pace,
+        priority: Priority,
         reads_at: Option<i64>,
         body: impl FnOnce(Context) -> F,
     ) where
-        F: Future<Output = Result<(), Ended>> + 'static,
+        F: Future<Output = Result<(), TaskExit>> + 'static,
     {
         let Some(task) = self.task(caller, reads_at) else {
             reads_at.into_iter().for_each(|at_main| self.end_reading(at_main));
@@ -187,24 +187,24 @@ impl ApiCore {
                 core.task_ended(net, caller, result);
             });
         };
-        match pace {
-            Pace::Short => serve::spawn(task),
-            Pace::Long => serve::spawn_aside(task),
+        match priority {
+            Priority::Foreground => serve::spawn(task),
+            Priority::Background => serve::spawn_aside(task),
         }
     }
 
     /// Answers with a message that may be long: in parts, as the caller takes them. An error if no memory is left.
-    pub(in crate::api) fn answer_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
+    pub(in crate::api) fn respond_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
         if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) {
             self.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
             return Ok(());
         }
         let mut grant = self.settings.read_memory.grant();
-        if grant.grow(bytes.len()) != Grown::Yes {
+        if grant.grow(bytes.len()) != GrowResult::Granted {
             return Err(error::dropped(Dropped::TooManyRequests));
         }
         let bytes = Bytes::copy_from_slice(bytes);
-        self.spawn_task(caller, Pace::Long, None, |task| async move {
+        self.spawn_task(caller, Priority::Background, None, |task| async move {
             let sent = task.send_whole(bytes).await;
             drop(grant);
             sent
@@ -228,10 +228,10 @@ where
     if core.connections.is_none() {
         return Err(error::stopped());
     }
-    core.spawn_task(caller, Pace::Short, None, |cx| async move {
+    core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
         let response = answer(&cx, request).await?;
-        cx.connections.with(|core, net| core.answer(net, caller, &response));
-        Err(Ended::HandedOver)
+        cx.connections.with(|core, net| core.respond(net, caller, &response));
+        Err(TaskExit::HandedOver)
     });
     Ok(())
 }
@@ -245,13 +245,13 @@ impl Context {
     }
 
     /// Asks the log core.
-    pub(in crate::api) async fn ask<Q: Rpc>(&self, question: Q) -> Result<Q::Response, Status> {
-        ask(&self.connections, question).await
+    pub(in crate::api) async fn query<Q: Rpc>(&self, question: Q) -> Result<Q::Response, Status> {
+        query(&self.connections, question).await
     }
 
     /// Waits until what is published contains everything that was committed before.
-    pub(in crate::api) async fn confirmed(&self) -> Result<(), Status> {
-        confirmed(&self.connections).await
+    pub(in crate::api) async fn read_index(&self) -> Result<(), Status> {
+        read_index(&self.connections).await
     }
 
     /// Puts a request through the log: the header of its answer, and what it did.
@@ -302,7 +302,7 @@ impl Context {
         } = propose(&self.connections, proposal).await?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
-            core.decided(self.caller, Decided::Applied { at, applying });
+            core.decided(self.caller, CallProgress::Applied { at, applying });
             core.settings.identity.header(outcome.revision, view.term)
         });
         Ok((header, outcome.answer.map_err(|error| error::status(&error))?))
@@ -330,19 +330,19 @@ impl Context {
     }
 
     /// All that is needed was read: compactions need not wait for this task any more.
-    pub(in crate::api) fn done_reading(&self) {
+    pub(in crate::api) fn unpin_revision(&self) {
         if let Some(at_main) = self.reads_at.take() {
             self.connections.with(|core, _| core.end_reading(at_main));
         }
     }
 
     /// Goes on with a read at a revision that was let go of, unless a compaction has passed it meanwhile.
-    pub(in crate::api) fn read_on(&self, at_main: i64) -> Result<(), Ended> {
-        self.done_reading();
+    pub(in crate::api) fn pin_revision(&self, at_main: i64) -> Result<(), TaskExit> {
+        self.unpin_revision();
         self.connections.with(|core, _| core.begin_reading(at_main));
         self.reads_at.set(Some(at_main));
         match self.index.pin().view().compact_revision > at_main {
-            true => Err(Ended::Failed(error::status(&StateError::Compacted))),
+            true => Err(TaskExit::Failed(error::status(&StateError::Compacted))),
             false => Ok(()),
         }
     }
@@ -353,16 +353,16 @@ impl Context {
     }
 
     /// Takes hold of more memory. Waits while others have it; not for ever, and not for more than there is.
-    pub(in crate::api) async fn grow(&self, grant: &mut Grant, bytes: usize) -> Result<(), Ended> {
-        let give_up = Instant::now() + API_MEMORY_WAIT;
+    pub(in crate::api) async fn grow(&self, grant: &mut Grant, bytes: usize) -> Result<(), TaskExit> {
+        let deadline = Instant::now() + API_MEMORY_WAIT;
         loop {
             match grant.grow(bytes) {
-                Grown::Yes => return Ok(()),
-                Grown::Never => return Err(Ended::Failed(error::too_much_memory(self.memory.max()))),
-                Grown::NotYet if Instant::now() >= give_up || self.is_overdue() => {
-                    return Err(Ended::Failed(error::dropped(Dropped::TooManyRequests)));
+                GrowResult::Granted => return Ok(()),
+                GrowResult::TooLarge => return Err(TaskExit::Failed(error::exceeds_read_memory(self.memory.max()))),
+                GrowResult::Busy if Instant::now() >= deadline || self.is_overdue() => {
+                    return Err(TaskExit::Failed(error::dropped(Dropped::TooManyRequests)));
                 }
-                Grown::NotYet => serve::sleep(API_MEMORY_POLL).await,
+                GrowResult::Busy => serve::sleep(API_MEMORY_POLL).await,
             }
             self.check_open()?;
         }
@@ -375,7 +375,7 @@ impl Context {
         records: &mut Records<'_>,
         missing: Vec<Revision>,
         grant: &mut Grant,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), TaskExit> {
         for revision in missing {
             let length = self.pages.record_length(view, revision, true).await?;
             self.grow(grant, length + FETCHED_RECORD_BYTES).await?;
@@ -386,44 +386,44 @@ impl Context {
     }
 
     /// An error when the call is over, or has taken too long.
-    pub(in crate::api) fn check_open(&self) -> Result<(), Ended> {
+    pub(in crate::api) fn check_open(&self) -> Result<(), TaskExit> {
         let caller = self.caller;
         if !self.connections.with(|_, net| caller.is_open(net)) {
-            return Err(Ended::Gone);
+            return Err(TaskExit::CallClosed);
         }
-        if self.began.get().elapsed() > PIN_AGE_MAX || self.store.is_over() {
-            return Err(Ended::Failed(error::expired()));
+        if self.started_at.get().elapsed() > PIN_AGE_MAX || self.store.is_expired() {
+            return Err(TaskExit::Failed(error::expired()));
         }
         Ok(())
     }
 
     /// It has come on, so that it may take as long again.
-    pub(in crate::api) fn goes_on(&self) {
-        self.began.set(Instant::now());
+    pub(in crate::api) fn reset_deadline(&self) {
+        self.started_at.set(Instant::now());
     }
 
     /// Waits until the caller takes more.
-    pub(in crate::api) async fn wait_for_room(&self) -> Result<(), Ended> {
+    pub(in crate::api) async fn wait_writable(&self) -> Result<(), TaskExit> {
         let caller = self.caller;
         loop {
             self.check_open()?;
-            let has_room = self.connections.with(|_, net| {
-                let has_room = caller.has_room(net);
-                if !has_room {
-                    caller.await_room(net);
+            let has_capacity = self.connections.with(|_, net| {
+                let has_capacity = caller.has_capacity(net);
+                if !has_capacity {
+                    caller.request_writable(net);
                 }
-                has_room
+                has_capacity
             });
-            if has_room {
+            if has_capacity {
                 return Ok(());
             }
-            self.room.notified().await;
+            self.writable.notified().await;
         }
     }
 
     /// Waits until the caller takes more and others leave memory for `bytes` of it, and takes hold of that. Who has it
     /// waits for no other memory. `None` when a compaction has waited long enough for what is read.
-    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reserved>, Ended> {
+    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reserved>, TaskExit> {
         loop {
             self.check_open()?;
             if self.is_overdue() {
@@ -432,61 +432,61 @@ impl Context {
             if let Some(reserved) = self.connections.with(|_, net| self.caller.reserve(net, bytes)) {
                 return Ok(Some(reserved));
             }
-            self.room.notified().await;
+            self.writable.notified().await;
         }
     }
 
     /// Sends a message of a stream, once its caller takes more. That may take for ever.
-    pub(in crate::api) async fn send_next(&self, method: Method, message: &impl Message) -> Result<(), Ended> {
+    pub(in crate::api) async fn send_next(&self, method: Method, message: &impl Message) -> Result<(), TaskExit> {
         let (caller, length) = (self.caller, message.encoded_len());
         let send = || {
             self.connections.with(|core, net| {
-                if caller.is_open(net) && !caller.has_room(net) {
-                    caller.await_room(net);
+                if caller.is_open(net) && !caller.has_capacity(net) {
+                    caller.request_writable(net);
                     return Ok(false);
                 }
                 let sent = caller.send_message(net, length, |out| message.encode_raw(out));
                 core.count_streamed(method, length);
-                sent.map(|()| true).map_err(|_| Ended::Gone)
+                sent.map(|()| true).map_err(|_| TaskExit::CallClosed)
             })
         };
         while !send()? {
-            self.room.notified().await;
+            self.writable.notified().await;
         }
         Ok(())
     }
 
     /// Sends a message as the caller takes it. The parts are copies: what is queued of it keeps no more alive than it
     /// is counted for.
-    pub(in crate::api) async fn send_whole(&self, message: Bytes) -> Result<(), Ended> {
+    pub(in crate::api) async fn send_whole(&self, message: Bytes) -> Result<(), TaskExit> {
         let length = message.len();
         self.send(|net, caller| caller.begin_message(net, length))?;
         self.connections
-            .with(|core, net| core.answer_begins(net, self.caller, length));
+            .with(|core, net| core.response_started(net, self.caller, length));
         self.send_parts(&message).await?;
         self.finish()
     }
 
     /// Sends what is held of a message that was begun, as the caller takes it. Nothing is read for it any more.
-    pub(in crate::api) async fn send_parts(&self, held: &[u8]) -> Result<(), Ended> {
-        self.done_reading();
+    pub(in crate::api) async fn send_parts(&self, held: &[u8]) -> Result<(), TaskExit> {
+        self.unpin_revision();
         for part in held.chunks(API_PART_BYTES) {
-            self.wait_for_room().await?;
+            self.wait_writable().await?;
             self.send(|net, caller| caller.send_part(net, Bytes::copy_from_slice(part)))?;
         }
         Ok(())
     }
 
     /// Ends the call with OK.
-    pub(in crate::api) fn finish(&self) -> Result<(), Ended> {
+    pub(in crate::api) fn finish(&self) -> Result<(), TaskExit> {
         self.send(|net, caller| caller.finish(net, &Status::OK))
     }
 
     pub(in crate::api) fn send(
         &self,
         act: impl FnOnce(&mut Net, Caller) -> Result<(), crate::http::SendError>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), TaskExit> {
         let sent = self.connections.with(|_, net| act(net, self.caller));
-        sent.map_err(|_| Ended::Gone)
+        sent.map_err(|_| TaskExit::CallClosed)
     }
 }

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn follows_the_store_and_waits_for_a_list_by_pages() {
+    fn follows_the_store_and_waits_for_a_paginated_list() {
         let mut horizon = Horizon::default();
         horizon.next_period(100);
         horizon.next_period(200);

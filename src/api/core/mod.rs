@@ -5,46 +5,47 @@
 //! [`Context`] and their request; the hot ones take the core as it is, and no task.
 
 mod admission;
-mod ahead;
-mod asked;
-mod asker;
+mod authn;
+mod backpressure;
+mod call_metrics;
 mod caller;
 mod calls;
-mod confirm;
+mod compactions;
 mod context;
-mod counting;
-mod events;
+mod dispatch;
 mod horizon;
-mod reading;
-mod requests;
-mod slow;
+mod keep_alives;
+mod log_client;
+mod read_index;
+mod read_pins;
+mod renewers;
+mod request_prefix;
+pub(super) mod slots;
+mod slow_log;
 pub mod spans;
 pub mod store;
+mod token_wait;
 mod watch_sink;
 mod watches;
 mod write_queue;
-mod writes;
 
-pub use asker::{Credentials, Wanted, all_readable};
+pub use authn::{Credentials, ReadTarget, all_readable};
+pub use backpressure::WriteLimits;
 pub use caller::Caller;
-pub use confirm::confirmed;
-pub use context::{Context, Ended, Pace, unary};
-pub use requests::{Proposal, Read, Waiting, WriteRequest, ask};
-pub use slow::Decided;
+pub use context::{Context, Priority, TaskExit, unary};
+pub use log_client::{PendingRead, Proposal, Waiter, WriteRequest, query};
+pub use read_index::read_index;
+pub use slow_log::CallProgress;
 pub use watches::Request as WatchesRequest;
-pub use writes::Most as MostWrites;
 
-use super::answer::Identity;
-use super::compactions::CompactionHashes;
-use super::memory::ReadMemory;
+use super::auth::jwt;
+use super::auth::jwt::{JwtProvider, KeyFiles};
+use super::auth::passwords::Passwords;
+use super::encode::Identity;
+use super::http::response::ListenerRole;
 use super::method::Method;
-use super::passwords::Passwords;
-use super::records::PageReads;
-use super::renewers::Renewers;
-use super::response::Offer;
-use super::signed_tokens;
-use super::signed_tokens::{KeyFiles, SignedTokens};
-use super::slots::Slots;
+use super::read::memory::ReadMemory;
+use super::read::records::PageReader;
 use crate::config::access::{Access, SignedTokens as SignedTokenSettings, TokenKind};
 use crate::config::browsers::Browsers;
 use crate::config::gates::Gates;
@@ -65,7 +66,10 @@ use crate::reactor::activity::Activities;
 use crate::reactor::mailbox::Sender;
 use crate::reactor::serve;
 use bytes::Bytes;
+use compactions::CompactionHashes;
 use prost::Message;
+use renewers::Renewers;
+use slots::Slots;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -79,7 +83,7 @@ pub struct Settings {
     /// Who answers.
     pub identity: Identity,
     /// Where the ids of requests begin to count: different from one life of the member to the next.
-    pub request_ids: u64,
+    pub first_request_id: u64,
     /// `--max-txn-ops`.
     pub max_txn_operations: usize,
     /// `--max-request-bytes`.
@@ -95,11 +99,11 @@ pub struct Settings {
     /// Time until an unanswered request is given up.
     pub request_timeout: Duration,
     /// `--warning-apply-duration`: a request that takes longer is logged.
-    pub expected_duration: Duration,
+    pub slow_request_threshold: Duration,
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
     /// Writes of a core that may be under way.
-    pub writes: MostWrites,
+    pub write_limits: WriteLimits,
     /// Shared by all serve cores.
     pub watch_backpressure: WatchBackpressure,
     /// What long reads of all cores may hold.
@@ -107,9 +111,9 @@ pub struct Settings {
     /// Memory for long keys of this core's watches, in bytes.
     pub watch_key_bytes: usize,
     /// What plain HTTP offers on each listener, by its number.
-    pub offers: Arc<[Offer]>,
+    pub listener_roles: Arc<[ListenerRole]>,
     /// Whether a listener's URL asks for TLS, by its number.
-    pub secured: Arc<[bool]>,
+    pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
     pub browsers: Browsers,
     /// What the cores count.
@@ -123,7 +127,7 @@ pub struct Settings {
     /// Its place in the cluster.
     pub standing: Arc<SharedRaftStatus>,
     /// Where the log core's time begins.
-    pub log_core_began: Instant,
+    pub log_core_epoch: Instant,
     /// `--election-timeout`.
     pub election_timeout: Duration,
     /// `--auth-token` and what goes with it.
@@ -167,19 +171,19 @@ pub struct ApiCore {
     pub(super) store: Arc<Store>,
     /// The store's.
     pub(super) index: Arc<Index<View>>,
-    pub(super) pages: PageReads,
+    pub(super) pages: PageReader,
     pub(super) horizon: horizon::Horizon,
     pub(super) readers: Readers,
-    reading: reading::Reading,
+    reading: read_pins::Reading,
     calls: calls::Calls,
     /// This core's connections, for tasks; there are none yet at its start, and none any more at its end.
     connections: Option<Connections<ApiCore>>,
-    requests: requests::Requests,
-    confirming: confirm::Confirming,
+    requests: log_client::Requests,
+    confirming: read_index::Confirming,
     leaderless: admission::Leaderless,
     pub(super) watches: Watches,
-    ahead: Vec<ahead::Ahead>,
-    shown: asker::Shown,
+    ahead: Vec<token_wait::Ahead>,
+    shown: authn::Shown,
     /// The second in which the last message came.
     now_s: u64,
     /// Gets that came in this turn.
@@ -196,7 +200,7 @@ pub struct ApiCore {
     pub(super) peer_hashes: Slots,
     tracer: Option<spans::Tracer>,
     /// With `--auth-token=jwt`.
-    pub(super) signed_tokens: Option<Rc<SignedTokens>>,
+    pub(super) signed_tokens: Option<Rc<JwtProvider>>,
     pub(super) passwords: Arc<Passwords>,
     /// Log-ins and new passwords whose hashes are waited for.
     pub(super) passwords_waiting: usize,
@@ -210,12 +214,12 @@ impl ApiCore {
         services: &'static dyn Services,
         settings: Settings,
         store: Arc<Store>,
-        pages: PageReads,
+        pages: PageReader,
         number: usize,
         requests: Sender<Request, 1>,
         readers: Readers,
     ) -> ApiCore {
-        let first_id = settings.request_ids.wrapping_add((number as u64) << 40);
+        let first_id = settings.first_request_id.wrapping_add((number as u64) << 40);
         let index = store.index().clone();
         let watches = Watches::new(&settings, number, index.pin().view().revision);
         ApiCore {
@@ -229,10 +233,10 @@ impl ApiCore {
             reading: Default::default(),
             calls: Default::default(),
             connections: None,
-            requests: requests::Requests::new(
+            requests: log_client::Requests::new(
                 requests,
                 first_id,
-                writes::Writes::new(settings.writes),
+                backpressure::WriteBackpressure::new(settings.write_limits),
                 settings.watch_backpressure.clone(),
             ),
             confirming: Default::default(),
@@ -267,8 +271,8 @@ impl ApiCore {
         let TokenKind::Signed(SignedTokenSettings { life, .. }) = self.settings.access.tokens else {
             return;
         };
-        let signed = Rc::new(SignedTokens::new(&files, life));
-        serve::spawn(signed_tokens::follow(Rc::downgrade(&signed), files));
+        let signed = Rc::new(JwtProvider::new(&files, life));
+        serve::spawn(jwt::reload_periodically(Rc::downgrade(&signed), files));
         self.signed_tokens = Some(signed);
     }
 
@@ -303,10 +307,10 @@ impl ApiCore {
     }
 
     /// Answers a unary call.
-    pub(super) fn answer(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
+    pub(super) fn respond(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
         let length = message.encoded_len();
         if length > API_PART_BYTES {
-            let sent = self.answer_bytes(net, caller, &message.encode_to_vec());
+            let sent = self.respond_bytes(net, caller, &message.encode_to_vec());
             // The write has taken effect, and "too many requests" would say that it has not.
             let is_write = self
                 .state(caller)
@@ -321,7 +325,7 @@ impl ApiCore {
     pub(super) fn reply(&mut self, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
         // A call that is gone meanwhile needs no answer.
         let _ = caller.reply(net, length, write);
-        self.finished(net, caller, length);
+        self.complete_ok(net, caller, length);
     }
 
     /// Ends a call with a status.

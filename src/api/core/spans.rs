@@ -5,7 +5,7 @@
 //! that nobody waits for: what finds no room is dropped.
 
 use super::ApiCore;
-use super::counting::Times;
+use super::call_metrics::CallTimes;
 use crate::api::method::Method;
 use crate::grpc::{Code, Metadata, Status};
 use crate::limits::spans::{SPAN_STATE_BYTES_MAX, SPANS_LANE};
@@ -19,7 +19,7 @@ const KNOWN_FLAGS: u8 = 3;
 
 /// A call that has a span.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Traced {
+pub struct SpanContext {
     /// The trace.
     pub trace: [u8; 16],
     /// The caller's span; `None` where the trace begins.
@@ -36,7 +36,7 @@ pub struct Traced {
 #[derive(Debug)]
 pub struct Span {
     /// Its place among other spans.
-    pub traced: Box<Traced>,
+    pub span_context: Box<SpanContext>,
     /// What was called.
     pub method: Method,
     /// From its beginning.
@@ -67,14 +67,14 @@ impl Tracer {
     }
 
     /// Whether a call with this metadata has a span.
-    pub(super) fn admit(&self, metadata: &Metadata<'_>) -> Option<Box<Traced>> {
-        if let Some(parent) = metadata.get("traceparent").and_then(|text| read(&text)) {
+    pub(super) fn admit(&self, metadata: &Metadata<'_>) -> Option<Box<SpanContext>> {
+        if let Some(parent) = metadata.get("traceparent").and_then(|text| parse_traceparent(&text)) {
             let is_sampled = parent.flags & SAMPLED != 0;
             return is_sampled.then(|| {
                 let state = metadata.get("tracestate").unwrap_or_default();
                 let state = std::str::from_utf8(&state).unwrap_or_default();
                 let state = if state.len() <= SPAN_STATE_BYTES_MAX { state } else { "" };
-                Box::new(Traced {
+                Box::new(SpanContext {
                     state: state.to_string(),
                     ..parent
                 })
@@ -85,35 +85,35 @@ impl Tracer {
         (drawn >> 1 < self.threshold).then(|| {
             let mut trace: [u8; 16] = rand::random();
             trace[8..].copy_from_slice(&drawn.to_be_bytes());
-            Box::new(Traced {
+            Box::new(SpanContext {
                 trace,
                 flags: SAMPLED,
-                ..Traced::default()
+                ..SpanContext::default()
             })
         })
     }
 }
 
 /// Reads a `traceparent`: version, trace, span and flags, in hexadecimal. What is none counts for nothing.
-fn read(text: &[u8]) -> Option<Traced> {
+fn parse_traceparent(text: &[u8]) -> Option<SpanContext> {
     let mut parts = text.split(|byte| *byte == b'-');
-    let [version] = hexadecimal(parts.next()?)?;
-    let (trace, parent) = (hexadecimal(parts.next()?)?, hexadecimal(parts.next()?)?);
-    let [flags] = hexadecimal(parts.next()?)?;
+    let [version] = parse_hex(parts.next()?)?;
+    let (trace, parent) = (parse_hex(parts.next()?)?, parse_hex(parts.next()?)?);
+    let [flags] = parse_hex(parts.next()?)?;
     // Later versions may say more.
     let is_known = match version {
         0 => parts.next().is_none() && flags <= KNOWN_FLAGS,
         version => version != u8::MAX,
     };
-    (is_known && trace != [0; 16] && parent != [0; 8]).then(|| Traced {
+    (is_known && trace != [0; 16] && parent != [0; 8]).then(|| SpanContext {
         trace,
         parent: Some(parent),
         flags: flags & KNOWN_FLAGS,
-        ..Traced::default()
+        ..SpanContext::default()
     })
 }
 
-fn hexadecimal<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+fn parse_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),
@@ -138,9 +138,9 @@ impl ApiCore {
     /// A call that has a span is over `now`.
     pub(super) fn end_span(
         &mut self,
-        traced: Box<Traced>,
+        span_context: Box<SpanContext>,
         method: Method,
-        times: &Times,
+        times: &CallTimes,
         now: Duration,
         error: Option<&Status>,
     ) {
@@ -148,7 +148,7 @@ impl ApiCore {
         let ended = SystemTime::now();
         let took = now.saturating_sub(times.started);
         let span = Span {
-            traced,
+            span_context,
             method,
             began: ended.checked_sub(took).unwrap_or(ended),
             ended,
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_traceparent_is_read_as_by_opentelemetry() {
+    fn traceparent_is_parsed_like_opentelemetry() {
         let (trace, span) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
         let table = [
             (format!("00-{trace}-{span}-01"), Some(1)),
@@ -183,8 +183,8 @@ mod tests {
             (String::new(), None),
         ];
         for (text, flags) in table {
-            let found = read(text.as_bytes());
-            assert_eq!(found.as_ref().map(|traced| traced.flags), flags, "{text}");
+            let found = parse_traceparent(text.as_bytes());
+            assert_eq!(found.as_ref().map(|span_context| span_context.flags), flags, "{text}");
             if let Some(found) = found {
                 assert_eq!((found.trace[0], found.trace[15]), (0x0a, 0x9c));
                 assert_eq!(found.parent, Some(0xb7ad_6b71_6920_3331_u64.to_be_bytes()));

@@ -61,12 +61,12 @@ impl Store {
     }
 
     /// Whether a view is not of a store before this one.
-    pub(in crate::api) fn has(&self, view: &View) -> bool {
+    pub(in crate::api) fn owns(&self, view: &View) -> bool {
         view.applied_index >= self.since
     }
 
     /// Whether what reads it has to end: another took its place some time ago.
-    pub(in crate::api) fn is_over(&self) -> bool {
+    pub(in crate::api) fn is_expired(&self) -> bool {
         let next = self.next.get();
         next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_STAYS)
     }

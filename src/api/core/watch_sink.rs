@@ -30,9 +30,9 @@ impl<'a> Sink<'a> {
     }
 
     /// Asks for a `writable` event on each stream that the hub waits for.
-    pub fn await_room(self) {
+    pub fn request_writable(self) {
         for caller in self.blocked.into_inner() {
-            caller.await_room(self.net);
+            caller.request_writable(self.net);
         }
     }
 
@@ -49,11 +49,11 @@ impl<'a> Sink<'a> {
 impl WatchSink for Sink<'_> {
     fn can_send(&self, stream: StreamId) -> bool {
         let Some(caller) = self.caller(stream) else { return true };
-        let has_room = !caller.is_open(self.net) || caller.has_room(self.net);
-        if !has_room {
+        let has_capacity = !caller.is_open(self.net) || caller.has_capacity(self.net);
+        if !has_capacity {
             self.blocked.borrow_mut().push(caller);
         }
-        has_room
+        has_capacity
     }
 
     fn is_flushing(&self, stream: StreamId) -> bool {

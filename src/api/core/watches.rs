@@ -7,7 +7,7 @@ use super::{ApiCore, Settings};
 use crate::access::{AccessError, Permissions};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::records::PageReads;
+use crate::api::read::records::PageReader;
 use crate::grpc::Status;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::metrics::CoreMetrics;
@@ -31,7 +31,7 @@ pub struct Watches {
     /// Since when the hub has more to do.
     paused: Option<Instant>,
     /// Pages that could not be loaded, for the next turn of the hub.
-    damaged: Vec<(PageAddress, Corrupt)>,
+    corrupt_pages: Vec<(PageAddress, Corrupt)>,
     /// Whether a task loads pages or has another turn come.
     pub(in crate::api) has_task: bool,
     /// The revision of users and roles at which the watches are permitted; `None` while authentication is off.
@@ -56,20 +56,23 @@ pub enum Request<'a> {
 }
 
 /// What the hub reads beside the view.
-struct Reads<'a> {
+struct HubHistory<'a> {
     cache: RefMut<'a, PageCache>,
     index: &'a Index<View>,
-    damaged: Vec<(PageAddress, Corrupt)>,
+    corrupt_pages: Vec<(PageAddress, Corrupt)>,
     protected_from: i64,
 }
 
-impl History for Reads<'_> {
+impl History for HubHistory<'_> {
     fn cache(&mut self) -> &mut PageCache {
         &mut self.cache
     }
 
     fn damage(&self, address: &PageAddress) -> Option<Corrupt> {
-        let found = self.damaged.iter().find(|(damaged, _)| damaged == address);
+        let found = self
+            .corrupt_pages
+            .iter()
+            .find(|(corrupt_pages, _)| corrupt_pages == address);
         found.map(|(_, corrupt)| corrupt.clone())
     }
 
@@ -103,7 +106,7 @@ impl Watches {
             streams: 0,
             is_due: false,
             paused: None,
-            damaged: Vec::new(),
+            corrupt_pages: Vec::new(),
             has_task: false,
             permitted_at: None,
             reads_at: None,
@@ -115,11 +118,11 @@ impl Watches {
 
     /// A stream begins.
     pub(super) fn open(&mut self, caller: Caller, now: Duration, metrics: &CoreMetrics) {
-        let place = caller.tag as usize;
-        if place >= self.callers.len() {
-            self.callers.resize(place + 1, None);
+        let slot = caller.tag as usize;
+        if slot >= self.callers.len() {
+            self.callers.resize(slot + 1, None);
         }
-        self.callers[place] = Some(caller);
+        self.callers[slot] = Some(caller);
         self.hub.open(caller.tag, now);
         self.streams += 1;
         self.count(metrics);
@@ -185,23 +188,23 @@ impl Watches {
     }
 
     /// Pages were loaded, but these.
-    pub fn loaded(&mut self, damaged: Vec<(PageAddress, Corrupt)>) {
+    pub fn loaded(&mut self, corrupt_pages: Vec<(PageAddress, Corrupt)>) {
         self.has_task = false;
-        self.damaged = damaged;
+        self.corrupt_pages = corrupt_pages;
         self.is_due = true;
     }
 
     /// Does what a stream's client asks.
     pub fn request(&mut self, net: &mut Net, caller: Caller, request: Request<'_>, view: &View, metrics: &CoreMetrics) {
         let now = net.now();
-        let (began, before) = (Instant::now(), self.hub.counters());
+        let (started_at, before) = (Instant::now(), self.hub.counters());
         let mut sink = Sink::new(net, &self.callers, metrics);
         match request {
             Request::Create(create) => self.hub.create(caller.tag, create, view, now, &mut sink),
             Request::Cancel(id) => self.hub.cancel(caller.tag, id, view, &mut sink),
             Request::Progress => self.hub.request_progress(caller.tag),
         }
-        self.count_sends(metrics, before, began.elapsed());
+        self.count_sends(metrics, before, started_at.elapsed());
         self.is_due = true;
     }
 
@@ -228,21 +231,21 @@ impl Watches {
         net: &mut Net,
         view: &View,
         index: &Index<View>,
-        pages: &PageReads,
+        pages: &PageReader,
         metrics: &CoreMetrics,
     ) -> Advance {
         let now = net.now();
-        let mut reads = Reads {
+        let mut reads = HubHistory {
             cache: pages.cache(),
             index,
-            damaged: std::mem::take(&mut self.damaged),
+            corrupt_pages: std::mem::take(&mut self.corrupt_pages),
             protected_from: self.protected_from,
         };
-        let (began, before) = (Instant::now(), self.hub.counters());
+        let (started_at, before) = (Instant::now(), self.hub.counters());
         let mut sink = Sink::new(net, &self.callers, metrics);
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
-        sink.await_room();
-        self.count_sends(metrics, before, began.elapsed());
+        sink.request_writable();
+        self.count_sends(metrics, before, started_at.elapsed());
         self.set_overloaded(advance.is_overloaded);
         self.paused = advance.more.then(Instant::now);
         advance
@@ -302,7 +305,7 @@ impl ApiCore {
             .min(self.watches.protected_from);
         self.watches.protected_from = wanted.map_or(i64::MAX, |at_main| at_main.max(removed));
         before.into_iter().for_each(|at_main| self.end_reading(at_main));
-        self.hurry_reads();
+        self.start_read_deadline();
     }
 
     /// Why a caller may not watch these keys, in the words of etcd's library; `None` if it may.

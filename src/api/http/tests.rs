@@ -17,48 +17,51 @@ fn request(method: &str, target: &str) -> http1::Request {
     }
 }
 
-fn answer(offer: Offer, method: &str, target: &str) -> Response {
-    match route(offer, true, &request(method, target)) {
-        Route::Answer(response) => response,
+fn response_to(role: ListenerRole, method: &str, target: &str) -> Response {
+    match route(role, true, &request(method, target)) {
+        Route::Response(response) => response,
         other => panic!("{target} leads to {other:?}"),
     }
 }
 
-fn page(target: &str) -> Page {
-    match route(Offer::Metrics, true, &request("GET", target)) {
-        Route::Page(page) => page,
+fn endpoint(target: &str) -> Endpoint {
+    match route(ListenerRole::Metrics, true, &request("GET", target)) {
+        Route::Endpoint(endpoint) => endpoint,
         other => panic!("{target} leads to {other:?}"),
     }
 }
 
 #[test]
-fn a_path_that_is_none_is_refused() {
+fn malformed_path_is_rejected() {
     for (method, path) in [("GET", "/%zz"), ("OPTIONS", "/version%4")] {
-        assert_eq!(answer(Offer::Client, method, path).status, 400, "{path}");
+        assert_eq!(response_to(ListenerRole::Client, method, path).status, 400, "{path}");
     }
 }
 
 #[test]
-fn paths_lead_where_they_do_in_etcd() {
-    let health = |excluded: &[&str], serializable| Page::Health {
+fn paths_are_routed_like_etcd() {
+    let health = |excluded: &[&str], serializable| Endpoint::Health {
         excluded: excluded.iter().map(|name| name.to_string()).collect(),
         serializable,
     };
-    assert_eq!(page("/health"), health(&[], false));
-    assert_eq!(page("http://a:1/health?serializable=true"), health(&[], true));
-    assert_eq!(page("/%68ealth?serializable=1"), health(&[], false));
+    assert_eq!(endpoint("/health"), health(&[], false));
+    assert_eq!(endpoint("http://a:1/health?serializable=true"), health(&[], true));
+    assert_eq!(endpoint("/%68ealth?serializable=1"), health(&[], false));
     assert_eq!(
-        page("/health?exclude=NOSPACE&exclude=&exclude=%43ORRUPT&a;b&exclude=%zz"),
+        endpoint("/health?exclude=NOSPACE&exclude=&exclude=%43ORRUPT&a;b&exclude=%zz"),
         health(&["NOSPACE", "CORRUPT"], false)
     );
-    let checks = |kind, checks: &[Check], verbose| Page::Checks {
+    let checks = |kind, checks: &[Check], verbose| Endpoint::Checks {
         kind,
         checks: checks.to_vec(),
         verbose,
     };
-    assert_eq!(page("/livez"), checks(Kind::Live, &[Check::SerializableRead], false));
     assert_eq!(
-        page("/readyz?verbose&exclude=linearizable_read&exclude=x"),
+        endpoint("/livez"),
+        checks(Kind::Live, &[Check::SerializableRead], false)
+    );
+    assert_eq!(
+        endpoint("/readyz?verbose&exclude=linearizable_read&exclude=x"),
         checks(
             Kind::Ready,
             &[
@@ -71,7 +74,7 @@ fn paths_lead_where_they_do_in_etcd() {
         )
     );
     assert_eq!(
-        page("/readyz/non_learner?exclude=non_learner"),
+        endpoint("/readyz/non_learner?exclude=non_learner"),
         checks(Kind::Ready, &[Check::NonLearner], false)
     );
     for unknown in [
@@ -83,7 +86,7 @@ fn paths_lead_where_they_do_in_etcd() {
         "/version",
         "/v3/kv/put",
     ] {
-        let response = answer(Offer::Metrics, "GET", unknown);
+        let response = response_to(ListenerRole::Metrics, "GET", unknown);
         assert_eq!(
             (response.status, &*response.body),
             (404, "404 page not found\n"),
@@ -91,21 +94,21 @@ fn paths_lead_where_they_do_in_etcd() {
         );
     }
     assert_eq!(
-        route(Offer::Client, true, &request("GET", "/version")),
-        Route::Page(Page::Version)
+        route(ListenerRole::Client, true, &request("GET", "/version")),
+        Route::Endpoint(Endpoint::Version)
     );
 }
 
 #[test]
-fn methods_are_kept_to() {
+fn unsupported_methods_are_rejected() {
     for method in ["POST", "HEAD", "PUT"] {
-        let response = answer(Offer::Client, method, "/readyz");
+        let response = response_to(ListenerRole::Client, method, "/readyz");
         assert_eq!((response.status, &*response.body), (405, "Method Not Allowed\n"));
         assert!(response.fields.contains(&("Allow", "GET".into())));
     }
-    let response = answer(Offer::Client, "OPTIONS", "/whatever");
+    let response = response_to(ListenerRole::Client, "OPTIONS", "/whatever");
     assert_eq!((response.status, &*response.body), (200, ""));
-    assert_eq!(answer(Offer::Metrics, "OPTIONS", "/health").status, 405);
+    assert_eq!(response_to(ListenerRole::Metrics, "OPTIONS", "/health").status, 405);
 }
 
 #[test]
@@ -122,17 +125,17 @@ fn unclean_paths_are_redirected() {
         ("//%22", "/%22"),
     ];
     for (target, expected) in table {
-        let response = answer(Offer::Metrics, "GET", target);
+        let response = response_to(ListenerRole::Metrics, "GET", target);
         assert_eq!((response.status, location(&response).as_deref()), (307, Some(expected)));
     }
-    let response = answer(Offer::Metrics, "GET", "//h?a=1&b=2");
+    let response = response_to(ListenerRole::Metrics, "GET", "//h?a=1&b=2");
     assert_eq!(response.body, "<a href=\"/h?a=1&amp;b=2\">Temporary Redirect</a>.\n\n");
-    assert_eq!(answer(Offer::Metrics, "POST", "//h").body, "");
+    assert_eq!(response_to(ListenerRole::Metrics, "POST", "//h").body, "");
 }
 
 #[test]
-fn calls_are_below_the_gateways_root() {
-    let path = |target: &str| match route(Offer::Client, true, &request("POST", target)) {
+fn paths_below_v3_are_routed_to_the_gateway() {
+    let path = |target: &str| match route(ListenerRole::Client, true, &request("POST", target)) {
         Route::Call(path) => path,
         other => panic!("{target} leads to {other:?}"),
     };
@@ -140,10 +143,10 @@ fn calls_are_below_the_gateways_root() {
     assert_eq!(path("/v3beta/kv/put?x"), "kv/put");
     assert_eq!(path("/v3/kv/%70ut"), "kv/put");
     assert_eq!(path("/v3/"), "");
-    assert_eq!(answer(Offer::Client, "POST", "/v3").status, 307);
-    assert_eq!(answer(Offer::Metrics, "POST", "/v3/kv/put").status, 404);
-    let without = route(Offer::Client, false, &request("POST", "/v3/kv/put"));
-    assert_eq!(without, Route::Answer(Response::error(404, "404 page not found")));
+    assert_eq!(response_to(ListenerRole::Client, "POST", "/v3").status, 307);
+    assert_eq!(response_to(ListenerRole::Metrics, "POST", "/v3/kv/put").status, 404);
+    let without = route(ListenerRole::Client, false, &request("POST", "/v3/kv/put"));
+    assert_eq!(without, Route::Response(Response::error(404, "404 page not found")));
 }
 
 fn status(alarms: &[AlarmType], leader: u64) -> MemberStatus {
@@ -160,7 +163,7 @@ fn status(alarms: &[AlarmType], leader: u64) -> MemberStatus {
 }
 
 #[test]
-fn health_names_what_is_wrong() {
+fn health_reports_alarms_and_a_missing_leader() {
     let excluded = ["NOSPACE".to_string()];
     let table: [(MemberStatus, &[String], bool, Option<&str>); 7] = [
         (status(&[], 7), &[], false, None),
@@ -201,11 +204,11 @@ fn ready(status: Result<&MemberStatus, Failure>, verbose: bool) -> Response {
     let checks = Kind::Ready.checks().iter();
     let results: Vec<_> = checks.map(|check| (*check, check.run(7, status))).collect();
     let shortage = status.ok().and_then(|status| status.shortage.as_deref());
-    health::checked(Kind::Ready, &results, shortage, verbose)
+    health::checks_response(Kind::Ready, &results, shortage, verbose)
 }
 
 #[test]
-fn checks_tell_what_failed() {
+fn readyz_lists_failed_checks() {
     let good = status(&[AlarmType::Nospace], 7);
     assert_eq!(ready(Ok(&good), false).body, "ok\n");
     assert_eq!(
@@ -242,14 +245,17 @@ fn checks_tell_what_failed() {
 }
 
 #[test]
-fn peers_are_offered_what_peers_ask() {
-    for (target, expected) in [("/version", Page::Version), ("/members", Page::Members)] {
-        assert_eq!(route(Offer::Peer, true, &request("GET", target)), Route::Page(expected));
-        assert_eq!(answer(Offer::Peer, "POST", target).status, 405);
-        assert_eq!(answer(Offer::Peer, "OPTIONS", target).status, 405);
+fn peer_listener_serves_only_peer_endpoints() {
+    for (target, expected) in [("/version", Endpoint::Version), ("/members", Endpoint::Members)] {
+        assert_eq!(
+            route(ListenerRole::Peer, true, &request("GET", target)),
+            Route::Endpoint(expected)
+        );
+        assert_eq!(response_to(ListenerRole::Peer, "POST", target).status, 405);
+        assert_eq!(response_to(ListenerRole::Peer, "OPTIONS", target).status, 405);
     }
     for target in ["/health", "/metrics", "/readyz", "/members/", "/raft", "/v3/kv/put"] {
-        assert_eq!(answer(Offer::Peer, "GET", target).status, 404, "{target}");
+        assert_eq!(response_to(ListenerRole::Peer, "GET", target).status, 404, "{target}");
     }
-    assert_eq!(answer(Offer::Client, "GET", "/members").status, 404);
+    assert_eq!(response_to(ListenerRole::Client, "GET", "/members").status, 404);
 }

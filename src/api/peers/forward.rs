@@ -1,9 +1,9 @@
 //! Requests that only the leader can answer, at a member that does not lead: they are passed on to its peer URLs, as
 //! etcd does it, again and again until it answers or the time is over.
 
-use crate::api::core::{ApiCore, ask};
+use crate::api::core::slots::Slot;
+use crate::api::core::{ApiCore, query};
 use crate::api::error;
-use crate::api::slots::Slot;
 use crate::grpc::Status;
 use crate::limits::API_FORWARDS;
 use crate::limits::transport::ASK_PAUSE;
@@ -26,7 +26,7 @@ type Promoted = Result<Vec<Member>, MemberError>;
 pub(in crate::api) struct Forward {
     connections: Connections<ApiCore>,
     asker: PeerClient,
-    until: Instant,
+    deadline: Instant,
     /// The client's token, where the leader checks it.
     token: Option<String>,
     _slot: Slot,
@@ -42,7 +42,7 @@ impl Forward {
         Ok(Forward {
             connections: connections.clone(),
             asker: core.asker.clone(),
-            until: Instant::now() + core.settings.request_timeout,
+            deadline: Instant::now() + core.settings.request_timeout,
             token: None,
             _slot: slot.ok_or_else(|| error::dropped(Dropped::TooManyRequests))?,
         })
@@ -53,38 +53,38 @@ impl Forward {
         connections.with(|core, _| Forward::of_core(core, connections))
     }
 
-    fn left(&self) -> Duration {
-        self.until.saturating_duration_since(Instant::now())
+    fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
     }
 
     /// Who leads, once somebody does.
     async fn leader(&self) -> Result<LeaderAddress, Status> {
         loop {
-            if let Some(place) = ask(&self.connections, rpc::Leader {}).await? {
-                return Ok(place);
+            if let Some(leader) = query(&self.connections, rpc::Leader {}).await? {
+                return Ok(leader);
             }
             if self.connections.with(|core, _| core.is_stopping()) {
                 return Err(error::stopped());
             }
-            if self.left().is_zero() {
+            if self.remaining().is_zero() {
                 return Err(error::no_leader());
             }
             serve::sleep(ASK_PAUSE).await;
         }
     }
 
-    /// Asks the leader until `read` finds an answer in what it says; where this member leads by now, `here` does.
-    async fn answer<T>(
+    /// Asks the leader until `read` finds an answer in what it says; where this member leads by now, `locally` does.
+    async fn send_to_leader<T>(
         &self,
         line: &str,
         body: &[u8],
         read: impl Fn(PeerResponse) -> Option<T>,
-        here: impl AsyncFn() -> Option<T>,
+        locally: impl AsyncFn() -> Option<T>,
     ) -> Result<T, Status> {
         loop {
             let leader = self.leader().await?;
             if leader.is_self
-                && let Some(answer) = here().await
+                && let Some(answer) = locally().await
             {
                 return Ok(answer);
             }
@@ -97,7 +97,7 @@ impl Forward {
                     body,
                     token: self.token.as_deref(),
                 };
-                match self.asker.send(&question, self.left()).await {
+                match self.asker.send(&question, self.remaining()).await {
                     Ok(answer) => {
                         let status = answer.status;
                         if let Some(answer) = read(answer) {
@@ -111,7 +111,7 @@ impl Forward {
             if self.connections.with(|core, _| core.is_stopping()) {
                 return Err(error::stopped());
             }
-            if self.left().is_zero() {
+            if self.remaining().is_zero() {
                 return Err(error::timed_out());
             }
             serve::sleep(ASK_PAUSE).await;
@@ -129,11 +129,11 @@ impl Forward {
                 .map(|answer| answer.ttl),
             _ => None,
         };
-        let here = async || {
-            let renewed = ask(&self.connections, rpc::Renew { id }).await;
+        let locally = async || {
+            let renewed = query(&self.connections, rpc::Renew { id }).await;
             renewed.ok().and_then(|(ttl_s, _)| ttl_s)
         };
-        self.answer("POST /leases", &body, read, here).await
+        self.send_to_leader("POST /leases", &body, read, locally).await
     }
 
     /// What is left of a lease; `None` when there is none.
@@ -154,11 +154,11 @@ impl Forward {
             }
             _ => None,
         };
-        let here = async || {
-            let told = ask(&self.connections, rpc::TimeToLive { id, keys }).await;
-            told.ok().and_then(Result::ok)
+        let locally = async || {
+            let response = query(&self.connections, rpc::TimeToLive { id, keys }).await;
+            response.ok().and_then(Result::ok)
         };
-        self.answer("POST /leases/internal", &request.encode_to_vec(), read, here)
+        self.send_to_leader("POST /leases/internal", &request.encode_to_vec(), read, locally)
             .await
     }
 
@@ -180,11 +180,11 @@ impl Forward {
                 _ => None,
             }
         };
-        let here = async || {
-            let result = ask(&self.connections, change.clone()).await.ok()?;
+        let locally = async || {
+            let result = query(&self.connections, change.clone()).await.ok()?;
             Some(result).filter(|result| *result != Err(MemberError::NotLeader))
         };
-        self.answer(&format!("POST /members/promote/{id}"), &[], read, here)
+        self.send_to_leader(&format!("POST /members/promote/{id}"), &[], read, locally)
             .await
     }
 }

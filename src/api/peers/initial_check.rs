@@ -4,9 +4,9 @@
 //! other. Then the healthy ones see the mismatch too, and must not all exit: a member that agrees with a quorum goes
 //! on.
 
-use super::corruption::{Told, request_hash};
-use super::hashes::{COMPACTED, FUTURE, hash_at};
-use super::overseer::Overseer;
+use super::corruption::{PeerHash, request_hash};
+use super::hash_kv::{COMPACTED, FUTURE, hash_at};
+use super::task_context::PeerTaskContext;
 use crate::api::core::ApiCore;
 use crate::consensus::node::quorum;
 use crate::limits::client::INITIAL_CHECK_PAUSE;
@@ -53,25 +53,22 @@ impl Tally<'_> {
 
 /// Runs the check. The error is etcd's.
 pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Result<(), String> {
-    let overseer = Overseer::new(connections);
-    let id = format!("{:x}", overseer.member_id);
-    tracing::info!("local-member-id" = id, timeout = ?overseer.timeout, "starting initial corruption check");
+    let cx = PeerTaskContext::new(connections);
+    let id = format!("{:x}", cx.member_id);
+    tracing::info!("local-member-id" = id, timeout = ?cx.timeout, "starting initial corruption check");
     let Ok((own, _)) = hash_at(connections, 0).await else {
         return Err(format!("{id} failed to fetch hash"));
     };
-    let peers: Vec<&Member> = members
-        .iter()
-        .filter(|member| member.id != overseer.member_id)
-        .collect();
+    let peers: Vec<&Member> = members.iter().filter(|member| member.id != cx.member_id).collect();
     let mut outcomes = vec![Outcome::Unreachable(String::new()); peers.len()];
-    let deadline = Instant::now() + overseer.timeout;
+    let deadline = Instant::now() + cx.timeout;
     loop {
         let round = peers.iter().zip(outcomes).map(async |(peer, before)| match before {
-            Outcome::Unreachable(_) => compare(&overseer, &own, peer).await,
+            Outcome::Unreachable(_) => compare(&cx, &own, peer).await,
             known => known,
         });
         outcomes = serve::join(round).await;
-        if !Tally(&outcomes).needs_more() || Instant::now() >= deadline || overseer.is_over() {
+        if !Tally(&outcomes).needs_more() || Instant::now() >= deadline || cx.is_stopping() {
             break;
         }
         serve::sleep(INITIAL_CHECK_PAUSE).await;
@@ -102,14 +99,14 @@ fn conclude(id: &str, tally: &Tally<'_>) -> Result<(), String> {
     Ok(())
 }
 
-async fn compare(overseer: &Overseer, own: &KvHash, peer: &Member) -> Outcome {
+async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> Outcome {
     let mut own = *own;
-    let mut theirs = request_hash(overseer, peer, own.revision).await;
+    let mut theirs = request_hash(cx, peer, own.revision).await;
     if theirs.as_ref().is_err_and(|error| error == FUTURE) {
         // The peer is behind: compare what it has.
-        theirs = request_hash(overseer, peer, 0).await;
-        if let Ok(told) = &theirs {
-            match hash_at(&overseer.connections, told.header.revision).await {
+        theirs = request_hash(cx, peer, 0).await;
+        if let Ok(peer_hash) = &theirs {
+            match hash_at(&cx.connections, peer_hash.header.revision).await {
                 Ok((earlier, _)) => own = earlier,
                 Err(_) => theirs = Err(FUTURE.to_string()),
             }
@@ -117,7 +114,7 @@ async fn compare(overseer: &Overseer, own: &KvHash, peer: &Member) -> Outcome {
     }
     let peer = format!("{:x}", peer.id);
     let reason = match theirs {
-        Ok(told) => return compare_hashes(&own, &peer, &told),
+        Ok(peer_hash) => return compare_hashes(&own, &peer, &peer_hash),
         Err(error) if error == FUTURE => "cannot fetch hash from slow remote peer",
         Err(error) if error == COMPACTED => "cannot fetch hash from remote peer; local member is behind",
         Err(error) => return Outcome::Unreachable(error),
@@ -127,11 +124,11 @@ async fn compare(overseer: &Overseer, own: &KvHash, peer: &Member) -> Outcome {
 }
 
 /// Hashes up to the same revision can be compared if they begin at the same compaction.
-fn compare_hashes(own: &KvHash, peer: &str, told: &Told) -> Outcome {
-    if told.hash == own.hash {
+fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> Outcome {
+    if peer_hash.hash == own.hash {
         return Outcome::Equal;
     }
-    let (outcome, what) = match told.compact_revision == own.compact_revision {
+    let (outcome, what) = match peer_hash.compact_revision == own.compact_revision {
         true => (Outcome::Different, "found different hash values from remote peer"),
         false => (
             Outcome::Incomparable,
@@ -143,9 +140,9 @@ fn compare_hashes(own: &KvHash, peer: &str, told: &Told) -> Outcome {
         "local-member-revision" = own.revision,
         "local-member-compact-revision" = own.compact_revision,
         "local-member-hash" = own.hash,
-        "remote-peer-revision" = told.header.revision,
-        "remote-peer-compact-revision" = told.compact_revision,
-        "remote-peer-hash" = told.hash,
+        "remote-peer-revision" = peer_hash.header.revision,
+        "remote-peer-compact-revision" = peer_hash.compact_revision,
+        "remote-peer-hash" = peer_hash.hash,
         "{what}"
     );
     outcome
@@ -164,12 +161,12 @@ mod tests {
             revision: 9,
         };
         for (hash, compact_revision, expected) in [(5, 1, Equal), (6, 2, Different), (6, 3, Incomparable)] {
-            let told = Told {
+            let peer_hash = PeerHash {
                 hash,
                 compact_revision,
-                ..Told::default()
+                ..PeerHash::default()
             };
-            assert_eq!(compare_hashes(&own, "1", &told), expected);
+            assert_eq!(compare_hashes(&own, "1", &peer_hash), expected);
         }
     }
 

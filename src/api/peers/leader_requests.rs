@@ -1,12 +1,12 @@
 //! What other members ask over plain HTTP and only the leader answers: leases, and whether a learner may be promoted
 //! (etcd's `lease/leasehttp` and `etcdhttp/peer.go`). And the hash of this member's history.
 
-use crate::api::core::{ApiCore, ask};
+use crate::api::core::{ApiCore, query};
 use crate::api::error;
+use crate::api::http::response::{Response, respond, respond_protobuf};
+use crate::api::peers::endpoints;
 use crate::api::peers::forward::Forward;
-use crate::api::peers::hashes;
-use crate::api::peers::pages;
-use crate::api::response::{Response, respond, respond_protobuf};
+use crate::api::peers::hash_kv;
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::limits::transport::LEASE_QUESTION_BYTES_MAX;
@@ -25,7 +25,7 @@ use prost::Message;
 
 /// What is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum About {
+enum LeaderRequest {
     /// `/leases`: renew it.
     Renewal(i64),
     /// `/leases/internal`: what is left of it, and whether its keys are wanted.
@@ -40,13 +40,13 @@ const PROMOTION: &str = "/members/promote/";
 const NOT_PRIMARY: &str = "not a primary lessor";
 
 /// An answer.
-enum Answer {
+enum LeaderResponse {
     Text(Response),
     Message(Vec<u8>),
 }
 
 /// What a request asks, or the answer to one that is wrong; `None` if it is no such question.
-fn read(request: &http1::Request, body: &[u8]) -> Option<Result<About, Response>> {
+fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, Response>> {
     let path = request.path();
     let is_promotion = path.starts_with(PROMOTION);
     if !is_promotion && path != "/leases" && path != "/leases/internal" {
@@ -65,33 +65,33 @@ fn read(request: &http1::Request, body: &[u8]) -> Option<Result<About, Response>
         let is_number = id.bytes().all(|byte| byte.is_ascii_digit());
         let number = id.parse().ok().filter(|_| is_number);
         let unknown = || Response::error(404, &format!("member {id} not found in cluster"));
-        return Some(number.map(About::Promotion).ok_or_else(unknown));
+        return Some(number.map(LeaderRequest::Promotion).ok_or_else(unknown));
     }
     if body.len() > LEASE_QUESTION_BYTES_MAX {
         return Some(Err(Response::error(413, "request body too large")));
     }
-    let about = if path == "/leases" {
+    let parsed = if path == "/leases" {
         LeaseKeepAliveRequest::decode(body)
             .ok()
-            .map(|asked| About::Renewal(asked.id))
+            .map(|decoded| LeaderRequest::Renewal(decoded.id))
     } else {
-        let asked = LeaseInternalRequest::decode(body).ok();
-        let asked = asked.map(|asked| asked.lease_time_to_live_request.unwrap_or_default());
-        asked.map(|asked| About::TimeToLive(asked.id, asked.keys))
+        let decoded = LeaseInternalRequest::decode(body).ok();
+        let decoded = decoded.map(|decoded| decoded.lease_time_to_live_request.unwrap_or_default());
+        decoded.map(|decoded| LeaderRequest::TimeToLive(decoded.id, decoded.keys))
     };
-    Some(about.ok_or_else(|| Response::error(400, "error unmarshalling request")))
+    Some(parsed.ok_or_else(|| Response::error(400, "error unmarshalling request")))
 }
 
 /// Takes a question of another member, if the request is one.
-pub(in crate::api) fn take(
+pub(in crate::api) fn try_handle(
     core: &mut ApiCore,
     net: &mut Net,
     exchange: Exchange,
     request: &http1::Request,
     body: &[u8],
 ) -> bool {
-    if request.path() == hashes::PATH {
-        hashes::asked(core, net, exchange, request, body);
+    if request.path() == hash_kv::PATH {
+        hash_kv::handle(core, net, exchange, request, body);
         return true;
     }
     let cluster_id = core.settings.identity.cluster_id;
@@ -101,15 +101,15 @@ pub(in crate::api) fn take(
         respond_text(net, Response::error(503, "the initial corruption check is in progress"));
         return true;
     }
-    let about = match read(request, body) {
+    let parsed = match parse(request, body) {
         None => return false,
-        Some(Ok(about)) => about,
+        Some(Ok(parsed)) => parsed,
         Some(Err(response)) => {
             let is_promotion = request.path().starts_with(PROMOTION) && response.status != 405;
             respond_text(
                 net,
                 if is_promotion {
-                    of_cluster(response, cluster_id)
+                    with_cluster_id(response, cluster_id)
                 } else {
                     response
                 },
@@ -118,43 +118,44 @@ pub(in crate::api) fn take(
         }
     };
     let Some(connections) = core.connections() else {
-        respond_text(net, unanswered(about, cluster_id, &error::stopped()));
+        respond_text(net, failure_response(parsed, cluster_id, &error::stopped()));
         return true;
     };
     let token = request.get("authorization").filter(|token| !token.is_empty());
     let token = token.map(|token| String::from_utf8_lossy(token).into_owned());
     serve::spawn(async move {
-        let answer = match about {
-            About::Renewal(id) => renew(&connections, id).await,
-            About::TimeToLive(id, keys) => time_to_live(&connections, id, keys).await,
-            About::Promotion(id) => promote(&connections, cluster_id, id, token).await,
+        let answer = match parsed {
+            LeaderRequest::Renewal(id) => renew(&connections, id).await,
+            LeaderRequest::TimeToLive(id, keys) => time_to_live(&connections, id, keys).await,
+            LeaderRequest::Promotion(id) => promote(&connections, cluster_id, id, token).await,
         };
-        let answer = answer.unwrap_or_else(|status| Answer::Text(unanswered(about, cluster_id, &status)));
+        let answer =
+            answer.unwrap_or_else(|status| LeaderResponse::Text(failure_response(parsed, cluster_id, &status)));
         connections.with(|_, net| match answer {
-            Answer::Text(response) => respond_text(net, response),
-            Answer::Message(bytes) => respond_protobuf(net, exchange, &bytes),
+            LeaderResponse::Text(response) => respond_text(net, response),
+            LeaderResponse::Message(bytes) => respond_protobuf(net, exchange, &bytes),
         });
     });
     true
 }
 
-async fn renew(connections: &Connections<ApiCore>, id: i64) -> Result<Answer, Status> {
-    let (ttl_s, _) = ask(connections, rpc::Renew { id }).await?;
+async fn renew(connections: &Connections<ApiCore>, id: i64) -> Result<LeaderResponse, Status> {
+    let (ttl_s, _) = query(connections, rpc::Renew { id }).await?;
     Ok(match ttl_s {
-        None => Answer::Text(Response::error(400, NOT_PRIMARY)),
+        None => LeaderResponse::Text(Response::error(400, NOT_PRIMARY)),
         Some(0) => not_found(),
         Some(ttl) => {
             let header = None;
-            Answer::Message(LeaseKeepAliveResponse { header, id, ttl }.encode_to_vec())
+            LeaderResponse::Message(LeaseKeepAliveResponse { header, id, ttl }.encode_to_vec())
         }
     })
 }
 
-async fn time_to_live(connections: &Connections<ApiCore>, id: i64, keys: bool) -> Result<Answer, Status> {
-    Ok(match ask(connections, rpc::TimeToLive { id, keys }).await? {
-        Err(_) => Answer::Text(Response::error(500, NOT_PRIMARY)),
+async fn time_to_live(connections: &Connections<ApiCore>, id: i64, keys: bool) -> Result<LeaderResponse, Status> {
+    Ok(match query(connections, rpc::TimeToLive { id, keys }).await? {
+        Err(_) => LeaderResponse::Text(Response::error(500, NOT_PRIMARY)),
         Ok(None) => not_found(),
-        Ok(Some(lease)) => Answer::Message(told(id, lease).encode_to_vec()),
+        Ok(Some(lease)) => LeaderResponse::Message(time_to_live_response(id, lease).encode_to_vec()),
     })
 }
 
@@ -163,7 +164,7 @@ async fn promote(
     cluster_id: u64,
     member: u64,
     token: Option<String>,
-) -> Result<Answer, Status> {
+) -> Result<LeaderResponse, Status> {
     // A peer's certificate is not a user's: as in etcd, only the token counts.
     let permitted = connections.with(|core, _| core.require_root(token.as_deref().map(str::as_bytes)));
     permitted.inspect_err(|refusal| {
@@ -175,39 +176,39 @@ async fn promote(
         change: MemberChange::Promote(member),
         reachable: None,
     };
-    let mut result = ask(connections, change.clone()).await?;
+    let mut result = query(connections, change.clone()).await?;
     if result == Err(MemberError::NotLeader) {
         result = Forward::begin(connections)?.promote(&change, member, token).await?;
     }
     let response = promoted(cluster_id, result);
     if response.status == 200 {
-        return Ok(Answer::Text(response));
+        return Ok(LeaderResponse::Text(response));
     }
     let error = response.body.trim_end();
     tracing::warn!("member-id" = format!("{member:x}"), error, "failed to promote a member");
-    Ok(Answer::Text(of_cluster(response, cluster_id)))
+    Ok(LeaderResponse::Text(with_cluster_id(response, cluster_id)))
 }
 
-fn not_found() -> Answer {
-    Answer::Text(Response::error(404, "lease not found"))
+fn not_found() -> LeaderResponse {
+    LeaderResponse::Text(Response::error(404, "lease not found"))
 }
 
 /// What is said when the log core does not answer.
-fn unanswered(about: About, cluster_id: u64, status: &Status) -> Response {
-    tracing::debug!(?about, "a member's question is not answered: {}", status.message);
+fn failure_response(parsed: LeaderRequest, cluster_id: u64, status: &Status) -> Response {
+    tracing::debug!(?parsed, "a member's question is not answered: {}", status.message);
     let text = "waiting for node to catch up its applied index has timed out";
-    match about {
-        About::Promotion(_) => of_cluster(internal_error(), cluster_id),
+    match parsed {
+        LeaderRequest::Promotion(_) => with_cluster_id(internal_error(), cluster_id),
         // etcd's handler takes any failure for one of leadership.
-        About::Renewal(_) | About::TimeToLive(..) => Response::error(408, text),
+        LeaderRequest::Renewal(_) | LeaderRequest::TimeToLive(..) => Response::error(408, text),
     }
 }
 
-fn of_cluster(response: Response, cluster_id: u64) -> Response {
+fn with_cluster_id(response: Response, cluster_id: u64) -> Response {
     response.with("X-Etcd-Cluster-Id", format!("{cluster_id:x}"))
 }
 
-fn told(id: i64, lease: TimeToLive) -> LeaseInternalResponse {
+fn time_to_live_response(id: i64, lease: TimeToLive) -> LeaseInternalResponse {
     LeaseInternalResponse {
         lease_time_to_live_response: Some(LeaseTimeToLiveResponse {
             header: Some(ResponseHeader::default()),
@@ -221,7 +222,7 @@ fn told(id: i64, lease: TimeToLive) -> LeaseInternalResponse {
 
 fn promoted(cluster_id: u64, result: Result<Vec<Member>, MemberError>) -> Response {
     match result {
-        Ok(members) => pages::members(cluster_id, &members),
+        Ok(members) => endpoints::members(cluster_id, &members),
         Err(MemberError::NotFound) => Response::error(404, "membership: ID not found"),
         Err(MemberError::NotLearner) => Response::error(412, "membership: can only promote a learner member"),
         Err(MemberError::LearnerNotReady) => Response::error(

@@ -2,7 +2,7 @@
 //! versions they are, and has the log say what all have in common.
 
 use crate::api::core::ApiCore;
-use crate::api::peers::overseer::Overseer;
+use crate::api::peers::task_context::PeerTaskContext;
 use crate::config::ETCD_VERSION;
 use crate::limits::{MEMBER_ANSWER, VERSIONS_LOOK, VERSIONS_PAUSE};
 use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
@@ -16,47 +16,50 @@ use std::time::Instant;
 
 /// What of `/version` counts.
 #[derive(Deserialize)]
-struct Told {
+struct VersionResponse {
     etcdserver: String,
 }
 
 /// Watches over the cluster's version as long as the core serves. Looks at once when this member begins to lead.
-pub async fn watch(connections: Connections<ApiCore>) {
-    let overseer = Overseer::new(&connections);
+pub async fn monitor(connections: Connections<ApiCore>) {
+    let cx = PeerTaskContext::new(&connections);
     let mut due = None;
     let mut problem = None;
     loop {
         serve::sleep(VERSIONS_LOOK).await;
-        if overseer.is_over() {
+        if cx.is_stopping() {
             return;
         }
-        if !overseer.leads() {
+        if !cx.is_leader() {
             due = None;
             continue;
         }
         if due.is_some_and(|due| Instant::now() < due) {
             continue;
         }
-        let Some(status) = overseer.status().await.filter(|status| status.is_established_leader) else {
+        let Some(status) = cx.status().await.filter(|status| status.is_established_leader) else {
             continue;
         };
-        let told = ask_all(&overseer, &status).await;
-        if overseer.connections.with(|core, _| core.has_users()) {
-            let unfit = unfit_for_users(&told);
+        let versions = fetch_all(&cx, &status).await;
+        if cx.connections.with(|core, _| core.has_users()) {
+            let unfit = auth_incompatibilities(&versions);
             unfit.iter().for_each(|problem| tracing::error!("{problem}"));
         }
-        let members: Vec<Option<Minor>> = told.iter().map(|told| Minor::parse(told.as_ref()?)).collect();
+        let members: Vec<Option<Minor>> = versions
+            .iter()
+            .map(|versions| Minor::parse(versions.as_ref()?))
+            .collect();
         let current = status.cluster_version.as_deref().and_then(Minor::parse);
         match version::decide(current, &members, status.downgrade.as_ref()) {
-            Ok(Some(version)) => overseer.post(Request::SetClusterVersion {
+            Ok(Some(version)) => cx.post(Request::SetClusterVersion {
                 version: version.to_string(),
             }),
             Ok(None) => problem = None,
-            Err(said) => {
-                if problem.as_ref() != Some(&said) {
-                    tracing::error!("failed to monitor cluster version: {said}");
+            Err(error) => {
+                if problem.as_ref() != Some(&error) {
+                    tracing::error!("failed to monitor cluster version: {error}");
                 }
-                problem = Some(said);
+                problem = Some(error);
             }
         }
         due = Some(Instant::now() + VERSIONS_PAUSE);
@@ -64,14 +67,16 @@ pub async fn watch(connections: Connections<ApiCore>) {
 }
 
 /// Why authentication is not to be turned on: members whose data would come to differ from that of the others.
-pub(in crate::api) async fn kept_from_users(connections: &Connections<ApiCore>) -> Option<String> {
-    let overseer = Overseer::with_timeout(connections, MEMBER_ANSWER);
-    let status = overseer.status().await?;
-    unfit_for_users(&ask_all(&overseer, &status).await).into_iter().next()
+pub(in crate::api) async fn auth_blocker(connections: &Connections<ApiCore>) -> Option<String> {
+    let cx = PeerTaskContext::with_timeout(connections, MEMBER_ANSWER);
+    let status = cx.status().await?;
+    auth_incompatibilities(&fetch_all(&cx, &status).await)
+        .into_iter()
+        .next()
 }
 
 /// Versions of etcd that carry out transactions of users which later ones refuse.
-fn unfit_for_users(told: &[Option<String>]) -> Vec<String> {
+fn auth_incompatibilities(versions: &[Option<String>]) -> Vec<String> {
     let is_unfit = |version: &&String| match parse_version(version) {
         Some([3, 5, patch]) => patch < 30,
         Some([3, 6, patch]) => patch < 11,
@@ -83,17 +88,17 @@ fn unfit_for_users(told: &[Option<String>]) -> Vec<String> {
              bring it to 3.5.30, 3.6.11 or later"
         )
     };
-    told.iter().flatten().filter(is_unfit).map(problem).collect()
+    versions.iter().flatten().filter(is_unfit).map(problem).collect()
 }
 
 /// The versions of all members; of one that does not answer, nothing.
-async fn ask_all(overseer: &Overseer, status: &MemberStatus) -> Vec<Option<String>> {
-    let asked = status.members.iter().map(|member| ask(overseer, member));
+async fn fetch_all(cx: &PeerTaskContext, status: &MemberStatus) -> Vec<Option<String>> {
+    let asked = status.members.iter().map(|member| fetch(cx, member));
     serve::join(asked).await
 }
 
-async fn ask(overseer: &Overseer, member: &Member) -> Option<String> {
-    if member.id == overseer.member_id {
+async fn fetch(cx: &PeerTaskContext, member: &Member) -> Option<String> {
+    if member.id == cx.member_id {
         return Some(ETCD_VERSION.to_string());
     }
     for url in &member.peer_urls {
@@ -104,10 +109,10 @@ async fn ask(overseer: &Overseer, member: &Member) -> Option<String> {
             body: &[],
             token: None,
         };
-        let answer = overseer.ask(&question).await.ok().filter(|answer| answer.status == 200);
-        let told = answer.and_then(|answer| serde_json::from_slice::<Told>(&answer.body).ok());
-        let told = told.map(|told| told.etcdserver);
-        if let Some(version) = told.as_ref().and_then(|told| Minor::parse(told)) {
+        let answer = cx.ask(&question).await.ok().filter(|answer| answer.status == 200);
+        let versions = answer.and_then(|answer| serde_json::from_slice::<VersionResponse>(&answer.body).ok());
+        let versions = versions.map(|versions| versions.etcdserver);
+        if let Some(version) = versions.as_ref().and_then(|versions| Minor::parse(versions)) {
             if version > Minor::ours() {
                 let (version, member) = (version.short(), format!("{:x}", member.id));
                 tracing::warn!(
@@ -116,7 +121,7 @@ async fn ask(overseer: &Overseer, member: &Member) -> Option<String> {
                     "leader found higher-versioned member"
                 );
             }
-            return told;
+            return versions;
         }
     }
     let id = format!("{:x}", member.id);
@@ -131,12 +136,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_members_and_users_do_not_go_together() {
-        let told =
+    fn old_etcd_versions_are_incompatible_with_auth() {
+        let versions =
             ["3.5.29", "3.5.30", "3.6.10", "3.6.11", "3.7.0", "3.6.0-rc.1"].map(|version| Some(version.to_string()));
-        let unfit = unfit_for_users(&told);
+        let unfit = auth_incompatibilities(&versions);
         assert_eq!(unfit.len(), 3, "{unfit:?}");
         assert!(unfit[0].contains("3.5.29") && unfit[1].contains("3.6.10") && unfit[2].contains("3.6.0-rc.1"));
-        assert!(unfit_for_users(&[None]).is_empty());
+        assert!(auth_incompatibilities(&[None]).is_empty());
     }
 }

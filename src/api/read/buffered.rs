@@ -4,14 +4,14 @@
 //! task among the long reads takes hold of the memory first: of the records it fetches, and of twice the answer, which
 //! is a message and its bytes for a moment. Larger responses to writes are streamed instead, see `written`.
 
-use crate::api::answer::{self, Runs, encode};
-use crate::api::core::{ApiCore, Caller, Context, Decided, Ended, Pace, Wanted, WriteRequest};
+use crate::api::core::{ApiCore, CallProgress, Caller, Context, Priority, ReadTarget, TaskExit, WriteRequest};
+use crate::api::encode::{self, RangeResolver, encode};
 use crate::api::error;
-use crate::api::memory::Grant;
-use crate::api::read::cached::{finish_cached, is_quick};
-use crate::api::read::sliced;
-use crate::api::read::written::{Response, failure_after_apply};
-use crate::api::records::{Cached, PageReads, Records};
+use crate::api::read::long_range;
+use crate::api::read::memory::Grant;
+use crate::api::read::records::{CacheLookup, PageReader, Records};
+use crate::api::read::short_range::{finish_cached, is_small_page};
+use crate::api::read::write_response::{WriteResponse, failure_after_apply};
 use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
 use crate::mvcc::index::{KeyReader, Pinned};
@@ -29,11 +29,11 @@ use crate::state::range::{RangeRows, RangeRun, Readable};
 use bytes::Bytes;
 
 /// What is missing to make an answer.
-pub(in crate::api) enum Lacking {
+pub(in crate::api) enum EncodeFailure {
     /// Records that are not in memory.
-    Records(Vec<Revision>),
+    MissingRecords(Vec<Revision>),
     /// It is too large to be made whole.
-    Room,
+    TooLarge,
 }
 
 pub(in crate::api) fn read_txn(
@@ -42,16 +42,16 @@ pub(in crate::api) fn read_txn(
     caller: Caller,
     request: TxnRequest,
 ) -> Result<(), Status> {
-    core.decided(caller, Decided::Readable(net.now()));
+    core.decided(caller, CallProgress::Readable(net.now()));
     // Which branch is taken, and how many compares that takes, is not known yet.
     let ranges = (request.compare.len() + request.success.len().max(request.failure.len())) as u64;
     core.metrics().ranges.add(ranges);
     core.metrics().read_txns.add(u64::from(ranges > 1));
-    answer_txn(core, net, caller, request, API_SMALL_LOADS)
+    serve_read_txn(core, net, caller, request, API_SMALL_LOADS)
 }
 
 /// Answers from the newest view, and tries again after each of up to `loads` pages that it lacks.
-fn answer_txn(
+fn serve_read_txn(
     core: &mut ApiCore,
     net: &mut Net,
     caller: Caller,
@@ -61,12 +61,12 @@ fn answer_txn(
     let index = core.index.clone();
     let pinned = index.pin();
     let view = pinned.view();
-    let readable = core.readable(caller, view, Wanted::Txn(&request))?;
+    let readable = core.readable(caller, view, ReadTarget::Txn(&request))?;
     match read_small_txn(&request, readable, &pinned, &core.pages, core.settings.identity, net)? {
         Ok(bytes) if !waits_for_memory(net, caller, &bytes, loads) => {
-            return core.answer_bytes(net, caller, &bytes);
+            return core.respond_bytes(net, caller, &bytes);
         }
-        Err(Cached::Lacks(address, id)) if loads > 0 && is_quick(&address) && core.store.has(view) => {
+        Err(CacheLookup::Miss(address, id)) if loads > 0 && is_small_page(&address) && core.store.owns(view) => {
             after_load(
                 core,
                 caller,
@@ -74,7 +74,7 @@ fn answer_txn(
                 (address, id),
                 |_, ended| ended,
                 move |core, net, _| {
-                    if let Err(status) = answer_txn(core, net, caller, request, loads - 1) {
+                    if let Err(status) = serve_read_txn(core, net, caller, request, loads - 1) {
                         core.fail(net, caller, &status);
                     }
                 },
@@ -87,11 +87,18 @@ fn answer_txn(
     drop(pinned);
     let at_main = lowest_revision(&request, &view);
     let identity = core.settings.identity;
-    core.run(net, caller, view, at_main, Pace::Long, move |task, view| async move {
-        let mut grant = task.grant();
-        let bytes = make_read(&task, view, readable, &request, identity, &mut grant).await?;
-        task.send_whole(bytes).await
-    });
+    core.spawn_read(
+        net,
+        caller,
+        view,
+        at_main,
+        Priority::Background,
+        move |task, view| async move {
+            let mut grant = task.grant();
+            let bytes = encode_read_txn(&task, view, readable, &request, identity, &mut grant).await?;
+            task.send_whole(bytes).await
+        },
+    );
     Ok(())
 }
 
@@ -101,17 +108,21 @@ fn after_load(
     caller: Caller,
     view: &View,
     (address, id): (PageAddress, RecordId),
-    failure: fn(&Context, Ended) -> Ended,
-    go_on: impl FnOnce(&mut ApiCore, &mut Net, &View) + 'static,
+    failure: fn(&Context, TaskExit) -> TaskExit,
+    resume: impl FnOnce(&mut ApiCore, &mut Net, &View) + 'static,
 ) {
     let view = view.clone();
-    core.spawn_task(caller, Pace::Short, None, move |cx| async move {
-        let loaded = cx.pages.load_ahead(&view, &address, id).await.map_err(Ended::from);
+    core.spawn_task(caller, Priority::Foreground, None, move |cx| async move {
+        let loaded = cx
+            .pages
+            .load_with_read_ahead(&view, &address, id)
+            .await
+            .map_err(TaskExit::from);
         loaded
             .and_then(|()| cx.check_open())
             .map_err(|ended| failure(&cx, ended))?;
-        cx.connections.with(|core, net| go_on(core, net, &view));
-        Err(Ended::HandedOver)
+        cx.connections.with(|core, net| resume(core, net, &view));
+        Err(TaskExit::HandedOver)
     });
 }
 
@@ -121,38 +132,38 @@ fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> b
 }
 
 /// A write whose answer shows records.
-pub(in crate::api) struct Shown {
+pub(in crate::api) struct AppliedWrite {
     pub payload: WriteRequest,
     pub answer: Answer,
 }
 
 /// Shows what a write did: at once when that is little and in the window, else by a task.
-pub(in crate::api) fn show(
+pub(in crate::api) fn respond_to_write(
     core: &mut ApiCore,
     net: &mut Net,
     caller: Caller,
-    shown: Shown,
+    write: AppliedWrite,
     view: &View,
     hold: Option<Hold>,
 ) {
-    show_within(core, net, caller, shown, view, hold, API_SMALL_LOADS);
+    respond_to_write_within(core, net, caller, write, view, hold, API_SMALL_LOADS);
 }
 
 /// Tries again after each of up to `loads` pages that a few records lack.
-fn show_within(
+fn respond_to_write_within(
     core: &mut ApiCore,
     net: &mut Net,
     caller: Caller,
-    shown: Shown,
+    write: AppliedWrite,
     view: &View,
     hold: Option<Hold>,
     loads: usize,
 ) {
-    if !core.store.has(view) {
+    if !core.store.owns(view) {
         // What it shows was in a store that was replaced since: the answer comes too late.
         return core.fail(net, caller, &error::timed_out());
     }
-    let encoded = encode_small_write(core, &shown, view);
+    let encoded = encode_small_write(core, &write, view);
     if let Ok(bytes) = &encoded
         && bytes.len() <= API_PART_BYTES
         && caller.has_memory(net, bytes.len())
@@ -163,23 +174,23 @@ fn show_within(
         // No task starts during shutdown.
         return core.fail(net, caller, &error::timed_out());
     }
-    if let Err(Cached::Lacks(address, id)) = encoded
+    if let Err(CacheLookup::Miss(address, id)) = encoded
         && loads > 0
-        && is_quick(&address)
+        && is_small_page(&address)
     {
         let retry = move |core: &mut ApiCore, net: &mut Net, view: &View| {
-            show_within(core, net, caller, shown, view, hold, loads - 1);
+            respond_to_write_within(core, net, caller, write, view, hold, loads - 1);
         };
         return after_load(core, caller, view, (address, id), failure_after_apply, retry);
     }
     // Its records were kept by the answer's own hold (rule 13), and are from now on kept as those of other reads.
-    let reads_at = shown.answer.reads_at();
+    let reads_at = write.answer.reads_at();
     reads_at.into_iter().for_each(|at_main| core.begin_reading(at_main));
     drop(hold);
     // A compaction that came before may be waiting for it already.
-    core.hurry_reads();
-    let response = Response::new(&shown.payload, shown.answer, core.settings.identity, view.term);
-    core.spawn_task(caller, Pace::Long, reads_at, move |cx| async move {
+    core.start_read_deadline();
+    let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
+    core.spawn_task(caller, Priority::Background, reads_at, move |cx| async move {
         response
             .send(&cx)
             .await
@@ -187,28 +198,28 @@ fn show_within(
     });
 }
 
-/// The response to a write, or the page that it lacks; [`Cached::No`] when it is too large to be made in this turn.
-fn encode_small_write(core: &ApiCore, shown: &Shown, view: &View) -> Result<Bytes, Cached> {
+/// The response to a write, or the page that it lacks; [`CacheLookup::SlowPath`] when it is too large to be made in this turn.
+fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, CacheLookup> {
     let pinned = core.index.pin();
-    let rows = match (&shown.answer, &shown.payload) {
+    let rows = match (&write.answer, &write.payload) {
         (Answer::Delete(delete), _) => delete.previous.len() as u64,
         (Answer::Txn(txn), WriteRequest::Txn(request)) => rows_at_most(request, txn, &pinned),
         _ => 1,
     };
     if rows > API_SLICE_ROWS as u64 {
-        return Err(Cached::No);
+        return Err(CacheLookup::SlowPath);
     }
     let mut records = Records::resident(view);
-    let encode = |records: &Records<'_>| encode_write(&pinned, shown, core.settings.identity, view, records);
+    let encode = |records: &Records<'_>| encode_write(&pinned, write, core.settings.identity, view, records);
     let missing = match encode(&records) {
         Ok(bytes) => return Ok(bytes),
-        Err(Lacking::Room) => return Err(Cached::No),
-        Err(Lacking::Records(missing)) => missing,
+        Err(EncodeFailure::TooLarge) => return Err(CacheLookup::SlowPath),
+        Err(EncodeFailure::MissingRecords(missing)) => missing,
     };
     match records.take_cached(&core.pages, &missing, API_PART_BYTES) {
-        Cached::All => encode(&records).map_err(|_| Cached::No),
-        lacks @ Cached::Lacks(..) if missing.len() <= API_DIRECT_ROWS => Err(lacks),
-        _ => Err(Cached::No),
+        CacheLookup::Hit => encode(&records).map_err(|_| CacheLookup::SlowPath),
+        miss @ CacheLookup::Miss(..) if missing.len() <= API_DIRECT_ROWS => Err(miss),
+        _ => Err(CacheLookup::SlowPath),
     }
 }
 
@@ -233,14 +244,14 @@ fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyReader) -
     branch.iter().zip(&txn.operations).map(rows).sum()
 }
 
-async fn make_read(
+async fn encode_read_txn(
     cx: &Context,
     view: View,
     readable: Readable,
     request: &TxnRequest,
-    identity: answer::Identity,
+    identity: encode::Identity,
     grant: &mut Grant,
-) -> Result<Bytes, Ended> {
+) -> Result<Bytes, TaskExit> {
     let mut records = Records::resident(&view);
     let missing = {
         let pinned = cx.index.pin();
@@ -254,56 +265,56 @@ async fn make_read(
         cx.check_open()?;
     }
     let decided = plan::decide_compared(request, &comparing, &cx.index.pin(), readable, &records)
-        .map_err(|error| Ended::Failed(error::status(&error)))?;
+        .map_err(|error| TaskExit::Failed(error::status(&error)))?;
     let mut found = Vec::with_capacity(decided.ranges.len());
     for run in decided.ranges {
-        let rows = sliced::find(cx, &view, run, &mut records, grant).await?;
-        let shown = answer::shown_revisions(&rows);
-        let missing = records.missing(shown);
+        let rows = long_range::find(cx, &view, run, &mut records, grant).await?;
+        let returned = encode::returned_revisions(&rows);
+        let missing = records.missing(returned);
         cx.fetch(&view, &mut records, missing, grant).await?;
         found.push(rows);
     }
-    let bytes: usize = found.iter().map(|rows| answer::rows_length(rows, &records)).sum();
+    let bytes: usize = found.iter().map(|rows| encode::rows_length(rows, &records)).sum();
     cx.grow(grant, 2 * bytes).await?;
     let header = identity.header(decided.revision, view.term);
-    let response = answer::read_txn_response(header, decided.succeeded, &found, &records);
+    let response = encode::read_txn_response(header, decided.succeeded, &found, &records);
     Ok(encode(&response.expect("nothing is missing")))
 }
 
-/// The answer to a small transaction, or the page that it lacks; [`Cached::No`] when it is not so small.
+/// The answer to a small transaction, or the page that it lacks; [`CacheLookup::SlowPath`] when it is not so small.
 fn read_small_txn(
     request: &TxnRequest,
     readable: Readable,
     keys: &Pinned<'_, View>,
-    pages: &PageReads,
-    identity: answer::Identity,
+    pages: &PageReader,
+    identity: encode::Identity,
     net: &mut Net,
-) -> Result<Result<Bytes, Cached>, Status> {
+) -> Result<Result<Bytes, CacheLookup>, Status> {
     let view = keys.view();
     let mut records = Records::resident(view);
     let needed = plan::needed_by_txn(request, keys, view.revision);
     let values = needed.len();
     // Each page that comes has all rows found again, which is much for many of them.
-    let if_few = |lacking, rows: usize| {
+    let if_few = |lookup, rows: usize| {
         if values + rows <= API_DIRECT_ROWS {
-            lacking
+            lookup
         } else {
-            Cached::No
+            CacheLookup::SlowPath
         }
     };
     let missing = records.missing(needed);
     let mut comparing = Comparing::new(request);
     let compared = records.take_cached(pages, &missing, API_PART_BYTES);
-    if !compared.is_all() {
+    if !compared.is_hit() {
         return Ok(Err(if_few(compared, 0)));
     }
     if !comparing.step(keys, view.revision, &records) {
-        return Ok(Err(Cached::No));
+        return Ok(Err(CacheLookup::SlowPath));
     }
     let mut decided =
         plan::decide_compared(request, &comparing, keys, readable, &records).map_err(|error| error::status(&error))?;
     if !run_short(&mut decided.ranges, keys, net) {
-        return Ok(Err(Cached::No));
+        return Ok(Err(CacheLookup::SlowPath));
     }
     let finished = finish_cached(keys, &mut records, pages, |runs| -> Vec<RangeRows> {
         decided.ranges.iter().map(|run| runs.finish(run.clone())).collect()
@@ -311,15 +322,15 @@ fn read_small_txn(
     let rows = decided.ranges.iter().map(|run| run.rows().len()).sum();
     let ranges = match finished {
         Ok(ranges) => ranges,
-        Err(lacking) => return Ok(Err(if_few(lacking, rows))),
+        Err(lookup) => return Ok(Err(if_few(lookup, rows))),
     };
-    let bytes: usize = ranges.iter().map(|rows| answer::rows_length(rows, &records)).sum();
+    let bytes: usize = ranges.iter().map(|rows| encode::rows_length(rows, &records)).sum();
     if bytes > API_PART_BYTES {
-        return Ok(Err(Cached::No));
+        return Ok(Err(CacheLookup::SlowPath));
     }
     let header = identity.header(decided.revision, view.term);
-    let response = answer::read_txn_response(header, decided.succeeded, &ranges, &records);
-    Ok(response.map(|response| encode(&response)).ok_or(Cached::No))
+    let response = encode::read_txn_response(header, decided.succeeded, &ranges, &records);
+    Ok(response.map(|response| encode(&response)).ok_or(CacheLookup::SlowPath))
 }
 
 /// Runs the ranges of a transaction if all of them together are short. Whether they were.
@@ -351,39 +362,39 @@ fn lowest_revision(request: &TxnRequest, view: &View) -> i64 {
 /// The response to a write, or what is missing for it.
 fn encode_write(
     keys: &impl KeyReader,
-    shown: &Shown,
-    identity: answer::Identity,
+    write: &AppliedWrite,
+    identity: encode::Identity,
     view: &View,
     records: &Records<'_>,
-) -> Result<Bytes, Lacking> {
+) -> Result<Bytes, EncodeFailure> {
     let header = |revision| Some(identity.header(revision, view.term));
     let complete = "nothing is missing";
     let check = |missing: Vec<Revision>, bytes: &dyn Fn() -> usize| match missing.is_empty() {
-        false => Err(Lacking::Records(missing)),
-        true if bytes() > API_PART_BYTES => Err(Lacking::Room),
+        false => Err(EncodeFailure::MissingRecords(missing)),
+        true if bytes() > API_PART_BYTES => Err(EncodeFailure::TooLarge),
         true => Ok(()),
     };
-    match (&shown.answer, &shown.payload) {
+    match (&write.answer, &write.payload) {
         (Answer::Put(put), _) => {
             check(records.missing(put.previous), &|| records.length(put.previous))?;
-            let response = answer::put_response(put, header(put.revision), records);
+            let response = encode::put_response(put, header(put.revision), records);
             Ok(encode(&response.expect(complete)))
         }
         (Answer::Delete(delete), _) => {
-            let shown = || delete.previous.iter().copied();
-            check(records.missing(shown()), &|| records.length(shown()))?;
-            let response = answer::delete_response(delete, header(delete.revision), records);
+            let previous = || delete.previous.iter().copied();
+            check(records.missing(previous()), &|| records.length(previous()))?;
+            let response = encode::delete_response(delete, header(delete.revision), records);
             Ok(encode(&response.expect(complete)))
         }
         (Answer::Txn(txn), WriteRequest::Txn(request)) => {
-            let mut runs = Runs {
+            let mut runs = RangeResolver {
                 keys,
                 records,
                 missing: Vec::new(),
             };
-            let shown = runs.txn(request, txn.clone());
-            check(runs.missing, &|| answer::txn_length(&shown, records))?;
-            let response = answer::txn_response(&shown, header(txn.revision), records);
+            let resolved = runs.txn(request, txn.clone());
+            check(runs.missing, &|| encode::txn_length(&resolved, records))?;
+            let response = encode::txn_response(&resolved, header(txn.revision), records);
             Ok(encode(&response.expect(complete)))
         }
         _ => unreachable!("only these show records"),

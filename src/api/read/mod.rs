@@ -3,11 +3,15 @@
 //! Responses to writes that return records are made whole if they are small, and else streamed (`written`).
 
 pub(super) mod buffered;
-pub(super) mod cached;
+pub(super) mod long_range;
+pub mod memory;
 mod output;
 pub(super) mod point;
+pub mod preload;
+pub mod records;
 pub(super) mod rows;
-pub(super) mod sliced;
+pub(super) mod short_range;
 mod value_order;
+pub mod version_eviction;
 mod walk;
-pub(super) mod written;
+pub(super) mod write_response;

@@ -3,10 +3,10 @@
 //! Once a compaction has waited long enough for the read, the rest of the message is read at once and buffered. If
 //! there is no memory for that, the read fails as if it had come after the compaction.
 
-use crate::api::answer;
-use crate::api::core::{Context, Ended};
+use crate::api::core::{Context, TaskExit};
+use crate::api::encode;
 use crate::api::error;
-use crate::api::memory::{Grant, Grown};
+use crate::api::read::memory::{Grant, GrowResult};
 use crate::api::read::walk::{Walk, fill, row_length, with_row};
 use crate::limits::API_PART_BYTES;
 use crate::net::Reserved;
@@ -34,7 +34,7 @@ enum Memory {
 
 impl Output<'_> {
     /// Begins a message of `length` bytes.
-    pub fn begin(cx: &Context, length: usize) -> Result<Output<'_>, Ended> {
+    pub fn begin(cx: &Context, length: usize) -> Result<Output<'_>, TaskExit> {
         cx.send(|net, caller| caller.begin_message(net, length))?;
         Ok(Output {
             cx,
@@ -45,7 +45,7 @@ impl Output<'_> {
     }
 
     /// Bytes that may be appended without waiting.
-    fn room(&self) -> usize {
+    fn available(&self) -> usize {
         match &self.memory {
             Memory::None => 0,
             Memory::Part(reserved) => reserved.bytes().saturating_sub(self.part.len()),
@@ -54,7 +54,7 @@ impl Output<'_> {
     }
 
     /// Sends the part, and waits for room for the next one, of at least `bytes`.
-    async fn next_part(&mut self, bytes: usize) -> Result<(), Ended> {
+    async fn next_part(&mut self, bytes: usize) -> Result<(), TaskExit> {
         if matches!(self.memory, Memory::Rest { .. }) {
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl Output<'_> {
             return Ok(());
         }
         let mut grant = self.cx.grant();
-        if grant.grow(self.unsent) != Grown::Yes {
+        if grant.grow(self.unsent) != GrowResult::Granted {
             return Err(error::status(&StateError::Compacted).into());
         }
         self.part.reserve_exact(self.unsent);
@@ -80,8 +80,8 @@ impl Output<'_> {
     }
 
     /// Appends a few bytes.
-    pub async fn put(&mut self, bytes: &[u8]) -> Result<(), Ended> {
-        if bytes.len() > self.room() {
+    pub async fn put(&mut self, bytes: &[u8]) -> Result<(), TaskExit> {
+        if bytes.len() > self.available() {
             self.next_part(bytes.len()).await?;
         }
         self.part.extend_from_slice(bytes);
@@ -89,7 +89,7 @@ impl Output<'_> {
     }
 
     /// Appends the next `rows` rows of a walk.
-    pub async fn put_rows(&mut self, walk: &mut Walk, rows: usize) -> Result<(), Ended> {
+    pub async fn put_rows(&mut self, walk: &mut Walk, rows: usize) -> Result<(), TaskExit> {
         let (cx, mut left) = (self.cx, rows);
         let (mut buffer, mut view) = (Vec::new(), None);
         while left > 0 {
@@ -103,8 +103,15 @@ impl Output<'_> {
                 );
                 return Err(error::expired().into());
             }
-            let (seen, room) = (view.get_or_insert_with(|| cx.view()), self.room());
-            left -= (walk.batch).put(seen, &mut cx.pages.cache(), walk.projection, left, room, &mut self.part);
+            let (seen, available) = (view.get_or_insert_with(|| cx.view()), self.available());
+            left -= (walk.batch).put(
+                seen,
+                &mut cx.pages.cache(),
+                walk.projection,
+                left,
+                available,
+                &mut self.part,
+            );
             if left == 0 {
                 break;
             }
@@ -113,15 +120,15 @@ impl Output<'_> {
                 continue;
             };
             left -= 1;
-            let length = answer::kv_length(row_length(cx, seen, &row, walk.projection, &mut buffer).await?);
-            if length > self.room() {
+            let length = encode::kv_length(row_length(cx, seen, &row, walk.projection, &mut buffer).await?);
+            if length > self.available() {
                 // No view is held while the caller is waited for.
                 view = None;
                 walk.batch.release_pages();
                 self.next_part(length).await?;
             }
             let (seen, tag) = (view.get_or_insert_with(|| cx.view()), walk.batch.tag());
-            let put = |row: &[u8]| answer::put_field(&mut self.part, tag, row);
+            let put = |row: &[u8]| encode::put_field(&mut self.part, tag, row);
             with_row(cx, seen, &row, walk.projection, &mut buffer, put).await?;
         }
         walk.batch.release_pages();
@@ -129,7 +136,7 @@ impl Output<'_> {
     }
 
     /// Appends the last few bytes and sends what is left.
-    pub async fn end(mut self, tail: &[u8]) -> Result<(), Ended> {
+    pub async fn end(mut self, tail: &[u8]) -> Result<(), TaskExit> {
         self.part.extend_from_slice(tail);
         match self.memory {
             Memory::Rest { .. } => self.cx.send_parts(&self.part).await,

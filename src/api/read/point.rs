@@ -3,10 +3,10 @@
 //! What a lookup costs is waiting for memory. Together they wait as often as one (`pages::prefetch`), and the
 //! published state is pinned once for all. A get that comes alone is answered in its turn as well.
 
-use crate::api::answer;
-use crate::api::core::{ApiCore, Caller, Read, Wanted};
-use crate::api::read::cached::answer_range;
-use crate::api::records;
+use crate::api::core::{ApiCore, Caller, PendingRead, ReadTarget};
+use crate::api::encode;
+use crate::api::read::records;
+use crate::api::read::short_range::serve_range;
 use crate::limits::API_PART_BYTES;
 use crate::mvcc::index::{KeyMeta, Pinned};
 use crate::mvcc::record::KeyValueView;
@@ -20,7 +20,7 @@ use crate::proto::wire::HeaderField;
 use crate::state::validate::has_revision_filter;
 
 /// What is known of a get before it is answered.
-struct Found<'a> {
+struct Prefetched<'a> {
     /// Its key at the view's revision.
     newest: Option<KeyMeta>,
     leaves: &'a Leaves,
@@ -31,64 +31,64 @@ pub(in crate::api) fn get(core: &mut ApiCore, net: &mut Net, caller: Caller, req
     debug_assert!(request.range_end.is_empty());
     core.gets.push((caller, request));
     if core.gets.len() >= TOGETHER {
-        answer_gets(core, net);
+        serve_gets(core, net);
     }
 }
 
 /// Answers the gets of this turn, or lets them wait until others confirm that they may be.
-pub(in crate::api) fn answer_gets(core: &mut ApiCore, net: &mut Net) {
+pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
     if core.gets.is_empty() {
         return;
     }
     let mut gets = std::mem::take(&mut core.gets);
-    if core.others_decide() {
+    if core.is_multi_voter() {
         let linearizable = gets.extract_if(.., |(_, request)| !request.serializable);
         let waiting: Vec<_> = linearizable.collect();
         for (caller, request) in waiting {
-            core.confirm(net, Read::Range { caller, request });
+            core.enqueue_read(net, PendingRead::Range { caller, request });
         }
     }
-    answer_ranges(core, net, &gets);
+    serve_ranges(core, net, &gets);
     gets.clear();
     core.gets = gets;
 }
 
 /// Answers ranges from what is published.
-pub(in crate::api) fn answer_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
+pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
     let index = core.index.clone();
     let pinned = index.pin();
     let header = HeaderField::new(&core.settings.identity.header_of(pinned.view()));
-    for together in ranges.chunks(TOGETHER) {
-        let (newest, leaves) = look_up(core, &pinned, together);
-        for ((caller, request), newest) in together.iter().zip(newest) {
-            let found = Found {
+    for batch in ranges.chunks(TOGETHER) {
+        let (newest, leaves) = look_up(core, &pinned, batch);
+        for ((caller, request), newest) in batch.iter().zip(newest) {
+            let found = Prefetched {
                 newest,
                 leaves: &leaves,
             };
-            if !answer_get(core, net, *caller, request, &pinned, found, &header) {
-                let result = answer_range(core, net, *caller, request, &pinned);
+            if !try_fast_get(core, net, *caller, request, &pinned, found, &header) {
+                let result = serve_range(core, net, *caller, request, &pinned);
                 core.fail_if(net, *caller, result);
             }
         }
     }
 }
 
-/// Answers a get that shows a record as it is, and has it in memory: what `answer_range` would answer, by a shorter
+/// Answers a get that shows a record as it is, and has it in memory: what `serve_range` would answer, by a shorter
 /// way. Whether it did; what is refused, or has to be loaded, or can't be read, goes the longer way.
-fn answer_get(
+fn try_fast_get(
     core: &mut ApiCore,
     net: &mut Net,
     caller: Caller,
     request: &RangeRequest,
     pinned: &Pinned<'_, View>,
-    Found { newest, leaves }: Found<'_>,
+    Prefetched { newest, leaves }: Prefetched<'_>,
     header: &[u8],
 ) -> bool {
-    if !shows_a_record(request) {
+    if !returns_whole_record(request) {
         return false;
     }
     let view = pinned.view();
-    let Ok(readable) = core.readable(caller, view, Wanted::Range(request)) else {
+    let Ok(readable) = core.readable(caller, view, ReadTarget::Range(request)) else {
         return false;
     };
     let Ok(at_main) = readable.resolve(request.revision) else {
@@ -103,20 +103,20 @@ fn answer_get(
         return true;
     };
     if let Some(row) = view.window.event(meta.revision) {
-        return answer_row(core, net, caller, header, row.len(), |out| out.extend_from_slice(row));
+        return try_reply_row(core, net, caller, header, row.len(), |out| out.extend_from_slice(row));
     }
     let id = records::record_id(meta.revision);
     let Ok(Some(record)) = view.pages.record_in(&mut core.pages.cache(), leaves, id) else {
         return false;
     };
     let fields = KeyValueView::of_stored(&record.view());
-    answer_row(core, net, caller, header, fields.encoded_length(), |out| {
+    try_reply_row(core, net, caller, header, fields.encoded_length(), |out| {
         fields.encode(out)
     })
 }
 
 /// Answers with a row of `row_length` bytes, which `write` appends, if it may be answered at once; whether it did.
-fn answer_row(
+fn try_reply_row(
     core: &mut ApiCore,
     net: &mut Net,
     caller: Caller,
@@ -124,14 +124,14 @@ fn answer_row(
     row_length: usize,
     write: impl FnOnce(&mut Vec<u8>),
 ) -> bool {
-    let length = header.len() + answer::single_row_length(row_length);
+    let length = header.len() + encode::single_row_length(row_length);
     if length > API_PART_BYTES || !caller.has_memory(net, length) {
         return false;
     }
     net.spend(1);
     reply_get(core, net, caller, length, |out| {
         out.extend_from_slice(header);
-        answer::put_single_row(out, row_length, write);
+        encode::put_single_row(out, row_length, write);
     });
     true
 }
@@ -173,7 +173,7 @@ fn look_up(
 }
 
 /// Whether a get is answered with the record of its key, whole.
-fn shows_a_record(request: &RangeRequest) -> bool {
+fn returns_whole_record(request: &RangeRequest) -> bool {
     // Those that others had to confirm come together, gets and longer ranges.
     let is_get = request.range_end.is_empty();
     is_get && !request.keys_only && !request.count_only && !has_revision_filter(request)

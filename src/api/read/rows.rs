@@ -1,8 +1,8 @@
 //! Rows of a long range on their way into its answer: those that are in memory, in the event window or in cached pages,
 //! are taken without a wait, and several together.
 
-use crate::api::answer::{self, row_bytes};
-use crate::api::records::{Records, encoded_length, record_id};
+use crate::api::encode::{self, row_bytes};
+use crate::api::read::records::{Records, encoded_length, record_id};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::pages::prefetch::prefetch_bytes;
@@ -15,7 +15,7 @@ const ROW_LINES: usize = 6;
 
 /// Rows that were found and not shown yet.
 #[derive(Clone)]
-pub struct Batch {
+pub struct RowBatch {
     /// Tag of the response's field that the rows are elements of.
     tag: u8,
     rows: VecDeque<Row>,
@@ -24,44 +24,44 @@ pub struct Batch {
 }
 
 /// A record in memory.
-enum Found<'v> {
+enum Resident<'v> {
     /// In the window, encoded.
     Recent(&'v [u8]),
     /// In cached pages.
     Stored(Record),
 }
 
-impl Found<'_> {
+impl Resident<'_> {
     fn length(&self) -> usize {
         match self {
-            Found::Recent(bytes) => bytes.len(),
-            Found::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
+            Resident::Recent(bytes) => bytes.len(),
+            Resident::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
         }
     }
 
     fn prefetch(&self) {
         match self {
-            Found::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
-            Found::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
+            Resident::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
+            Resident::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
         }
     }
 
     fn put(&self, tag: u8, part: &mut Vec<u8>) {
         match self {
-            Found::Recent(bytes) => answer::put_field(part, tag, bytes),
-            Found::Stored(record) => {
+            Resident::Recent(bytes) => encode::put_field(part, tag, bytes),
+            Resident::Stored(record) => {
                 let fields = KeyValueView::of_stored(&record.view());
-                answer::put_field_head(part, tag, fields.encoded_length());
+                encode::put_field_head(part, tag, fields.encoded_length());
                 fields.encode(part);
             }
         }
     }
 }
 
-impl Batch {
+impl RowBatch {
     /// An empty batch of rows for the field with this tag.
-    pub fn new(tag: u8) -> Batch {
-        Batch {
+    pub fn new(tag: u8) -> RowBatch {
+        RowBatch {
             tag,
             rows: VecDeque::new(),
             near: Near::default(),
@@ -121,7 +121,7 @@ impl Batch {
         part: &mut Vec<u8>,
     ) -> usize {
         let mut fits = |length: usize| {
-            let rest = left.checked_sub(answer::kv_length(length));
+            let rest = left.checked_sub(encode::kv_length(length));
             left = rest.unwrap_or(left);
             rest.is_some()
         };
@@ -129,14 +129,14 @@ impl Batch {
         let put = if projection == Projection::Record {
             let found = rows.map_while(|row| find(view, cache, near, row).filter(|found| fits(found.length())));
             // All are found before the first is copied, so that the memory is asked for them together.
-            let found: Vec<Found<'_>> = found.inspect(Found::prefetch).collect();
+            let found: Vec<Resident<'_>> = found.inspect(Resident::prefetch).collect();
             found.iter().for_each(|found| found.put(tag, part));
             found.len()
         } else {
             let (records, mut buffer) = (Records::resident(view), Vec::new());
             let put = rows.map_while(|row| {
                 let row = row_bytes(row, projection, &records, &mut buffer).filter(|row| fits(row.len()))?;
-                answer::put_field(part, tag, row);
+                encode::put_field(part, tag, row);
                 Some(())
             });
             put.count()
@@ -146,10 +146,10 @@ impl Batch {
     }
 }
 
-fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut Near, row: &Row) -> Option<Found<'v>> {
+fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut Near, row: &Row) -> Option<Resident<'v>> {
     if let Some(event) = view.window.event(row.revision) {
-        return Some(Found::Recent(event));
+        return Some(Resident::Recent(event));
     }
     let record = near.record(&view.pages, cache, record_id(row.revision)).ok()??;
-    Some(Found::Stored(record))
+    Some(Resident::Stored(record))
 }

@@ -3,7 +3,7 @@
 //! A merge sort that reads a value for each comparison. Reads refuse values that do not fit in memory instead; this is
 //! for transactions that have already taken effect and must be answered.
 
-use crate::api::core::{Context, Ended};
+use crate::api::core::{Context, TaskExit};
 use crate::api::read::walk::with_row;
 use crate::limits::API_WALK_ROWS;
 use crate::mvcc::record::KeyValueView;
@@ -11,7 +11,7 @@ use crate::reactor::serve;
 use crate::state::range::{Projection, Row};
 
 /// For each row, bytes that compare as its value does with the other rows' values.
-pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, Ended> {
+pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, TaskExit> {
     let mut values = Values { cx, rows, reads: 0 };
     let mut order: Vec<usize> = (0..rows.len()).collect();
     let mut width = 1;
@@ -39,7 +39,7 @@ struct Values<'a> {
 }
 
 impl Values<'_> {
-    async fn read(&mut self, at: usize) -> Result<Vec<u8>, Ended> {
+    async fn read(&mut self, at: usize) -> Result<Vec<u8>, TaskExit> {
         self.reads += 1;
         if self.reads.is_multiple_of(API_WALK_ROWS) {
             serve::yield_now().await;
@@ -50,7 +50,7 @@ impl Values<'_> {
         with_row(self.cx, &view, row, Projection::Record, &mut Vec::new(), value).await
     }
 
-    async fn merge(&mut self, mut runs: [&[usize]; 2], merged: &mut Vec<usize>) -> Result<(), Ended> {
+    async fn merge(&mut self, mut runs: [&[usize]; 2], merged: &mut Vec<usize>) -> Result<(), TaskExit> {
         let mut heads = [None, None];
         while runs.iter().all(|run| !run.is_empty()) {
             for (head, run) in heads.iter_mut().zip(runs) {

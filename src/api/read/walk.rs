@@ -1,10 +1,10 @@
 //! Walks over the rows of a long response, a batch at a time: once to measure them, once to send them.
 
-use crate::api::answer::{self, row_bytes};
-use crate::api::core::{Context, Ended};
-use crate::api::memory::Grant;
-use crate::api::read::rows::Batch;
-use crate::api::records::Records;
+use crate::api::core::{Context, TaskExit};
+use crate::api::encode::{self, row_bytes};
+use crate::api::read::memory::Grant;
+use crate::api::read::records::Records;
+use crate::api::read::rows::RowBatch;
 use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
@@ -18,7 +18,7 @@ use std::rc::Rc;
 pub(super) struct Walk {
     source: Source,
     pub projection: Projection,
-    pub batch: Batch,
+    pub batch: RowBatch,
 }
 
 #[derive(Clone)]
@@ -26,11 +26,11 @@ enum Source {
     /// The index, each time.
     Index { run: Box<RangeRun>, done: bool },
     /// All of them are here.
-    Held { held: Rc<Held>, next: usize },
+    SortedRows { held: Rc<SortedRows>, next: usize },
 }
 
 /// Rows that were sorted. Those whose records tell the rest are kept as their revisions.
-struct Held {
+struct SortedRows {
     rows: Vec<Row>,
     revisions: Vec<Revision>,
     more: bool,
@@ -38,8 +38,8 @@ struct Held {
     _memory: Option<Grant>,
 }
 
-impl Held {
-    fn new(found: RangeRows, mut memory: Option<Grant>) -> Held {
+impl SortedRows {
+    fn new(found: RangeRows, mut memory: Option<Grant>) -> SortedRows {
         let RangeRows { rows, more, count, .. } = found;
         let by_record = found.projection != Projection::FromIndex;
         let (rows, revisions): (Vec<Row>, Vec<Revision>) = match by_record {
@@ -50,7 +50,7 @@ impl Held {
         if let Some(memory) = &mut memory {
             memory.shrink(bytes);
         }
-        Held {
+        SortedRows {
             rows,
             revisions,
             more,
@@ -96,18 +96,18 @@ impl Walk {
                 run: Box::new(run),
                 done: false,
             },
-            batch: Batch::new(answer::KVS),
+            batch: RowBatch::new(encode::KVS),
         }
     }
 
     /// Rows that were found and sorted. `memory` shrinks to what they take from now on.
     pub fn of_rows(found: RangeRows, memory: Option<Grant>) -> Walk {
-        Walk::of_held(found.projection, answer::KVS, Held::new(found, memory))
+        Walk::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
     }
 
     /// Whole records, as elements of the field with this tag.
     pub fn of_records(revisions: Vec<Revision>, tag: u8) -> Walk {
-        let held = Held {
+        let held = SortedRows {
             rows: Vec::new(),
             revisions,
             more: false,
@@ -117,12 +117,12 @@ impl Walk {
         Walk::of_held(Projection::Record, tag, held)
     }
 
-    fn of_held(projection: Projection, tag: u8, held: Held) -> Walk {
+    fn of_held(projection: Projection, tag: u8, held: SortedRows) -> Walk {
         let held = Rc::new(held);
         Walk {
-            source: Source::Held { held, next: 0 },
+            source: Source::SortedRows { held, next: 0 },
             projection,
-            batch: Batch::new(tag),
+            batch: RowBatch::new(tag),
         }
     }
 
@@ -133,13 +133,13 @@ impl Walk {
                 let found = run.finish(|_| &[]);
                 (found.more, found.count)
             }
-            Source::Held { held, .. } => (held.more, held.count),
+            Source::SortedRows { held, .. } => (held.more, held.count),
         }
     }
 }
 
 /// Looks for more rows if none is left of the last batch, and yields then. Whether there is one.
-pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, Ended> {
+pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, TaskExit> {
     while walk.batch.is_empty() {
         match &mut walk.source {
             Source::Index { done: true, .. } => return Ok(false),
@@ -147,7 +147,7 @@ pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, Ended> {
                 *done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
                 walk.batch.refill(run.take_rows().into());
             }
-            Source::Held { held, next } => {
+            Source::SortedRows { held, next } => {
                 walk.batch.refill(held.batch(*next));
                 if walk.batch.is_empty() {
                     return Ok(false);
@@ -169,7 +169,7 @@ pub(super) async fn with_row<R>(
     projection: Projection,
     buffer: &mut Vec<u8>,
     take: impl FnOnce(&[u8]) -> R,
-) -> Result<R, Ended> {
+) -> Result<R, TaskExit> {
     let mut records = Records::resident(view);
     if projection != Projection::FromIndex && records.bytes(row.revision).is_none() {
         records.fetch(&cx.pages, vec![row.revision]).await?;
@@ -185,7 +185,7 @@ pub(super) async fn row_length(
     row: &Row,
     projection: Projection,
     buffer: &mut Vec<u8>,
-) -> Result<usize, Ended> {
+) -> Result<usize, TaskExit> {
     match row_bytes(row, projection, &Records::resident(view), buffer) {
         Some(bytes) => Ok(bytes.len()),
         None => {
@@ -196,7 +196,7 @@ pub(super) async fn row_length(
 }
 
 /// Walks to the end, or as far as a chunk goes: until it has `chunk_bytes` and enough rows, and another follows.
-pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<Measured, Ended> {
+pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<Measured, TaskExit> {
     let (mut rows, mut length) = (0, 0);
     let (mut view, mut buffer) = (None, Vec::new());
     loop {
@@ -217,7 +217,7 @@ pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) ->
         let view = view.get_or_insert_with(|| cx.view());
         let at_once = walk.batch.next_length(view, &mut cx.pages.cache(), walk.projection);
         let row = walk.batch.pop().expect("filled");
-        length += answer::kv_length(match at_once {
+        length += encode::kv_length(match at_once {
             Some(length) => length,
             None => row_length(cx, view, &row, walk.projection, &mut buffer).await?,
         });

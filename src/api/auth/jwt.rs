@@ -1,0 +1,422 @@
+//! Signed tokens (`--auth-token=jwt,…`): text that says who its owner is, and a signature. etcd's members take those
+//! of ringd's and the other way round, and both take what was signed elsewhere with the same key.
+//!
+//! The form is that of JSON Web Tokens. Which algorithm counts is set, and never read from a token. `jsonwebtoken`
+//! knows no ES512, and has other rules for times than etcd; what is left of it beside the cryptography is this file.
+
+use crate::config::access::TokenKind;
+use crate::limits::access::{TOKEN_KEYS_PAUSE, TOKENS_KNOWN};
+use crate::reactor::serve;
+use crate::tls::{File, Kept, TlsError};
+use aws_lc_rs::error::{KeyRejected, Unspecified};
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
+    self as algorithms, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair, UnparsedPublicKey, VerificationAlgorithm,
+};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use rustls::pki_types::PrivateKeyDer;
+use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// etcd's words for a member without a private key.
+const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
+
+/// What a token says.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub(in crate::api) struct Claims {
+    /// Its owner.
+    pub username: String,
+    /// The revision of users and roles at which it was made.
+    pub revision: f64,
+    /// When it ends, in seconds since 1970.
+    exp: Option<f64>,
+    /// Since when it counts.
+    nbf: Option<f64>,
+}
+
+impl Claims {
+    fn is_valid_at(&self, now_s: f64) -> bool {
+        self.exp.is_none_or(|end| now_s < end) && self.nbf.is_none_or(|start| start <= now_s)
+    }
+}
+
+/// What a new token says, in etcd's order.
+#[derive(Serialize)]
+struct NewClaims<'a> {
+    exp: u64,
+    revision: u64,
+    username: &'a str,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+}
+
+/// What signs, and what checks that.
+enum SigningKey {
+    Secret(hmac::Key),
+    Rsa(RsaKeyPair, &'static dyn algorithms::RsaEncoding),
+    Ecdsa(EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+    /// Others sign.
+    None,
+}
+
+/// The keys of one algorithm.
+pub struct Keys {
+    /// As tokens name it.
+    algorithm: &'static str,
+    pair: SigningKey,
+    public: Option<UnparsedPublicKey<Vec<u8>>>,
+}
+
+/// How an algorithm checks and signs.
+enum Scheme {
+    Secret(hmac::Algorithm),
+    Rsa(&'static dyn VerificationAlgorithm, &'static dyn algorithms::RsaEncoding),
+    Ecdsa(
+        &'static dyn VerificationAlgorithm,
+        &'static algorithms::EcdsaSigningAlgorithm,
+    ),
+    Ed25519,
+}
+
+/// The name of an algorithm in tokens, and what it is.
+fn algorithm(method: &str) -> Option<(&'static str, Scheme)> {
+    use aws_lc_rs::signature::*;
+    Some(match method {
+        "HS256" => ("HS256", Scheme::Secret(hmac::HMAC_SHA256)),
+        "HS384" => ("HS384", Scheme::Secret(hmac::HMAC_SHA384)),
+        "HS512" => ("HS512", Scheme::Secret(hmac::HMAC_SHA512)),
+        "RS256" => ("RS256", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA256, &RSA_PKCS1_SHA256)),
+        "RS384" => ("RS384", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA384, &RSA_PKCS1_SHA384)),
+        "RS512" => ("RS512", Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA512, &RSA_PKCS1_SHA512)),
+        "PS256" => ("PS256", Scheme::Rsa(&RSA_PSS_2048_8192_SHA256, &RSA_PSS_SHA256)),
+        "PS384" => ("PS384", Scheme::Rsa(&RSA_PSS_2048_8192_SHA384, &RSA_PSS_SHA384)),
+        "PS512" => ("PS512", Scheme::Rsa(&RSA_PSS_2048_8192_SHA512, &RSA_PSS_SHA512)),
+        "ES256" => (
+            "ES256",
+            Scheme::Ecdsa(&ECDSA_P256_SHA256_FIXED, &ECDSA_P256_SHA256_FIXED_SIGNING),
+        ),
+        "ES384" => (
+            "ES384",
+            Scheme::Ecdsa(&ECDSA_P384_SHA384_FIXED, &ECDSA_P384_SHA384_FIXED_SIGNING),
+        ),
+        "ES512" => (
+            "ES512",
+            Scheme::Ecdsa(&ECDSA_P521_SHA512_FIXED, &ECDSA_P521_SHA512_FIXED_SIGNING),
+        ),
+        "EDDSA" => ("EdDSA", Scheme::Ed25519),
+        _ => return None,
+    })
+}
+
+impl Keys {
+    /// Of a private key's file, or a public one's, or both.
+    fn new(method: &str, private: Option<&File>, public: Option<&File>) -> Result<Keys, TlsError> {
+        // The settings name no other.
+        let (algorithm, kind) = algorithm(method).expect("an algorithm that is known");
+        let mut keys = Keys {
+            algorithm,
+            pair: SigningKey::None,
+            public: None,
+        };
+        if let Some(file) = private {
+            keys.pair = match &kind {
+                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.wrong("it is empty, and no secret")),
+                Scheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
+                _ => pair(&kind, &file.key()?)
+                    .map_err(|problem| file.wrong(format!("it has no key for {algorithm}: {problem}")))?,
+            };
+        }
+        let verifier: &'static dyn VerificationAlgorithm = match kind {
+            Scheme::Secret(_) => return Ok(keys),
+            Scheme::Rsa(verifier, _) | Scheme::Ecdsa(verifier, _) => verifier,
+            Scheme::Ed25519 => &algorithms::ED25519,
+        };
+        let given = public.map(File::public_key).transpose()?;
+        let own = match &keys.pair {
+            SigningKey::Rsa(pair, _) => Some(pair.public_key().as_ref().to_vec()),
+            SigningKey::Ecdsa(pair) => Some(pair.public_key().as_ref().to_vec()),
+            SigningKey::Ed25519(pair) => Some(pair.public_key().as_ref().to_vec()),
+            SigningKey::Secret(_) | SigningKey::None => None,
+        };
+        keys.public = given.or(own).map(|key| UnparsedPublicKey::new(verifier, key));
+        if let (Some(file), Some(signature)) = (public, keys.sign(b"").ok())
+            && !matches!(keys.pair, SigningKey::None)
+            && !keys.verify(b"", &signature)
+        {
+            return Err(file.wrong("it is not the public key of priv-key"));
+        }
+        Ok(keys)
+    }
+
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Unspecified> {
+        let random = SystemRandom::new();
+        Ok(match &self.pair {
+            SigningKey::Secret(key) => hmac::sign(key, message).as_ref().to_vec(),
+            SigningKey::Rsa(pair, encoding) => {
+                let mut signature = vec![0; pair.public_modulus_len()];
+                pair.sign(*encoding, &random, message, &mut signature)?;
+                signature
+            }
+            SigningKey::Ecdsa(pair) => pair.sign(&random, message)?.as_ref().to_vec(),
+            SigningKey::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
+            SigningKey::None => return Err(Unspecified),
+        })
+    }
+
+    fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
+        match (&self.pair, &self.public) {
+            (SigningKey::Secret(key), _) => hmac::verify(key, message, signature).is_ok(),
+            (_, Some(public)) => public.verify(message, signature).is_ok(),
+            (_, None) => false,
+        }
+    }
+
+    /// What a token says, if it was signed with these.
+    fn read(&self, token: &[u8]) -> Option<Claims> {
+        let text = std::str::from_utf8(token).ok()?;
+        let (signed, signature) = text.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let header: Header = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
+        if header.alg != self.algorithm || !self.verify(signed.as_bytes(), &BASE64.decode(signature).ok()?) {
+            return None;
+        }
+        serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
+    }
+}
+
+fn pair(kind: &Scheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejected> {
+    let der = key.secret_der();
+    match kind {
+        Scheme::Rsa(_, encoding) => {
+            let pair = match key {
+                PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(der),
+                _ => RsaKeyPair::from_pkcs8(der),
+            };
+            pair.map(|pair| SigningKey::Rsa(pair, *encoding))
+        }
+        Scheme::Ecdsa(_, algorithm) => EcdsaKeyPair::from_private_key_der(algorithm, der).map(SigningKey::Ecdsa),
+        Scheme::Ed25519 | Scheme::Secret(_) => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(SigningKey::Ed25519),
+    }
+}
+
+/// Signed tokens of one core.
+pub(in crate::api) struct JwtProvider {
+    life: Duration,
+    keys: RefCell<Arc<Keys>>,
+    /// Those that were found right: a signature takes longer to check than a request to answer.
+    verified: RefCell<HashMap<Box<[u8]>, Rc<Claims>>>,
+}
+
+/// The files of the keys, and what is in them.
+pub type KeyFiles = Kept<Keys>;
+
+/// Reads the keys that the settings name; none if tokens are not signed.
+pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
+    let TokenKind::Signed(settings) = tokens else {
+        return Ok(None);
+    };
+    let named = [&settings.private_key, &settings.public_key];
+    let has_private = settings.private_key.is_some();
+    let method = settings.method.clone();
+    let files = named.into_iter().flatten().map(File::new).collect();
+    let loaded = Kept::load(files, move |files| {
+        let (private, public) = match has_private {
+            true => (files.first(), files.get(1)),
+            false => (None, files.first()),
+        };
+        Keys::new(&method, private, public)
+    });
+    loaded.map(Some)
+}
+
+/// Has tokens go by what is in the files, for as long as there are any.
+pub(in crate::api) async fn reload_periodically(tokens: Weak<JwtProvider>, mut files: KeyFiles) {
+    loop {
+        serve::sleep(TOKEN_KEYS_PAUSE).await;
+        let is_new;
+        (files, is_new) = serve::run_blocking(move || {
+            let is_new = files.refresh();
+            (files, is_new)
+        })
+        .await;
+        let Some(tokens) = tokens.upgrade() else { return };
+        if is_new {
+            tokens.reload(&files);
+        }
+    }
+}
+
+fn now_s() -> f64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.unwrap_or_default().as_secs_f64()
+}
+
+impl JwtProvider {
+    /// Signed with these keys; new ones live so long.
+    pub fn new(files: &KeyFiles, life: Duration) -> JwtProvider {
+        JwtProvider {
+            life,
+            keys: RefCell::new(files.value().clone()),
+            verified: RefCell::default(),
+        }
+    }
+
+    /// From now on these keys count.
+    pub fn reload(&self, files: &KeyFiles) {
+        self.keys.replace(files.value().clone());
+        self.verified.borrow_mut().clear();
+    }
+
+    /// What a token says, if it is right and counts now.
+    pub fn read(&self, token: &[u8]) -> Option<Rc<Claims>> {
+        let verified = self.verified.borrow().get(token).cloned();
+        let claims = match verified {
+            Some(claims) => claims,
+            None => {
+                let claims = Rc::new(self.keys.borrow().read(token)?);
+                let mut verified = self.verified.borrow_mut();
+                if verified.len() >= TOKENS_KNOWN {
+                    verified.clear();
+                }
+                verified.insert(token.into(), claims.clone());
+                claims
+            }
+        };
+        claims.is_valid_at(now_s()).then_some(claims)
+    }
+
+    /// What makes a token for a user; it takes as long as many requests.
+    pub fn signer(&self, username: String, revision: u64) -> impl FnOnce() -> Result<String, String> + Send + use<> {
+        let (keys, life) = (self.keys.borrow().clone(), self.life);
+        move || {
+            let claims = NewClaims {
+                exp: now_s() as u64 + life.as_secs(),
+                revision,
+                username: &username,
+            };
+            let header = format!(r#"{{"alg":"{}","typ":"JWT"}}"#, keys.algorithm);
+            let claims = serde_json::to_vec(&claims).expect("claims are JSON");
+            let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
+            let signature = keys.sign(signed.as_bytes()).map_err(|_| VERIFY_ONLY.to_string())?;
+            Ok(format!("{signed}.{}", BASE64.encode(signature)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::access::SignedTokens as Settings;
+    use crate::config::security::NamedFile;
+    use std::path::Path;
+
+    /// The files of a key pair, or of a secret.
+    fn write(directory: &Path, method: &str) -> [Option<NamedFile>; 2] {
+        use rcgen::*;
+        let file = |name: &str, text: String| {
+            let path = directory.join(format!("{method}-{name}"));
+            std::fs::write(&path, text).unwrap();
+            Some(NamedFile {
+                flag: "auth-token",
+                path,
+            })
+        };
+        if method.starts_with("HS") {
+            return [file("secret", "a secret\n".into()), None];
+        }
+        let algorithm = match method {
+            "ES256" => &PKCS_ECDSA_P256_SHA256,
+            "ES384" => &PKCS_ECDSA_P384_SHA384,
+            "ES512" => &PKCS_ECDSA_P521_SHA512,
+            "EDDSA" => &PKCS_ED25519,
+            _ => &PKCS_RSA_SHA256,
+        };
+        let pair = KeyPair::generate_for(algorithm).unwrap();
+        // As editors of other systems save them.
+        let public = format!("\u{feff}{}", pair.public_key_pem().replace('\n', "\r\n"));
+        [file("key", pair.serialize_pem()), file("public", public)]
+    }
+
+    fn tokens(method: &str, [private_key, public_key]: [Option<NamedFile>; 2]) -> JwtProvider {
+        let life = Duration::from_secs(60);
+        let settings = Settings {
+            method: method.into(),
+            private_key,
+            public_key,
+            life,
+        };
+        JwtProvider::new(&open(&TokenKind::Signed(settings)).unwrap().unwrap(), life)
+    }
+
+    #[test]
+    fn token_verifies_only_with_its_key_and_algorithm() {
+        let directory = tempfile::tempdir().unwrap();
+        let methods = [
+            "HS256", "HS512", "RS256", "RS512", "PS256", "PS384", "ES256", "ES384", "ES512", "EDDSA",
+        ];
+        let mut others = Vec::new();
+        for method in methods {
+            let [private, public] = write(directory.path(), method);
+            let signs = tokens(method, [private.clone(), None]);
+            let token = signs.signer("Zoë".into(), 7)().unwrap();
+            let claims = signs.read(token.as_bytes()).unwrap();
+            assert_eq!((&*claims.username, claims.revision), ("Zoë", 7.0), "{method}");
+            if public.is_some() {
+                let verifier = tokens(method, [None, public.clone()]);
+                assert_eq!(verifier.read(token.as_bytes()), Some(claims), "{method}");
+                assert_eq!(verifier.signer("x".into(), 1)(), Err(VERIFY_ONLY.to_string()));
+            }
+            // Under another algorithm, or changed, it is none.
+            others
+                .iter()
+                .for_each(|other: &String| assert_eq!(signs.read(other.as_bytes()), None));
+            let changed = token.replace('.', "A.");
+            assert_eq!(signs.read(changed.as_bytes()), None);
+            for end in 0..token.len() {
+                assert_eq!(signs.read(&token.as_bytes()[..end]), None);
+            }
+            others.push(token);
+        }
+    }
+
+    #[test]
+    fn exp_and_nbf_are_enforced() {
+        let claims = |exp, nbf| Claims {
+            username: String::new(),
+            revision: 1.0,
+            exp,
+            nbf,
+        };
+        assert!(claims(None, None).is_valid_at(5.0) && claims(Some(5.1), Some(5.0)).is_valid_at(5.0));
+        assert!(!claims(Some(5.0), None).is_valid_at(5.0) && !claims(None, Some(5.1)).is_valid_at(5.0));
+    }
+
+    #[test]
+    fn mismatched_keys_are_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let [private, _] = write(directory.path(), "ES256");
+        let other = tempfile::tempdir().unwrap();
+        let [_, public] = write(other.path(), "ES256");
+        let refused = |method: &str, private_key, public_key| {
+            let settings = Settings {
+                method: method.into(),
+                private_key,
+                public_key,
+                life: Duration::ZERO,
+            };
+            open(&TokenKind::Signed(settings)).err().unwrap().to_string()
+        };
+        assert!(refused("ES256", private.clone(), public).contains("is not the public key of priv-key"));
+        assert!(refused("RS256", private, None).contains("it has no key for RS256"));
+    }
+}

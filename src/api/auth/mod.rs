@@ -1,0 +1,6 @@
+//! The cryptography behind authentication: JWTs and password hashes.
+//!
+//! `core::authn` identifies the user of a call with these, and `services::auth` implements the Auth service.
+
+pub mod jwt;
+pub(super) mod passwords;

@@ -1,0 +1,105 @@
+//! Passwords: hashing them, and finding out whether one is right, beside the cores that serve.
+//!
+//! bcrypt is slow on purpose, so that nobody can try many. A password that was found right is known for a time by a
+//! keyed digest, in memory alone: thousands of clients of one user that come back after a restart cost a hash, not
+//! thousands.
+
+use crate::limits::access::{PASSWORD_MAX_BYTES, PASSWORDS_KNOWN};
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bcrypt::Version;
+use std::collections::HashSet;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+/// Go's words for a password that is too long.
+const TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
+
+/// Those of one core. Its methods take long: they are for a thread that nobody waits for.
+pub struct Passwords {
+    cost: u32,
+    key: hmac::Key,
+    verified: Mutex<HashSet<[u8; 32]>>,
+    /// A hash that no password is known to, for users that are not there.
+    dummy_hash: OnceLock<String>,
+}
+
+impl Passwords {
+    /// None is known yet; new ones are hashed with this cost.
+    pub fn new(cost: u32) -> Passwords {
+        Passwords {
+            cost,
+            key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
+            verified: Mutex::default(),
+            dummy_hash: OnceLock::new(),
+        }
+    }
+
+    /// The hash of a new password, in the form in which it is proposed.
+    pub fn hash(&self, password: &str) -> Result<String, String> {
+        if password.len() > PASSWORD_MAX_BYTES {
+            return Err(TOO_LONG.to_string());
+        }
+        self.hashed(password).map(|hash| STANDARD.encode(hash))
+    }
+
+    fn hashed(&self, password: &str) -> Result<String, String> {
+        let hash = bcrypt::hash_with_salt(password, self.cost, rand::random());
+        let hash = hash.map_err(|error| error.to_string())?;
+        // As Go's, so that members of etcd take it.
+        Ok(hash.format_for_version(Version::TwoA))
+    }
+
+    /// Whether a password is that of a hash. Without a hash it is not, and that takes as long to find out.
+    pub fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
+        let Some(hash) = hash.and_then(|hash| std::str::from_utf8(hash).ok()) else {
+            let hash = self.dummy_hash.get_or_init(|| self.hashed("").unwrap_or_default());
+            // What comes of it says nothing.
+            let _ = bcrypt::verify(password, hash);
+            return false;
+        };
+        let mut proof = hmac::Context::with_key(&self.key);
+        proof.update(&(hash.len() as u64).to_be_bytes());
+        proof.update(hash.as_bytes());
+        proof.update(password.as_bytes());
+        let mut digest = [0; 32];
+        digest.copy_from_slice(proof.sign().as_ref());
+        let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified().contains(&digest) {
+            return true;
+        }
+        // A hash that is none, as an old database may have it, fits no password.
+        let matches = bcrypt::verify(password, hash).unwrap_or(false);
+        if matches {
+            let mut verified = verified();
+            if verified.len() >= PASSWORDS_KNOWN {
+                verified.clear();
+            }
+            verified.insert(digest);
+        }
+        matches
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_verifies_only_against_its_own_hash() {
+        let passwords = Passwords::new(4);
+        let hash = STANDARD.decode(passwords.hash("secret").unwrap()).unwrap();
+        assert!(hash.starts_with(b"$2a$04$"));
+        for _ in 0..2 {
+            assert!(passwords.verify("secret", Some(&hash)));
+            assert!(!passwords.verify("Secret", Some(&hash)) && !passwords.verify("secret", None));
+        }
+        assert!(!passwords.verify("", Some(b"")) && !passwords.verify("", None));
+        // Made by Go's bcrypt of "123".
+        let go_hash = b"$2a$10$K1XDIO4Obe4fKdPaNkbPQ.c8ZpvLmjcJJrLkfXm6nF8yZcUDH9y0W";
+        assert!(!passwords.verify("1234", Some(go_hash)));
+        let long = "x".repeat(72);
+        assert!(passwords.hash(&long).is_ok());
+        assert_eq!(passwords.hash(&(long + "x")), Err(TOO_LONG.to_string()));
+    }
+}

@@ -1,0 +1,59 @@
+//! The leases that a serve core renews by itself, as the log core lets it (`state::lease`).
+
+use crate::limits::API_RENEWERS;
+use crate::state::lease::Renewer;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// How leases are renewed, by their ids. What is missing is asked for again with the next renewal.
+#[derive(Default)]
+pub(in crate::api) struct Renewers(HashMap<i64, Renewer>);
+
+impl Renewers {
+    /// Renews a lease from `now` on, by the log core's clock: for how many seconds. `None` if only the log core can.
+    pub fn renew(&mut self, id: i64, now: Duration) -> Option<i64> {
+        let ttl_s = self.0.get(&id)?.renew(now);
+        if ttl_s.is_none() {
+            self.0.remove(&id);
+        }
+        ttl_s
+    }
+
+    /// Keeps what the log core answered the renewal of a lease with. With too many, every other one goes.
+    pub fn insert(&mut self, id: i64, renewer: Option<Renewer>) {
+        let Some(renewer) = renewer else { return };
+        if self.0.len() >= API_RENEWERS {
+            let mut stays = false;
+            self.0.retain(|_, _| {
+                stays = !stays;
+                stays
+            });
+        }
+        self.0.insert(id, renewer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::lease::{Lessor, LessorConfig};
+
+    #[test]
+    fn is_bounded_and_drops_revoked_renewers() {
+        let now = Duration::ZERO;
+        let mut lessor = Lessor::new(LessorConfig::default());
+        lessor.promote(now, now);
+        lessor.set_lends(true);
+        let mut renewers = Renewers::default();
+        let leases = 2 * API_RENEWERS as i64;
+        for id in 1..=leases {
+            lessor.grant(id, 60, now).unwrap();
+            renewers.insert(id, lessor.lend(id));
+            assert!(renewers.0.len() <= API_RENEWERS);
+        }
+        assert_eq!(renewers.renew(leases, now), Some(60));
+        lessor.set_lends(false);
+        assert_eq!(renewers.renew(leases, now), None);
+        assert!(!renewers.0.contains_key(&leases));
+    }
+}

@@ -1,0 +1,294 @@
+//! What calls asked for: the beginning of each request, kept as it came, so that a line can be made of it should the
+//! call take long. A call that does not costs a copy of a few bytes and nothing else.
+
+use crate::api::method::Method;
+use crate::limits::API_ASKED_BYTES;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use std::fmt::Write;
+
+/// The beginning of a request.
+#[derive(Clone, Copy)]
+struct Prefix {
+    /// Of the whole request.
+    length: usize,
+    bytes: [u8; API_ASKED_BYTES],
+}
+
+/// Those of all calls, by the keys of their states.
+#[derive(Default)]
+pub(super) struct RequestPrefixes {
+    prefixes: Vec<Prefix>,
+}
+
+impl RequestPrefixes {
+    /// Keeps what there is room for of a call's request.
+    pub fn record(&mut self, key: usize, request: &[u8]) {
+        if key >= self.prefixes.len() {
+            let empty = Prefix {
+                length: 0,
+                bytes: [0; API_ASKED_BYTES],
+            };
+            self.prefixes.resize(key + 1, empty);
+        }
+        let prefix = &mut self.prefixes[key];
+        let available = request.len().min(API_ASKED_BYTES);
+        prefix.length = request.len();
+        prefix.bytes[..available].copy_from_slice(&request[..available]);
+    }
+
+    /// What the call asked for, as etcd writes it into its log: keys and numbers, and of values their sizes alone.
+    pub fn text(&self, key: usize, method: Method) -> String {
+        let (Some(prefix), Some((name, fields))) = (self.prefixes.get(key), schema(method)) else {
+            return String::new();
+        };
+        let mut text = String::new();
+        let available = prefix.length.min(API_ASKED_BYTES);
+        format_fields(&mut text, fields, &prefix.bytes[..available], prefix.length);
+        match name {
+            "" => text,
+            name => format!("{name}:<{text}>"),
+        }
+    }
+}
+
+/// How a field is told.
+enum Field {
+    Number(&'static str),
+    /// In hexadecimal, as etcdctl does.
+    Id(&'static str),
+    /// A number that stands for a word.
+    Enum(&'static str, &'static [&'static str]),
+    Text(&'static str),
+    /// Nothing but how long it is.
+    Size(&'static str),
+    Message(&'static str, &'static [(u32, Field)]),
+}
+
+static RANGE: [(u32, Field); 13] = [
+    (1, Field::Text("key")),
+    (2, Field::Text("range_end")),
+    (3, Field::Number("limit")),
+    (4, Field::Number("revision")),
+    (5, Field::Enum("sort_order", &["NONE", "ASCEND", "DESCEND"])),
+    (
+        6,
+        Field::Enum("sort_target", &["KEY", "VERSION", "CREATE", "MOD", "VALUE"]),
+    ),
+    (7, Field::Number("serializable")),
+    (8, Field::Number("keys_only")),
+    (9, Field::Number("count_only")),
+    (10, Field::Number("min_mod_revision")),
+    (11, Field::Number("max_mod_revision")),
+    (12, Field::Number("min_create_revision")),
+    (13, Field::Number("max_create_revision")),
+];
+static PUT: [(u32, Field); 6] = [
+    (1, Field::Text("key")),
+    (2, Field::Size("value_size")),
+    (3, Field::Number("lease")),
+    (4, Field::Number("prev_kv")),
+    (5, Field::Number("ignore_value")),
+    (6, Field::Number("ignore_lease")),
+];
+static DELETE_RANGE: [(u32, Field); 3] = [
+    (1, Field::Text("key")),
+    (2, Field::Text("range_end")),
+    (3, Field::Number("prev_kv")),
+];
+static COMPARE: [(u32, Field); 9] = [
+    (1, Field::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])),
+    (
+        2,
+        Field::Enum("target", &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]),
+    ),
+    (3, Field::Text("key")),
+    (4, Field::Number("version")),
+    (5, Field::Number("create_revision")),
+    (6, Field::Number("mod_revision")),
+    (7, Field::Size("value_size")),
+    (8, Field::Number("lease")),
+    (64, Field::Text("range_end")),
+];
+static OPERATION: [(u32, Field); 4] = [
+    (1, Field::Message("request_range", &RANGE)),
+    (2, Field::Message("request_put", &PUT)),
+    (3, Field::Message("request_delete_range", &DELETE_RANGE)),
+    (4, Field::Message("request_txn", &TXN)),
+];
+static TXN: [(u32, Field); 3] = [
+    (1, Field::Message("compare", &COMPARE)),
+    (2, Field::Message("success", &OPERATION)),
+    (3, Field::Message("failure", &OPERATION)),
+];
+static LEASE_GRANT: [(u32, Field); 2] = [(1, Field::Number("ttl")), (2, Field::Id("id"))];
+static LEASE_REVOKE: [(u32, Field); 1] = [(1, Field::Id("id"))];
+
+/// The name and the fields of a method's request; `None` of those whose time says nothing of the member.
+fn schema(method: Method) -> Option<(&'static str, &'static [(u32, Field)])> {
+    match method {
+        Method::Range => Some(("", &RANGE)),
+        Method::Put => Some(("put", &PUT)),
+        Method::DeleteRange => Some(("delete_range", &DELETE_RANGE)),
+        Method::Txn => Some(("txn", &TXN)),
+        Method::LeaseGrant => Some(("lease_grant", &LEASE_GRANT)),
+        Method::LeaseRevoke => Some(("lease_revoke", &LEASE_REVOKE)),
+        _ => None,
+    }
+}
+
+/// Whether a call of this method ought to be quick, whoever calls.
+pub(super) fn is_slow_logged(method: Method) -> bool {
+    schema(method).is_some()
+}
+
+/// Tells the fields of a message of `length` bytes whose first ones are `available`.
+fn format_fields(text: &mut String, fields: &[(u32, Field)], available: &[u8], length: usize) {
+    let (mut rest, mut missing) = (available, 0);
+    while !rest.is_empty() {
+        let Ok((number, wire_type)) = decode_key(&mut rest) else {
+            break;
+        };
+        let Ok(value) = decode_varint(&mut rest) else { break };
+        let mut part: &[u8] = &[];
+        if wire_type == WireType::LengthDelimited {
+            let whole = usize::try_from(value).unwrap_or(usize::MAX);
+            (part, rest) = rest.split_at(whole.min(rest.len()));
+            missing = whole - part.len();
+        }
+        let Some((_, field)) = fields.iter().find(|(found, _)| *found == number) else {
+            continue;
+        };
+        if !text.is_empty() && !text.ends_with('<') {
+            text.push(' ');
+        }
+        // A string takes all of it.
+        let _ = match field {
+            Field::Number(name) => write!(text, "{name}:{}", value as i64),
+            Field::Id(name) => write!(text, "{name}:{value:x}"),
+            Field::Enum(name, names) => match names.get(value as usize) {
+                Some(variant) => write!(text, "{name}:{variant}"),
+                None => write!(text, "{name}:{value}"),
+            },
+            Field::Size(name) => write!(text, "{name}:{value}"),
+            Field::Text(name) => {
+                let more = if missing > 0 { "..." } else { "" };
+                write!(text, "{name}:\"{}\"{more}", part.escape_ascii())
+            }
+            Field::Message(name, fields) => {
+                let _ = write!(text, "{name}:<");
+                format_fields(text, fields, part, part.len() + missing);
+                write!(text, ">")
+            }
+        };
+    }
+    if available.len().saturating_add(missing) < length {
+        text.push_str(" ...");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcdserverpb as pb;
+    use crate::proto::etcdserverpb::request_op::Request;
+    use prost::Message;
+
+    fn text(method: Method, request: &impl Message) -> String {
+        let mut prefixes = RequestPrefixes::default();
+        prefixes.record(3, &request.encode_to_vec());
+        prefixes.text(3, method)
+    }
+
+    fn put(key: &[u8], value: usize) -> pb::PutRequest {
+        pb::PutRequest {
+            key: key.to_vec().into(),
+            value: vec![b's'; value].into(),
+            lease: 7,
+            ..Default::default()
+        }
+    }
+
+    fn txn() -> pb::TxnRequest {
+        let compare = pb::Compare {
+            target: pb::compare::CompareTarget::Value as i32,
+            key: "a".into(),
+            target_union: Some(pb::compare::TargetUnion::Value("secret".into())),
+            ..Default::default()
+        };
+        let operation = |request| pb::RequestOp { request: Some(request) };
+        let read = pb::RangeRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
+        pb::TxnRequest {
+            compare: vec![compare],
+            success: vec![operation(Request::RequestPut(put(b"b", 3)))],
+            failure: vec![operation(Request::RequestRange(read))],
+        }
+    }
+
+    #[test]
+    fn requests_are_formatted_without_values() {
+        let range = pb::RangeRequest {
+            key: "a".into(),
+            range_end: "b".into(),
+            limit: 3,
+            sort_target: 3,
+            ..Default::default()
+        };
+        assert_eq!(
+            text(Method::Range, &range),
+            r#"key:"a" range_end:"b" limit:3 sort_target:MOD"#
+        );
+        assert_eq!(
+            text(Method::Put, &put(b"a\x01\xff\n\"b", 5)),
+            r#"put:<key:"a\x01\xff\n\"b" value_size:5 lease:7>"#
+        );
+        let field = concat!(
+            r#"txn:<compare:<target:VALUE key:"a" value_size:6> "#,
+            r#"success:<request_put:<key:"b" value_size:3 lease:7>> failure:<request_range:<key:"a">>>"#
+        );
+        assert_eq!(text(Method::Txn, &txn()), field);
+        let lease = pb::LeaseGrantRequest { ttl: 60, id: 0x1f };
+        assert_eq!(text(Method::LeaseGrant, &lease), "lease_grant:<ttl:60 id:1f>");
+        assert_eq!(text(Method::Status, &pb::StatusRequest {}), "");
+    }
+
+    #[test]
+    fn long_requests_are_truncated() {
+        let long = text(Method::Put, &put(b"k", 100_000));
+        assert_eq!(long, r#"put:<key:"k" value_size:100000 ...>"#);
+        let key = text(Method::Put, &put(&[b'k'; 1000], 9));
+        assert!(
+            key.starts_with("put:<key:\"kkk") && key.ends_with("k\"... ...>"),
+            "{key}"
+        );
+        let mut nested = txn();
+        for _ in 0..50 {
+            let inner = pb::RequestOp {
+                request: Some(Request::RequestTxn(nested)),
+            };
+            nested = pb::TxnRequest {
+                success: vec![inner],
+                ..Default::default()
+            };
+        }
+        let escaped = put(&[0xff; 1000], 0);
+        for text in [text(Method::Txn, &nested), text(Method::Put, &escaped)] {
+            assert!(text.len() < 10 * API_ASKED_BYTES, "{}", text.len());
+        }
+    }
+
+    /// What can be read was read before by those who answer; what can't leaves no more than a short text.
+    #[test]
+    fn arbitrary_bytes_give_a_bounded_text() {
+        let mut prefixes = RequestPrefixes::default();
+        for seed in 0..2000u32 {
+            let bytes: Vec<u8> = (0..seed % 300)
+                .map(|at| (seed.wrapping_mul(2_654_435_761).rotate_left(at % 31) ^ at) as u8 & 0x7f)
+                .collect();
+            prefixes.record(0, &bytes);
+            assert!(prefixes.text(0, Method::Txn).len() < 10 * API_ASKED_BYTES);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! How many of something a core does at once.
+
+use std::rc::Rc;
+
+/// Counts what is under way, by the [`Slot`]s that were taken.
+#[derive(Default)]
+pub struct Slots(Rc<()>);
+
+/// One of them, free again when dropped.
+pub struct Slot(#[expect(dead_code, reason = "its life is what counts")] Rc<()>);
+
+impl Slots {
+    /// A slot, if fewer than `max` are taken.
+    pub fn take(&self, max: usize) -> Option<Slot> {
+        (Rc::strong_count(&self.0) <= max).then(|| Slot(self.0.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_slots_can_be_taken_again() {
+        let slots = Slots::default();
+        let taken = [slots.take(2), slots.take(2)];
+        assert!(taken.iter().all(Option::is_some) && slots.take(2).is_none());
+        drop(taken);
+        assert!(slots.take(1).is_some());
+    }
+}

@@ -1,0 +1,181 @@
+//! Requests that took long: each is counted, and leaves a line as etcd's do, with where its time went.
+//!
+//! A call that was quick costs a comparison. Lines are few, however many calls a slow disk holds up.
+
+use super::ApiCore;
+use super::call_metrics::CallTimes;
+use super::request_prefix;
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::limits::API_SLOW_LINES_PER_SECOND;
+use std::time::Duration;
+use tracing::field;
+
+/// What a call had to wait for before its answer could be made.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum CallProgress {
+    /// Nothing, or it is not over.
+    #[default]
+    Pending,
+    /// A read may see what is published, since this time.
+    Readable(Duration),
+    /// A write was applied.
+    Applied {
+        /// When that was heard.
+        at: Duration,
+        /// For how long apply had had it to do.
+        applying: Duration,
+    },
+}
+
+/// How many lines there were lately.
+#[derive(Default)]
+pub(super) struct SlowLogLimiter {
+    /// When the second began in which they are counted.
+    since: Duration,
+    logged: u32,
+    /// Requests that took long and have no line, since the last one that has.
+    suppressed: u64,
+}
+
+impl SlowLogLimiter {
+    /// Whether there may be another line; if so, how many requests have none.
+    fn admit(&mut self, now: Duration) -> Option<u64> {
+        if now.saturating_sub(self.since) >= Duration::from_secs(1) {
+            (self.since, self.logged) = (now, 0);
+        }
+        if self.logged == API_SLOW_LINES_PER_SECOND {
+            self.suppressed += 1;
+            return None;
+        }
+        self.logged += 1;
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
+/// Where a call's time went.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Phases {
+    /// Until it was known that a read may see what is published.
+    confirming: Option<Duration>,
+    /// Until a write was in the log of a majority, and on this disk.
+    logging: Option<Duration>,
+    /// Until apply was done with it; waiting for a checkpoint counts.
+    applying: Option<Duration>,
+    /// Until the answer was made.
+    answering: Option<Duration>,
+}
+
+impl Phases {
+    fn of(is_read: bool, received: Duration, took: Duration, decided: CallProgress) -> Phases {
+        let answering = |at: Duration| Some((received + took).saturating_sub(at));
+        match decided {
+            CallProgress::Readable(at) => Phases {
+                confirming: Some(at.saturating_sub(received)),
+                answering: answering(at),
+                ..Phases::default()
+            },
+            CallProgress::Applied { at, applying } => {
+                let waited = at.saturating_sub(received);
+                let applying = applying.min(waited);
+                Phases {
+                    logging: Some(waited - applying),
+                    applying: Some(applying),
+                    answering: answering(at),
+                    ..Phases::default()
+                }
+            }
+            CallProgress::Pending if is_read => Phases {
+                answering: Some(took),
+                ..Phases::default()
+            },
+            CallProgress::Pending => Phases {
+                logging: Some(took),
+                ..Phases::default()
+            },
+        }
+    }
+}
+
+impl ApiCore {
+    /// Tells of a call that took long: it ended `now` with an answer of so many bytes, or with an error.
+    #[cold]
+    pub(super) fn tell_slow(
+        &mut self,
+        key: usize,
+        method: Method,
+        times: &CallTimes,
+        decided: CallProgress,
+        now: Duration,
+        result: Result<usize, &Status>,
+    ) {
+        if !request_prefix::is_slow_logged(method) {
+            return;
+        }
+        self.metrics().slow.add(1);
+        let Some(suppressed) = self.calls.slow_lines.admit(now) else {
+            return;
+        };
+        let is_read = method == Method::Range || matches!(decided, CallProgress::Readable(_));
+        let took = times.took(now);
+        let phases = Phases::of(is_read, times.received, took, decided);
+        tracing::warn!(
+            took = ?took,
+            "expected-duration" = ?self.settings.slow_request_threshold,
+            prefix = match method {
+                Method::Range => "read-only range ",
+                _ if is_read => "read-only txn ",
+                _ => "",
+            },
+            request = self.calls.prefixes.text(key, method),
+            response = result.map(|length| format!("size:{length}")).unwrap_or_default(),
+            error = result.err().map(|status| &*status.message),
+            confirming = phases.confirming.map(field::debug),
+            logging = phases.logging.map(field::debug),
+            applying = phases.applying.map(field::debug),
+            answering = phases.answering.map(field::debug),
+            "not-logged" = (suppressed > 0).then_some(suppressed),
+            "apply request took too long"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn limiter_caps_lines_and_reports_the_suppressed_count() {
+        let mut lines = SlowLogLimiter::default();
+        let logged = (0..API_SLOW_LINES_PER_SECOND + 7).filter_map(|_| lines.admit(SECOND / 2));
+        assert_eq!(logged.collect::<Vec<_>>(), vec![0; API_SLOW_LINES_PER_SECOND as usize]);
+        assert_eq!(lines.admit(SECOND), Some(7));
+        assert_eq!(lines.admit(SECOND), Some(0));
+    }
+
+    #[test]
+    fn phases_add_up_to_the_total() {
+        let applied = |applying| CallProgress::Applied {
+            at: 4 * SECOND,
+            applying,
+        };
+        let table = [
+            (true, CallProgress::Pending, [None, None, None, Some(5)]),
+            (false, CallProgress::Pending, [None, Some(5), None, None]),
+            (true, CallProgress::Readable(3 * SECOND), [Some(2), None, None, Some(3)]),
+            (false, applied(SECOND), [None, Some(2), Some(1), Some(2)]),
+            (false, applied(9 * SECOND), [None, Some(0), Some(3), Some(2)]),
+        ];
+        for (is_read, decided, expected) in table {
+            let phases = Phases::of(is_read, SECOND, 5 * SECOND, decided);
+            let found = [phases.confirming, phases.logging, phases.applying, phases.answering];
+            assert_eq!(
+                found,
+                expected.map(|seconds| seconds.map(|seconds| seconds * SECOND)),
+                "{decided:?}"
+            );
+        }
+    }
+}

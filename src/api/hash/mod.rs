@@ -1,0 +1,229 @@
+//! HashKV and Hash: over the whole history, in slices, from the page store and the window of one view.
+
+pub mod compaction;
+
+use super::core::store::Store;
+use super::core::{ApiCore, Caller, Priority, TaskExit, all_readable};
+use super::encode::encode;
+use super::error;
+
+use super::read::records::PageReader;
+use crate::grpc::Status;
+use crate::limits::API_SLICE_ROWS;
+use crate::log_core::mailbox::messages::Request;
+use crate::mvcc::compactions::KvHash;
+use crate::mvcc::index::Index;
+use crate::mvcc::record::KeyValueView;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::view::View;
+use crate::net::{Connections, Net};
+use crate::pages::{RecordHead, RecordId, RecordScan, Scanned};
+use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, ResponseHeader};
+use crate::reactor::serve;
+use crate::state::compaction_hash::StoredBytes;
+use crate::state::depth::decode;
+use crate::state::hash::KvHasher;
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: HashKvRequest = decode(message).map_err(|error| error::status(&error))?;
+    let response = |header, hash: KvHash| HashKvResponse {
+        header,
+        hash: hash.hash,
+        compact_revision: hash.compact_revision,
+        hash_revision: hash.revision,
+    };
+    // What a compaction at this revision hashed goes before, as on etcd.
+    if let Some(stored_hash) = core.readers.compactions().hash_at(request.revision) {
+        let header = core.settings.identity.header_of(core.index.pin().view());
+        core.respond(net, caller, &response(Some(header), stored_hash));
+        return Ok(());
+    }
+    hash_history(core, net, caller, request.revision, move |header, hash| {
+        encode(&response(header, hash))
+    })
+}
+
+/// etcd's covers the leases, members and alarms in its file, too. Here these are stored at other times than they
+/// change, so that it would tell one member from itself after a restart.
+pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let _: HashRequest = decode(message).map_err(|error| error::status(&error))?;
+    hash_history(core, net, caller, 0, |header, KvHash { hash, .. }| {
+        encode(&HashResponse { header, hash })
+    })
+}
+
+/// Where this core reads now.
+pub(super) fn source(core: &ApiCore) -> Source {
+    (core.store.clone(), core.pages.clone())
+}
+
+/// Answers with a hash of the history up to a revision, 0 for all of it.
+fn hash_history(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    revision: i64,
+    encode_response: impl FnOnce(Option<ResponseHeader>, KvHash) -> Bytes + 'static,
+) -> Result<(), Status> {
+    let view = core.index.clone().pin().view().clone();
+    let header = Some(core.settings.identity.header_of(&view));
+    let hasher = KvHasher::new(revision, all_readable(&view)).map_err(|error| error::status(&error))?;
+    // What the hash says of records at the compact revision needs the index as it was there.
+    let at_main = view.compact_revision.max(0);
+    core.spawn_read(
+        net,
+        caller,
+        view,
+        at_main,
+        Priority::Background,
+        move |cx, view| async move {
+            let check_open = || cx.check_open();
+            let history = History::new(&cx.pages, &cx.index, &check_open);
+            let hash = history.hash_kv(&view, hasher).await?;
+            cx.send_whole(encode_response(header, hash)).await
+        },
+    );
+    Ok(())
+}
+
+/// Where a history is.
+pub(super) type Source = (Arc<Store>, PageReader);
+
+/// Has the log core know of a damaged page that a history could not be read for.
+pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
+    if let Err(TaskExit::Corrupt(description)) = read {
+        let description = description.clone();
+        connections.with(|core, _| core.post(Request::Corrupt { description }));
+    }
+}
+
+/// How a pass over the history treats values in the page file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Values {
+    /// All are read and decoded, which also verifies them.
+    Read,
+    /// A stored checksum stands in for its value.
+    Checksummed,
+}
+
+/// The stored encoding of a record in the page file, or its checksum if the value was not read.
+fn stored_bytes<'b>(head: &RecordHead<'_>, value: Option<&[u8]>, buffer: &'b mut Vec<u8>) -> StoredBytes<'b> {
+    if let (None, Some(checksum)) = (value, head.value_checksum) {
+        return StoredBytes::of_head(head, checksum, buffer);
+    }
+    buffer.clear();
+    KeyValueView::of_stored(&head.with_value(value.unwrap_or_default())).encode(buffer);
+    StoredBytes::Bytes(buffer)
+}
+
+/// The whole history of one view, read in slices.
+pub(super) struct History<'a> {
+    pages: &'a PageReader,
+    pub index: &'a Arc<Index<View>>,
+    /// An error when who wants it is gone, or it takes too long.
+    check_open: &'a dyn Fn() -> Result<(), TaskExit>,
+}
+
+impl<'a> History<'a> {
+    /// As the core reads it.
+    pub fn new(
+        pages: &'a PageReader,
+        index: &'a Arc<Index<View>>,
+        check_open: &'a dyn Fn() -> Result<(), TaskExit>,
+    ) -> History<'a> {
+        History {
+            pages,
+            index,
+            check_open,
+        }
+    }
+
+    /// Takes a hasher through it.
+    pub async fn hash_kv(&self, view: &View, mut hasher: KvHasher) -> Result<KvHash, TaskExit> {
+        while !{
+            let pinned = self.index.pin();
+            hasher.prepare(&pinned)
+        } {
+            serve::yield_now().await;
+        }
+        let index = self.index.clone();
+        self.records(
+            view,
+            RecordId { main: 0, sub: 0 },
+            Values::Read,
+            |revision, tombstone, key, stored| match stored {
+                StoredBytes::Bytes(stored) => hasher.feed(&index.pin(), revision, tombstone, key, stored),
+                StoredBytes::Checksum(_) => unreachable!("all values are read"),
+            },
+        )
+        .await?;
+        Ok(hasher.finish())
+    }
+
+    /// Every record of the view from one on, in revision order, as stored, until `visit` returns false.
+    pub async fn records(
+        &self,
+        view: &View,
+        from: RecordId,
+        values: Values,
+        mut visit: impl FnMut(Revision, bool, &[u8], StoredBytes<'_>) -> bool,
+    ) -> Result<(), TaskExit> {
+        let mut proceed = true;
+        let mut scan = RecordScan::new(from);
+        let mut buffer = Vec::new();
+        let needs_value = |head: &RecordHead<'_>| values == Values::Read || head.value_checksum.is_none();
+        while proceed {
+            let scanned = self
+                .pages
+                .retry(view, |cache| {
+                    scan.step_with(&view.pages, cache, API_SLICE_ROWS, needs_value, |head, value| {
+                        let revision = Revision::new(head.id.main, head.id.sub);
+                        proceed = visit(
+                            revision,
+                            head.tombstone,
+                            head.key,
+                            stored_bytes(&head, value, &mut buffer),
+                        );
+                        if proceed {
+                            ControlFlow::Continue(())
+                        } else {
+                            ControlFlow::Break(())
+                        }
+                    })
+                })
+                .await?;
+            if scanned == Scanned::End {
+                break;
+            }
+            serve::yield_now().await;
+            (self.check_open)()?;
+        }
+        let first = view.pages.fields().revision + 1;
+        let mut next = Revision::new(first, 0).max(Revision::new(from.main, from.sub));
+        while proceed {
+            let mut seen = 0;
+            for record in view.window.scan(next).take(API_SLICE_ROWS) {
+                seen += 1;
+                next = Revision::new(record.revision.main, record.revision.sub + 1);
+                proceed = visit(
+                    record.revision,
+                    record.tombstone,
+                    record.key(),
+                    StoredBytes::Bytes(record.stored()),
+                );
+                if !proceed {
+                    break;
+                }
+            }
+            if seen < API_SLICE_ROWS {
+                break;
+            }
+            serve::yield_now().await;
+            (self.check_open)()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,171 @@
+//! etcd's calls as JSON over plain HTTP: `POST /v3/…`, as etcd's gateway answers it.
+//!
+//! A request becomes a [local call](crate::net::LocalCall), and its [answer](answering) JSON as it comes.
+
+mod responder;
+mod routes;
+mod websocket;
+
+use super::response::{AllowedOrigin, Response, respond};
+use crate::api::core::ApiCore;
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::{Code, Status, parse_timeout};
+use crate::http::http1::Request;
+use crate::limits::GRPC_OVERHEAD_BYTES;
+use crate::net::{Behalf, Exchange, LocalClient, Net};
+use crate::proto::json::{self, write_text};
+use crate::proto::schema::{self, Schema};
+use crate::reactor::serve;
+use responder::Responder;
+use std::time::Duration;
+
+/// Where the paths of the gateway begin, and where they began once.
+pub(super) const ROOT: &str = "/v3/";
+pub(super) const OLD_ROOT: &str = "/v3beta/";
+
+const JSON: &str = "application/json";
+
+/// Answers a request whose path goes on with `path` behind [`ROOT`].
+pub(super) fn handle(
+    core: &mut ApiCore,
+    net: &mut Net,
+    (exchange, allowed_origin): (Exchange, AllowedOrigin),
+    request: &Request,
+    path: &str,
+    body: &[u8],
+) {
+    if websocket::is_upgrade(request) {
+        return websocket::handle(core, net, (exchange, allowed_origin), request, path);
+    }
+    let parsed = parse(core, request, path, body);
+    let connections = core.connections().ok_or_else(error::stopped);
+    match parsed.and_then(|parsed| Ok((parsed, connections?))) {
+        Ok((parsed, connections)) => serve::spawn(async move {
+            let client = LocalClient::new(connections.clone(), Behalf::Exchange(exchange), parsed.metadata);
+            let mut responder =
+                Responder::new(connections, exchange, allowed_origin, parsed.method.streams_responses());
+            let result = match client.begin(parsed.method.path(), parsed.timeout) {
+                Ok(call) => responder.forward(call, parsed.messages, parsed.response).await,
+                Err(status) => Err(status.into()),
+            };
+            responder.end(result);
+        }),
+        Err(status) => respond(net, exchange, &allowed_origin, &error_response(&status)),
+    }
+}
+
+/// What a request asks.
+struct GatewayRequest {
+    method: Method,
+    messages: Vec<Vec<u8>>,
+    /// What it is answered by.
+    response: &'static Schema,
+    metadata: Vec<(String, Vec<u8>)>,
+    timeout: Option<Duration>,
+}
+
+/// The call that a path names.
+fn method(path: &str) -> Result<Method, Status> {
+    routes::find(path).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
+}
+
+/// What a call takes, and what it is answered by.
+fn schemas(method: Method) -> Result<(&'static Schema, &'static Schema), Status> {
+    let (service, name) = method.path();
+    schema::call(service, name).ok_or_else(|| Status::unknown_method(name, service))
+}
+
+/// The messages that a text stands for.
+fn messages(core: &ApiCore, method: Method, schema: &'static Schema, text: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
+    let messages = match method.streams_requests() {
+        true => json::all_to_protobuf(schema, text),
+        false => json::to_protobuf(schema, text).map(|message| vec![message]),
+    };
+    let messages = messages.map_err(|refused| invalid(refused.to_string()))?;
+    let max = core.settings.max_request_bytes + GRPC_OVERHEAD_BYTES;
+    match messages.iter().find(|message| message.len() > max) {
+        Some(long) => Err(Status::message_too_long(long.len(), max)),
+        None => Ok(messages),
+    }
+}
+
+fn parse(core: &ApiCore, request: &Request, path: &str, body: &[u8]) -> Result<GatewayRequest, Status> {
+    let method = method(path)?;
+    if request.method != "POST" {
+        return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
+    }
+    let timeout = request.get("grpc-timeout").map(|text| {
+        let refused = |_| format!("invalid grpc-timeout: {}", String::from_utf8_lossy(text));
+        parse_timeout(text).map_err(refused)
+    });
+    let timeout = timeout.transpose().map_err(invalid)?;
+    let (schema, response) = schemas(method)?;
+    Ok(GatewayRequest {
+        method,
+        messages: messages(core, method, schema, body)?,
+        response,
+        metadata: metadata(request),
+        timeout,
+    })
+}
+
+fn invalid(text: String) -> Status {
+    Status::new(Code::InvalidArgument, text)
+}
+
+/// What a request says to the call that it becomes: who asks, and fields that are marked as metadata.
+fn metadata(request: &Request) -> Vec<(String, Vec<u8>)> {
+    let fields = request.fields.iter().filter_map(|(name, value)| {
+        if name == "authorization" {
+            let token = value.strip_prefix(b"Bearer ").unwrap_or(value);
+            return Some((name.clone(), token.to_vec()));
+        }
+        let name = name.strip_prefix("grpc-metadata-")?;
+        Some((name.to_string(), value.clone()))
+    });
+    fields.collect()
+}
+
+/// The answer of a call that went well, which etcd marks as one of gRPC's.
+fn ok_response(body: String) -> Response {
+    Response::new(200, JSON, body).with("Grpc-Metadata-Content-Type", "application/grpc")
+}
+
+/// The answer of a call that did not.
+fn error_response(status: &Status) -> Response {
+    let response = Response::new(http_status(status.code), JSON, status_json(status));
+    match status.code {
+        Code::Unauthenticated => response.with("WWW-Authenticate", status.message.clone()),
+        _ => response,
+    }
+}
+
+/// A status as JSON.
+fn status_json(status: &Status) -> String {
+    let mut text = format!("{{\"code\":{}", status.code as u8);
+    if !status.message.is_empty() {
+        text.push_str(",\"message\":");
+        write_text(&status.message, &mut text);
+    }
+    text.push('}');
+    text
+}
+
+/// What stands for a status in HTTP, by Google's table.
+fn http_status(code: Code) -> u16 {
+    match code {
+        Code::Ok => 200,
+        Code::Canceled => 499,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::DeadlineExceeded => 504,
+        Code::NotFound => 404,
+        Code::AlreadyExists | Code::Aborted => 409,
+        Code::PermissionDenied => 403,
+        Code::Unauthenticated => 401,
+        Code::ResourceExhausted => 429,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+    }
+}

@@ -1,0 +1,299 @@
+//! The way of a call's answer to a client of plain HTTP: a short one is sent whole, of a long one each part once the
+//! client has taken enough of those before. Of a stream each message is a line, `{"result":…}`, sent at once, and so is
+//! what it ends with if that is an error.
+//!
+//! Over HTTP/1.1 each line is one chunk, because some clients parse each chunk by itself. A chunk begins with its
+//! length, so a long message is buffered, within the memory for long reads. One that does not fit there is sent in
+//! several chunks.
+
+use super::{JSON, error_response, http_status, ok_response, status_json};
+use crate::api::core::ApiCore;
+use crate::api::http::response::{AllowedOrigin, Response, respond, start};
+use crate::api::read::memory::{Grant, GrowResult};
+use crate::grpc::{Code, Status};
+use crate::http::http1::ResponseError;
+use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
+use crate::net::{Answer, Connections, Exchange, LocalCall};
+use crate::proto::json::Writer;
+use crate::proto::schema::Schema;
+use crate::reactor::serve;
+use bytes::Bytes;
+use std::time::Instant;
+
+/// What surrounds a message of a stream.
+const LINE_START: &str = "{\"result\":";
+const LINE_END: &str = "}\n";
+
+/// Why an answer ends before it is whole.
+pub(super) enum StreamError {
+    /// The call ended so.
+    Failed(Status),
+    /// Nobody waits for it any more, or a message ended in its middle.
+    Aborted,
+}
+
+impl From<Status> for StreamError {
+    fn from(status: Status) -> StreamError {
+        StreamError::Failed(status)
+    }
+}
+
+impl From<ResponseError> for StreamError {
+    fn from(_: ResponseError) -> StreamError {
+        StreamError::Aborted
+    }
+}
+
+/// What takes messages as text.
+pub(super) trait JsonSink {
+    /// What is to be sent next.
+    fn out(&mut self) -> &mut String;
+
+    fn connections(&self) -> &Connections<ApiCore>;
+
+    /// Sends what there is, and waits until the client has taken enough of it.
+    async fn send_part(&mut self) -> Result<(), StreamError>;
+
+    /// Writes a message of `left` bytes.
+    async fn write(
+        &mut self,
+        call: &mut LocalCall<ApiCore>,
+        schema: &'static Schema,
+        mut left: usize,
+    ) -> Result<(), StreamError> {
+        let mut writer = Writer::new(schema, self.out());
+        let mut is_partly_sent = false;
+        while left > 0 {
+            let part = match next_part(call).await {
+                Ok(part) => part,
+                Err(status) => {
+                    self.out().clear();
+                    return Err(if is_partly_sent {
+                        StreamError::Aborted
+                    } else {
+                        status.into()
+                    });
+                }
+            };
+            left = left.saturating_sub(part.len());
+            // While the client is waited for, the part counts as if it were still queued.
+            let _held = self.connections().with(|_, net| net.promise(part.len()));
+            for piece in part.chunks(API_PART_BYTES) {
+                writer.take(piece, self.out());
+                if self.out().len() >= API_PART_BYTES {
+                    self.send_part().await?;
+                    is_partly_sent = true;
+                }
+            }
+        }
+        match writer.end(self.out()) {
+            true => Ok(()),
+            false => Err(StreamError::Aborted),
+        }
+    }
+}
+
+/// An answer on its way.
+pub(super) struct Responder {
+    connections: Connections<ApiCore>,
+    exchange: Exchange,
+    allowed_origin: AllowedOrigin,
+    is_stream: bool,
+    /// What is to be sent next.
+    out: String,
+    has_started: bool,
+}
+
+impl Responder {
+    pub fn new(
+        connections: Connections<ApiCore>,
+        exchange: Exchange,
+        allowed_origin: AllowedOrigin,
+        is_stream: bool,
+    ) -> Responder {
+        Responder {
+            connections,
+            exchange,
+            allowed_origin,
+            is_stream,
+            out: String::new(),
+            has_started: false,
+        }
+    }
+
+    /// Sends what is asked, and forwards what is answered; the end of a short answer stays to be sent.
+    pub async fn forward(
+        &mut self,
+        mut call: LocalCall<ApiCore>,
+        messages: Vec<Vec<u8>>,
+        schema: &'static Schema,
+    ) -> Result<(), StreamError> {
+        let mut messages = messages.into_iter().map(Bytes::from).peekable();
+        let mut is_sending = self.is_stream;
+        loop {
+            // A call takes no more requests while its responses pile up, so both directions have to make progress.
+            while messages
+                .next_if(|message| call.try_send(message, !self.is_stream))
+                .is_some()
+            {}
+            if messages.peek().is_none() && std::mem::take(&mut is_sending) {
+                call.half_close();
+            }
+            let Some(answer) = call.try_next() else {
+                call.changed().await;
+                continue;
+            };
+            match answer {
+                Answer::Message(length) if self.is_stream => self.send_line(&mut call, schema, length).await?,
+                Answer::Message(length) => self.write(&mut call, schema, length).await?,
+                Answer::Part(_) => return Err(truncated().into()),
+                Answer::End(status) if status == Status::OK => return Ok(()),
+                Answer::End(status) => return Err(status.into()),
+            }
+        }
+    }
+
+    /// Sends a message of a stream.
+    async fn send_line(
+        &mut self,
+        call: &mut LocalCall<ApiCore>,
+        schema: &'static Schema,
+        length: usize,
+    ) -> Result<(), StreamError> {
+        let mut grant = self.connections.with(|core, _| core.settings.read_memory.grant());
+        let is_long = length > API_PART_BYTES;
+        if is_long && !(self.exchange.is_http1() && reserve(&mut grant, length).await) {
+            self.out.push_str(LINE_START);
+            self.write(call, schema, length).await?;
+            self.out.push_str(LINE_END);
+            return self.send_part().await;
+        }
+        let mut message = Vec::with_capacity(length);
+        while message.len() < length {
+            message.extend_from_slice(&next_part(call).await?);
+        }
+        if is_long {
+            let mut total = 0;
+            let count = async |text: &str| {
+                total += text.len();
+                serve::yield_now().await;
+                Ok(())
+            };
+            write_line(schema, &message, count).await?;
+            self.begin()?;
+            self.connections
+                .with(|_, net| net.begin_response_chunk(self.exchange, total))?;
+        }
+        // Nothing fails inside the chunk but the connection.
+        write_line(schema, &message, async |text| self.send(text).await).await
+    }
+
+    fn begin(&mut self) -> Result<(), ResponseError> {
+        if std::mem::replace(&mut self.has_started, true) {
+            return Ok(());
+        }
+        let response = ok_response(String::new());
+        self.connections
+            .with(|_, net| start(net, self.exchange, &self.allowed_origin, &response))
+    }
+
+    async fn send(&mut self, text: &str) -> Result<(), StreamError> {
+        self.begin()?;
+        self.connections
+            .with(|_, net| net.send_response_part(self.exchange, text.as_bytes()))?;
+        drained(&self.connections, self.exchange).await;
+        Ok(())
+    }
+
+    /// Sends the rest, or what went wrong.
+    pub fn end(self, result: Result<(), StreamError>) {
+        let (exchange, is_stream) = (self.exchange, self.is_stream);
+        let (last, is_whole) = match result {
+            Ok(()) if is_stream => (Response::empty(200), true),
+            Ok(()) => (ok_response(self.out), true),
+            Err(StreamError::Failed(status)) if is_stream => {
+                let line = format!("{{\"error\":{}}}\n", status_json(&status));
+                (Response::new(http_status(status.code), JSON, line), true)
+            }
+            Err(StreamError::Failed(status)) => (error_response(&status), false),
+            Err(StreamError::Aborted) => return self.connections.with(|_, net| net.abort_response(exchange)),
+        };
+        self.connections.with(|_, net| match self.has_started {
+            false => respond(net, exchange, &self.allowed_origin, &last),
+            true if is_whole => {
+                // Who is gone needs no end.
+                let _ = net.send_response_part(exchange, last.body.as_bytes());
+                let _ = net.finish_response(exchange);
+            }
+            true => net.abort_response(exchange),
+        });
+    }
+}
+
+impl JsonSink for Responder {
+    fn out(&mut self) -> &mut String {
+        &mut self.out
+    }
+
+    fn connections(&self) -> &Connections<ApiCore> {
+        &self.connections
+    }
+
+    async fn send_part(&mut self) -> Result<(), StreamError> {
+        let out = std::mem::take(&mut self.out);
+        self.send(&out).await
+    }
+}
+
+/// Hands a message's line to `take`, in one piece unless the message is longer than `API_PART_BYTES`.
+async fn write_line(
+    schema: &'static Schema,
+    message: &[u8],
+    mut take: impl AsyncFnMut(&str) -> Result<(), StreamError>,
+) -> Result<(), StreamError> {
+    let mut text = String::from(LINE_START);
+    let mut writer = Writer::new(schema, &mut text);
+    for (number, piece) in message.chunks(API_PART_BYTES).enumerate() {
+        if number > 0 {
+            take(&text).await?;
+            text.clear();
+        }
+        writer.take(piece, &mut text);
+    }
+    if !writer.end(&mut text) {
+        return Err(StreamError::Aborted);
+    }
+    text.push_str(LINE_END);
+    take(&text).await
+}
+
+/// Waits a while for memory to buffer a message. Whether there is some.
+async fn reserve(grant: &mut Grant, bytes: usize) -> bool {
+    let deadline = Instant::now() + JSON_BUFFER_WAIT;
+    loop {
+        match grant.grow(bytes) {
+            GrowResult::Busy if Instant::now() < deadline => serve::sleep(API_MEMORY_POLL).await,
+            grown => return grown == GrowResult::Granted,
+        }
+    }
+}
+
+/// The next part of the message in progress, or why there is none.
+async fn next_part(call: &mut LocalCall<ApiCore>) -> Result<Bytes, Status> {
+    match call.next().await {
+        Answer::Part(part) => Ok(part),
+        Answer::End(status) if status != Status::OK => Err(status),
+        Answer::End(_) | Answer::Message(_) => Err(truncated()),
+    }
+}
+
+/// Waits until the client has taken enough of an answer.
+pub(super) async fn drained(connections: &Connections<ApiCore>, exchange: Exchange) {
+    while let Some(drained) = connections.with(|_, net| net.response_drained(exchange)) {
+        drained.notified().await;
+    }
+}
+
+fn truncated() -> Status {
+    Status::new(Code::Internal, "an answer was cut off")
+}

@@ -1,0 +1,340 @@
+//! Calls over a websocket, for browsers and others that can't stream both ways otherwise: what the client sends is read
+//! as a body is, and each line of an answer is a text message.
+
+use super::responder::{JsonSink, StreamError, drained};
+use super::{invalid, messages, metadata, method, schemas, status_json};
+use crate::api::core::ApiCore;
+use crate::api::error;
+use crate::api::http::response::{AllowedOrigin, Response, respond};
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::http::http1::Request;
+use crate::net::{Answer, Behalf, Connections, Exchange, LocalCall, LocalClient, Net};
+use crate::proto::schema::Schema;
+use crate::reactor::serve::{self, Notify};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::{Buf, Bytes};
+use sha1::{Digest, Sha1};
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::rc::Rc;
+use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tungstenite::protocol::frame::{CloseFrame, Frame};
+use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
+use tungstenite::{Error, Message};
+
+/// What RFC 6455 has a server add to the client's key.
+const KEY_END: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const BUFFER_BYTES: usize = 4096;
+/// What a client's control frame has beside its text.
+const CONTROL_HEAD_BYTES: usize = 6;
+
+/// Whether a request wants to go on as a websocket.
+pub(super) fn is_upgrade(request: &Request) -> bool {
+    listed(request, "upgrade").any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"))
+}
+
+/// Agrees to a websocket, and makes the call that the path names with what comes over it.
+pub(super) fn handle(
+    core: &mut ApiCore,
+    net: &mut Net,
+    (exchange, allowed_origin): (Exchange, AllowedOrigin),
+    request: &Request,
+    path: &str,
+) {
+    let refused =
+        |net: &mut Net, status, text: &str| respond(net, exchange, &allowed_origin, &Response::error(status, text));
+    let Some(key) = request.get("sec-websocket-key").filter(|_| request.method == "GET") else {
+        return refused(net, 400, "a websocket begins with a GET that has a Sec-WebSocket-Key");
+    };
+    if request.get("sec-websocket-version") != Some(b"13") {
+        let refusal = Response::error(426, "Sec-WebSocket-Version has to be 13");
+        return respond(
+            net,
+            exchange,
+            &allowed_origin,
+            &refusal.with("Sec-WebSocket-Version", "13"),
+        );
+    }
+    // Pages of other origins could use what a browser keeps for this one, and read the answers.
+    if request.get("origin").is_some() && allowed_origin.is_none() {
+        return refused(net, 403, "--cors does not name this origin");
+    }
+    let Some(connections) = core.connections() else {
+        return refused(net, 503, &error::stopped().message);
+    };
+    let accepted = BASE64_STANDARD.encode(Sha1::new().chain_update(key).chain_update(KEY_END).finalize());
+    let mut fields = vec![
+        ("Upgrade", "websocket"),
+        ("Connection", "Upgrade"),
+        ("Sec-WebSocket-Accept", &accepted),
+    ];
+    let token = token(request);
+    if listed(request, "sec-websocket-protocol").next() == Some(b"Bearer") {
+        fields.push(("Sec-WebSocket-Protocol", "Bearer"));
+    }
+    // Who is gone needs no answer.
+    let Ok(readable) = net.switch_protocols(exchange, &fields) else {
+        return;
+    };
+    let mut metadata = metadata(request);
+    if let Some(token) = token {
+        metadata.retain(|(name, _)| name != "authorization");
+        metadata.push(("authorization".into(), token));
+    }
+    let begun = method(path).and_then(|method| Ok((method, schemas(method)?)));
+    let message_max = 2 * core.settings.max_request_bytes;
+    let is_stream = begun.as_ref().is_ok_and(|(method, _)| method.streams_responses());
+    serve::spawn(async move {
+        let mut socket = Socket::new(connections.clone(), exchange, readable, message_max);
+        socket.is_stream = is_stream;
+        let client = LocalClient::new(connections, Behalf::Exchange(exchange), metadata);
+        let begun = begun.and_then(|(method, schemas)| Ok((client.begin(method.path(), None)?, method, schemas)));
+        let result = match begun {
+            Ok((call, method, schemas)) => socket.serve(call, method, schemas).await,
+            Err(status) => Err(status.into()),
+        };
+        socket.end(result).await;
+    });
+}
+
+/// The token that a browser's script, which can't set other fields, names as a protocol: `Bearer, TOKEN`.
+fn token(request: &Request) -> Option<Vec<u8>> {
+    let mut protocols = listed(request, "sec-websocket-protocol");
+    protocols.next().filter(|first| *first == b"Bearer")?;
+    protocols.next().map(<[u8]>::to_vec)
+}
+
+/// The parts of a field that is a list.
+fn listed<'r>(request: &'r Request, name: &str) -> impl Iterator<Item = &'r [u8]> {
+    let list = request.get(name).unwrap_or_default();
+    list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
+}
+
+/// A connection that has become a websocket.
+struct Socket {
+    connections: Connections<ApiCore>,
+    exchange: Exchange,
+    /// Wakes when bytes have come, or the client is gone.
+    readable: Rc<Notify>,
+    context: WebSocketContext,
+    wire: Wire,
+    /// Bytes of a message that is not whole.
+    unfinished: usize,
+    /// Whether answers come one by one, each as a result or an error.
+    is_stream: bool,
+    /// Text of the message that is being sent, and whether a part of it is on its way.
+    out: String,
+    is_mid_message: bool,
+}
+
+/// Bytes that came, and bytes to be sent.
+#[derive(Default)]
+struct Wire {
+    input: Bytes,
+    output: Vec<u8>,
+}
+
+impl Read for Wire {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.input.is_empty() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let length = into.len().min(self.input.len());
+        self.input.copy_to_slice(&mut into[..length]);
+        Ok(length)
+    }
+}
+
+impl Write for Wire {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Socket {
+    fn new(connections: Connections<ApiCore>, exchange: Exchange, readable: Rc<Notify>, message_max: usize) -> Socket {
+        let config = WebSocketConfig::default()
+            .read_buffer_size(BUFFER_BYTES)
+            .write_buffer_size(0)
+            .max_message_size(Some(message_max))
+            .max_frame_size(Some(message_max));
+        Socket {
+            connections,
+            exchange,
+            readable,
+            context: WebSocketContext::new(Role::Server, Some(config)),
+            wire: Wire::default(),
+            unfinished: 0,
+            is_stream: false,
+            out: String::new(),
+            is_mid_message: false,
+        }
+    }
+
+    /// Hands what comes to the call, and sends what it answers, until one of both ends.
+    async fn serve(
+        &mut self,
+        mut call: LocalCall<ApiCore>,
+        method: Method,
+        (request_schema, response): (&'static Schema, &'static Schema),
+    ) -> Result<(), StreamError> {
+        let mut waiting = VecDeque::new();
+        let mut accepts_more = true;
+        loop {
+            // One at a time, for what the client says counts meanwhile.
+            let answer = call.try_next();
+            let is_idle = answer.is_none();
+            match answer {
+                Some(Answer::Message(length)) => self.send_message(&mut call, response, length).await?,
+                Some(Answer::End(status)) if status == Status::OK => return Ok(()),
+                Some(Answer::End(status)) => return Err(status.into()),
+                Some(Answer::Part(_)) | None => {}
+            }
+            while let Some(message) = waiting.front() {
+                if !call.try_send(message, method.is_unary()) {
+                    break;
+                }
+                waiting.pop_front();
+            }
+            if waiting.is_empty() {
+                let text = self.receive()?;
+                self.flush()?;
+                if let Some(text) = text {
+                    if !accepts_more {
+                        continue;
+                    }
+                    let read = self
+                        .connections
+                        .with(|core, _| messages(core, method, request_schema, &text));
+                    waiting.extend(read?.into_iter().map(Bytes::from));
+                    // Calls with a single request do not look at what follows.
+                    accepts_more = method.streams_requests();
+                    if !accepts_more && !method.is_unary() {
+                        self.send_last(&mut call, &mut waiting).await;
+                    }
+                    continue;
+                }
+            }
+            if is_idle {
+                serve::either(call.changed(), self.readable.notified()).await;
+            }
+        }
+    }
+
+    /// Sends the only request of a call that answers with a stream.
+    async fn send_last(&self, call: &mut LocalCall<ApiCore>, waiting: &mut VecDeque<Bytes>) {
+        for message in waiting.drain(..) {
+            call.send(message, false).await;
+        }
+        call.half_close();
+    }
+
+    /// The next message of the client, if it is whole.
+    fn receive(&mut self) -> Result<Option<Vec<u8>>, StreamError> {
+        loop {
+            match self.context.read(&mut self.wire) {
+                Ok(message @ (Message::Text(_) | Message::Binary(_))) => {
+                    self.unfinished = 0;
+                    return Ok(Some(message.into_data().to_vec()));
+                }
+                Ok(control) => {
+                    let length = control.len() + CONTROL_HEAD_BYTES;
+                    self.unfinished = self.unfinished.saturating_sub(length);
+                }
+                Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                    let (exchange, unfinished) = (self.exchange, self.unfinished);
+                    let received = self
+                        .connections
+                        .with(|_, net| net.take_received(exchange, unfinished))?;
+                    if received.is_empty() {
+                        return Ok(None);
+                    }
+                    self.unfinished += received.len();
+                    self.wire.input = received;
+                }
+                Err(Error::ConnectionClosed | Error::AlreadyClosed) => return Err(StreamError::Aborted),
+                Err(error) => return Err(invalid(error.to_string()).into()),
+            }
+        }
+    }
+
+    /// Sends a message of an answer.
+    async fn send_message(
+        &mut self,
+        call: &mut LocalCall<ApiCore>,
+        schema: &'static Schema,
+        length: usize,
+    ) -> Result<(), StreamError> {
+        self.out.push_str(if self.is_stream { "{\"result\":" } else { "" });
+        self.write(call, schema, length).await?;
+        self.out.push_str(if self.is_stream { "}" } else { "" });
+        self.send_text(true).await
+    }
+
+    /// Sends what there is of a message's text.
+    async fn send_text(&mut self, is_last: bool) -> Result<(), StreamError> {
+        let kind = if self.is_mid_message {
+            Data::Continue
+        } else {
+            Data::Text
+        };
+        self.is_mid_message = !is_last;
+        let frame = Frame::message(std::mem::take(&mut self.out), OpCode::Data(kind), is_last);
+        frame
+            .format(&mut self.wire.output)
+            .map_err(|error| invalid(error.to_string()))?;
+        self.flush()?;
+        drained(&self.connections, self.exchange).await;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), StreamError> {
+        let (exchange, output) = (self.exchange, std::mem::take(&mut self.wire.output));
+        if !output.is_empty() {
+            self.connections
+                .with(|_, net| net.send_response_part(exchange, &output))?;
+        }
+        Ok(())
+    }
+
+    /// Says what went wrong, if anything did, and goodbye.
+    async fn end(mut self, result: Result<(), StreamError>) {
+        if let Err(StreamError::Failed(status)) = &result
+            && !self.is_mid_message
+        {
+            self.out = match self.is_stream {
+                true => format!("{{\"error\":{}}}", status_json(status)),
+                false => status_json(status),
+            };
+            // Who is gone need not be told.
+            let _ = self.send_text(true).await;
+        }
+        let frame = CloseFrame {
+            code: CloseCode::Normal,
+            reason: Default::default(),
+        };
+        let _ = self.context.close(&mut self.wire, Some(frame));
+        let _ = self.flush();
+        // An exchange that is gone needs no end.
+        let _ = self.connections.with(|_, net| net.finish_response(self.exchange));
+    }
+}
+
+impl JsonSink for Socket {
+    fn out(&mut self) -> &mut String {
+        &mut self.out
+    }
+
+    fn connections(&self) -> &Connections<ApiCore> {
+        &self.connections
+    }
+
+    async fn send_part(&mut self) -> Result<(), StreamError> {
+        self.send_text(false).await
+    }
+}

@@ -1,0 +1,407 @@
+//! Plain HTTP on the client, metrics and peer listeners: which path is what, and how answers look.
+//!
+//! Paths are matched as Go's `ServeMux` does it: an unclean path is redirected to the clean one, an unknown one gets
+//! its
+//! 404. What needs the member's state is asked of the log core and answered when it has replied.
+
+mod debug_vars;
+mod gateway;
+mod health;
+pub(super) mod metrics;
+pub mod response;
+
+use super::core::{ApiCore, query, read_index};
+use super::error;
+use super::peers::endpoints;
+use super::peers::leader_requests;
+use crate::grpc::{Status, quote};
+use crate::http::http1;
+use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::log_core::mailbox::rpc;
+use crate::net::{Connections, Exchange, Net};
+use crate::reactor::serve;
+use crate::state::version::storage_version;
+use health::{Check, Failure, Kind};
+use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
+
+/// What is answered when the member's state is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    /// `/metrics`, by whatever method.
+    Metrics,
+    /// `/version`.
+    Version,
+    /// `/debug/vars`.
+    Variables,
+    /// `/members`.
+    Members,
+    /// `/downgrade/enabled`.
+    Downgrade,
+    /// `/health`, leaving alarms of these names out.
+    Health { excluded: Vec<String>, serializable: bool },
+    /// `/livez`, `/readyz` and the paths of single checks.
+    Checks {
+        kind: Kind,
+        checks: Vec<Check>,
+        verbose: bool,
+    },
+}
+
+impl Endpoint {
+    /// Whether the log core is asked for it.
+    fn needs_status(&self) -> bool {
+        match self {
+            Endpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
+            _ => true,
+        }
+    }
+
+    /// Whether it says that linearizable reads are answered.
+    fn is_linearizable(&self) -> bool {
+        match self {
+            Endpoint::Health { serializable, .. } => !serializable,
+            Endpoint::Checks { checks, .. } => checks.contains(&Check::LinearizableRead),
+            Endpoint::Downgrade => true,
+            Endpoint::Metrics | Endpoint::Version | Endpoint::Variables | Endpoint::Members => false,
+        }
+    }
+}
+
+/// The type of Prometheus' text format, with etcd's parameters.
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+
+/// etcd makes sure by reading; what stands for that read here is counted like it.
+const HEALTH_RANGES: u64 = 1;
+
+/// Where a request leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Route {
+    Endpoint(Endpoint),
+    /// What follows the gateway's root.
+    Call(String),
+    Response(Response),
+}
+
+/// A request for a page.
+struct EndpointRequest {
+    exchange: Exchange,
+    allowed_origin: AllowedOrigin,
+    endpoint: Endpoint,
+}
+
+/// Answers a plain request, now or when the member's state is known.
+pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]) {
+    let listener = net.peer(exchange.connection).map_or(0, |peer| peer.listener);
+    let role = core.settings.listener_roles.get(listener).copied().unwrap_or_default();
+    if role == ListenerRole::Peer && leader_requests::try_handle(core, net, exchange, request, body) {
+        return;
+    }
+    let is_tls = core.settings.listener_tls.get(listener) == Some(&true);
+    let browsers = &core.settings.browsers;
+    let host = hostname(request.host());
+    if role == ListenerRole::Client && !is_tls && !browsers.knows(host) {
+        return respond(net, exchange, &None, &misdirected(host));
+    }
+    let allowed_origin = match role {
+        ListenerRole::Client => browsers.readers(request.get("origin")),
+        ListenerRole::Metrics | ListenerRole::Peer => None,
+    };
+    let endpoint = match route(role, core.settings.has_gateway, request) {
+        Route::Response(response) => return respond(net, exchange, &allowed_origin, &response),
+        Route::Call(path) => return gateway::handle(core, net, (exchange, allowed_origin), request, &path, body),
+        Route::Endpoint(endpoint) => endpoint,
+    };
+    let needs_status = endpoint.needs_status();
+    let pending = EndpointRequest {
+        exchange,
+        allowed_origin,
+        endpoint,
+    };
+    match core.connections().filter(|_| needs_status) {
+        Some(connections) => serve::spawn(query_and_respond(connections, pending)),
+        None => pending.respond(core, net, Err(&error::stopped()), None),
+    }
+}
+
+/// A host without its port, as Go takes them apart: what has no port, or is not well formed, stays whole.
+fn hostname(host: &[u8]) -> &[u8] {
+    let Some(colon) = host.iter().rposition(|byte| *byte == b':') else {
+        return host;
+    };
+    let name = &host[..colon];
+    let is_plain = |name: &[u8]| !name.iter().any(|byte| b"[]".contains(byte));
+    match name.strip_prefix(b"[").and_then(|name| name.strip_suffix(b"]")) {
+        Some(address) if is_plain(address) => address,
+        None if is_plain(name) && !name.contains(&b':') => name,
+        _ => host,
+    }
+}
+
+/// The answer to who asks for a host that is not among those of `--host-whitelist`: a web page may have had the DNS
+/// lead its own name here.
+fn misdirected(host: &[u8]) -> Response {
+    let text = format!(
+        "\netcd received your request, but the Host header was unrecognized.\n\n\
+         To fix this, choose one of the following options:\n\
+         - Enable TLS, then any HTTPS request will be allowed.\n\
+         - Add the hostname you want to use to the whitelist in settings.\n  \
+         - e.g. etcd --host-whitelist {}\n\n\
+         This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n",
+        quote(host)
+    );
+    Response::error(421, &text)
+}
+
+/// Has the log core tell what a page is about, and answers.
+async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointRequest) {
+    // Without a leader /health says so and does not try.
+    let has_leader = connections.with(|core, _| core.settings.standing.leader() != 0);
+    let reports_no_leader = matches!(pending.endpoint, Endpoint::Health { .. }) && !has_leader;
+    let read_index_error = match pending.endpoint.is_linearizable() && !reports_no_leader {
+        true => read_index(&connections).await.err(),
+        false => None,
+    };
+    let status = match &read_index_error {
+        // Other checks can be made all the same.
+        Some(failure) if !matches!(pending.endpoint, Endpoint::Checks { .. }) => Err(failure.clone()),
+        _ => query(&connections, rpc::Status {}).await,
+    };
+    connections.with(|core, net| pending.respond(core, net, status.as_deref(), read_index_error.as_ref()));
+}
+
+impl EndpointRequest {
+    /// Answers with what is known of the member's state, and of why a read that had to be confirmed is not.
+    fn respond(
+        self,
+        core: &ApiCore,
+        net: &mut Net,
+        status: Result<&MemberStatus, &Status>,
+        read_index_error: Option<&Status>,
+    ) {
+        let cluster_id = core.settings.identity.cluster_id;
+        let response = match (self.endpoint, status) {
+            (Endpoint::Metrics, status) => {
+                let body = metrics::render(core, status.ok());
+                // As with etcd, a page does not count itself.
+                core.metrics().scrapes.add(1);
+                Response::new(200, METRICS, body)
+            }
+            (Endpoint::Version, Ok(status)) => version(core, status),
+            (Endpoint::Variables, status) => debug_vars::render(status.ok()),
+            (Endpoint::Members, Ok(status)) => endpoints::members(cluster_id, &status.members),
+            (Endpoint::Downgrade, status) => endpoints::downgrade(cluster_id, status),
+            (Endpoint::Version | Endpoint::Members, Err(error)) => Response::error(503, &error.message),
+            (Endpoint::Health { excluded, serializable }, status) => {
+                let problem = match status {
+                    Ok(status) => health::problem(status, &excluded, serializable),
+                    Err(error) => Some(format!("RANGE ERROR:{}", error.message)),
+                };
+                let metrics = core.metrics();
+                metrics.ranges.add(HEALTH_RANGES);
+                let answered = match problem {
+                    Some(_) => &metrics.unhealthy,
+                    None => &metrics.healthy,
+                };
+                answered.add(1);
+                health::response(problem)
+            }
+            (Endpoint::Checks { kind, checks, verbose }, status) => {
+                let status = status.map_err(|error| error.message.as_ref());
+                check(core, kind, &checks, verbose, status, read_index_error)
+            }
+        };
+        respond(net, self.exchange, &self.allowed_origin, &response);
+    }
+}
+
+fn check(
+    core: &ApiCore,
+    kind: Kind,
+    checks: &[Check],
+    verbose: bool,
+    status: Result<&MemberStatus, Failure>,
+    read_index_error: Option<&Status>,
+) -> Response {
+    let own = core.settings.identity.member_id;
+    let results = checks.iter().map(|check| match read_index_error {
+        Some(failure) if *check == Check::LinearizableRead => (*check, Err(failure.message.to_string())),
+        _ => (*check, check.run(own, status)),
+    });
+    let results: Vec<_> = results.collect();
+    for (check, result) in results.iter().filter(|(check, _)| kind.checks().contains(check)) {
+        let metrics = core.metrics();
+        metrics.count_check(health::check_number(kind, *check), result.is_ok());
+        metrics.ranges.add(if check.reads() { HEALTH_RANGES } else { 0 });
+    }
+    let shortage = status.ok().and_then(|status| status.shortage.as_deref());
+    health::checks_response(kind, &results, shortage, verbose)
+}
+
+fn version(core: &ApiCore, status: &MemberStatus) -> Response {
+    let cluster = status.cluster_version.as_deref().unwrap_or("not_decided");
+    let storage = storage_version(status.cluster_version.as_deref());
+    let server = core.settings.version;
+    let body = format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
+    Response::new(200, "application/json", body)
+}
+
+fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Route {
+    let Some(mut path) = unescape(request.path(), false) else {
+        return Route::Response(Response::new(400, TEXT, "400 Bad Request".to_string()));
+    };
+    let has_gateway = has_gateway && role == ListenerRole::Client;
+    if let Some(rest) = path.strip_prefix(gateway::OLD_ROOT).filter(|_| has_gateway) {
+        path = format!("{}{rest}", gateway::ROOT);
+    }
+    if role == ListenerRole::Client && request.method == "OPTIONS" {
+        return Route::Response(Response::empty(200));
+    }
+    let mut clean = clean_path(&path);
+    if has_gateway && clean == gateway::ROOT.trim_end_matches('/') {
+        clean = gateway::ROOT.to_string();
+    }
+    if clean != path {
+        return Route::Response(redirect(&request.method, &clean, request.query()));
+    }
+    if let Some(path) = path.strip_prefix(gateway::ROOT).filter(|_| has_gateway) {
+        return Route::Call(path.to_string());
+    }
+    let query = Query::parse(request.query());
+    let endpoint = match path.as_str() {
+        "/version" if role != ListenerRole::Metrics => Endpoint::Version,
+        "/debug/vars" if role == ListenerRole::Client => Endpoint::Variables,
+        "/members" if role == ListenerRole::Peer => Endpoint::Members,
+        "/downgrade/enabled" if role == ListenerRole::Peer => Endpoint::Downgrade,
+        _ if role == ListenerRole::Peer => return Route::Response(Response::error(404, "404 page not found")),
+        "/metrics" => return Route::Endpoint(Endpoint::Metrics),
+        "/health" => Endpoint::Health {
+            excluded: query.all("exclude"),
+            serializable: query.first("serializable") == Some("true"),
+        },
+        _ => match Kind::of_path(&path) {
+            Some((kind, None)) => {
+                let excluded = query.all("exclude");
+                let checks = kind.all_checks();
+                let checks = checks.filter(|check| !excluded.iter().any(|name| name == check.name()));
+                let verbose = query.has("verbose");
+                Endpoint::Checks {
+                    kind,
+                    checks: checks.collect(),
+                    verbose,
+                }
+            }
+            Some((kind, Some(check))) => Endpoint::Checks {
+                kind,
+                checks: vec![check],
+                verbose: query.has("verbose"),
+            },
+            None => return Route::Response(Response::error(404, "404 page not found")),
+        },
+    };
+    if request.method != "GET" {
+        return Route::Response(Response::error(405, "Method Not Allowed").with("Allow", "GET"));
+    }
+    Route::Endpoint(endpoint)
+}
+
+/// Go's answer to a path that is not clean.
+fn redirect(method: &str, clean: &str, query: &str) -> Response {
+    let mut location = escape_path(clean);
+    if !query.is_empty() {
+        location = format!("{location}?{query}");
+    }
+    let mut response = Response::empty(307);
+    if matches!(method, "GET" | "HEAD") {
+        let shown = location.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        let shown = shown.replace('"', "&#34;").replace('\'', "&#39;");
+        response.body = format!("<a href=\"{shown}\">Temporary Redirect</a>.\n\n");
+        response = response.with("Content-Type", "text/html; charset=utf-8");
+    }
+    response.with("Location", location)
+}
+
+/// A path without `.`, `..` and empty parts, beginning with a slash and ending with one if it did.
+fn clean_path(path: &str) -> String {
+    let mut parts: Vec<&str> = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => {
+                parts.pop();
+            }
+            part => parts.push(part),
+        }
+    }
+    let end = if path.ends_with('/') && !parts.is_empty() {
+        "/"
+    } else {
+        ""
+    };
+    format!("/{}{end}", parts.join("/"))
+}
+
+fn escape_path(path: &str) -> String {
+    let mut escaped = String::with_capacity(path.len());
+    for byte in path.bytes() {
+        if byte.is_ascii_alphanumeric() || b"/-_.~$&+,:;=@!'()*".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    escaped
+}
+
+/// The text that percent signs (and in queries plus signs) stand for. `None` when it is malformed.
+fn unescape(text: &str, plus_is_space: bool) -> Option<String> {
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
+    while let Some((&byte, tail)) = rest.split_first() {
+        rest = tail;
+        bytes.push(match byte {
+            b'%' => {
+                let (high, low) = (char::from(*rest.first()?), char::from(*rest.get(1)?));
+                rest = &rest[2..];
+                (high.to_digit(16)? * 16 + low.to_digit(16)?) as u8
+            }
+            b'+' if plus_is_space => b' ',
+            byte => byte,
+        });
+    }
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The names and values of a query; malformed pairs are left out, as Go does it.
+struct Query(Vec<(String, String)>);
+
+impl Query {
+    fn parse(query: &str) -> Query {
+        let pairs = query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';'));
+        let pairs = pairs.filter_map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            Some((unescape(name, true)?, unescape(value, true)?))
+        });
+        Query(pairs.collect())
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(found, _)| found == name)
+    }
+
+    fn first(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.0.iter().find(|(found, _)| found == name)?;
+        Some(value)
+    }
+
+    /// Every value of a name that is not empty.
+    fn all(&self, name: &str) -> Vec<String> {
+        let found = self
+            .0
+            .iter()
+            .filter(|(found, value)| found == name && !value.is_empty());
+        found.map(|(_, value)| value.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

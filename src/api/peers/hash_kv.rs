@@ -1,0 +1,187 @@
+//! The hash of this member's history for other members: `/members/hashkv`.
+
+use crate::api::core::{ApiCore, TaskExit, all_readable};
+use crate::api::error;
+use crate::api::hash::{History, Source, report_corruption, source};
+use crate::api::http::response::{Response, respond};
+use crate::http::http1;
+use crate::limits::{PEER_HASHES_MAX, PIN_AGE_MAX};
+use crate::mvcc::compactions::KvHash;
+use crate::mvcc::view::View;
+use crate::net::{Connections, Exchange, Net};
+use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
+use crate::reactor::serve;
+use crate::state::StateError;
+use crate::state::hash::KvHasher;
+use serde_json::Value;
+use std::time::Instant;
+
+/// The path.
+pub(in crate::api) const PATH: &str = "/members/hashkv";
+/// etcd's words for revisions that can't be hashed, which other members look for.
+pub(in crate::api) const COMPACTED: &str = "mvcc: required revision has been compacted";
+pub(in crate::api) const FUTURE: &str = "mvcc: required revision is a future revision";
+
+/// Why there is no hash.
+pub(in crate::api) enum HashError {
+    /// The revision can't be looked at.
+    BadRevision(StateError),
+    /// The reading failed.
+    ReadFailed(TaskExit),
+}
+
+/// The hash of this member's history up to a revision, 0 for all of it, and its newest revision. The hash of a
+/// compaction at this revision goes before, as etcd has it.
+pub(in crate::api) async fn hash_at(
+    connections: &Connections<ApiCore>,
+    revision: i64,
+) -> Result<(KvHash, i64), HashError> {
+    let begun = connections.with(|core, _| {
+        let view = core.index.pin().view().clone();
+        if let Some(stored_hash) = core.readers.compactions().hash_at(revision) {
+            return Ok(Err((stored_hash, view.revision)));
+        }
+        let hasher = KvHasher::new(revision, all_readable(&view)).map_err(HashError::BadRevision)?;
+        let at_main = view.compact_revision.max(0);
+        core.begin_reading(at_main);
+        if core.index.pin().view().compact_revision > at_main {
+            core.end_reading(at_main);
+            return Err(HashError::BadRevision(StateError::Compacted));
+        }
+        Ok(Ok((view, source(core), hasher, at_main)))
+    })?;
+    let (view, source, hasher, at_main) = match begun {
+        Ok(begun) => begun,
+        Err(known) => return Ok(known),
+    };
+    let hashed = read(connections, &source, &view, hasher).await;
+    connections.with(|core, _| core.end_reading(at_main));
+    Ok((hashed.map_err(HashError::ReadFailed)?, view.revision))
+}
+
+/// Takes a hasher through the history, which somebody keeps from being removed.
+async fn read(
+    connections: &Connections<ApiCore>,
+    (store, pages): &Source,
+    view: &View,
+    hasher: KvHasher,
+) -> Result<KvHash, TaskExit> {
+    let started_at = Instant::now();
+    let check_open = || {
+        if connections.with(|core, _| core.is_stopping()) {
+            return Err(TaskExit::CallClosed);
+        }
+        if started_at.elapsed() > PIN_AGE_MAX || store.is_expired() {
+            return Err(TaskExit::Failed(error::expired()));
+        }
+        Ok(())
+    };
+    let history = History::new(pages, store.index(), &check_open);
+    let hashed = history.hash_kv(view, hasher).await;
+    report_corruption(connections, &hashed);
+    hashed
+}
+
+/// The revision that a question asks for, as Go reads its JSON; `None` if it is none.
+fn revision_of(body: &[u8]) -> Option<i64> {
+    match serde_json::from_slice(body).ok()? {
+        Value::Null => Some(0),
+        Value::Object(fields) => {
+            let mut named = fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case("revision"));
+            match named.next_back() {
+                None | Some((_, Value::Null)) => Some(0),
+                Some((_, value)) => value.as_i64(),
+            }
+        }
+        _ => None,
+    }
+}
+
+/// The answer, as Go writes it: what is zero is left out.
+fn hash_response(cluster_id: u64, hash: KvHash, revision: i64) -> Response {
+    let mut fields = vec![format!(r#""header":{{"revision":{revision}}}"#)];
+    if hash.hash != 0 {
+        fields.push(format!(r#""hash":{}"#, hash.hash));
+    }
+    for (name, number) in [
+        ("compact_revision", hash.compact_revision),
+        ("hash_revision", hash.revision),
+    ] {
+        if number != 0 {
+            fields.push(format!(r#""{name}":{number}"#));
+        }
+    }
+    Response::new(200, "application/json", format!("{{{}}}", fields.join(",")))
+        .with("X-Etcd-Cluster-Id", format!("{cluster_id:x}"))
+}
+
+/// Takes another member's question for a hash.
+pub(in crate::api) fn handle(
+    core: &mut ApiCore,
+    net: &mut Net,
+    exchange: Exchange,
+    request: &http1::Request,
+    body: &[u8],
+) {
+    let refuse = |net: &mut Net, response| respond(net, exchange, &None, &response);
+    if request.method != "GET" {
+        return refuse(net, Response::error(405, "Method Not Allowed").with("Allow", "GET"));
+    }
+    let cluster_id = core.settings.identity.cluster_id;
+    let their_cluster_id = request.get(&field::CLUSTER_ID.to_ascii_lowercase()).unwrap_or_default();
+    if !their_cluster_id.is_empty() && their_cluster_id != format!("{cluster_id:x}").as_bytes() {
+        return refuse(net, Response::error(412, CLUSTER_ID_MISMATCH));
+    }
+    let Some(revision) = revision_of(body) else {
+        return refuse(net, Response::error(400, "error unmarshalling request"));
+    };
+    let slot = core.peer_hashes.take(PEER_HASHES_MAX);
+    let (Some(connections), Some(slot)) = (core.connections(), slot) else {
+        return refuse(net, Response::error(503, "too many hashes are being made"));
+    };
+    serve::spawn_aside(async move {
+        let response = match hash_at(&connections, revision).await {
+            Ok((hash, revision)) => hash_response(cluster_id, hash, revision),
+            Err(HashError::BadRevision(StateError::Compacted)) => Response::error(400, COMPACTED),
+            Err(HashError::BadRevision(_)) => Response::error(400, FUTURE),
+            Err(HashError::ReadFailed(TaskExit::Failed(status))) => Response::error(500, &status.message),
+            Err(HashError::ReadFailed(_)) => Response::error(500, "the history could not be read"),
+        };
+        drop(slot);
+        connections.with(|_, net| respond(net, exchange, &None, &response));
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_is_parsed_like_go() {
+        let cases: [(&[u8], Option<i64>); 9] = [
+            (b"{}", Some(0)),
+            (br#"{"revision":7}"#, Some(7)),
+            (br#"{"Revision":7,"x":1}"#, Some(7)),
+            (br#"{"revision":null}"#, Some(0)),
+            (b"null", Some(0)),
+            (b"", None),
+            (br#"{"revision":"7"}"#, None),
+            (br#"{"revision":1.5}"#, None),
+            (b"[]", None),
+        ];
+        for (body, expected) in cases {
+            assert_eq!(revision_of(body), expected, "{}", String::from_utf8_lossy(body));
+        }
+    }
+
+    #[test]
+    fn response_is_encoded_like_go() {
+        let hash = KvHash {
+            hash: 9,
+            compact_revision: -1,
+            revision: 3,
+        };
+        let expected = r#"{"header":{"revision":4},"hash":9,"compact_revision":-1,"hash_revision":3}"#;
+        assert_eq!(hash_response(0xc, hash, 4).body, expected);
+    }
+}

@@ -1,0 +1,183 @@
+//! Long ranges: answers of any length, their rows found as the caller takes them.
+//!
+//! A unary answer begins with its length, so the range is walked twice: once for the length, once for the bytes. Rows
+//! in key order are found in the index each time, a few at a time, and none are kept. Other orders have to hold all
+//! rows, against the memory budget.
+
+use crate::api::core::{ApiCore, Caller, Context, PendingRead, Priority, ReadTarget, TaskExit};
+use crate::api::encode::{self, RangeResolver};
+use crate::api::error;
+use crate::api::method::Method;
+use crate::api::read::memory::Grant;
+use crate::api::read::output::Output;
+use crate::api::read::records::Records;
+use crate::api::read::walk::{Measured, Walk, measure, row_size};
+use crate::grpc::Status;
+use crate::limits::API_SLICE_ROWS;
+use crate::mvcc::view::View;
+use crate::net::Net;
+use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use crate::proto::wire::{HeaderField, put_varint, varint_length};
+use crate::reactor::serve;
+use crate::state::depth::decode;
+use crate::state::range::{RangeRows, RangeRun};
+use crate::state::validate;
+use bytes::Bytes;
+
+/// What sorting a row takes for a moment, in sizes of the row.
+const SORT_MEMORY_FACTOR: usize = 3;
+
+/// Goes on with a range that is long or needs the disk.
+pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeRun) {
+    let (at_main, run) = (run.at_main(), run.afresh());
+    let header = core.settings.identity.header(view.revision, view.term);
+    core.spawn_read(
+        net,
+        caller,
+        view,
+        at_main,
+        Priority::Background,
+        move |task, view| async move {
+            let walk = walk(&task, run, view).await?;
+            send_range(&task, &header, walk).await
+        },
+    );
+}
+
+pub(in crate::api) fn range_stream(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    message: Bytes,
+) -> Result<(), Status> {
+    let request: RangeRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    validate::check_range_stream(&request).map_err(|error| error::status(&error))?;
+    if !request.serializable && core.is_multi_voter() {
+        core.enqueue_read(net, PendingRead::RangeStream { caller, request });
+        return Ok(());
+    }
+    range_stream_now(core, net, caller, &request)
+}
+
+/// Answers a range by a stream from what is published.
+pub(in crate::api) fn range_stream_now(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    request: &RangeRequest,
+) -> Result<(), Status> {
+    let view = core.index.clone().pin().view().clone();
+    let readable = core.readable(caller, &view, ReadTarget::Range(request))?;
+    let run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
+    let (at_main, run) = (run.at_main(), run.afresh());
+    let header = core.settings.identity.header(view.revision, view.term);
+    let chunk_bytes = core.settings.max_request_bytes / 2;
+    core.spawn_read(
+        net,
+        caller,
+        view,
+        at_main,
+        Priority::Background,
+        move |task, view| async move {
+            let walk = walk(&task, run, view).await?;
+            send_stream(&task, &header, walk, at_main, chunk_bytes).await
+        },
+    );
+    Ok(())
+}
+
+async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<Walk, TaskExit> {
+    if run.is_in_key_order() {
+        return Ok(Walk::of_index(run));
+    }
+    let mut memory = cx.grant();
+    let found = find(cx, &view, run, &mut Records::resident(&view), &mut memory).await?;
+    Ok(Walk::of_rows(found, Some(memory)))
+}
+
+/// All rows of a range, sorted and cut, and what they take held.
+pub(in crate::api) async fn find(
+    cx: &Context,
+    view: &View,
+    mut run: RangeRun,
+    records: &mut Records<'_>,
+    grant: &mut Grant,
+) -> Result<RangeRows, TaskExit> {
+    loop {
+        let before = run.rows().len();
+        let done = run.step_within(&cx.index.pin(), API_SLICE_ROWS);
+        let bytes: usize = run.rows()[before..].iter().map(row_size).sum();
+        cx.grow(grant, SORT_MEMORY_FACTOR * bytes).await?;
+        serve::yield_now().await;
+        cx.check_open()?;
+        if done {
+            break;
+        }
+    }
+    if run.needs_values() {
+        let missing = records.missing(run.rows().iter().map(|row| row.revision));
+        cx.fetch(view, records, missing, grant).await?;
+    }
+    let pinned = cx.index.pin();
+    Ok(RangeResolver {
+        keys: &pinned,
+        records,
+        missing: Vec::new(),
+    }
+    .finish(run))
+}
+
+/// Sends a `RangeResponse`.
+async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Result<(), TaskExit> {
+    let Measured { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
+    let (mut head, mut tail) = (Vec::new(), Vec::new());
+    head.extend_from_slice(&HeaderField::new(header));
+    if let Some((more, count)) = end {
+        encode::put_range_end(&mut tail, more, count);
+    }
+    let length = head.len() + length + tail.len();
+    let mut output = Output::begin(cx, length)?;
+    cx.connections
+        .with(|core, net| core.response_started(net, cx.caller, length));
+    output.put(&head).await?;
+    output.put_rows(&mut walk, rows).await?;
+    output.end(&tail).await?;
+    cx.finish()
+}
+
+/// Sends the chunks of a `RangeStream`: only the last has header, more and count. Between two chunks nothing is kept
+/// from compactions; one that passes `at_main` there ends the stream, as in etcd.
+async fn send_stream(
+    cx: &Context,
+    header: &ResponseHeader,
+    mut walk: Walk,
+    at_main: i64,
+    chunk_bytes: usize,
+) -> Result<(), TaskExit> {
+    loop {
+        cx.unpin_revision();
+        cx.wait_writable().await?;
+        cx.pin_revision(at_main)?;
+        let Measured { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
+        let (mut first, mut tail) = (Vec::new(), Vec::new());
+        if let Some((more, count)) = end {
+            first.extend_from_slice(&HeaderField::new(header));
+            encode::put_range_end(&mut tail, more, count);
+        }
+        // `RangeStreamResponse` has the response as its field 1.
+        let response = first.len() + length + tail.len();
+        let mut head = vec![0x0a];
+        put_varint(&mut head, response as u64);
+        head.extend_from_slice(&first);
+        let length = 1 + varint_length(response as u64) + response;
+        let mut output = Output::begin(cx, length)?;
+        cx.connections
+            .with(|core, _| core.count_streamed(Method::RangeStream, length));
+        output.put(&head).await?;
+        output.put_rows(&mut walk, rows).await?;
+        output.end(&tail).await?;
+        if end.is_some() {
+            return cx.finish();
+        }
+    }
+}

@@ -1,0 +1,473 @@
+//! The bytes of records named by revision: from the event window, else from the page store.
+//!
+//! A record in the window is borrowed. One that is not is read by this core itself, into its own page cache, without
+//! blocking the core.
+
+use crate::io::buffer::AlignedBuffer;
+use crate::io::disk::DiskError;
+use crate::limits::pages::PAGE_BYTES;
+use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
+use crate::mvcc::record::KeyValueView;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::view::View;
+use crate::pages::{Corrupt, Near, PageAddress, PageCache, ReadFailure, Record, RecordHead, RecordId};
+use crate::reactor::allocator;
+use crate::reactor::serve::{self, PageFile, PageFileReader};
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+use std::cell::{RefCell, RefMut};
+use std::rc::Rc;
+
+/// Why a record can't be had.
+#[derive(Debug)]
+pub enum RecordError {
+    /// The page is damaged or does not hold what the index names: a CORRUPT alarm is due.
+    Corrupt(String),
+    /// The disk did not give the page this time, which says nothing of what is stored: where, and its answer.
+    Disk(String),
+    /// The view was held too long.
+    Expired,
+}
+
+/// What taking records from the core's page cache came to.
+pub enum CacheLookup {
+    /// All of them are here now.
+    Hit,
+    /// This page has to be loaded first, for this record.
+    Miss(PageAddress, RecordId),
+    /// Not as they are wanted, because they are too much or can't be read: who fetches them is told why.
+    SlowPath,
+}
+
+impl CacheLookup {
+    /// Whether all are here.
+    pub fn is_hit(&self) -> bool {
+        matches!(self, CacheLookup::Hit)
+    }
+}
+
+/// Reads the page store for one core. Clones share cache and file.
+#[derive(Clone)]
+pub struct PageReader {
+    cache: Rc<RefCell<PageCache>>,
+    cache_bytes: usize,
+    file: PageFileReader,
+}
+
+impl PageReader {
+    /// Reads through `file` with a cache of `cache_bytes`.
+    pub fn new(file: PageFileReader, cache_bytes: usize) -> PageReader {
+        PageReader {
+            cache: Rc::new(RefCell::new(PageCache::new(cache_bytes))),
+            cache_bytes,
+            file,
+        }
+    }
+
+    /// Reads of another file, with a cache of the same size: pages are known by their places in the file.
+    pub fn of_file(&self, file: &PageFile) -> PageReader {
+        PageReader::new(PageFileReader::new(file), self.cache_bytes)
+    }
+
+    /// Runs `read` until it misses no page, loading those it misses.
+    pub async fn retry<T>(
+        &self,
+        view: &View,
+        mut read: impl FnMut(&mut PageCache) -> Result<T, ReadFailure>,
+    ) -> Result<T, RecordError> {
+        loop {
+            let result = read(&mut self.cache.borrow_mut());
+            let address = match result {
+                Ok(value) => return Ok(value),
+                Err(ReadFailure::Missing(address)) => address,
+                Err(ReadFailure::Expired { .. }) => return Err(RecordError::Expired),
+                Err(ReadFailure::Corrupt(corrupt)) => return Err(self.corrupt(&corrupt)),
+            };
+            self.load(view, &address).await?;
+        }
+    }
+
+    /// Loads a page that a read missed.
+    pub async fn load(&self, view: &View, address: &PageAddress) -> Result<(), RecordError> {
+        let read = self.file.read(address.offset(), address.length()).await;
+        self.insert(view, address, read)?
+            .map_err(|corrupt| self.corrupt(&corrupt))
+    }
+
+    /// Loads a page that a read of the record `id` missed. In a small store the leaves that lie around it come
+    /// with it: a longer read costs hardly more than a short one, and who reads here and there comes to those too.
+    pub async fn load_with_read_ahead(
+        &self,
+        view: &View,
+        address: &PageAddress,
+        id: RecordId,
+    ) -> Result<(), RecordError> {
+        let run = self.read_ahead_run(view, address, id);
+        let length = run.iter().map(PageAddress::length).sum();
+        let (buffer, filled) = self
+            .file
+            .read(run[0].offset(), length)
+            .await
+            .map_err(|error| failed(&error, address))?;
+        let mut rest = &buffer[..filled];
+        for page in &run {
+            let (bytes, after) = rest.split_at(rest.len().min(page.length()));
+            rest = after;
+            match self.keep(view, page, bytes)? {
+                Err(corrupt) if page == address => return Err(self.corrupt(&corrupt)),
+                // Whoever needs the page will find the damage.
+                Err(_) | Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The page and the leaves to load with it, each right behind the other in the file.
+    fn read_ahead_run(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
+        let cache = self.cache.borrow();
+        let is_small = view.pages.bytes_in_use() <= API_READ_AHEAD_STORE_BYTES;
+        let is_worthwhile = is_small && cache.has_room(API_READ_AHEAD_PAGES * PAGE_BYTES);
+        let around = is_worthwhile.then(|| view.pages.leaves_around(&cache, id, API_READ_AHEAD_PAGES));
+        around
+            .filter(|run| run.contains(address))
+            .unwrap_or_else(|| vec![*address])
+    }
+
+    /// Loads pages at the same time. They come into the cache in their order, so that a small one has the last ones.
+    /// Returns those that are damaged. A page that the disk did not give, which is logged, fails them all.
+    pub async fn load_all(
+        &self,
+        view: &View,
+        addresses: &[PageAddress],
+    ) -> Result<Vec<(PageAddress, Corrupt)>, RecordError> {
+        let reads = addresses
+            .iter()
+            .map(|address| self.file.read(address.offset(), address.length()));
+        let mut corrupt_pages = Vec::new();
+        for (address, read) in addresses.iter().zip(serve::join(reads).await) {
+            match self.insert(view, address, read) {
+                Ok(Ok(())) | Err(RecordError::Expired) => {}
+                Ok(Err(corrupt)) => corrupt_pages.push((*address, corrupt)),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(corrupt_pages)
+    }
+
+    /// Keeps what a read brought, unless it is damaged.
+    fn insert(
+        &self,
+        view: &View,
+        address: &PageAddress,
+        read: Result<(AlignedBuffer, usize), DiskError>,
+    ) -> Result<Result<(), Corrupt>, RecordError> {
+        let (buffer, length) = read.map_err(|error| failed(&error, address))?;
+        self.keep(view, address, &buffer[..length.min(address.length())])
+    }
+
+    fn keep(&self, view: &View, address: &PageAddress, bytes: &[u8]) -> Result<Result<(), Corrupt>, RecordError> {
+        match view.pages.insert(&mut self.cache.borrow_mut(), address, bytes) {
+            Ok(()) | Err(ReadFailure::Missing(_)) => Ok(Ok(())),
+            Err(ReadFailure::Expired { .. }) => Err(RecordError::Expired),
+            Err(ReadFailure::Corrupt(corrupt)) => Ok(Err(corrupt)),
+        }
+    }
+
+    /// Names the file, too.
+    pub fn corrupt(&self, corrupt: &Corrupt) -> RecordError {
+        RecordError::Corrupt(format!("page file {}: {corrupt}", self.file.path().display()))
+    }
+
+    /// Drops pages that the store has no more, a part at a time, and gives their memory back in the end.
+    pub fn shed(&self, view: &View) {
+        let in_use = usize::try_from(view.pages.bytes_in_use()).unwrap_or(usize::MAX);
+        if self.cache.borrow_mut().shed(in_use) {
+            allocator::give_back();
+        }
+    }
+
+    /// The core's page cache.
+    pub fn cache(&self) -> RefMut<'_, PageCache> {
+        self.cache.borrow_mut()
+    }
+
+    /// A record of the page store.
+    pub async fn record(&self, view: &View, revision: Revision) -> Result<Record, RecordError> {
+        let id = record_id(revision);
+        let found = self.retry(view, |cache| view.pages.record(cache, id)).await?;
+        found.ok_or_else(|| RecordError::Corrupt(missing(revision)))
+    }
+
+    /// The encoded length of a record of the page store, without reading its value.
+    pub async fn record_length(&self, view: &View, revision: Revision, with_value: bool) -> Result<usize, RecordError> {
+        let id = record_id(revision);
+        let of = |head: RecordHead<'_>| encoded_length(&head, if with_value { head.value_length } else { 0 });
+        let length = self
+            .retry(view, |cache| Near::default().head(&view.pages, cache, id, of))
+            .await?;
+        length.ok_or_else(|| RecordError::Corrupt(missing(revision)))
+    }
+}
+
+fn failed(error: &DiskError, address: &PageAddress) -> RecordError {
+    RecordError::Disk(format!("{error}, at byte offset {}", address.offset()))
+}
+
+pub(super) fn record_id(revision: Revision) -> RecordId {
+    RecordId::new(revision.main, revision.sub)
+}
+
+fn missing(revision: Revision) -> String {
+    format!("the page store lacks record {revision:?}, which the index names")
+}
+
+/// The encoded length of a record if its value had this length.
+pub(super) fn encoded_length(head: &RecordHead<'_>, value_length: usize) -> usize {
+    KeyValueView::of_head(head).encoded_length_with(value_length)
+}
+
+/// Records of one view, those that the window lacks fetched beforehand.
+pub struct Records<'v> {
+    view: &'v View,
+    fetched: FxHashMap<Revision, Bytes>,
+}
+
+impl<'v> Records<'v> {
+    /// The records of a view, as far as its window goes.
+    pub fn resident(view: &'v View) -> Records<'v> {
+        Records {
+            view,
+            fetched: FxHashMap::default(),
+        }
+    }
+
+    /// Those of `revisions` that the window lacks.
+    pub fn missing(&self, revisions: impl IntoIterator<Item = Revision>) -> Vec<Revision> {
+        revisions
+            .into_iter()
+            .filter(|revision| self.bytes(*revision).is_none())
+            .collect()
+    }
+
+    /// Bytes of those of `revisions` that are here.
+    pub fn length(&self, revisions: impl IntoIterator<Item = Revision>) -> usize {
+        let lengths = revisions
+            .into_iter()
+            .map(|revision| self.bytes(revision).map_or(0, <[u8]>::len));
+        lengths.sum()
+    }
+
+    /// Takes `revisions` from the core's page cache, up to `bytes_max` bytes of them.
+    pub fn take_cached(&mut self, pages: &PageReader, revisions: &[Revision], bytes_max: usize) -> CacheLookup {
+        let mut cache = pages.cache();
+        let mut left = bytes_max;
+        for revision in revisions {
+            let id = record_id(*revision);
+            let record = match self.view.pages.record(&mut cache, id) {
+                Ok(Some(record)) => record,
+                Err(ReadFailure::Missing(address)) => return CacheLookup::Miss(address, id),
+                Ok(None) | Err(_) => return CacheLookup::SlowPath,
+            };
+            let fields = record.view();
+            let length = fields.key.len() + fields.value.len();
+            if length > left {
+                return CacheLookup::SlowPath;
+            }
+            left -= length;
+            self.keep(*revision, &record);
+        }
+        CacheLookup::Hit
+    }
+
+    fn keep(&mut self, revision: Revision, record: &Record) {
+        let fields = KeyValueView::of_stored(&record.view());
+        let mut bytes = Vec::with_capacity(fields.encoded_length());
+        fields.encode(&mut bytes);
+        self.fetched.insert(revision, bytes.into());
+    }
+
+    /// Fetches records.
+    pub async fn fetch(&mut self, pages: &PageReader, revisions: Vec<Revision>) -> Result<(), RecordError> {
+        for revision in revisions {
+            let record = pages.record(self.view, revision).await?;
+            self.keep(revision, &record);
+        }
+        Ok(())
+    }
+
+    /// The encoded `KeyValue`; `None` when it has to be fetched.
+    pub fn bytes(&self, revision: Revision) -> Option<&[u8]> {
+        match self.view.window.event(revision) {
+            Some(event) => Some(event),
+            None => self.fetched.get(&revision).map(|bytes| &bytes[..]),
+        }
+    }
+}
+
+impl crate::state::read::Records for Records<'_> {
+    fn record(&self, revision: Revision) -> Option<&[u8]> {
+        self.bytes(revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::core::TaskExit;
+    use crate::grpc::Code;
+    use crate::io::disk::Disk;
+    use crate::io::memory::MemoryDisk;
+    use crate::mvcc::window::WindowWriter;
+    use crate::pages::{Cut, NewRecord, Options, PageStore, StateFields};
+    use crate::reactor::serve::{CoreOptions, ServeCore};
+    use std::path::{Path, PathBuf};
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    const BOUND: Duration = Duration::from_secs(20);
+
+    /// A view of a store whose only record is in its pages.
+    fn stored_view() -> View {
+        let mut disk = MemoryDisk::new();
+        let mut store = PageStore::create(&mut disk, Path::new("/db"), Options::new(0..64)).unwrap();
+        let fields = StateFields {
+            revision: 2,
+            ..Default::default()
+        };
+        let record = NewRecord {
+            id: RecordId { main: 2, sub: 0 },
+            key: "k".into(),
+            create_revision: 2,
+            version: 1,
+            ..Default::default()
+        };
+        let mut cut = Cut::new(fields, 0);
+        cut.records = Box::new(std::iter::once(record));
+        store.run(&mut disk, cut).unwrap().unwrap();
+        View {
+            permissions: None,
+            revision: 2,
+            compact_revision: -1,
+            applied_index: 1,
+            term: 1,
+            sole_voter: true,
+            window: WindowWriter::new(2).view(),
+            pages: store.root().clone(),
+        }
+    }
+
+    /// How a read of the record from the page file at `path` ends, and with which status.
+    fn read_from(path: PathBuf) -> (String, Option<Code>) {
+        let (sender, receiver) = mpsc::channel();
+        let options = CoreOptions {
+            name: "test".to_string(),
+            ..CoreOptions::default()
+        };
+        let core = ServeCore::start(options, move || async move {
+            let (file, _) = PageFileReader::open(&path).await.unwrap();
+            let pages = PageReader::new(file, 1 << 20);
+            let failure = pages.record(&stored_view(), Revision::new(2, 0)).await.err().unwrap();
+            let description = match &failure {
+                RecordError::Corrupt(text) => format!("corrupt: {text}"),
+                RecordError::Disk(text) => format!("disk: {text}"),
+                RecordError::Expired => "expired".to_string(),
+            };
+            let code = match TaskExit::from(failure) {
+                TaskExit::Failed(status) => Some(status.code),
+                TaskExit::Corrupt(_) | TaskExit::CallClosed | TaskExit::HandedOver => None,
+            };
+            sender.send((description, code)).unwrap();
+        })
+        .unwrap();
+        let found = receiver.recv_timeout(BOUND).unwrap();
+        assert!(core.join(BOUND));
+        found
+    }
+
+    /// A view of a store whose records 2 to 301 are in its pages alone, and its file.
+    fn stored_history() -> (View, tempfile::NamedTempFile) {
+        let mut disk = MemoryDisk::new();
+        let mut store = PageStore::create(&mut disk, Path::new("/db"), Options::new(0..64)).unwrap();
+        let record = |main| NewRecord {
+            id: RecordId { main, sub: 0 },
+            key: "k".into(),
+            create_revision: 2,
+            version: main - 1,
+            value: vec![b'v'; 400].into(),
+            ..Default::default()
+        };
+        let fields = StateFields {
+            revision: 301,
+            ..Default::default()
+        };
+        let mut cut = Cut::new(fields, 0);
+        cut.records = Box::new((2..=301).map(record));
+        store.run(&mut disk, cut).unwrap().unwrap();
+        let (bytes, length) = disk.read(store.file(), 0, 1 << 20).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), &bytes[..length]).unwrap();
+        let view = View {
+            revision: 301,
+            window: WindowWriter::new(301).view(),
+            pages: store.root().clone(),
+            ..stored_view()
+        };
+        (view, file)
+    }
+
+    #[test]
+    fn read_ahead_loads_adjacent_leaves_while_the_cache_has_capacity() {
+        let (view, file) = stored_history();
+        let path = file.path().to_path_buf();
+        let (sender, receiver) = mpsc::channel();
+        let options = CoreOptions {
+            name: "test".to_string(),
+            ..CoreOptions::default()
+        };
+        let core = ServeCore::start(options, move || async move {
+            let (file, _) = PageFileReader::open(&path).await.unwrap();
+            for cache_bytes in [1 << 20, 0] {
+                let pages = PageReader::new(file.clone(), cache_bytes);
+                let take = |main| Records::resident(&view).take_cached(&pages, &[Revision::new(main, 0)], usize::MAX);
+                while let CacheLookup::Miss(address, id) = take(2) {
+                    pages.load_with_read_ahead(&view, &address, id).await.unwrap();
+                }
+                sender
+                    .send((2..=301).filter(|main| take(*main).is_hit()).count())
+                    .unwrap();
+            }
+        })
+        .unwrap();
+        let with_capacity = receiver.recv_timeout(BOUND).unwrap();
+        let without = receiver.recv_timeout(BOUND).unwrap();
+        assert!(core.join(BOUND));
+        assert!(without > 1, "those of the leaf");
+        // The last leaf read may hold fewer.
+        assert!(
+            with_capacity > (API_READ_AHEAD_PAGES - 1) * without,
+            "{with_capacity}, {without}"
+        );
+    }
+
+    #[test]
+    fn disk_read_error_is_internal_and_not_corruption() {
+        // Where this process has no memory, reading it fails with EIO.
+        let (description, code) = read_from("/proc/self/mem".into());
+        assert!(description.starts_with("disk: read /proc/self/mem: "), "{description}");
+        assert!(description.contains("(os error 5), at byte offset "), "{description}");
+        assert_eq!(code, Some(Code::Internal));
+    }
+
+    #[test]
+    fn corruption_error_names_file_page_and_offset() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1 << 20).unwrap();
+        let (description, code) = read_from(file.path().into());
+        let begin = format!("corrupt: page file {}: page ", file.path().display());
+        assert!(
+            description.starts_with(&begin) && description.contains(" at byte offset "),
+            "{description}"
+        );
+        assert_eq!(code, None, "the task's end raises the alarm");
+    }
+}

@@ -1,0 +1,175 @@
+//! Short ranges, such as the read of a key: answered at once from memory, else as soon as a page or two have come from
+//! the disk, among the calls and not behind long reads.
+
+use crate::api::core::{ApiCore, Caller, Context, Priority, ReadTarget, TaskExit};
+use crate::api::encode::{self, Identity, RangeResolver};
+use crate::api::error;
+use crate::api::read::long_range::spawn_range;
+use crate::api::read::records::{CacheLookup, PageReader, Records};
+use crate::grpc::Status;
+use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
+use crate::mvcc::index::Pinned;
+use crate::mvcc::view::View;
+use crate::net::Net;
+use crate::pages::{PageAddress, RecordId};
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::state::range::RangeRun;
+
+/// What a short range comes to.
+pub(in crate::api) enum ShortRange {
+    /// The encoded response.
+    Response(Vec<u8>),
+    /// This page has to be loaded first, for this record.
+    Miss(PageAddress, RecordId),
+    /// Its rows are few, but much, or can't be read: it goes the way of long ones.
+    SlowPath,
+}
+
+/// The answer to a range whose few rows were found.
+pub(in crate::api) fn encode_short_range(
+    run: &RangeRun,
+    keys: &Pinned<'_, View>,
+    view: &View,
+    pages: &PageReader,
+    identity: Identity,
+) -> ShortRange {
+    let mut records = Records::resident(view);
+    match finish_cached(keys, &mut records, pages, |runs| runs.finish(run.clone())) {
+        Ok(rows) if encode::rows_length(&rows, &records) <= API_PART_BYTES => {
+            let header = identity.header(rows.revision, view.term);
+            encode::range_response(&header, &rows, &records).map_or(ShortRange::SlowPath, ShortRange::Response)
+        }
+        Err(CacheLookup::Miss(address, id)) => ShortRange::Miss(address, id),
+        _ => ShortRange::SlowPath,
+    }
+}
+
+/// What `finish` makes of runs once the records that it asks for are here, from the core's page cache; else what keeps
+/// them from being.
+pub(in crate::api) fn finish_cached<T>(
+    keys: &Pinned<'_, View>,
+    records: &mut Records<'_>,
+    pages: &PageReader,
+    finish: impl Fn(&mut RangeResolver<'_, Pinned<'_, View>>) -> T,
+) -> Result<T, CacheLookup> {
+    loop {
+        let mut runs = RangeResolver {
+            keys,
+            records,
+            missing: Vec::new(),
+        };
+        let finished = finish(&mut runs);
+        let missing = runs.missing;
+        if missing.is_empty() {
+            return Ok(finished);
+        }
+        match records.take_cached(pages, &missing, API_PART_BYTES) {
+            CacheLookup::Hit => {}
+            other => return Err(other),
+        }
+    }
+}
+
+/// Answers a range from what is published: at once if it is short and in memory, else by a task. One that is a little
+/// longer is made whole, too, though not in its call's own turn: walked twice it would take half as much time again.
+pub(in crate::api) fn serve_range(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    request: &RangeRequest,
+    pinned: &Pinned<'_, View>,
+) -> Result<(), Status> {
+    core.metrics().ranges.add(1);
+    let view = pinned.view();
+    let readable = core.readable(caller, view, ReadTarget::Range(request))?;
+    let mut run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
+    // One row more tells that the range is long.
+    let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
+    net.spend(run.counted());
+    let short = match found && run.rows().len() <= API_DIRECT_ROWS {
+        true => encode_short_range(&run, pinned, view, &core.pages, core.settings.identity),
+        false => ShortRange::SlowPath,
+    };
+    if let ShortRange::Response(bytes) = &short
+        && caller.has_memory(net, bytes.len())
+    {
+        return core.respond_bytes(net, caller, bytes);
+    }
+    // Only at the newest revision are keys counted without being looked at.
+    let is_new = run.at_main() == view.revision;
+    let is_whole = || is_new && RangeRun::rows_at_most(request, pinned, run.at_main()) <= API_WHOLE_ROWS;
+    let held = view.clone();
+    match short {
+        ShortRange::Miss(address, _) if is_small_page(&address) => {
+            spawn_short_range(core, net, caller, held, run, Priority::Foreground);
+        }
+        ShortRange::SlowPath if !found && is_whole() => {
+            spawn_short_range(core, net, caller, held, run.afresh(), Priority::Background);
+        }
+        _ => spawn_range(core, net, caller, held, &run),
+    }
+    Ok(())
+}
+
+/// Whether a page is loaded for a short range, and not too long for it.
+pub(in crate::api) fn is_small_page(address: &PageAddress) -> bool {
+    address.length() <= API_PART_BYTES
+}
+
+/// Goes on with a short range that needs the disk, or more time.
+pub(in crate::api) fn spawn_short_range(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    view: View,
+    run: RangeRun,
+    priority: Priority,
+) {
+    let (at_main, identity) = (run.at_main(), core.settings.identity);
+    core.spawn_read(net, caller, view, at_main, priority, move |task, view| async move {
+        // Each page that comes has all rows found again, which is much for many of them.
+        let loads = if priority == Priority::Foreground {
+            API_SHORT_LOADS
+        } else {
+            1
+        };
+        send_short_range(&task, run, view, identity, loads).await
+    });
+}
+
+async fn send_short_range(
+    cx: &Context,
+    mut run: RangeRun,
+    view: View,
+    identity: Identity,
+    loads: usize,
+) -> Result<(), TaskExit> {
+    while !run.step(&cx.index.pin()) {}
+    for _ in 0..loads {
+        let short = encode_short_range(&run, &cx.index.pin(), &view, &cx.pages, identity);
+        match short {
+            ShortRange::Response(bytes) if has_memory(cx, bytes.len()) => return reply(cx, &bytes),
+            ShortRange::Miss(address, id) if is_small_page(&address) => {
+                cx.pages.load_with_read_ahead(&view, &address, id).await?
+            }
+            _ => break,
+        }
+        cx.check_open()?;
+    }
+    let caller = cx.caller;
+    cx.connections
+        .with(|core, net| spawn_range(core, net, caller, view, &run));
+    Err(TaskExit::HandedOver)
+}
+
+/// Whether there is memory for an answer that is made at once; else it is made as its client takes it.
+fn has_memory(cx: &Context, length: usize) -> bool {
+    cx.connections.with(|_, net| cx.caller.has_memory(net, length))
+}
+
+/// Ends a unary call with a message that its turn takes at once.
+fn reply(cx: &Context, message: &[u8]) -> Result<(), TaskExit> {
+    cx.connections
+        .with(|core, net| core.response_started(net, cx.caller, message.len()));
+    cx.send(|net, caller| caller.reply(net, message.len(), |out| out.extend_from_slice(message)))
+}

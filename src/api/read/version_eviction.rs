@@ -1,0 +1,59 @@
+//! Old versions leave a core's page cache, so that it grows with the keys that are read and not with their history.
+
+use crate::api::core::ApiCore;
+use crate::limits::pages::{THIN_GIVE_BACK_BYTES, THIN_PAUSE_MAX, THIN_PAUSE_MIN, THIN_PERIOD};
+use crate::mvcc::index::Pinned;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::view::View;
+use crate::net::Connections;
+use crate::pages::prefetch::TOGETHER;
+use crate::pages::{RecordHead, Thinner};
+use crate::reactor::{allocator, serve};
+use std::array;
+use std::time::Instant;
+
+/// Thins the core's cache for as long as the core runs: step after step while that pays, else a step now and then.
+pub async fn run(connections: Connections<ApiCore>) {
+    let (mut thinner, mut pause) = (Thinner::default(), THIN_PAUSE_MAX);
+    let (mut period_start, mut peak_bytes) = (Instant::now(), 0);
+    loop {
+        serve::sleep(pause).await;
+        let is_productive = connections.with(|core, _| {
+            let (keys, mut cache) = (core.index.pin(), core.pages.cache());
+            if period_start.elapsed() >= THIN_PERIOD {
+                period_start = Instant::now();
+                core.horizon.next_period(keys.view().revision);
+                cache.next_period();
+                release_memory_if_shrunk(cache.usage().bytes, &mut peak_bytes);
+            }
+            let liveness = |heads: &[RecordHead<'_>]| are_live(heads, &keys, core.horizon.revision());
+            thinner.step(&mut cache, liveness)
+        });
+        pause = if is_productive {
+            THIN_PAUSE_MIN
+        } else {
+            THIN_PAUSE_MAX.min(2 * pause)
+        };
+    }
+}
+
+/// `peak_bytes` is the most that the cache has held since memory was last given back.
+fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
+    *peak_bytes = bytes.max(*peak_bytes);
+    if *peak_bytes >= bytes + THIN_GIVE_BACK_BYTES {
+        allocator::give_back();
+        *peak_bytes = bytes;
+    }
+}
+
+/// Which of the records a read at `horizon` or later can show.
+fn are_live(heads: &[RecordHead<'_>], keys: &Pinned<'_, View>, horizon: i64) -> [bool; TOGETHER] {
+    let horizon = horizon.max(keys.view().compact_revision).min(keys.view().revision);
+    let names: [&[u8]; TOGETHER] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));
+    let visible = keys.get_all(&names[..heads.len()], horizon);
+    array::from_fn(|at| {
+        heads.get(at).is_some_and(|RecordHead { id, .. }| {
+            id.main > horizon || visible[at].is_some_and(|meta| meta.revision == Revision::new(id.main, id.sub))
+        })
+    })
+}

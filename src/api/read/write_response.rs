@@ -1,0 +1,324 @@
+//! Streams the response to a write that returns records: previous values, and the ranges of a transaction.
+//!
+//! The write has taken effect, so its response must not be refused for its size. As with a long range, the records are
+//! measured first and then read as the caller takes them, and the task counts as a reader for compactions. Only rows
+//! that are sorted, or were read between two writes, have to be held; [`held_bytes`] bounds them before the proposal.
+
+use crate::api::core::{Context, TaskExit, WriteRequest};
+use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
+use crate::api::error;
+use crate::api::read::memory::Grant;
+use crate::api::read::output::Output;
+use crate::api::read::value_order;
+use crate::api::read::walk::{Measured, Walk, measure, row_size};
+use crate::limits::API_SLICE_ROWS;
+use crate::log_core::mailbox::messages::Request as LogRequest;
+use crate::mvcc::index::KeyReader;
+use crate::mvcc::revision::Revision;
+use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
+use crate::proto::wire::{HeaderField, put_varint};
+use crate::reactor::serve;
+use crate::state::outcome::{Answer, DeleteOutcome, OperationOutcome, PutOutcome, RangeOutcome, TxnOutcome};
+use crate::state::range::{Projection, RangeRun, Row};
+
+/// Tag of `PutResponse.prev_kv`.
+const PREV_KV: u8 = KVS;
+/// Tags of `DeleteRangeResponse.deleted` and `prev_kvs`.
+const DELETED: u8 = 0x10;
+const PREV_KVS: u8 = 0x1a;
+/// Tags of the other fields of `ResponseOp`.
+const RESPONSE_RANGE: u8 = 0x0a;
+const RESPONSE_DELETE: u8 = 0x1a;
+const RESPONSE_TXN: u8 = 0x22;
+
+/// A response, flattened in the order of its encoding.
+pub(super) struct WriteResponse {
+    pieces: Vec<Piece>,
+}
+
+enum Piece {
+    Bytes(Vec<u8>),
+    /// A nested message begins, of `length` bytes once it is measured.
+    Open {
+        tag: u8,
+        length: usize,
+    },
+    Close,
+    /// Whole records, as elements of the field with this tag.
+    Records {
+        tag: u8,
+        revisions: Vec<Revision>,
+    },
+    /// The rows, `more` and `count` of a `RangeResponse`.
+    Range(Box<RangeRun>),
+    /// Either of these two, measured.
+    Rows {
+        walk: Box<Walk>,
+        rows: usize,
+        tail: Vec<u8>,
+    },
+}
+
+impl WriteResponse {
+    /// The response to a put, a deletion or a transaction. It keeps nothing of the request's values.
+    pub fn new(request: &WriteRequest, answer: Answer, identity: Identity, term: u64) -> WriteResponse {
+        let mut response = WriteResponse { pieces: Vec::new() };
+        let header = |revision| identity.header(revision, term);
+        match (answer, request) {
+            (Answer::Put(put), _) => response.put(&header(put.revision), put),
+            (Answer::Delete(delete), _) => response.delete(&header(delete.revision), delete),
+            (Answer::Txn(txn), WriteRequest::Txn(request)) => response.txn(&header(txn.revision), request, txn),
+            _ => unreachable!("only these return records"),
+        }
+        response
+    }
+
+    fn header(&mut self, header: &ResponseHeader, tag: u8, number: i64) {
+        let mut bytes = HeaderField::new(header).to_vec();
+        if number != 0 {
+            bytes.push(tag);
+            put_varint(&mut bytes, number as u64);
+        }
+        self.pieces.push(Piece::Bytes(bytes));
+    }
+
+    fn records(&mut self, tag: u8, revisions: Vec<Revision>) {
+        if !revisions.is_empty() {
+            self.pieces.push(Piece::Records { tag, revisions });
+        }
+    }
+
+    fn put(&mut self, header: &ResponseHeader, put: PutOutcome) {
+        self.header(header, 0, 0);
+        self.records(PREV_KV, put.previous.into_iter().collect());
+    }
+
+    fn delete(&mut self, header: &ResponseHeader, delete: DeleteOutcome) {
+        self.header(header, DELETED, delete.deleted);
+        self.records(PREV_KVS, delete.previous);
+    }
+
+    fn range(&mut self, request: &RangeRequest, outcome: RangeOutcome) {
+        let run = match outcome {
+            RangeOutcome::Found(run) => run,
+            RangeOutcome::Later { revision, at_main } => RangeRun::resolved(request, revision, at_main).afresh().into(),
+            RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0).into(),
+        };
+        self.header(&inner_header(run.header_revision()), 0, 0);
+        self.pieces.push(Piece::Range(run));
+    }
+
+    fn txn(&mut self, header: &ResponseHeader, request: &TxnRequest, txn: TxnOutcome) {
+        self.header(header, SUCCEEDED, i64::from(txn.succeeded));
+        let branch = if txn.succeeded {
+            &request.success
+        } else {
+            &request.failure
+        };
+        for (operation, outcome) in branch.iter().zip(txn.operations) {
+            self.nested(RESPONSES, |this| match (outcome, &operation.request) {
+                (OperationOutcome::Range(range), Some(Request::RequestRange(request))) => {
+                    this.nested(RESPONSE_RANGE, |this| this.range(request, range));
+                }
+                (OperationOutcome::Txn(txn), Some(Request::RequestTxn(request))) => {
+                    this.nested(RESPONSE_TXN, |this| this.txn(&inner_header(txn.revision), request, txn));
+                }
+                (OperationOutcome::Put(put), _) => {
+                    this.nested(RESPONSE_PUT, |this| this.put(&inner_header(put.revision), put));
+                }
+                (OperationOutcome::Delete(delete), _) => {
+                    this.nested(RESPONSE_DELETE, |this| {
+                        this.delete(&inner_header(delete.revision), delete)
+                    });
+                }
+                _ => {}
+            });
+        }
+    }
+
+    fn nested(&mut self, tag: u8, content: impl FnOnce(&mut WriteResponse)) {
+        self.pieces.push(Piece::Open { tag, length: 0 });
+        content(self);
+        self.pieces.push(Piece::Close);
+    }
+
+    /// Sends it and ends the call.
+    pub async fn send(mut self, cx: &Context) -> Result<(), TaskExit> {
+        let mut grant = cx.grant();
+        let length = self.measure(cx, &mut grant).await?;
+        let mut output = Output::begin(cx, length)?;
+        cx.connections
+            .with(|core, net| core.response_started(net, cx.caller, length));
+        for piece in self.pieces {
+            match piece {
+                Piece::Bytes(bytes) => output.put(&bytes).await?,
+                Piece::Open { tag, length } => {
+                    let mut head = Vec::new();
+                    encode::put_field_head(&mut head, tag, length);
+                    output.put(&head).await?;
+                }
+                Piece::Rows { mut walk, rows, tail } => {
+                    output.put_rows(&mut walk, rows).await?;
+                    output.put(&tail).await?;
+                }
+                Piece::Close | Piece::Records { .. } | Piece::Range(_) => {}
+            }
+        }
+        output.end(&[]).await?;
+        cx.finish()
+    }
+
+    /// Finds the rows and the lengths of the nested messages. Returns the length of the whole.
+    async fn measure(&mut self, cx: &Context, grant: &mut Grant) -> Result<usize, TaskExit> {
+        // For each open message: its piece, and the length in front of its content.
+        let (mut total, mut open) = (0, Vec::new());
+        for at in 0..self.pieces.len() {
+            let walk = match std::mem::replace(&mut self.pieces[at], Piece::Close) {
+                Piece::Records { tag, revisions } => {
+                    // Apply has allocated them already, so this only makes other reads wait.
+                    grant.grow(size_of_val(&revisions[..]));
+                    Walk::of_records(revisions, tag)
+                }
+                Piece::Range(run) => walk(cx, *run, grant).await?,
+                Piece::Open { tag, .. } => {
+                    open.push((at, tag, total));
+                    continue;
+                }
+                Piece::Close => {
+                    let (opened, tag, start) = open.pop().expect("pieces are nested");
+                    let length = total - start;
+                    self.pieces[opened] = Piece::Open { tag, length };
+                    total = start + encode::kv_length(length);
+                    continue;
+                }
+                Piece::Bytes(bytes) => {
+                    total += bytes.len();
+                    self.pieces[at] = Piece::Bytes(bytes);
+                    continue;
+                }
+                Piece::Rows { .. } => unreachable!("a response is measured once"),
+            };
+            let Measured { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
+            let (mut tail, (more, count)) = (Vec::new(), end.unwrap_or_default());
+            encode::put_range_end(&mut tail, more, count);
+            total += length + tail.len();
+            let walk = Box::new(walk);
+            self.pieces[at] = Piece::Rows { walk, rows, tail };
+        }
+        Ok(total)
+    }
+}
+
+fn inner_header(revision: i64) -> ResponseHeader {
+    ResponseHeader {
+        revision,
+        ..Default::default()
+    }
+}
+
+/// The rows of a range, which apply may have found already.
+async fn walk(cx: &Context, mut run: RangeRun, grant: &mut Grant) -> Result<Walk, TaskExit> {
+    if run.is_in_key_order() && run.rows().is_empty() {
+        return Ok(Walk::of_index(run));
+    }
+    grant.grow(run.rows().iter().map(row_size).sum());
+    loop {
+        let before = run.rows().len();
+        let done = run.step_within(&cx.index.pin(), API_SLICE_ROWS);
+        let found = &run.rows()[before..];
+        if !found.is_empty() {
+            cx.grow(grant, found.iter().map(row_size).sum()).await?;
+        }
+        if done {
+            break;
+        }
+        serve::yield_now().await;
+        cx.check_open()?;
+    }
+    let ranks = match run.needs_values() {
+        true => value_order::ranks(cx, run.rows()).await?,
+        false => Vec::new(),
+    };
+    Ok(Walk::of_rows(run.finish(|at| &ranks[at][..]), None))
+}
+
+/// The failure to report for a write that has taken effect. Every other status could be read as a refusal; after a
+/// timeout clients know that the outcome is open.
+pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
+    let reason = match ended {
+        TaskExit::CallClosed | TaskExit::HandedOver => return ended,
+        TaskExit::Failed(status) => status.message.into_owned(),
+        TaskExit::Corrupt(description) => {
+            let reason = description.clone();
+            cx.connections
+                .with(|core, _| core.post(LogRequest::Corrupt { description }));
+            reason
+        }
+    };
+    tracing::warn!(
+        reason,
+        "failed to send the response to an applied write; reporting a timeout"
+    );
+    TaskExit::Failed(error::timed_out())
+}
+
+/// Estimates the memory for the rows that a transaction's response has to hold, were it applied at `revision`. Both
+/// branches count, as if one followed the other. Counting may stop above `limit`.
+pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, revision: i64, limit: usize) -> usize {
+    let mut ranges = Ranges::default();
+    ranges.visit(request);
+    let mut bytes = 0usize;
+    for range in ranges.held {
+        let at_main = if (1..revision).contains(&range.revision) {
+            range.revision
+        } else {
+            revision
+        };
+        let mut run = RangeRun::resolved(range, revision, at_main);
+        if run.projection() != Projection::FromIndex {
+            let rows = usize::try_from(RangeRun::rows_at_most(range, keys, at_main)).unwrap_or(usize::MAX);
+            bytes = bytes.saturating_add(rows.saturating_mul(size_of::<Row>()));
+            continue;
+        }
+        // These rows hold their keys.
+        let mut done = false;
+        while !done && bytes <= limit {
+            let before = run.rows().len();
+            done = run.step_within(keys, API_SLICE_ROWS / 8);
+            bytes += run.rows()[before..].iter().map(row_size).sum::<usize>();
+        }
+    }
+    bytes
+}
+
+/// Finds the ranges of a transaction whose rows are held.
+#[derive(Default)]
+struct Ranges<'a> {
+    held: Vec<&'a RangeRequest>,
+    has_written: bool,
+    /// Ranges since the last write, which are held if another write follows.
+    after_write: Vec<&'a RangeRequest>,
+}
+
+impl<'a> Ranges<'a> {
+    /// Recursion is as deep as the request, which decoding has bounded.
+    fn visit(&mut self, request: &'a TxnRequest) {
+        for operation in request.success.iter().chain(&request.failure) {
+            match &operation.request {
+                Some(Request::RequestRange(range)) if !range.range_end.is_empty() => {
+                    if !RangeRun::resolved(range, 0, 0).is_in_key_order() {
+                        self.held.push(range);
+                    } else if self.has_written {
+                        self.after_write.push(range);
+                    }
+                }
+                Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => {
+                    self.has_written = true;
+                    self.held.append(&mut self.after_write);
+                }
+                Some(Request::RequestTxn(nested)) => self.visit(nested),
+                Some(Request::RequestRange(_)) | None => {}
+            }
+        }
+    }
+}

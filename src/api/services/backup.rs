@@ -1,0 +1,105 @@
+//! `Snapshot`, the state as etcd's database file, and `Defragment`.
+
+use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::limits::backup::{
+    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_FRUITLESS_MAX, DEFRAGMENT_SLACK_BYTES,
+};
+use crate::log_core::mailbox::rpc;
+use crate::net::Net;
+use crate::pages::Root;
+use crate::peers::snapshots::SnapshotSender;
+use crate::peers::transport::SnapshotSource;
+use crate::proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, SnapshotRequest, SnapshotResponse};
+use crate::reactor::serve::{self, PageFileReader};
+use crate::state::depth::decode;
+use crate::state::version::storage_version;
+use aws_lc_rs::digest::{self, SHA256};
+use bytes::Bytes;
+use prost::Message;
+use std::time::Duration;
+
+pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let file = PageFileReader::new(core.store.file());
+    core.spawn_task(caller, Priority::Background, None, |cx| send(cx, file));
+    Ok(())
+}
+
+/// Everything that was applied when this began, in a checkpoint.
+async fn checkpointed_root(cx: &Context) -> Result<Root, TaskExit> {
+    let wanted = cx.view().applied_index;
+    loop {
+        let root = cx.view().pages.clone();
+        if root.fields().applied_index >= wanted {
+            return Ok(root);
+        }
+        cx.query(rpc::Checkpoint { shrink: false }).await?;
+        // It is published behind the entry that is being applied.
+        serve::sleep(Duration::from_millis(1)).await;
+        cx.check_open()?;
+    }
+}
+
+/// Sends the file, and its hash as the last message.
+async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
+    let status = cx.query(rpc::Status {}).await?;
+    let version = storage_version(status.cluster_version.as_deref());
+    let mut source = SnapshotSender::new(checkpointed_root(&cx).await?, file, API_SNAPSHOT_BYTES_PER_SECOND);
+    let (mut hasher, mut sent) = (digest::Context::new(&SHA256), 0);
+    while let Some(mut chunk) = source.next_part().await.map_err(|error| failed(&error))? {
+        hasher.update(&chunk);
+        while !chunk.is_empty() {
+            let part = chunk.split_to(chunk.len().min(API_SNAPSHOT_PART_BYTES));
+            sent += part.len() as u64;
+            let remaining_bytes = source.length().unwrap_or_default().saturating_sub(sent);
+            send_part(&cx, &version, remaining_bytes, part).await?;
+        }
+    }
+    let hash = Bytes::copy_from_slice(hasher.finish().as_ref());
+    send_part(&cx, &version, 0, hash).await?;
+    tracing::info!(bytes = sent, "sent a database snapshot to a client");
+    cx.finish()
+}
+
+/// Sends a part as soon as the caller takes it; for as long as that goes on the whole may take.
+async fn send_part(cx: &Context, version: &str, remaining_bytes: u64, part: Bytes) -> Result<(), TaskExit> {
+    cx.wait_writable().await?;
+    cx.reset_deadline();
+    let response = SnapshotResponse {
+        header: None,
+        remaining_bytes,
+        blob: part,
+        version: version.to_string(),
+    };
+    let length = response.encoded_len();
+    cx.send(|net, caller| caller.send_message(net, length, |out| response.encode_raw(out)))?;
+    cx.connections
+        .with(|core, _| core.count_streamed(Method::Snapshot, length));
+    Ok(())
+}
+
+fn failed(error: &std::io::Error) -> TaskExit {
+    tracing::error!("a database snapshot can't be sent: {error}");
+    TaskExit::Failed(error::page_read_failed(&error.to_string()))
+}
+
+/// Has checkpoints move what lies at the page file's end into its holes, until it is about as long as what is in it.
+/// Everybody is served meanwhile.
+pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
+    let (mut least, mut fruitless) = (u64::MAX, 0);
+    while fruitless < DEFRAGMENT_FRUITLESS_MAX {
+        let file = cx.query(rpc::Checkpoint { shrink: true }).await?;
+        let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
+        if file.size <= file.size_in_use + slack && !file.is_removing {
+            break;
+        }
+        // What a checkpoint frees can be used by the second one after it.
+        let extent = file.size + file.size_in_use;
+        fruitless = if extent < least { 0 } else { fruitless + 1 };
+        least = least.min(extent);
+    }
+    Ok(DefragmentResponse { header: None })
+}

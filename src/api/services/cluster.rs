@@ -1,0 +1,200 @@
+//! Changes of the membership and of who leads: the Cluster service, and `MoveLeader`.
+
+use crate::api::core::Context;
+use crate::api::peers::forward::Forward;
+use crate::api::peers::task_context::PeerTaskContext;
+use crate::config::urls::strict_url;
+use crate::grpc::{Code, Status};
+use crate::limits::MEMBER_ANSWER;
+use crate::log_core::mailbox::messages::{MemberChange, MemberError, MoveError};
+use crate::log_core::mailbox::rpc;
+use crate::peers::transport::PeerRequest;
+use crate::proto::etcdserverpb::{
+    Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse, ResponseHeader,
+};
+use crate::reactor::serve;
+use crate::state::identity;
+use crate::state::members::Member;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The other members that answer now. They are asked when the membership is to change: of one that has just died, or
+/// stands still, the connections may still seem to be there, and with it the majority could go for good.
+async fn reachable_members(cx: &PeerTaskContext) -> Vec<u64> {
+    let status = cx.status().await;
+    let members = status.map(|status| status.members).unwrap_or_default();
+    let others = members.iter().filter(|member| member.id != cx.member_id);
+    let probes = serve::join(others.map(async |member| {
+        let probes = member.peer_urls.iter().map(async |url| {
+            let question = PeerRequest {
+                url,
+                line: "GET /version",
+                content_type: "",
+                body: &[],
+                token: None,
+            };
+            cx.ask(&question).await.is_ok()
+        });
+        serve::join(probes).await.contains(&true).then_some(member.id)
+    }));
+    probes.await.into_iter().flatten().collect()
+}
+
+/// A member as clients are told of it.
+fn message_of(member: &Member) -> MemberMessage {
+    MemberMessage {
+        id: member.id,
+        name: member.name.clone(),
+        peer_ur_ls: member.peer_urls.clone(),
+        client_ur_ls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+    }
+}
+
+fn messages_of(members: &[Member]) -> Vec<MemberMessage> {
+    members.iter().map(message_of).collect()
+}
+
+/// The canonical texts of peer URLs. None, or one that is no URL, is refused: etcd takes those of an update, and its
+/// other members panic at them.
+fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
+    let bad = || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
+    let urls = given.iter().map(|text| strict_url(text).map(|url| url.text));
+    let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(|_| bad())?;
+    if urls.is_empty() { Err(bad()) } else { Ok(urls) }
+}
+
+/// The header of answers that are not about the store.
+fn header(cx: &Context) -> Option<ResponseHeader> {
+    Some(ResponseHeader {
+        revision: 0,
+        ..cx.header()
+    })
+}
+
+/// Changes the membership: all members after it.
+async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>, Status> {
+    let counts_members = matches!(change, MemberChange::Add(_) | MemberChange::Remove(_));
+    let (id, is_multi_voter) = cx
+        .connections
+        .with(|core, _| (core.request_id(), core.is_multi_voter()));
+    let answering = match counts_members && is_multi_voter {
+        true => Some(reachable_members(&PeerTaskContext::with_timeout(&cx.connections, MEMBER_ANSWER)).await),
+        false => None,
+    };
+    let promoted = match change {
+        MemberChange::Promote(id) => Some(id),
+        _ => None,
+    };
+    let question = rpc::ChangeMembers {
+        id,
+        change,
+        reachable: answering,
+    };
+    let mut result = cx.query(question.clone()).await?;
+    if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
+        let token = cx.connections.with(|core, _| core.token_of(cx.caller));
+        result = Forward::begin(&cx.connections)?.promote(&question, id, token).await?;
+    }
+    result.map(|members| messages_of(&members)).map_err(member_error_status)
+}
+
+pub(super) async fn add(cx: &Context, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
+    // etcd sorts and respells those of a new member, and keeps those of an update as they come.
+    let mut peer_urls = peer_urls(&request.peer_ur_ls)?;
+    peer_urls.sort();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let id = identity::added_member_id(&peer_urls, now.as_secs());
+    let member = Member {
+        id,
+        peer_urls,
+        is_learner: request.is_learner,
+        ..Default::default()
+    };
+    let members = change(cx, MemberChange::Add(member)).await?;
+    Ok(MemberAddResponse {
+        header: header(cx),
+        member: members.iter().find(|member| member.id == id).cloned(),
+        members,
+    })
+}
+
+pub(super) async fn remove(cx: &Context, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Status> {
+    let members = change(cx, MemberChange::Remove(request.id)).await?;
+    let header = header(cx);
+    Ok(MemberRemoveResponse { header, members })
+}
+
+pub(super) async fn update(cx: &Context, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
+    peer_urls(&request.peer_ur_ls)?;
+    let update = MemberChange::Update {
+        id: request.id,
+        peer_urls: request.peer_ur_ls,
+    };
+    let members = change(cx, update).await?;
+    let header = header(cx);
+    Ok(MemberUpdateResponse { header, members })
+}
+
+pub(super) async fn promote(cx: &Context, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
+    let members = change(cx, MemberChange::Promote(request.id)).await?;
+    let header = header(cx);
+    Ok(MemberPromoteResponse { header, members })
+}
+
+pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<MemberListResponse, Status> {
+    if request.linearizable {
+        cx.read_index().await?;
+    }
+    let status = cx.query(rpc::Status {}).await?;
+    Ok(MemberListResponse {
+        header: header(cx),
+        members: messages_of(&status.members),
+    })
+}
+
+pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
+    let to = request.target_id;
+    match cx.query(rpc::MoveLeader { to }).await? {
+        // etcd's has no header.
+        Ok(()) => Ok(MoveLeaderResponse::default()),
+        Err(MoveError::NotLeader) => Err(member_error_status(MemberError::NotLeader)),
+        Err(MoveError::BadTransferee) => Err(Status::new(
+            Code::FailedPrecondition,
+            "etcdserver: bad leader transferee",
+        )),
+        Err(MoveError::TimedOut) => Err(Status::new(
+            Code::Unknown,
+            "etcdserver: request timed out, leader transfer took too long",
+        )),
+    }
+}
+
+fn member_error_status(error: MemberError) -> Status {
+    let (code, text) = match error {
+        MemberError::IdExists => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
+        MemberError::PeerUrlExists => (Code::FailedPrecondition, "etcdserver: Peer URLs already exists"),
+        MemberError::NotFound => (Code::NotFound, "etcdserver: member not found"),
+        MemberError::NotLearner => (
+            Code::FailedPrecondition,
+            "etcdserver: can only promote a learner member",
+        ),
+        MemberError::TooManyLearners => (
+            Code::FailedPrecondition,
+            "etcdserver: too many learner members in cluster",
+        ),
+        MemberError::NotEnoughStarted => (
+            Code::FailedPrecondition,
+            "etcdserver: re-configuration failed due to not enough started members",
+        ),
+        MemberError::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
+        // Clients know the answer by its text; how far the learner lags is in the leader's log.
+        MemberError::LearnerNotReady => (
+            Code::FailedPrecondition,
+            "etcdserver: can only promote a learner member which is in sync with leader",
+        ),
+        MemberError::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
+    };
+    Status::new(code, text)
+}

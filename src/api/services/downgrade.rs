@@ -1,0 +1,135 @@
+//! `Maintenance.Downgrade`: whether the cluster may go down to the version before, that it is to, and that it is not.
+//!
+//! Members of both versions are admitted while it is under way; the leader lowers the cluster's version
+//! (`state::version`), and an etcd that leads ends the downgrade once all members are of the lower version.
+
+use crate::api::core::Context;
+use crate::grpc::{Code, Status};
+use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::log_core::mailbox::rpc;
+use crate::proto::etcdserverpb::{
+    DowngradeRequest, DowngradeResponse, InternalRaftRequest, downgrade_request::DowngradeAction,
+};
+use crate::proto::membershippb::DowngradeInfoSetRequest;
+use crate::state::version::Minor;
+
+/// What is asked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct DowngradeCommand {
+    action: DowngradeAction,
+    /// The version to go to; `None` where that is not asked.
+    target: Option<Minor>,
+}
+
+impl DowngradeCommand {
+    fn parse(request: &DowngradeRequest) -> Result<DowngradeCommand, Status> {
+        let action = DowngradeAction::try_from(request.action);
+        let action = action.map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
+        let target = Minor::parse_short(&request.version);
+        if target.is_none() && action != DowngradeAction::Cancel {
+            let text = "etcdserver: wrong downgrade target version format";
+            return Err(Status::new(Code::InvalidArgument, text));
+        }
+        Ok(DowngradeCommand { action, target })
+    }
+
+    /// What a cluster in this state says to it: the request for the log, or nothing if the answer is known.
+    fn validate_against(&self, status: &MemberStatus) -> Result<Option<DowngradeInfoSetRequest>, Status> {
+        let is_in_progress = status.downgrade.as_ref().is_some_and(|downgrade| downgrade.enabled);
+        if self.action == DowngradeAction::Cancel {
+            let (enabled, ver) = (false, String::new());
+            return Ok(is_in_progress.then_some(DowngradeInfoSetRequest { enabled, ver }));
+        }
+        let Some(current) = status.cluster_version.as_deref().and_then(Minor::parse) else {
+            let text = "etcdserver: cluster version not found during downgrade";
+            return Err(Status::new(Code::FailedPrecondition, text));
+        };
+        if current.before() != self.target {
+            let text = "etcdserver: invalid downgrade target version";
+            return Err(Status::new(Code::InvalidArgument, text));
+        }
+        if is_in_progress {
+            let text = "etcdserver: cluster has a downgrade job in progress";
+            return Err(Status::new(Code::FailedPrecondition, text));
+        }
+        let target = self.target.filter(|_| self.action == DowngradeAction::Enable);
+        Ok(target.map(|target| DowngradeInfoSetRequest {
+            enabled: true,
+            ver: target.to_string(),
+        }))
+    }
+}
+
+/// Answers with the version that the cluster had.
+pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result<DowngradeResponse, Status> {
+    let command = DowngradeCommand::parse(&request)?;
+    cx.read_index().await?;
+    let status = cx.query(rpc::Status {}).await?;
+    let version = status.cluster_version.as_deref().and_then(Minor::parse);
+    if let Some(change) = command.validate_against(&status)? {
+        let request = InternalRaftRequest {
+            downgrade_info_set: Some(change),
+            ..Default::default()
+        };
+        cx.propose(request, 0).await?;
+    }
+    Ok(DowngradeResponse {
+        header: Some(cx.header()),
+        version: version.map(Minor::short).unwrap_or_default(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::members::Downgrade;
+
+    fn command(action: DowngradeAction, version: &str) -> Result<DowngradeCommand, Status> {
+        let request = DowngradeRequest {
+            action: action as i32,
+            version: version.into(),
+        };
+        DowngradeCommand::parse(&request)
+    }
+
+    #[test]
+    fn requests_are_validated_like_etcd() {
+        let mut status = MemberStatus {
+            cluster_version: Some("3.7.0".into()),
+            ..Default::default()
+        };
+        let validate = |version| command(DowngradeAction::Validate, version).unwrap();
+        let enable = command(DowngradeAction::Enable, "3.6").unwrap();
+        let cancel = command(DowngradeAction::Cancel, "").unwrap();
+        assert!(
+            command(DowngradeAction::Enable, "x")
+                .unwrap_err()
+                .message
+                .contains("wrong downgrade target")
+        );
+        assert_eq!(validate("3.6.0").validate_against(&status), Ok(None));
+        for wrong in ["3.5.0", "3.7.0", "3.8", "4.6"] {
+            let refused = validate(wrong).validate_against(&status).unwrap_err();
+            assert_eq!(
+                refused.message, "etcdserver: invalid downgrade target version",
+                "{wrong}"
+            );
+        }
+        assert_eq!(cancel.validate_against(&status), Ok(None));
+        let set = enable.validate_against(&status).unwrap().unwrap();
+        assert_eq!((set.enabled, &*set.ver), (true, "3.6.0"));
+        status.downgrade = Some(Downgrade {
+            target_version: "3.6.0".into(),
+            enabled: true,
+        });
+        let refused = enable.validate_against(&status).unwrap_err();
+        assert_eq!(refused.message, "etcdserver: cluster has a downgrade job in progress");
+        assert!(!cancel.validate_against(&status).unwrap().unwrap().enabled);
+        status.cluster_version = None;
+        let refused = enable.validate_against(&status).unwrap_err();
+        assert_eq!(
+            refused.message,
+            "etcdserver: cluster version not found during downgrade"
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! The Election service: candidates wait in a [`WaitQueue`], and who is first in it leads.
+
+use super::wait_queue::{QueueEntry, WaitQueue, first_kv, revision, unknown_error};
+use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::net::Net;
+use crate::proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
+use crate::proto::mvccpb::{KeyValue, event::EventType};
+use crate::proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+    ResignRequest, ResignResponse,
+};
+use crate::state::depth::decode;
+use bytes::Bytes;
+use std::convert::Infallible;
+
+pub(super) async fn campaign(cx: &Context, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+    let CampaignRequest { name, lease, value } = request;
+    let queue = WaitQueue::new(cx, name.clone());
+    let (entry, joined) = queue.join(lease, value.clone()).await?;
+    if first_kv(&joined, 0).is_some_and(|own| own.value != value)
+        && let Err(status) = put(&queue, &entry, value).await
+    {
+        queue.leave(&entry).await;
+        return Err(status);
+    }
+    queue.wait(&entry).await?;
+    let QueueEntry { key, revision, lease } = entry;
+    let leader = LeaderKey {
+        name,
+        key,
+        rev: revision,
+        lease,
+    };
+    Ok(CampaignResponse {
+        header: joined.header,
+        leader: Some(leader),
+    })
+}
+
+pub(super) async fn proclaim(cx: &Context, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
+    let mut entry = entry_of(request.leader)?;
+    let queue = WaitQueue::new(cx, Bytes::new());
+    entry.lease = queue.lease(entry.lease).await?;
+    let header = put(&queue, &entry, request.value).await?;
+    Ok(ProclaimResponse { header })
+}
+
+pub(super) async fn resign(cx: &Context, request: ResignRequest) -> Result<ResignResponse, Status> {
+    let entry = entry_of(request.leader)?;
+    let ended: TxnResponse = WaitQueue::new(cx, Bytes::new()).call(Method::Txn, &entry.end()).await?;
+    let header = ended.header;
+    Ok(ResignResponse { header })
+}
+
+pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<LeaderResponse, Status> {
+    let queue = WaitQueue::new(cx, request.name);
+    let response: RangeResponse = queue.call(Method::Range, &queue.first()).await?;
+    let leader = response.kvs.into_iter().next();
+    match leader {
+        None => Err(unknown_error("election: no leader")),
+        kv => Ok(LeaderResponse {
+            header: response.header,
+            kv,
+        }),
+    }
+}
+
+pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
+        let Err(ended) = stream_leaders(&cx, &WaitQueue::new(&cx, request.name)).await;
+        match ended {
+            // etcd does not say why.
+            TaskExit::Failed(_) => cx.finish(),
+            ended => Err(ended),
+        }
+    });
+    Ok(())
+}
+
+/// Tells who leads and what they proclaim, one after the other.
+async fn stream_leaders(cx: &Context, queue: &WaitQueue<'_>) -> Result<Infallible, TaskExit> {
+    loop {
+        let (header, kv) = next_leader(queue).await?;
+        let (key, since) = (kv.key.clone(), revision(&header));
+        send_leader(cx, header, kv).await?;
+        let mut events = queue.watch(key, Bytes::new(), since + 1).await?;
+        'leads: loop {
+            let response = events.next().await?;
+            for event in response.events {
+                match event.kv {
+                    Some(kv) if event.r#type == EventType::Put as i32 => send_leader(cx, response.header, kv).await?,
+                    _ => break 'leads,
+                }
+            }
+        }
+    }
+}
+
+async fn send_leader(cx: &Context, header: Option<ResponseHeader>, kv: KeyValue) -> Result<(), TaskExit> {
+    let kv = Some(kv);
+    cx.send_next(Method::Observe, &LeaderResponse { header, kv }).await
+}
+
+/// Who leads, or is the next to.
+async fn next_leader(queue: &WaitQueue<'_>) -> Result<(Option<ResponseHeader>, KeyValue), Status> {
+    let response: RangeResponse = queue.call(Method::Range, &queue.first()).await?;
+    if let Some(kv) = response.kvs.into_iter().next() {
+        return Ok((response.header, kv));
+    }
+    let (key, range_end) = queue.range();
+    let mut events = queue.watch(key, range_end, revision(&response.header)).await?;
+    loop {
+        let response = events.next().await?;
+        let mut puts = response.events.into_iter();
+        let put = puts.find(|event| event.r#type == EventType::Put as i32);
+        if let Some(kv) = put.and_then(|put| put.kv) {
+            let revision = kv.mod_revision;
+            let header = response.header.map(|header| ResponseHeader { revision, ..header });
+            return Ok((header, kv));
+        }
+    }
+}
+
+/// Proclaims a value, for who still has their place.
+async fn put(queue: &WaitQueue<'_>, entry: &QueueEntry, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
+    let answer: TxnResponse = queue.call(Method::Txn, &entry.put(value)).await?;
+    match answer.succeeded {
+        true => Ok(answer.header),
+        false => Err(unknown_error("election: not leader")),
+    }
+}
+
+/// The place that a caller says to have.
+fn entry_of(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
+    let leader = leader.ok_or_else(|| unknown_error("\"leader\" field must be provided"))?;
+    Ok(QueueEntry {
+        key: leader.key,
+        revision: leader.rev,
+        lease: leader.lease,
+    })
+}

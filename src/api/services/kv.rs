@@ -1,0 +1,124 @@
+//! The KV service: requests checked, reads handed on, writes proposed and their outcomes shown.
+
+use crate::api::core::{ApiCore, Caller, Context, PendingRead, Proposal, WriteRequest};
+use crate::api::encode::OnePutResponse;
+use crate::api::error;
+use crate::api::read::buffered::{self, AppliedWrite};
+use crate::api::read::short_range::serve_range;
+use crate::api::read::{point, write_response};
+use crate::grpc::Status;
+use crate::log_core::mailbox::rpc::Applied;
+use crate::net::Net;
+use crate::proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
+};
+use crate::proto::wire::HeaderField;
+use crate::state::depth::{decode_hot, decode_txn};
+use crate::state::outcome::{Answer, PutOutcome};
+use crate::state::{quota, validate};
+use bytes::Bytes;
+
+/// Field numbers of `InternalRaftRequest`.
+const PUT: u32 = 4;
+const DELETE_RANGE: u32 = 5;
+const TXN: u32 = 6;
+
+pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: RangeRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
+    validate::check_range(&request).map_err(|error| error::status(&error))?;
+    if request.range_end.is_empty() {
+        point::get(core, net, caller, request);
+        return Ok(());
+    }
+    if !request.serializable && core.is_multi_voter() {
+        core.enqueue_read(net, PendingRead::Range { caller, request });
+        return Ok(());
+    }
+    let index = core.index.clone();
+    serve_range(core, net, caller, &request, &index.pin())
+}
+
+pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: PutRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
+    validate::check_put(&request).map_err(|error| error::status(&error))?;
+    let proposal = Proposal {
+        field: PUT,
+        message: &message,
+        quota_bytes: quota::put_bytes(&request),
+    };
+    core.propose(net, caller, &proposal, WriteRequest::Put)
+}
+
+pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: DeleteRangeRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
+    validate::check_delete(&request).map_err(|error| error::status(&error))?;
+    let proposal = Proposal {
+        field: DELETE_RANGE,
+        message: &message,
+        quota_bytes: 0,
+    };
+    core.propose(net, caller, &proposal, WriteRequest::Delete)
+}
+
+pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let max = core.settings.max_txn_operations;
+    let request = decode_txn(message.clone(), max).map_err(|error| error::status(&error))?;
+    validate::check_txn(&request, max).map_err(|error| error::status(&error))?;
+    if validate::is_read_only(&request) {
+        if !validate::is_serializable(&request) && core.is_multi_voter() {
+            core.enqueue_read(net, PendingRead::Txn { caller, request });
+            return Ok(());
+        }
+        return buffered::read_txn(core, net, caller, request);
+    }
+    let index = core.index.clone();
+    let pinned = index.pin();
+    let most = core.settings.read_memory.max();
+    if write_response::held_bytes(&request, &pinned, pinned.view().revision, most) > most {
+        return Err(error::exceeds_read_memory(most));
+    }
+    drop(pinned);
+    // A transaction that puts nothing is held back by no quota, but what it costs otherwise is never 0.
+    let proposal = Proposal {
+        field: TXN,
+        message: &message,
+        quota_bytes: quota::txn_bytes(&request),
+    };
+    core.propose(net, caller, &proposal, WriteRequest::Txn(Box::new(request)))
+}
+
+pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<CompactionResponse, Status> {
+    let request = InternalRaftRequest {
+        compaction: Some(request),
+        ..Default::default()
+    };
+    let (header, _) = cx.propose(request, 0).await?;
+    let header = Some(header);
+    Ok(CompactionResponse { header })
+}
+
+/// Answers a write from what apply did.
+pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload: WriteRequest, applied: Applied) {
+    let Applied {
+        outcome, view, hold, ..
+    } = applied;
+    let answer = match outcome.answer {
+        Ok(answer) => answer,
+        Err(error) => return core.fail(net, caller, &error::status(&error)),
+    };
+    let identity = core.settings.identity;
+    if let Answer::Put(PutOutcome {
+        revision,
+        previous: None,
+    }) = answer
+    {
+        let response = HeaderField::new(&identity.header(revision, view.term));
+        return core.reply(net, caller, response.len(), |out| out.extend_from_slice(&response));
+    }
+    if let Answer::Txn(txn) = &answer
+        && let Some(response) = OnePutResponse::of(txn, identity, view.term)
+    {
+        return core.reply(net, caller, response.length(), |out| response.encode(out));
+    }
+    buffered::respond_to_write(core, net, caller, AppliedWrite { payload, answer }, &view, hold);
+}

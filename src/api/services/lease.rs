@@ -1,0 +1,261 @@
+//! The Lease service.
+
+use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit, Waiter, query};
+use crate::api::encode::encode;
+use crate::api::error;
+use crate::api::method::Method;
+use crate::api::peers::forward::Forward;
+use crate::grpc::Status;
+use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
+use crate::log_core::mailbox::messages::Request;
+use crate::log_core::mailbox::rpc;
+use crate::net::Net;
+use crate::proto::etcdserverpb::{
+    InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+};
+use crate::reactor::serve;
+use crate::state::depth::decode;
+use crate::state::lease::{Renewer, TimeToLive};
+use crate::state::outcome::Answer;
+use crate::state::quota;
+use bytes::Bytes;
+use prost::Message;
+
+pub(super) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+    // etcd picks an id above zero; one that is in use is refused by the state, which is as unlikely as there.
+    while request.id == 0 {
+        request.id = (rand::random::<u64>() >> 1) as i64;
+    }
+    let request = InternalRaftRequest {
+        lease_grant: Some(request),
+        ..Default::default()
+    };
+    match cx.propose(request, quota::LEASE_BYTES).await? {
+        (header, Answer::LeaseGrant { id, ttl_s }) => Ok(LeaseGrantResponse {
+            header: Some(header),
+            id,
+            ttl: ttl_s,
+            error: String::new(),
+        }),
+        (_, other) => unreachable!("{other:?} answers no grant"),
+    }
+}
+
+pub(super) async fn revoke(cx: &Context, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
+    let request = InternalRaftRequest {
+        lease_revoke: Some(request),
+        ..Default::default()
+    };
+    let (header, _) = cx.propose(request, 0).await?;
+    let header = Some(header);
+    Ok(LeaseRevokeResponse { header })
+}
+
+pub(super) async fn time_to_live(
+    cx: &Context,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Status> {
+    let LeaseTimeToLiveRequest { id, keys } = request;
+    if keys {
+        authorize_read(cx, Some(id)).await?;
+    }
+    let lease = match cx.query(rpc::TimeToLive { id, keys }).await? {
+        Ok(lease) => lease,
+        // Another member leads.
+        Err(_) => Forward::begin(&cx.connections)?.time_to_live(id, keys).await?,
+    };
+    Ok(time_to_live_response(cx.header(), id, lease))
+}
+
+/// Refuses callers who may not read the keys of a lease; without an id, of all leases.
+async fn authorize_read(cx: &Context, id: Option<i64>) -> Result<(), Status> {
+    let user = cx.connections.with(|core, _| core.asker_as_of(cx.caller))?;
+    let Some(user) = user else { return Ok(()) };
+    let writes = false;
+    let permitted = cx.query(rpc::CheckLease { user, id, writes }).await?;
+    permitted.map_err(error::access)
+}
+
+fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLive>) -> LeaseTimeToLiveResponse {
+    let header = Some(header);
+    match lease {
+        None => LeaseTimeToLiveResponse {
+            header,
+            id,
+            ttl: -1,
+            ..Default::default()
+        },
+        Some(lease) => LeaseTimeToLiveResponse {
+            header,
+            id,
+            ttl: lease.remaining_s.unwrap_or(0),
+            granted_ttl: lease.granted_ttl_s,
+            keys: lease.keys.into_iter().map(|key| Bytes::from(key.into_vec())).collect(),
+        },
+    }
+}
+
+/// A long list is encoded when its caller has room for it: until then callers share it.
+pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error))?;
+    core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
+        authorize_read(&cx, None).await?;
+        let ids = cx.query(rpc::Leases {}).await?;
+        let header = cx.header();
+        if ids.len() <= API_SLICE_ROWS {
+            cx.connections
+                .with(|core, net| core.respond(net, caller, &list(header, &ids)));
+            return Err(TaskExit::HandedOver);
+        }
+        cx.wait_writable().await?;
+        let mut grant = cx.grant();
+        cx.grow(&mut grant, ids.len() * LISTED_BYTES).await?;
+        let bytes = encode(&list(header, &ids));
+        drop(ids);
+        cx.send_whole(bytes).await
+    });
+    Ok(())
+}
+
+/// What a lease takes in the making of a list: as a message, and encoded.
+const LISTED_BYTES: usize = 24;
+
+fn list(header: ResponseHeader, ids: &[i64]) -> LeaseLeasesResponse {
+    LeaseLeasesResponse {
+        header: Some(header),
+        leases: ids.iter().map(|id| LeaseStatus { id: *id }).collect(),
+    }
+}
+
+pub(super) fn keep_alive(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: LeaseKeepAliveRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let id = request.id;
+    let Some(state) = core.state(caller) else { return Ok(()) };
+    let nth = state.keep_alives.push(id);
+    match core.asker_as_of(caller)? {
+        None => renew(core, net, caller, nth, id),
+        Some(user) => renew_if_permitted(core, caller, nth, id, user),
+    }
+    keep_alive_flow(core, net, caller);
+    Ok(())
+}
+
+/// Renews the lease of a numbered keep-alive.
+fn renew(core: &mut ApiCore, net: &mut Net, caller: Caller, nth: u64, id: i64) {
+    match renew_locally(core, net, id) {
+        Some(ttl_s) => renewed(core, net, caller, nth, Some(ttl_s)),
+        None => core.send_request(net, Waiter::KeepAlive { caller, nth, id }, |token| Request::Renew {
+            token,
+            id,
+        }),
+    }
+}
+
+/// Renews it once it is known that the user may write all keys of the lease; else the stream ends.
+fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, user: (String, u64)) {
+    let Some(connections) = core.connections() else { return };
+    serve::spawn(async move {
+        let question = rpc::CheckLease {
+            user,
+            id: Some(id),
+            writes: true,
+        };
+        let permitted = query(&connections, question).await;
+        let permitted = permitted.and_then(|permitted| permitted.map_err(error::access));
+        connections.with(|core, net| match permitted {
+            Ok(()) => renew(core, net, caller, nth, id),
+            Err(status) => core.fail(net, caller, &status),
+        });
+    });
+}
+
+/// Renews a lease without the log core, if that is possible: for how many seconds.
+fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
+    let now = net.instant().saturating_duration_since(core.settings.log_core_epoch);
+    let ttl_s = core.renewers.renew(id, now)?;
+    core.metrics().leases_renewed.add(1);
+    Some(ttl_s)
+}
+
+/// The log core's answer to a numbered keep-alive: what is left of the lease, and how to renew it without asking.
+pub(super) fn renewed_by_log_core(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    (nth, id): (u64, i64),
+    (ttl_s, renewer): (Option<i64>, Option<Renewer>),
+) {
+    core.renewers.insert(id, renewer);
+    renewed(core, net, caller, nth, ttl_s);
+}
+
+/// Takes no more keep-alives of a stream that has many unanswered, or does not take its answers, until that changes:
+/// answers come whether there is room or not.
+pub(super) fn keep_alive_flow(core: &mut ApiCore, net: &mut Net, caller: Caller) {
+    let has_capacity = caller.has_capacity(net);
+    let Some(state) = core.state(caller) else { return };
+    let is_paused = state.keep_alives.count() >= API_KEEP_ALIVES || !has_capacity;
+    if std::mem::replace(&mut state.paused, is_paused) != is_paused {
+        caller.set_paused(net, is_paused);
+    }
+    if !has_capacity {
+        caller.request_writable(net);
+    }
+}
+
+/// The stream ends when its client has no more to ask and everything was answered.
+pub(super) fn keep_alive_half_closed(core: &mut ApiCore, net: &mut Net, caller: Caller) {
+    let Some(state) = core.state(caller) else { return };
+    state.half_closed = true;
+    if state.keep_alives.count() == 0 {
+        core.fail(net, caller, &Status::OK);
+    }
+}
+
+/// What is left of the lease of a numbered keep-alive is known: it is answered, and those behind it that waited.
+fn renewed(core: &mut ApiCore, net: &mut Net, caller: Caller, number: u64, ttl_s: Option<i64>) {
+    let Some(state) = core.state(caller) else { return };
+    match (ttl_s, state.keep_alives.lease(number)) {
+        (Some(ttl_s), _) => state.keep_alives.resolve(number, ttl_s),
+        // This member does not lead, or can't be sure.
+        (None, Some(id)) => return forward_renewal(core, net, caller, id, number),
+        (None, None) => return,
+    }
+    while let Some((id, ttl)) = core.state(caller).and_then(|state| state.keep_alives.pop()) {
+        let response = LeaseKeepAliveResponse {
+            header: Some(core.header()),
+            id,
+            ttl,
+        };
+        let length = response.encoded_len();
+        let _ = caller.send_message(net, length, |out| response.encode_raw(out));
+        core.count_streamed(Method::LeaseKeepAlive, length);
+    }
+    let Some(state) = core.state(caller) else { return };
+    if state.half_closed && state.keep_alives.count() == 0 {
+        return core.fail(net, caller, &Status::OK);
+    }
+    if state.paused {
+        keep_alive_flow(core, net, caller);
+    }
+}
+
+/// Has the leader renew a lease.
+fn forward_renewal(core: &mut ApiCore, net: &mut Net, caller: Caller, id: i64, number: u64) {
+    let Some(connections) = core.connections() else {
+        return core.fail(net, caller, &error::stopped());
+    };
+    let forward = match Forward::of_core(core, &connections) {
+        Ok(forward) => forward,
+        Err(status) => return core.fail(net, caller, &status),
+    };
+    serve::spawn(async move {
+        let ttl_s = forward.renew(id).await;
+        connections.with(|core, net| match ttl_s {
+            Ok(ttl_s) => renewed(core, net, caller, number, Some(ttl_s)),
+            Err(status) => core.fail(net, caller, &status),
+        });
+    });
+}

@@ -1,0 +1,48 @@
+//! The Lock service: a lock is a [`WaitQueue`], and who is first in it has the lock.
+
+use super::wait_queue::{WaitQueue, first_kv, unknown_error};
+use crate::api::core::Context;
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
+use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use bytes::Bytes;
+
+pub(super) async fn lock(cx: &Context, request: LockRequest) -> Result<LockResponse, Status> {
+    let queue = WaitQueue::new(cx, request.name);
+    let (entry, joined) = queue.join(request.lease, Bytes::new()).await?;
+    let key = entry.key.clone();
+    if first_kv(&joined, 1).is_none_or(|first| first.create_revision == entry.revision) {
+        let header = joined.header;
+        return Ok(LockResponse { header, key });
+    }
+    queue.wait(&entry).await?;
+    let own = RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    };
+    let own: RangeResponse = match queue.call(Method::Range, &own).await {
+        Ok(own) => own,
+        Err(status) => {
+            queue.leave(&entry).await;
+            return Err(status);
+        }
+    };
+    if own.kvs.is_empty() {
+        return Err(unknown_error("mutex: session is expired"));
+    }
+    queue.leave_if_canceled(&entry).await?;
+    let header = own.header;
+    Ok(LockResponse { header, key })
+}
+
+pub(super) async fn unlock(cx: &Context, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+    let queue = WaitQueue::new(cx, Bytes::new());
+    let delete = DeleteRangeRequest {
+        key: request.key,
+        ..Default::default()
+    };
+    let deleted: DeleteRangeResponse = queue.call(Method::DeleteRange, &delete).await?;
+    let header = deleted.header;
+    Ok(UnlockResponse { header })
+}

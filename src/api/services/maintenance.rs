@@ -1,0 +1,124 @@
+//! The Maintenance and Health services, as far as they are built.
+
+use crate::api::core::{ApiCore, Caller, Context};
+use crate::api::error;
+use crate::api::method::{Method, Permission};
+use crate::grpc::{Code, Status};
+use crate::log_core::mailbox::messages::Status as MemberStatus;
+use crate::log_core::mailbox::rpc;
+use crate::net::Net;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, InternalRaftRequest, StatusRequest,
+    StatusResponse,
+};
+use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
+use crate::state::depth::decode;
+use crate::state::outcome::Answer;
+use crate::state::version::storage_version;
+use bytes::Bytes;
+use prost::Message;
+
+/// An alarm as Go prints the message: fields that are zero are left out. (Go separates them by one or two spaces, as
+/// the build has it.)
+fn alarm_text(alarm: &AlarmMember) -> String {
+    let mut fields = Vec::new();
+    if alarm.member_id != 0 {
+        fields.push(format!("memberID:{}", alarm.member_id));
+    }
+    if alarm.alarm != 0 {
+        let name = AlarmType::try_from(alarm.alarm).map(|kind| kind.as_str_name().to_string());
+        fields.push(format!("alarm:{}", name.unwrap_or_else(|_| alarm.alarm.to_string())));
+    }
+    fields.join(" ")
+}
+
+fn downgrade_info(status: &MemberStatus) -> DowngradeInfo {
+    let in_progress = status.downgrade.as_ref().filter(|downgrade| downgrade.enabled);
+    in_progress.map_or_else(DowngradeInfo::default, |downgrade| DowngradeInfo {
+        enabled: true,
+        target_version: downgrade.target_version.clone(),
+    })
+}
+
+pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusResponse, Status> {
+    let status = cx.query(rpc::Status {}).await?;
+    let mut errors: Vec<String> = Vec::new();
+    if status.leader == 0 {
+        errors.push("etcdserver: no leader".to_string());
+    }
+    errors.extend(status.alarms.iter().map(alarm_text));
+    errors.extend(status.memory.limits.index_overflow(status.memory.index));
+    let (version, db_size_quota) = cx
+        .connections
+        .with(|core, _| (core.settings.version.to_string(), core.settings.quota_reported));
+    Ok(StatusResponse {
+        header: Some(cx.header()),
+        version,
+        db_size: status.size as i64,
+        leader: status.leader,
+        raft_index: status.commit_index,
+        raft_term: status.term,
+        raft_applied_index: status.applied_index,
+        errors,
+        db_size_in_use: status.size_in_use as i64,
+        is_learner: status.is_learner,
+        storage_version: storage_version(status.cluster_version.as_deref()),
+        db_size_quota,
+        downgrade_info: Some(downgrade_info(&status)),
+    })
+}
+
+pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    // Who has logged in may look.
+    if request.action != AlarmAction::Get as i32 {
+        cx.connections
+            .with(|core, _| core.admits_asker(cx.caller, Permission::Root))?;
+    }
+    let request = InternalRaftRequest {
+        alarm: Some(request),
+        ..Default::default()
+    };
+    match cx.propose(request, 0).await? {
+        (header, Answer::Alarm(alarms)) => Ok(AlarmResponse {
+            header: Some(header),
+            alarms: alarms.unwrap_or_default(),
+        }),
+        (_, other) => unreachable!("{other:?} is no list of alarms"),
+    }
+}
+
+const SERVING: HealthCheckResponse = HealthCheckResponse {
+    status: ServingStatus::Serving as i32,
+};
+
+pub(super) async fn health_check(_: &Context, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+    match request.service.as_str() {
+        "" => Ok(SERVING),
+        _ => Err(Status::new(Code::NotFound, "unknown service")),
+    }
+}
+
+pub(super) fn health_list(core: &mut ApiCore, net: &mut Net, caller: Caller, _: Bytes) -> Result<(), Status> {
+    // An entry of the map by hand: Go writes its key even when that is empty, prost does not.
+    let mut entry = vec![0x0a, 0x00, 0x12, SERVING.encoded_len() as u8];
+    SERVING.encode_raw(&mut entry);
+    let mut response = vec![0x0a, entry.len() as u8];
+    response.extend(entry);
+    core.respond_bytes(net, caller, &response)
+}
+
+/// Tells the status at once and then every change; the stream ends with the member.
+pub(super) fn health_watch(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let request: HealthCheckRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let response = match request.service.as_str() {
+        "" => SERVING,
+        _ => HealthCheckResponse {
+            status: ServingStatus::ServiceUnknown as i32,
+        },
+    };
+    let length = response.encoded_len();
+    let _ = caller.send_message(net, length, |out| response.encode_raw(out));
+    core.count_streamed(Method::HealthWatch, length);
+    Ok(())
+}

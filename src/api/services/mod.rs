@@ -1,0 +1,151 @@
+//! What answers each call, plain request and reply of the log core: the only file that knows all services.
+
+mod auth;
+mod backup;
+mod cluster;
+mod downgrade;
+mod election;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
+mod reflection;
+mod wait_queue;
+mod watch;
+
+use super::core::{ApiCore, CallProgress, Caller, PendingRead, Services, Waiter, unary};
+use super::method::{Method, methods};
+use super::read::{buffered, long_range, point, preload};
+use super::{error, hash, http};
+use crate::grpc::Status;
+use crate::http::http1;
+use crate::log_core::mailbox::messages::Reply;
+use crate::log_core::mailbox::rpc::{self, Applied, Propose, ReadIndex, Renew};
+use crate::net::{Exchange, Net};
+use bytes::Bytes;
+
+/// All services.
+pub struct Api;
+
+macro_rules! invoke {
+    (direct $handler:path, $core:ident $net:ident $caller:ident $method:ident $message:ident) => {
+        $handler($core, $net, $caller, $message)
+    };
+    (unary $handler:path, $core:ident $net:ident $caller:ident $method:ident $message:ident) => {
+        unary($core, $caller, $message, $handler)
+    };
+}
+
+macro_rules! calls {
+    ($($variant:ident = $service:literal $name:literal $permission:ident $kind:ident $handler:path;)*) => {
+        fn call(
+            &self,
+            core: &mut ApiCore,
+            net: &mut Net,
+            caller: Caller,
+            method: Method,
+            message: Bytes,
+        ) -> Result<(), Status> {
+            match method {
+                $(Method::$variant => invoke!($kind $handler, core net caller method message),)*
+            }
+        }
+    };
+}
+
+impl Services for Api {
+    methods!(calls);
+
+    fn half_closed(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method) {
+        // A watch stream goes on when its client has no more to ask.
+        if method != Method::Watch {
+            lease::keep_alive_half_closed(core, net, caller);
+        }
+    }
+
+    fn writable(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method) {
+        match method {
+            Method::Watch => watch::writable(core, net, caller),
+            _ => lease::keep_alive_flow(core, net, caller),
+        }
+    }
+
+    fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]) {
+        http::handle(core, net, exchange, request, body);
+    }
+
+    fn store_replaced(&self, core: &mut ApiCore) {
+        hash::compaction::restart(core);
+        if core.number == 0 {
+            preload::spawn(core);
+        }
+    }
+
+    fn turn_end(&self, core: &mut ApiCore, net: &mut Net) {
+        point::serve_gets(core, net);
+        watch::advance(core, net);
+    }
+}
+
+/// Takes a reply of the log core.
+pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
+    core.follow_store();
+    if let Reply::Published = reply {
+        hash::compaction::poll(core);
+        core.start_read_deadline();
+        core.resume_token_waits(net);
+        return core.watches.published();
+    }
+    let Some((waiting, reply)) = core.take_waiting(net, reply) else {
+        return;
+    };
+    let outcome = match waiting {
+        Waiter::Write { caller, payload } => match rpc::response::<Propose>(reply) {
+            Ok(applied) => {
+                let Applied {
+                    apply_time: applying, ..
+                } = applied;
+                let at = net.now();
+                core.decided(caller, CallProgress::Applied { at, applying });
+                return kv::applied(core, net, caller, payload, applied);
+            }
+            Err(reason) => Err((Waiter::Write { caller, payload }, reason)),
+        },
+        Waiter::KeepAlive { caller, nth, id } => match rpc::response::<Renew>(reply) {
+            Ok(renewed) => return lease::renewed_by_log_core(core, net, caller, (nth, id), renewed),
+            Err(reason) => Err((Waiter::KeepAlive { caller, nth, id }, reason)),
+        },
+        Waiter::Reads { reads } => match rpc::response::<ReadIndex>(reply) {
+            Ok(()) => return read_index_completed(core, net, reads),
+            Err(reason) => Err((Waiter::Reads { reads }, reason)),
+        },
+        Waiter::Task { .. } => Ok(()),
+    };
+    if let Err((waiting, reason)) = outcome {
+        core.fail_waiter(net, waiting, &error::dropped(reason));
+    }
+}
+
+/// Answers the reads of a round, and has the next one asked for.
+fn read_index_completed(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRead>) {
+    core.read_index_completed(net);
+    let mut ranges = Vec::new();
+    for read in reads {
+        match read {
+            PendingRead::Range { caller, request } => {
+                core.decided(caller, CallProgress::Readable(net.now()));
+                ranges.push((caller, request));
+            }
+            PendingRead::RangeStream { caller, request } => {
+                let result = long_range::range_stream_now(core, net, caller, &request);
+                core.fail_if(net, caller, result);
+            }
+            PendingRead::Txn { caller, request } => {
+                let result = buffered::read_txn(core, net, caller, request);
+                core.fail_if(net, caller, result);
+            }
+            PendingRead::Task { answer } => answer.complete(Ok(())),
+        }
+    }
+    point::serve_ranges(core, net, &ranges);
+}

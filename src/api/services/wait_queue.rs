@@ -1,0 +1,331 @@
+//! Queues of keys, as etcd's client library keeps them: who wants a lock, or to lead, puts a key of their own below a
+//! name, and it is their turn once those that were created before are gone.
+//!
+//! So callers of the Lock and Election services and users of the library wait for each other. All is done by calls in
+//! the caller's name ([`Context::client`]), which may need a permission for the keys below the name.
+
+use crate::api::core::{ApiCore, Context};
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::{Code, Status};
+use crate::net::{LocalClient, LocalStream};
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::etcdserverpb::response_op::Response;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use crate::proto::mvccpb::{KeyValue, event::EventType};
+use crate::state::StateError;
+use bytes::Bytes;
+use prost::Message;
+
+/// Time to live of a lease that is made for somebody who brings none. Nobody renews it.
+const LEASE_TTL_S: i64 = 60;
+
+/// The queue of a name, and who asks about it.
+pub struct WaitQueue<'a> {
+    cx: &'a Context,
+    client: LocalClient<ApiCore>,
+    /// The user, for what is to be done once the caller has gone.
+    user: String,
+    name: Bytes,
+}
+
+/// A place in a queue.
+#[derive(Clone, Debug)]
+pub struct QueueEntry {
+    pub key: Bytes,
+    /// At which the key was created.
+    pub revision: i64,
+    pub lease: i64,
+}
+
+impl<'a> WaitQueue<'a> {
+    pub fn new(cx: &'a Context, name: Bytes) -> WaitQueue<'a> {
+        WaitQueue {
+            cx,
+            client: cx.client(),
+            user: cx.connections.with(|core, _| core.asker_name(cx.caller)),
+            name,
+        }
+    }
+
+    /// Makes a call in the caller's name.
+    pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
+        self.client.ask(method.path(), request).await.map_err(as_client_error)
+    }
+
+    /// The lease for a key: a new one for who has none.
+    pub async fn lease(&self, id: i64) -> Result<i64, Status> {
+        if id != 0 {
+            return Ok(id);
+        }
+        let request = LeaseGrantRequest { id, ttl: LEASE_TTL_S };
+        let granted: LeaseGrantResponse = self.call(Method::LeaseGrant, &request).await?;
+        Ok(granted.id)
+    }
+
+    /// Goes to the end of the queue, or back to the place that the lease has in it. The answer begins with the key if
+    /// that was there, and ends with the queue's first one.
+    ///
+    /// A call that is canceled during the write deletes the key it created. A retry with the same lease may have found
+    /// that key meanwhile, so it writes the key once more, and the deletion applies to the first version only.
+    pub async fn join(&self, lease: i64, value: Bytes) -> Result<(QueueEntry, TxnResponse), Status> {
+        let lease = self.lease(lease).await?;
+        loop {
+            let before = self.cx.header().revision;
+            let (entry, joined) = self.create_or_find(lease, value.clone()).await?;
+            if let Err(status) = self.check_caller() {
+                if joined.succeeded {
+                    self.undo(entry.end_unless_rewritten()).await;
+                }
+                return Err(status);
+            }
+            if joined.succeeded || entry.revision <= before {
+                return Ok((entry, joined));
+            }
+            let adopted: TxnResponse = self.call(Method::Txn, &entry.put(value.clone())).await?;
+            if adopted.succeeded {
+                return Ok((entry, joined));
+            }
+        }
+    }
+
+    fn check_caller(&self) -> Result<(), Status> {
+        match self.cx.connections.with(|_, net| self.cx.caller.is_abandoned(net)) {
+            true => Err(Status::new(Code::Canceled, "context canceled")),
+            false => Ok(()),
+        }
+    }
+
+    /// Leaves the queue if the caller has gone, and so would never learn that it is its turn.
+    pub async fn leave_if_canceled(&self, entry: &QueueEntry) -> Result<(), Status> {
+        let checked = self.check_caller();
+        if checked.is_err() {
+            self.leave(entry).await;
+        }
+        checked
+    }
+
+    async fn create_or_find(&self, lease: i64, value: Bytes) -> Result<(QueueEntry, TxnResponse), Status> {
+        let sign = if lease < 0 { "-" } else { "" };
+        let key = Bytes::from([&self.name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
+        let first = || Request::RequestRange(self.first());
+        let put = PutRequest {
+            key: key.clone(),
+            value,
+            lease,
+            ..Default::default()
+        };
+        let get = RangeRequest {
+            key: key.clone(),
+            ..Default::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![is_created_at(&key, 0)],
+            success: operations([Request::RequestPut(put), first()]),
+            failure: operations([Request::RequestRange(get), first()]),
+        };
+        let answer: TxnResponse = self.call(Method::Txn, &txn).await?;
+        let revision = match first_kv(&answer, 0) {
+            Some(own) => own.create_revision,
+            None => revision(&answer.header),
+        };
+        Ok((QueueEntry { key, revision, lease }, answer))
+    }
+
+    /// Waits until nobody in the queue is before a place, which is left if that fails: the caller may have gone.
+    pub async fn wait(&self, entry: &QueueEntry) -> Result<(), Status> {
+        let waited = self.wait_for_turn(entry).await.and_then(|()| self.check_caller());
+        if waited.is_err() {
+            self.leave(entry).await;
+        }
+        waited
+    }
+
+    async fn wait_for_turn(&self, entry: &QueueEntry) -> Result<(), Status> {
+        let before = RangeRequest {
+            sort_order: SortOrder::Descend as i32,
+            max_create_revision: entry.revision - 1,
+            ..self.first()
+        };
+        loop {
+            let before: RangeResponse = self.call(Method::Range, &before).await?;
+            let Some(last) = before.kvs.first() else { return Ok(()) };
+            match self.wait_for_deletion(&last.key, revision(&before.header)).await {
+                // A compaction was quicker than the watch.
+                Err(status) if status == compacted() => {}
+                waited => waited?,
+            }
+        }
+    }
+
+    async fn wait_for_deletion(&self, key: &Bytes, revision: i64) -> Result<(), Status> {
+        let mut events = self.watch(key.clone(), Bytes::new(), revision).await?;
+        loop {
+            let mut received = events.next().await?.events.into_iter();
+            if received.any(|event| event.r#type == EventType::Delete as i32) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Leaves the queue, even if the caller has gone. If that fails the end of the lease does it.
+    pub async fn leave(&self, entry: &QueueEntry) {
+        self.undo(entry.end()).await;
+    }
+
+    async fn undo(&self, txn: TxnRequest) {
+        let request = InternalRaftRequest {
+            txn: Some(txn),
+            ..Default::default()
+        };
+        if let Err(status) = self.cx.propose_for(&self.user, request).await {
+            tracing::debug!("a key of somebody who has gone stays until its lease ends: {status}");
+        }
+    }
+
+    /// Asks for the first one in the queue.
+    pub fn first(&self) -> RangeRequest {
+        let (key, range_end) = self.range();
+        RangeRequest {
+            key,
+            range_end,
+            limit: 1,
+            sort_order: SortOrder::Ascend as i32,
+            sort_target: SortTarget::Create as i32,
+            ..Default::default()
+        }
+    }
+
+    /// All keys of the queue: they begin with its name and a slash.
+    pub fn range(&self) -> (Bytes, Bytes) {
+        let with = |last: u8| Bytes::from([&self.name[..], &[last]].concat());
+        (with(b'/'), with(b'/' + 1))
+    }
+
+    /// Watches keys.
+    pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Result<Events, Status> {
+        let mut stream = self.client.stream(Method::Watch.path()).map_err(as_client_error)?;
+        let create = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        };
+        let request_union = Some(RequestUnion::CreateRequest(create));
+        stream.send(&WatchRequest { request_union }).await;
+        Ok(Events(stream))
+    }
+}
+
+impl QueueEntry {
+    /// Puts a value there, unless it is lost.
+    pub fn put(&self, value: Bytes) -> TxnRequest {
+        let put = PutRequest {
+            key: self.key.clone(),
+            value,
+            lease: self.lease,
+            ..Default::default()
+        };
+        self.if_still_owned(Request::RequestPut(put))
+    }
+
+    /// Gives it up, unless it is lost.
+    pub fn end(&self) -> TxnRequest {
+        let delete = DeleteRangeRequest {
+            key: self.key.clone(),
+            ..Default::default()
+        };
+        self.if_still_owned(Request::RequestDeleteRange(delete))
+    }
+
+    fn end_unless_rewritten(&self) -> TxnRequest {
+        let mut end = self.end();
+        end.compare.push(Compare {
+            target: CompareTarget::Version as i32,
+            target_union: Some(TargetUnion::Version(1)),
+            ..is_created_at(&self.key, 0)
+        });
+        end
+    }
+
+    fn if_still_owned(&self, request: Request) -> TxnRequest {
+        TxnRequest {
+            compare: vec![is_created_at(&self.key, self.revision)],
+            success: operations([request]),
+            failure: Vec::new(),
+        }
+    }
+}
+
+/// What happens to keys that are watched.
+pub struct Events(LocalStream<ApiCore, WatchResponse>);
+
+impl Events {
+    /// What happened next, once something has.
+    pub async fn next(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            let response = self.0.next().await.map_err(as_client_error)?;
+            let response = response.ok_or_else(|| unknown_error("lost watcher waiting for delete"))?;
+            if response.compact_revision != 0 {
+                return Err(compacted());
+            }
+            if response.canceled {
+                return Err(Status::new(Code::FailedPrecondition, response.cancel_reason));
+            }
+            if !response.events.is_empty() {
+                return Ok(response);
+            }
+        }
+    }
+}
+
+/// What the services themselves refuse has no code in etcd, and neither have its errors once they went through the
+/// client library, by which etcd's services ask.
+pub fn unknown_error(text: &'static str) -> Status {
+    Status::new(Code::Unknown, text)
+}
+
+fn as_client_error(status: Status) -> Status {
+    match status.message.starts_with("etcdserver: ") {
+        true => Status::new(Code::Unknown, status.message),
+        false => status,
+    }
+}
+
+fn compacted() -> Status {
+    as_client_error(error::status(&StateError::Compacted))
+}
+
+/// The revision in a header.
+pub fn revision(header: &Option<ResponseHeader>) -> i64 {
+    header.as_ref().map_or(0, |header| header.revision)
+}
+
+/// The first row that an operation of a transaction has read, if it was to read any.
+pub fn first_kv(answer: &TxnResponse, operation: usize) -> Option<&KeyValue> {
+    match answer.responses.get(operation)?.response.as_ref()? {
+        Response::ResponseRange(range) => range.kvs.first(),
+        _ => None,
+    }
+}
+
+fn operations<const N: usize>(requests: [Request; N]) -> Vec<RequestOp> {
+    let operations = requests.map(|request| RequestOp { request: Some(request) });
+    operations.into()
+}
+
+fn is_created_at(key: &Bytes, revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Create as i32,
+        key: key.clone(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+        ..Default::default()
+    }
+}
