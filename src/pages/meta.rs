@@ -297,14 +297,8 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<Chosen, Refused> {
         [other, Slot::Valid(meta)] => (meta, 1, other),
         [Slot::Damaged { sector, reason, .. }, _] => return refused(0, sector, reason),
         [_, Slot::Damaged { sector, reason, .. }] => return refused(1, sector, reason),
-        [first, _] => {
-            let reason = if first == Slot::Empty {
-                "both metas were never written"
-            } else {
-                "no meta is whole"
-            };
-            return refused(0, 0, reason.into());
-        }
+        [Slot::Empty, _] => return refused(0, 0, "both metas were never written".into()),
+        _ => return refused(0, 0, "no meta is whole".into()),
     };
     match other {
         Slot::Empty if meta.generation == 1 => chosen(meta, slot, 0, None),
