@@ -42,7 +42,7 @@ fn main() -> ExitCode {
             match error {
                 // Wanted, as in etcd: who restarts what has failed leaves it ended.
                 ServerError::Fatal(Fatal::Removed) => ExitCode::SUCCESS,
-                _ if error.is_of_the_flags() => ExitCode::from(USAGE),
+                _ if error.is_usage_error() => ExitCode::from(USAGE),
                 _ => ExitCode::FAILURE,
             }
         }
@@ -68,7 +68,7 @@ fn configure() -> Result<Option<Config>, ConfigError> {
     match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
         parse::Request::Help => print!("{}", config::help()),
         parse::Request::Version => print!("{}", config::version()),
-        parse::Request::Start(texts) => return Config::from_texts(texts).map(Some),
+        parse::Request::Start(raw) => return Config::from_raw(raw).map(Some),
     }
     Ok(None)
 }

@@ -3,8 +3,8 @@
 //! `tests/checks` has the checks on documents that do not need the ringd library.
 
 use ringd::api::method::Method;
+use ringd::config::feature_gates::FeatureGates;
 use ringd::config::flags::FLAGS;
-use ringd::config::gates::Gates;
 use ringd::limits;
 use std::collections::BTreeSet;
 use std::fs;
@@ -53,7 +53,10 @@ fn all_rpcs_are_listed() {
 #[test]
 fn all_gates_are_listed_with_their_defaults() {
     let rows = rows("docs/configuration.md");
-    for (gate, _, is_enabled) in Gates::default().all().filter(|(name, ..)| !name.starts_with("All")) {
+    for (gate, _, is_enabled) in FeatureGates::default()
+        .all()
+        .filter(|(name, ..)| !name.starts_with("All"))
+    {
         let row = rows.iter().find(|row| row[0] == format!("`{gate}`"));
         assert_eq!(row.map(|row| &row[1]), Some(&is_enabled.to_string()), "{gate}");
     }
@@ -64,7 +67,7 @@ fn limits_are_as_listed() {
     let rows = rows("docs/sizing.md");
     for (name, limit) in [
         ("pending proposals", limits::PROPOSALS_PENDING_MAX),
-        ("writes in flight, all clients", limits::overload::WRITES_MOST),
+        ("writes in flight, all clients", limits::overload::WRITES_IN_FLIGHT_MAX),
         ("connections per serve core", limits::CONNECTIONS_PER_CORE),
         ("concurrent streams per connection", limits::HTTP_STREAMS),
         ("metadata per call", limits::HTTP_HEADER_LIST_BYTES / 1024),
@@ -75,7 +78,7 @@ fn limits_are_as_listed() {
             limits::HTTP_STALL_SECONDS as usize,
         ),
         ("a long-running read", limits::PIN_AGE_MAX.as_secs() as usize / 60),
-        ("file descriptors", limits::DESCRIPTORS_KEPT as usize),
+        ("file descriptors", limits::DESCRIPTORS_RESERVED as usize),
     ] {
         let row = rows.iter().find(|row| row[0] == name);
         let row = row.unwrap_or_else(|| panic!("no limit {name:?}"));

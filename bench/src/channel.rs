@@ -38,11 +38,11 @@ fn security() -> io::Result<&'static Arc<Security>> {
     static SECURITY: OnceLock<Result<Arc<Security>, String>> = OnceLock::new();
     let open = || {
         let settings = TlsSettings {
-            trusts_servers: true,
+            insecure_skip_verify: true,
             connecting: client_certificate(),
             ..TlsSettings::plain(Protocol {
-                oldest: TlsVersion::V1_3,
-                newest: TlsVersion::V1_3,
+                min_version: TlsVersion::V1_3,
+                max_version: TlsVersion::V1_3,
                 ciphers: Vec::new(),
             })
         };

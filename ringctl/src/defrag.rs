@@ -4,7 +4,7 @@ use crate::directory::{self, Directory, Use};
 use crate::progress::Progress;
 use crate::{disk, output};
 use ringd::io::disk::{Disk, Operation};
-use ringd::limits::backup::DEFRAGMENT_FRUITLESS_MAX;
+use ringd::limits::backup::DEFRAGMENT_NO_PROGRESS_MAX;
 use ringd::limits::pages::OPERATIONS;
 use ringd::pages::{Cut, Options, PageStore};
 use std::error::Error;
@@ -28,7 +28,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     let mut progress = Progress::of("moving pages", before.saturating_sub(store.size_in_use()));
     let (mut size, mut fruitless) = (before, 0);
     // What a commit frees can be used by the second one after it.
-    while fruitless < DEFRAGMENT_FRUITLESS_MAX {
+    while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
         let cut = Cut {
             shortens: true,
             ..Cut::new(store.root().fields().clone(), 0)

@@ -4,7 +4,7 @@ use crate::directory::{self, Directory, Use};
 use crate::disk::ReadOnly;
 use crate::progress::Progress;
 use crate::{log, output};
-use ringd::io::damage::WAL_REMEDY;
+use ringd::io::corruption::WAL_REMEDY;
 use ringd::limits::pages::OPERATIONS;
 use ringd::log_core::boot::directory::open_tracker;
 use ringd::log_core::boot::{Applied, check_state};

@@ -4,7 +4,7 @@ use super::error::AccessError;
 use super::permissions::{Permissions, User, has_password};
 use super::tokens::Tokens;
 use super::{Asker, ROOT};
-use crate::limits::access::TOKEN_LIFE;
+use crate::limits::access::SIMPLE_TOKEN_TTL;
 use crate::limits::pages::KEY_MAX_BYTES;
 use crate::proto::authpb::{self, Permission, Role};
 use crate::proto::etcdserverpb::{
@@ -85,7 +85,7 @@ impl Default for Accounts {
         let permissions = Permissions {
             revision: 1,
             users: Arc::default(),
-            tokens: Tokens::new(TOKEN_LIFE),
+            tokens: Tokens::new(SIMPLE_TOKEN_TTL),
         };
         Accounts {
             is_enabled: false,

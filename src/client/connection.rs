@@ -1,6 +1,6 @@
 //! Connections for what a start asks others before anything runs: blocking, and over in time.
 
-use crate::config::values::Place;
+use crate::config::values::NetAddress;
 use crate::reactor::lookup;
 use crate::reactor::socket::connect_any;
 use crate::tls::Security;
@@ -28,7 +28,7 @@ impl Connection {
     /// over at `until`, also that for finding the addresses. With `security` TLS is spoken, and one of `protocols` on
     /// it.
     pub fn dial(
-        place: &Place,
+        place: &NetAddress,
         (security, protocols): (Option<&Security>, &[&str]),
         patience: Duration,
         until: Instant,
@@ -139,7 +139,7 @@ mod tests {
         assert!(Channel::to(&addresses[..1], patience, until).is_err());
         let port = listener.local_addr().unwrap().port();
         let host = "localhost".to_string();
-        Connection::dial(&Place::Tcp { host, port }, (None, &[]), patience, until).unwrap();
+        Connection::dial(&NetAddress::Tcp { host, port }, (None, &[]), patience, until).unwrap();
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! One GET over a connection of its own, blocking: for what a start asks other members before anything runs.
 
 use super::connection::Connection;
-use crate::config::values::Place;
+use crate::config::values::NetAddress;
 use crate::http::http1::client::{ResponseEvent, ResponseHead, Responses};
 use crate::tls::Security;
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// What the server at `place` has at `path`: a head that says 200, and a body of up to `body_max` bytes, within
 /// `patience`. It is sent to nowhere else, by no proxy and no redirection. With `security` TLS is spoken.
 pub fn get(
-    place: &Place,
+    place: &NetAddress,
     security: Option<&Security>,
     path: &str,
     patience: Duration,
@@ -52,7 +52,7 @@ mod tests {
     /// What comes of an answer. Who gives it listens until the other side is done with it.
     fn answered<S: Read + Write>(
         accept: impl Fn() -> S + Sync,
-        place: &Place,
+        place: &NetAddress,
         answer: &'static [u8],
         patience: Duration,
     ) -> io::Result<(ResponseHead, Vec<u8>)> {
@@ -80,7 +80,7 @@ mod tests {
         );
         let port = tcp.local_addr().unwrap().port();
         let host = "127.0.0.1".to_string();
-        let places = [Place::Unix(path), Place::Tcp { host, port }];
+        let places = [NetAddress::Unix(path), NetAddress::Tcp { host, port }];
         let long = Duration::from_secs(60);
         let short = Duration::from_millis(500);
         let answer = |answer: &'static [u8], patience| {

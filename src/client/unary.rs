@@ -5,11 +5,11 @@
 //! what it sends fits the least that any server takes.
 
 use super::connection::Connection;
-use crate::config::values::Place;
+use crate::config::values::NetAddress;
 use crate::http::HeaderList;
 use crate::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
 use crate::http::hpack::Decoder;
-use crate::limits::client::{UNARY_ANSWER_BYTES_MAX, UNARY_HEADER_BYTES_MAX, UNARY_REQUEST_BYTES_MAX};
+use crate::limits::client::{UNARY_HEADER_BYTES_MAX, UNARY_REQUEST_BYTES_MAX, UNARY_RESPONSE_BYTES_MAX};
 use crate::tls::Security;
 use prost::Message;
 use std::io::{self, Read, Write};
@@ -24,7 +24,7 @@ const WINDOW: u32 = 16 << 20;
 /// What may be sent before the other side has said anything.
 const FIRST_WINDOW: usize = (64 << 10) - 1;
 
-const _: () = assert!(UNARY_ANSWER_BYTES_MAX < WINDOW as usize && UNARY_REQUEST_BYTES_MAX + 5 <= FIRST_WINDOW);
+const _: () = assert!(UNARY_RESPONSE_BYTES_MAX < WINDOW as usize && UNARY_REQUEST_BYTES_MAX + 5 <= FIRST_WINDOW);
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ pub struct Patience {
 
 /// Calls the method at `path` of the server at `place`. With `security` TLS is spoken; `token` is that of a user.
 pub fn call<R: Message + Default>(
-    place: &Place,
+    place: &NetAddress,
     security: Option<&Security>,
     token: Option<&str>,
     path: &str,
@@ -204,7 +204,7 @@ impl Call {
             kind::RST_STREAM if head.stream == STREAM => return Err(io::Error::other("it gave the call up")),
             kind::DATA if head.stream == STREAM => {
                 let part = unpadded(&head, &payload)?;
-                if self.body.len() + part.len() > UNARY_ANSWER_BYTES_MAX {
+                if self.body.len() + part.len() > UNARY_RESPONSE_BYTES_MAX {
                     return Err(io::Error::other("its answer is too long"));
                 }
                 self.body.extend_from_slice(part);
@@ -306,7 +306,7 @@ mod tests {
             let _ = io::copy(&mut stream, &mut io::sink());
         });
         let result = call(
-            &Place::Tcp { host, port },
+            &NetAddress::Tcp { host, port },
             None,
             None,
             "/etcdserverpb.KV/Range",

@@ -1,9 +1,9 @@
 //! `--initial-cluster` and what goes with it: with whom a new cluster begins, or which one this member joins.
 
 use super::ConfigError;
+use super::raw::RawConfig;
 use super::security::TlsSettings;
-use super::texts::Texts;
-use super::urls::{self, Place, Resolve, Url};
+use super::urls::{self, NetAddress, Resolve, Url};
 use super::values;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -73,12 +73,12 @@ pub struct Registry {
 
 impl Discovery {
     /// What the flags say; `None` if the command line names the members.
-    pub(super) fn from_texts(texts: &Texts, has_log: bool) -> Result<Option<Discovery>, ConfigError> {
+    pub(super) fn from_raw(raw: &RawConfig, has_log: bool) -> Result<Option<Discovery>, ConfigError> {
         let wrong = |message: &str| Err(ConfigError::new(message.to_string()));
-        let (domain, token) = (texts.get("discovery-srv"), texts.get("discovery-token"));
-        let endpoints = values::list(texts.get("discovery-endpoints"));
+        let (domain, token) = (raw.get("discovery-srv"), raw.get("discovery-token"));
+        let endpoints = values::list(raw.get("discovery-endpoints"));
         let set = [
-            !texts.get("initial-cluster").is_empty(),
+            !raw.get("initial-cluster").is_empty(),
             !domain.is_empty(),
             !endpoints.is_empty(),
         ];
@@ -94,18 +94,18 @@ impl Discovery {
         if !domain.is_empty() {
             return Ok(Some(Discovery::Services(ServiceRecords {
                 domain: domain.to_string(),
-                name: texts.get("discovery-srv-name").to_string(),
+                name: raw.get("discovery-srv-name").to_string(),
             })));
         }
         if endpoints.is_empty() {
             return Ok(None);
         }
-        if texts.get("initial-cluster-state") == "existing" && !has_log {
+        if raw.get("initial-cluster-state") == "existing" && !has_log {
             return wrong("--discovery-endpoints must not be set when joining existing initial cluster");
         }
-        let tls = TlsSettings::for_discovery(texts)?;
-        let has_tls_flags = tls.own.is_some() || tls.authorities.is_some() || tls.trusts_servers;
-        let is_plain = super::boolean(texts, "discovery-insecure-transport")? && !has_tls_flags;
+        let tls = TlsSettings::for_discovery(raw)?;
+        let has_tls_flags = tls.key_pair.is_some() || tls.trusted_ca.is_some() || tls.insecure_skip_verify;
+        let is_plain = super::boolean(raw, "discovery-insecure-transport")? && !has_tls_flags;
         Ok(Some(Discovery::Registry(Box::new(Registry {
             endpoints: endpoints
                 .iter()
@@ -113,9 +113,9 @@ impl Discovery {
                 .collect::<Result<_, _>>()?,
             tls,
             token: token.to_string(),
-            user: user(texts.get("discovery-user"), texts.get("discovery-password")),
-            dial_timeout: super::duration(texts, "discovery-dial-timeout")?,
-            request_timeout: super::duration(texts, "discovery-request-timeout")?,
+            user: user(raw.get("discovery-user"), raw.get("discovery-password")),
+            dial_timeout: super::duration(raw, "discovery-dial-timeout")?,
+            request_timeout: super::duration(raw, "discovery-request-timeout")?,
         }))))
     }
 }
@@ -135,14 +135,14 @@ fn url(endpoint: &str, is_plain: bool) -> Result<Url, ConfigError> {
     let (text, place) = match endpoint.split_once("://") {
         _ if urls::has_unix_scheme(endpoint) => {
             let scheme = if is_plain { "unix:" } else { "unixs:" };
-            (endpoint.replacen("unix:", scheme, 1), Place::dialled(endpoint))
+            (endpoint.replacen("unix:", scheme, 1), NetAddress::for_dial(endpoint))
         }
         Some((scheme, rest)) => {
             let text = format!("{scheme}://{}", rest.split('/').next().unwrap_or(rest));
-            (text.clone(), Place::dialled(&text))
+            (text.clone(), NetAddress::for_dial(&text))
         }
-        None if is_plain => (format!("http://{endpoint}"), Place::from_address(endpoint)),
-        None => (format!("https://{endpoint}"), Place::from_address(endpoint)),
+        None if is_plain => (format!("http://{endpoint}"), NetAddress::from_address(endpoint)),
+        None => (format!("https://{endpoint}"), NetAddress::from_address(endpoint)),
     };
     let place = place.map_err(|problem| ConfigError::new(format!("--discovery-endpoints: {problem}: {endpoint}")))?;
     Ok(Url { text, place })
@@ -150,19 +150,19 @@ fn url(endpoint: &str, is_plain: bool) -> Result<Url, ConfigError> {
 
 impl InitialCluster {
     /// What the flags say of `own`.
-    pub(super) fn from_texts(
-        texts: &Texts,
+    pub(super) fn from_raw(
+        raw: &RawConfig,
         own: &Own,
         discovery: Option<&Discovery>,
     ) -> Result<InitialCluster, ConfigError> {
-        let exists = exists(texts)?;
+        let exists = exists(raw)?;
         if own.has_log {
             return Ok(InitialCluster {
                 exists,
                 ..Default::default()
             });
         }
-        let mut cluster = InitialCluster::parse(texts.get("initial-cluster"), exists)?;
+        let mut cluster = InitialCluster::parse(raw.get("initial-cluster"), exists)?;
         if cluster.members.is_empty() {
             // Who the others are is found out later, if it is at all.
             cluster.members.insert(own.name.to_string(), own.peer_urls.to_vec());
@@ -221,7 +221,7 @@ impl InitialCluster {
     /// Whether the URLs of this member in a new cluster lead where its advertised URLs do.
     pub fn check_addresses(&self, name: &str, advertised: &[String], resolve: Resolve<'_>) -> Result<(), ConfigError> {
         let named = self.members.get(name).map_or(&[][..], Vec::as_slice);
-        if self.exists || urls::are_of_one_member(named, advertised, resolve) {
+        if self.exists || urls::are_same_member(named, advertised, resolve) {
             return Ok(());
         }
         Err(ConfigError::new(format!(
@@ -264,8 +264,8 @@ impl InitialCluster {
     }
 }
 /// `--initial-cluster-state`: whether the cluster is there already.
-pub(super) fn exists(texts: &Texts) -> Result<bool, ConfigError> {
-    match texts.get("initial-cluster-state") {
+pub(super) fn exists(raw: &RawConfig) -> Result<bool, ConfigError> {
+    match raw.get("initial-cluster-state") {
         "new" => Ok(false),
         "existing" => Ok(true),
         other => {
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn discovery_endpoints_are_read_as_by_etcds_client() {
-        for (endpoint, flag, address, is_secured) in [
+        for (endpoint, flag, address, uses_tls) in [
             ("a:1", "--name=a", "a:1", false),
             ("a:http", "--discovery-cacert=ca", "a:80", true),
             (
@@ -302,14 +302,14 @@ mod tests {
             ),
         ] {
             let endpoints = format!("--discovery-endpoints={endpoint}");
-            let Ok(Request::Start(texts)) = read([&*endpoints, "--discovery-token=t", flag], []) else {
+            let Ok(Request::Start(raw)) = read([&*endpoints, "--discovery-token=t", flag], []) else {
                 panic!("{endpoint} {flag}");
             };
-            let Ok(Some(Discovery::Registry(registry))) = Discovery::from_texts(&texts, false) else {
+            let Ok(Some(Discovery::Registry(registry))) = Discovery::from_raw(&raw, false) else {
                 panic!("{endpoint}");
             };
             let url = &registry.endpoints[0];
-            assert_eq!((&*url.place.to_string(), url.is_secured()), (address, is_secured));
+            assert_eq!((&*url.place.to_string(), url.uses_tls()), (address, uses_tls));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `--enable-distributed-tracing` and what goes with it.
 
-use super::texts::Texts;
-use super::values::Place;
+use super::raw::RawConfig;
+use super::values::NetAddress;
 use super::{ConfigError, boolean, integer};
 
 /// Calls of so many are sampled at most.
@@ -11,7 +11,7 @@ const MILLION: i64 = 1_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DistributedTracing {
     /// `--distributed-tracing-address`.
-    pub collector: Place,
+    pub collector: NetAddress,
     /// `--distributed-tracing-service-name`.
     pub service: String,
     /// `--distributed-tracing-instance-id`; empty for none.
@@ -22,24 +22,24 @@ pub struct DistributedTracing {
 
 impl DistributedTracing {
     /// `None` unless it is enabled: then the other flags are not looked at, as in etcd.
-    pub(super) fn from_texts(texts: &Texts) -> Result<Option<DistributedTracing>, ConfigError> {
-        if !boolean(texts, "enable-distributed-tracing")? {
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<Option<DistributedTracing>, ConfigError> {
+        if !boolean(raw, "enable-distributed-tracing")? {
             return Ok(None);
         }
-        let address = texts.get("distributed-tracing-address");
-        let collector = Place::from_grpc_target(address).map_err(|problem| {
+        let address = raw.get("distributed-tracing-address");
+        let collector = NetAddress::from_grpc_target(address).map_err(|problem| {
             let text = format!("--distributed-tracing-address: {address:?}: {problem}; give the collector's host:port");
             ConfigError::new(text)
         })?;
-        let rate = integer(texts, "distributed-tracing-sampling-rate")?;
+        let rate = integer(raw, "distributed-tracing-sampling-rate")?;
         if !(0..=MILLION).contains(&rate) {
             let text = format!("--distributed-tracing-sampling-rate: {rate} is not between 0 and {MILLION}");
             return Err(ConfigError::new(text));
         }
         Ok(Some(DistributedTracing {
             collector,
-            service: texts.get("distributed-tracing-service-name").to_string(),
-            instance: texts.get("distributed-tracing-instance-id").to_string(),
+            service: raw.get("distributed-tracing-service-name").to_string(),
+            instance: raw.get("distributed-tracing-instance-id").to_string(),
             sampling_rate: rate as u32,
         }))
     }
@@ -52,7 +52,7 @@ mod tests {
 
     fn tracing(flags: &[&str]) -> Result<Option<DistributedTracing>, String> {
         match read(flags, []) {
-            Ok(Request::Start(texts)) => DistributedTracing::from_texts(&texts).map_err(|error| error.to_string()),
+            Ok(Request::Start(raw)) => DistributedTracing::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

@@ -4,24 +4,24 @@
 
 use super::flags::Kind;
 use super::names::{self, Meaning, nearest};
-use super::texts::Texts;
+use super::raw::RawConfig;
 use super::yaml::{self, Entry, Node};
 use super::{ConfigError, checks};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Reads the file into flag texts.
-pub fn read(path: &Path) -> Result<Texts, ConfigError> {
+pub fn read(path: &Path) -> Result<RawConfig, ConfigError> {
     let wrong = |problem: String| ConfigError::new(format!("config file {}: {problem}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
     parse(&bytes).map_err(|error| wrong(error.to_string()))
 }
 
-fn parse(bytes: &[u8]) -> Result<Texts, ConfigError> {
+fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
     let document = yaml::decode(bytes).and_then(|text| yaml::parse(&text));
     let document = document.map_err(ConfigError::new)?;
     let mut reader = Reader::default();
-    reader.texts.is_of_file = true;
+    reader.raw.is_of_file = true;
     match &*document.root {
         Node::Mapping(entries) => reader.mapping("", entries),
         Node::Scalar(scalar) if scalar.is_null() => {}
@@ -31,25 +31,25 @@ fn parse(bytes: &[u8]) -> Result<Texts, ConfigError> {
             ));
         }
     }
-    let Reader { mut texts, unknown } = reader;
+    let Reader { mut raw, unknown } = reader;
     if !unknown.is_empty() {
         let names = unknown.join(", ");
-        texts.warnings.push(format!(
+        raw.warnings.push(format!(
             "config file: no settings of etcd's, so without effect: {names}"
         ));
     }
     if let Some(line) = document.second {
-        texts.warnings.push(format!(
+        raw.warnings.push(format!(
             "config file: what follows the `---` in line {line} is not read"
         ));
     }
-    checks::finish(&mut texts)?;
-    Ok(texts)
+    checks::finish(&mut raw)?;
+    Ok(raw)
 }
 
 #[derive(Default)]
 struct Reader {
-    texts: Texts,
+    raw: RawConfig,
     /// Keys that stand for nothing, with their lines.
     unknown: Vec<String>,
 }
@@ -68,7 +68,7 @@ impl Reader {
         for Entry { key, line, value } in entries {
             let path = format!("{block}{}", key.to_ascii_lowercase());
             if let Some(first) = seen.insert(path.clone(), *line) {
-                self.texts.warnings.push(format!(
+                self.raw.warnings.push(format!(
                     "config file: {path} stands in line {first} and in line {line}, which counts"
                 ));
             }
@@ -84,7 +84,7 @@ impl Reader {
             None if flag.name.ends_with("-crl-file") => String::new(),
             _ => return,
         };
-        self.texts.warnings.push(format!(
+        self.raw.warnings.push(format!(
             "config file: {place}: etcd ignores this key at the top level; ringd applies it{advice}"
         ));
     }
@@ -94,7 +94,7 @@ impl Reader {
         match (value, names::meaning_in_file(path)) {
             (Node::Scalar(scalar), _) if scalar.is_null() => {}
             (Node::Mapping(entries), _) if names::is_block(path) => self.mapping(&format!("{path}."), entries),
-            (_, None) if names::is_block(path) => self.texts.wrong(&place, "it has settings of its own, not a value"),
+            (_, None) if names::is_block(path) => self.raw.wrong(&place, "it has settings of its own, not a value"),
             (_, None) => {
                 let hint = nearest(path).map(|flag| format!(", did you mean {flag}?"));
                 self.unknown
@@ -109,11 +109,11 @@ impl Reader {
                     Some(text) if text.is_empty() && matches!(kind, Kind::Boolean | Kind::Integer | Kind::Duration) => {
                     }
                     Some(text) => {
-                        self.texts.warn_of_old(path, &place, meaning);
+                        self.raw.warn_of_old(path, &place, meaning);
                         self.warn_of_top_level(path, &place, meaning);
-                        self.texts.set(meaning, text.into(), &place);
+                        self.raw.set(meaning, text.into(), &place);
                     }
-                    None => self.texts.wrong(&place, "it takes a value, or a list of them"),
+                    None => self.raw.wrong(&place, "it takes a value, or a list of them"),
                 }
             }
         }
@@ -131,8 +131,8 @@ fn text(kind: Kind, value: &Node) -> Option<String> {
         // Aliases of nested lists could expand to any size.
         Node::List(items) if items.iter().any(|item| matches!(**item, Node::List(_))) => None,
         Node::List(items) => {
-            let texts: Option<Vec<String>> = items.iter().map(|item| text(kind, item)).collect();
-            texts.map(|texts| texts.join(","))
+            let raw: Option<Vec<String>> = items.iter().map(|item| text(kind, item)).collect();
+            raw.map(|raw| raw.join(","))
         }
         Node::Mapping(_) => None,
     }
@@ -142,7 +142,7 @@ fn text(kind: Kind, value: &Node) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Texts, String> {
+    fn read(text: &str) -> Result<RawConfig, String> {
         parse(text.as_bytes()).map_err(|error| error.to_string())
     }
 
@@ -150,11 +150,11 @@ mod tests {
     fn reads_yaml_and_json() {
         let yaml = "name: m\nlisten-client-urls: http://127.0.0.1:1,http://127.0.0.1:2\nmax-wals: 7\n\
                     grpc-keepalive-interval: 5000000000\nclient-transport-security:\n  cert-file:\n  auto-tls: false\n";
-        let texts = read(yaml).unwrap();
-        assert_eq!(texts.get("name"), "m");
-        assert_eq!(texts.get("max-wals"), "7");
-        assert_eq!(texts.get("grpc-keepalive-interval"), "5000000000ns");
-        assert_eq!(texts.warnings, [""; 0]);
+        let raw = read(yaml).unwrap();
+        assert_eq!(raw.get("name"), "m");
+        assert_eq!(raw.get("max-wals"), "7");
+        assert_eq!(raw.get("grpc-keepalive-interval"), "5000000000ns");
+        assert_eq!(raw.warnings, [""; 0]);
         assert_eq!(read("{\"name\": \"j\"}").unwrap().get("name"), "j");
         assert_eq!(read("").unwrap().get("name"), "default");
         assert!(read("[1]").is_err());
@@ -193,38 +193,38 @@ mod tests {
     fn what_is_nested_has_its_flags() {
         let yaml = "discovery-config:\n  token: t\n  client:\n    endpoints: [http://a:1, http://b:2]\n    \
                     dial-timeout: 7000000000\nsocket-options:\n  reuse-port: true\n";
-        let texts = read(yaml).unwrap();
-        assert_eq!(texts.get("discovery-token"), "t");
-        assert_eq!(texts.get("discovery-endpoints"), "http://a:1,http://b:2");
-        assert_eq!(texts.get("discovery-dial-timeout"), "7000000000ns");
-        assert_eq!(texts.get("socket-reuse-port"), "true");
-        assert_eq!(texts.warnings, [""; 0]);
+        let raw = read(yaml).unwrap();
+        assert_eq!(raw.get("discovery-token"), "t");
+        assert_eq!(raw.get("discovery-endpoints"), "http://a:1,http://b:2");
+        assert_eq!(raw.get("discovery-dial-timeout"), "7000000000ns");
+        assert_eq!(raw.get("socket-reuse-port"), "true");
+        assert_eq!(raw.warnings, [""; 0]);
         let error = read("socket-options: true").unwrap_err();
         assert!(error.starts_with("line 1: socket-options: "), "{error}");
-        let texts = read(&yaml.replace("    dial", "    auth:\n      username: root\n    dial"));
-        assert_eq!(texts.unwrap().get("discovery-user"), "root");
+        let raw = read(&yaml.replace("    dial", "    auth:\n      username: root\n    dial"));
+        assert_eq!(raw.unwrap().get("discovery-user"), "root");
     }
 
     #[test]
     fn old_names_count_and_todays_win() {
         let yaml = "max-learners: 3\nexperimental-max-learners: 2\nexperimental-initial-corrupt-check: true\n";
-        let texts = read(yaml).unwrap();
-        assert_eq!(texts.get("max-learners"), "3");
-        assert!(texts.gates.is_open("InitialCorruptCheck"));
-        assert!(texts.warnings[0].starts_with("line 3: experimental-initial-corrupt-check"));
+        let raw = read(yaml).unwrap();
+        assert_eq!(raw.get("max-learners"), "3");
+        assert!(raw.gates.is_enabled("InitialCorruptCheck"));
+        assert!(raw.warnings[0].starts_with("line 3: experimental-initial-corrupt-check"));
     }
 
     #[test]
     fn what_has_no_effect_is_said_with_its_line() {
-        let texts = read("data_dir: x\nname: a\nproxy: off\nenable-v2:\nname: b\n---\nname: c\n").unwrap();
-        assert_eq!(texts.get("name"), "b");
+        let raw = read("data_dir: x\nname: a\nproxy: off\nenable-v2:\nname: b\n---\nname: c\n").unwrap();
+        assert_eq!(raw.get("name"), "b");
         let expected = [
             "config file: name stands in line 2 and in line 5, which counts",
             "config file: no settings of etcd's, so without effect: data_dir (line 1, did you mean data-dir?), \
              proxy (line 3)",
             "config file: what follows the `---` in line 6 is not read",
         ];
-        assert_eq!(texts.warnings, expected);
+        assert_eq!(raw.warnings, expected);
     }
 
     #[test]
@@ -241,20 +241,20 @@ mod tests {
             ("'<<': *a", ["default", "5", "128"]),
             ("k: &k name\n*k : aliased", ["aliased", "5", "128"]),
         ] {
-            let texts = read(&format!("{anchors}{rest}\n")).unwrap();
-            let found = ["name", "max-wals", "max-txn-ops"].map(|flag| texts.get(flag));
+            let raw = read(&format!("{anchors}{rest}\n")).unwrap();
+            let found = ["name", "max-wals", "max-txn-ops"].map(|flag| raw.get(flag));
             assert_eq!(found, expected, "{rest}");
-            let warns = texts.warnings.iter().any(|warning| warning.contains("which counts"));
+            let warns = raw.warnings.iter().any(|warning| warning.contains("which counts"));
             assert_eq!(warns, rest.starts_with("name: own"), "{rest}");
         }
         let shared = "client-transport-security: &tls {cert-file: c, key-file: k}\n\
                       peer-transport-security: {<<: *tls, key-file: p}\n";
-        let texts = read(shared).unwrap();
+        let raw = read(shared).unwrap();
         assert_eq!(
-            ["peer-cert-file", "peer-key-file"].map(|flag| texts.get(flag)),
+            ["peer-cert-file", "peer-key-file"].map(|flag| raw.get(flag)),
             ["c", "p"]
         );
-        assert_eq!(texts.warnings, [""; 0]);
+        assert_eq!(raw.warnings, [""; 0]);
         assert!(read("<<: text").unwrap_err().contains("line 1: `<<` takes a mapping"));
         assert!(read("log-outputs: [[a, b]]").is_err());
     }
@@ -267,10 +267,10 @@ mod tests {
             ("client-crl-file", "x"),
             ("discovery-token", "x"),
         ] {
-            let texts = read(&format!("{key}: {value}")).unwrap();
-            assert_eq!(texts.get(key), value);
+            let raw = read(&format!("{key}: {value}")).unwrap();
+            assert_eq!(raw.get(key), value);
             let expected = format!("line 1: {key}: etcd ignores this key at the top level; ringd applies it");
-            assert!(texts.warnings[0].contains(&expected), "{:?}", texts.warnings);
+            assert!(raw.warnings[0].contains(&expected), "{:?}", raw.warnings);
         }
         let both = read("trusted-ca-file: top\nclient-transport-security: {trusted-ca-file: nested}").unwrap();
         assert_eq!(both.get("trusted-ca-file"), "nested");
@@ -278,9 +278,9 @@ mod tests {
 
     #[test]
     fn a_security_block_has_its_flags() {
-        let texts = read("client-transport-security:\n  client-cert-auth: true\n").unwrap();
-        assert_eq!(texts.get("client-cert-auth"), "true");
-        let texts = read("peer-transport-security:\n  cert-file: x\n").unwrap();
-        assert_eq!(texts.get("peer-cert-file"), "x");
+        let raw = read("client-transport-security:\n  client-cert-auth: true\n").unwrap();
+        assert_eq!(raw.get("client-cert-auth"), "true");
+        let raw = read("peer-transport-security:\n  cert-file: x\n").unwrap();
+        assert_eq!(raw.get("peer-cert-file"), "x");
     }
 }

@@ -54,9 +54,9 @@ mod tests {
 
     #[test]
     fn a_variable_sets_its_flag() {
-        let Ok(Request::Start(texts)) = read([""; 0], [(variable("max-txn-ops").into(), "7".into())]) else {
+        let Ok(Request::Start(raw)) = read([""; 0], [(variable("max-txn-ops").into(), "7".into())]) else {
             panic!("refused");
         };
-        assert_eq!(texts.get("max-txn-ops"), "7");
+        assert_eq!(raw.get("max-txn-ops"), "7");
     }
 }

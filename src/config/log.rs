@@ -1,6 +1,6 @@
 //! What is logged, how, and where to: `--log-level`, `--log-format`, `--log-outputs`, and how log files are rotated.
 
-use super::texts::Texts;
+use super::raw::RawConfig;
 use super::{ConfigError, boolean, values};
 use serde_json::{Map, Value};
 use std::path::PathBuf;
@@ -59,8 +59,8 @@ pub struct Rotation {
 }
 
 impl Log {
-    pub(super) fn from_texts(texts: &Texts) -> Result<Log, ConfigError> {
-        let level = texts.get("log-level");
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<Log, ConfigError> {
+        let level = raw.get("log-level");
         let level = match level.to_ascii_lowercase().as_str() {
             "debug" => LogLevel::Debug,
             "info" => LogLevel::Info,
@@ -71,24 +71,24 @@ impl Log {
                 return Err(ConfigError::new(format!("--log-level: {level:?} is none of {known}")));
             }
         };
-        let outputs = outputs(texts.get("log-outputs"));
-        let rotates = boolean(texts, "enable-log-rotation")? && has_one_file(&outputs);
-        let rotation = rotates.then(|| Rotation::parse(texts.get("log-rotation-config-json")));
+        let outputs = outputs(raw.get("log-outputs"));
+        let rotates = boolean(raw, "enable-log-rotation")? && has_one_file(&outputs);
+        let rotation = rotates.then(|| Rotation::parse(raw.get("log-rotation-config-json")));
         let rotation = rotation
             .transpose()
             .map_err(|problem| ConfigError::new(format!("--log-rotation-config-json: {problem}")))?;
         Ok(Log {
             level,
-            is_json: texts.get("log-format") == "json",
+            is_json: raw.get("log-format") == "json",
             outputs,
             rotation,
         })
     }
 
     /// etcd refuses rotation without exactly one file, but earlier releases of ringd started with it.
-    pub(super) fn warning(texts: &Texts) -> Option<String> {
-        let is_enabled = boolean(texts, "enable-log-rotation").unwrap_or_default();
-        (is_enabled && !has_one_file(&outputs(texts.get("log-outputs")))).then(|| {
+    pub(super) fn warning(raw: &RawConfig) -> Option<String> {
+        let is_enabled = boolean(raw, "enable-log-rotation").unwrap_or_default();
+        (is_enabled && !has_one_file(&outputs(raw.get("log-outputs")))).then(|| {
             "--enable-log-rotation has no effect: --log-outputs has to name exactly one file to rotate".to_string()
         })
     }
@@ -162,7 +162,7 @@ mod tests {
 
     fn log(arguments: &[&str]) -> Result<Log, String> {
         match read(arguments, []).unwrap() {
-            Request::Start(texts) => Log::from_texts(&texts).map_err(|error| error.to_string()),
+            Request::Start(raw) => Log::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

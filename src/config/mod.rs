@@ -3,22 +3,22 @@
 //! Promises: every flag of etcd 3.7 is known; one whose being ignored would weaken security or change membership
 //! refuses the start; every error names the flag. Knows nothing of the rest of the server.
 
-pub mod access;
-pub mod browsers;
+pub mod auth;
 mod checks;
 pub mod cluster;
 pub mod distributed_tracing;
+pub mod feature_gates;
 pub mod file;
 mod flag;
 pub mod flags;
-pub mod gates;
 mod help;
+pub mod http_access;
 mod io_driver;
 pub mod log;
 mod names;
 pub mod parse;
+pub mod raw;
 pub mod security;
-pub mod texts;
 pub mod urls;
 pub mod values;
 mod wal_writer;
@@ -30,17 +30,17 @@ pub use wal_writer::WalWriter;
 pub use yaml::decode as decode_text;
 
 use crate::limits::MEMORY_BUDGET_MIN;
-use access::Access;
-use browsers::Browsers;
+use auth::AuthConfig;
 use cluster::{Discovery, InitialCluster, Own};
 use distributed_tracing::DistributedTracing;
-use gates::Gates;
+use feature_gates::FeatureGates;
+use http_access::HttpAccess;
 use log::Log;
+use raw::RawConfig;
 use security::{Side, TlsSettings};
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
-use texts::Texts;
 use values::{AutoCompaction, Url};
 
 /// The etcd version whose behaviour and files ringd offers.
@@ -142,7 +142,7 @@ pub struct Config {
     /// `--enable-grpc-gateway`.
     pub has_gateway: bool,
     /// `--cors` and `--host-whitelist`.
-    pub browsers: Browsers,
+    pub browsers: HttpAccess,
     /// `--socket-reuse-port`.
     pub reuse_port: bool,
     /// `--socket-reuse-address`.
@@ -154,7 +154,7 @@ pub struct Config {
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
     /// `--feature-gates`.
-    pub gates: Gates,
+    pub gates: FeatureGates,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
     /// `--corrupt-check-time`; zero for no such comparison.
@@ -170,7 +170,7 @@ pub struct Config {
     /// `--log-level` and what else there is of the log.
     pub log: Log,
     /// `--auth-token` and what else there is of users.
-    pub access: Access,
+    pub access: AuthConfig,
     /// `--enable-distributed-tracing`, and where to.
     pub distributed_tracing: Option<DistributedTracing>,
     /// `--cores`; 0 for all this process may use.
@@ -195,111 +195,111 @@ pub struct Config {
 
 impl Config {
     /// Checks the texts and makes them values. An error tells what was noticed in the config file besides.
-    pub fn from_texts(texts: Texts) -> Result<Config, ConfigError> {
-        let noticed = texts
+    pub fn from_raw(raw: RawConfig) -> Result<Config, ConfigError> {
+        let noticed = raw
             .warnings
             .iter()
             .filter(|warning| warning.starts_with("config file: "));
         let noticed: String = noticed.map(|warning| format!("\n  {warning}")).collect();
-        let checked = ConfigError::of_all(&checks::problems(&texts)).and_then(|()| Config::from_all(texts));
+        let checked = ConfigError::of_all(&checks::problems(&raw)).and_then(|()| Config::from_all(raw));
         checked.map_err(|error| ConfigError::new(format!("{error}{noticed}")))
     }
 
-    fn from_all(mut texts: Texts) -> Result<Config, ConfigError> {
-        let name = texts.get("name").to_string();
-        let (data_directory, wal_directory) = directories(&texts, &name);
-        let quota_reported = quota(&texts)?;
-        let advertised = advertised(&texts, "initial-advertise-peer-urls")?;
+    fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
+        let name = raw.get("name").to_string();
+        let (data_directory, wal_directory) = directories(&raw, &name);
+        let quota_reported = quota(&raw)?;
+        let advertised = advertised(&raw, "initial-advertise-peer-urls")?;
         let has_log = cluster::has_log(&wal_directory);
-        let discovery = Discovery::from_texts(&texts, has_log)?;
+        let discovery = Discovery::from_raw(&raw, has_log)?;
         let own = Own {
             name: &name,
             peer_urls: &advertised,
             has_log,
         };
-        let initial_cluster = InitialCluster::from_texts(&texts, &own, discovery.as_ref())?;
-        let warnings = [initial_cluster.warnings(), security::warnings(&texts)].concat();
-        texts.warnings.extend(warnings);
+        let initial_cluster = InitialCluster::from_raw(&raw, &own, discovery.as_ref())?;
+        let warnings = [initial_cluster.warnings(), security::warnings(&raw)].concat();
+        raw.warnings.extend(warnings);
         Ok(Config {
             initial_cluster,
             discovery,
             advertise_peer_urls: advertised,
-            advance_election: boolean(&texts, "initial-election-tick-advance")?,
-            strict_reconfiguration: boolean(&texts, "strict-reconfig-check")?,
-            learners_max: unsigned(&texts, "max-learners")? as usize,
+            advance_election: boolean(&raw, "initial-election-tick-advance")?,
+            strict_reconfiguration: boolean(&raw, "strict-reconfig-check")?,
+            learners_max: unsigned(&raw, "max-learners")? as usize,
             name,
             data_directory,
             wal_directory,
-            catchup_entries: unsigned(&texts, "snapshot-catchup-entries")?,
-            heartbeat_interval: Duration::from_millis(unsigned(&texts, "heartbeat-interval")?),
-            election_timeout: Duration::from_millis(unsigned(&texts, "election-timeout")?),
-            listen_client_urls: listened(&texts, "listen-client-urls")?,
-            listen_client_http_urls: listened(&texts, "listen-client-http-urls")?,
-            listen_metrics_urls: listened(&texts, "listen-metrics-urls")?,
-            listen_peer_urls: listened(&texts, "listen-peer-urls")?,
-            advertise_client_urls: self::advertised(&texts, "advertise-client-urls")?,
-            cluster_token: texts.get("initial-cluster-token").to_string(),
-            max_wals: unsigned(&texts, "max-wals")? as usize,
+            catchup_entries: unsigned(&raw, "snapshot-catchup-entries")?,
+            heartbeat_interval: Duration::from_millis(unsigned(&raw, "heartbeat-interval")?),
+            election_timeout: Duration::from_millis(unsigned(&raw, "election-timeout")?),
+            listen_client_urls: listened(&raw, "listen-client-urls")?,
+            listen_client_http_urls: listened(&raw, "listen-client-http-urls")?,
+            listen_metrics_urls: listened(&raw, "listen-metrics-urls")?,
+            listen_peer_urls: listened(&raw, "listen-peer-urls")?,
+            advertise_client_urls: self::advertised(&raw, "advertise-client-urls")?,
+            cluster_token: raw.get("initial-cluster-token").to_string(),
+            max_wals: unsigned(&raw, "max-wals")? as usize,
             quota_bytes: u64::try_from(quota_reported).ok(),
             quota_reported,
-            max_txn_operations: unsigned(&texts, "max-txn-ops")? as usize,
-            max_request_bytes: unsigned(&texts, "max-request-bytes")? as usize,
-            max_concurrent_streams: streams(&texts)?,
-            keepalive_min_time: duration(&texts, "grpc-keepalive-min-time")?,
-            keepalive_interval: duration(&texts, "grpc-keepalive-interval")?,
-            keepalive_timeout: duration(&texts, "grpc-keepalive-timeout")?,
-            has_gateway: boolean(&texts, "enable-grpc-gateway")?,
-            browsers: Browsers::from_texts(&texts)?,
-            reuse_port: boolean(&texts, "socket-reuse-port")?,
-            reuse_address: boolean(&texts, "socket-reuse-address")?,
-            pre_vote: boolean(&texts, "pre-vote")?,
-            progress_interval: progress_interval(&texts)?,
-            auto_compaction: auto_compaction(&texts)?,
-            unsafe_no_fsync: boolean(&texts, "unsafe-no-fsync")?,
-            extensive_metrics: extensive_metrics(&mut texts),
-            expected_duration: duration(&texts, "warning-apply-duration")?,
-            log: Log::from_texts(&texts)?,
-            access: Access::from_texts(&mut texts)?,
-            distributed_tracing: DistributedTracing::from_texts(&texts)?,
-            cores: unsigned(&texts, "cores")? as usize,
-            memory_budget: memory_budget(texts.get("memory-budget"))?,
-            io_driver: IoDriver::from_text(texts.get("io-driver"))?,
-            wal_writer: WalWriter::from_text(texts.get("wal-writer"))?,
-            value_compression: boolean(&texts, "value-compression")?,
-            wal_pad_batches: boolean(&texts, "wal-pad-batches")?,
-            force_new_cluster: boolean(&texts, "force-new-cluster")?,
-            corrupt_check_time: duration(&texts, "corrupt-check-time")?,
-            compact_hash_check_time: duration(&texts, "compact-hash-check-time")?,
-            client_tls: TlsSettings::from_texts(&texts, Side::Clients)?,
-            peer_tls: TlsSettings::from_texts(&texts, Side::Peers)?,
-            gates: texts.gates,
-            warnings: texts.warnings,
+            max_txn_operations: unsigned(&raw, "max-txn-ops")? as usize,
+            max_request_bytes: unsigned(&raw, "max-request-bytes")? as usize,
+            max_concurrent_streams: streams(&raw)?,
+            keepalive_min_time: duration(&raw, "grpc-keepalive-min-time")?,
+            keepalive_interval: duration(&raw, "grpc-keepalive-interval")?,
+            keepalive_timeout: duration(&raw, "grpc-keepalive-timeout")?,
+            has_gateway: boolean(&raw, "enable-grpc-gateway")?,
+            browsers: HttpAccess::from_raw(&raw)?,
+            reuse_port: boolean(&raw, "socket-reuse-port")?,
+            reuse_address: boolean(&raw, "socket-reuse-address")?,
+            pre_vote: boolean(&raw, "pre-vote")?,
+            progress_interval: progress_interval(&raw)?,
+            auto_compaction: auto_compaction(&raw)?,
+            unsafe_no_fsync: boolean(&raw, "unsafe-no-fsync")?,
+            extensive_metrics: extensive_metrics(&mut raw),
+            expected_duration: duration(&raw, "warning-apply-duration")?,
+            log: Log::from_raw(&raw)?,
+            access: AuthConfig::from_raw(&mut raw)?,
+            distributed_tracing: DistributedTracing::from_raw(&raw)?,
+            cores: unsigned(&raw, "cores")? as usize,
+            memory_budget: memory_budget(raw.get("memory-budget"))?,
+            io_driver: IoDriver::from_text(raw.get("io-driver"))?,
+            wal_writer: WalWriter::from_text(raw.get("wal-writer"))?,
+            value_compression: boolean(&raw, "value-compression")?,
+            wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
+            force_new_cluster: boolean(&raw, "force-new-cluster")?,
+            corrupt_check_time: duration(&raw, "corrupt-check-time")?,
+            compact_hash_check_time: duration(&raw, "compact-hash-check-time")?,
+            client_tls: TlsSettings::from_raw(&raw, Side::Clients)?,
+            peer_tls: TlsSettings::from_raw(&raw, Side::Peers)?,
+            gates: raw.gates,
+            warnings: raw.warnings,
         })
     }
 }
 
 /// As etcd, ringd takes every word that it does not know for `basic`; but it says so.
-fn extensive_metrics(texts: &mut Texts) -> bool {
-    let word = texts.get("metrics");
+fn extensive_metrics(raw: &mut RawConfig) -> bool {
+    let word = raw.get("metrics");
     if !["basic", "extensive"].contains(&word) {
         let warning = format!("--metrics: {word:?} is neither basic nor extensive, and taken as basic");
-        texts.warnings.push(warning);
+        raw.warnings.push(warning);
         return false;
     }
     word == "extensive"
 }
 
 /// `--quota-backend-bytes` as it is told.
-fn quota(texts: &Texts) -> Result<i64, ConfigError> {
-    match integer(texts, "quota-backend-bytes")? {
+fn quota(raw: &RawConfig) -> Result<i64, ConfigError> {
+    match integer(raw, "quota-backend-bytes")? {
         0 => Ok(QUOTA_BYTES_DEFAULT),
         quota => Ok(quota),
     }
 }
 
 /// Where the data and the log are.
-fn directories(texts: &Texts, name: &str) -> (PathBuf, PathBuf) {
-    let given = |flag| Some(texts.path(flag).to_path_buf()).filter(|path| !path.as_os_str().is_empty());
+fn directories(raw: &RawConfig, name: &str) -> (PathBuf, PathBuf) {
+    let given = |flag| Some(raw.path(flag).to_path_buf()).filter(|path| !path.as_os_str().is_empty());
     let data_directory = given("data-dir").unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
     let wal_directory = given("wal-dir").unwrap_or_else(|| data_directory.join("member").join("wal"));
     (data_directory, wal_directory)
@@ -317,8 +317,8 @@ fn memory_budget(text: &str) -> Result<u64, ConfigError> {
 }
 
 /// A flag's URLs as etcd keeps them: sorted, each once.
-fn urls(texts: &Texts, name: &str) -> Result<Vec<Url>, ConfigError> {
-    let listed = values::list(texts.get(name));
+fn urls(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
+    let listed = values::list(raw.get(name));
     let parsed: Result<Vec<Url>, _> = listed.iter().map(|text| values::url(text)).collect();
     let mut urls = parsed.map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))?;
     urls.sort();
@@ -327,13 +327,13 @@ fn urls(texts: &Texts, name: &str) -> Result<Vec<Url>, ConfigError> {
 }
 
 /// URLs that others are told.
-fn advertised(texts: &Texts, name: &str) -> Result<Vec<String>, ConfigError> {
-    Ok(urls(texts, name)?.into_iter().map(|url| url.text).collect())
+fn advertised(raw: &RawConfig, name: &str) -> Result<Vec<String>, ConfigError> {
+    Ok(urls(raw, name)?.into_iter().map(|url| url.text).collect())
 }
 
 /// URLs to listen on, which name addresses of this machine.
-fn listened(texts: &Texts, name: &str) -> Result<Vec<Url>, ConfigError> {
-    let urls = urls(texts, name)?;
+fn listened(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
+    let urls = urls(raw, name)?;
     let named = urls.iter().find(|url| !url.is_bindable());
     match named {
         Some(url) => Err(ConfigError::new(format!(
@@ -345,19 +345,19 @@ fn listened(texts: &Texts, name: &str) -> Result<Vec<Url>, ConfigError> {
     }
 }
 
-fn integer(texts: &Texts, name: &str) -> Result<i64, ConfigError> {
-    let text = texts.get(name);
+fn integer(raw: &RawConfig, name: &str) -> Result<i64, ConfigError> {
+    let text = raw.get(name);
     text.parse()
         .map_err(|_| ConfigError::new(format!("--{name}: {text:?} is not a whole number")))
 }
 
-fn unsigned(texts: &Texts, name: &str) -> Result<u64, ConfigError> {
-    u64::try_from(integer(texts, name)?)
-        .map_err(|_| ConfigError::new(format!("--{name}: {} must not be negative", texts.get(name))))
+fn unsigned(raw: &RawConfig, name: &str) -> Result<u64, ConfigError> {
+    u64::try_from(integer(raw, name)?)
+        .map_err(|_| ConfigError::new(format!("--{name}: {} must not be negative", raw.get(name))))
 }
 
-fn progress_interval(texts: &Texts) -> Result<Duration, ConfigError> {
-    let interval = duration(texts, "watch-progress-notify-interval")?;
+fn progress_interval(raw: &RawConfig) -> Result<Duration, ConfigError> {
+    let interval = duration(raw, "watch-progress-notify-interval")?;
     Ok(if interval.is_zero() {
         Duration::from_secs(600)
     } else {
@@ -365,23 +365,23 @@ fn progress_interval(texts: &Texts) -> Result<Duration, ConfigError> {
     })
 }
 
-fn streams(texts: &Texts) -> Result<u32, ConfigError> {
-    u32::try_from(unsigned(texts, "max-concurrent-streams")?)
+fn streams(raw: &RawConfig) -> Result<u32, ConfigError> {
+    u32::try_from(unsigned(raw, "max-concurrent-streams")?)
         .map_err(|_| ConfigError::new("--max-concurrent-streams must be below 2^32".to_string()))
 }
 
-fn duration(texts: &Texts, name: &str) -> Result<Duration, ConfigError> {
-    values::duration(texts.get(name)).map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
+fn duration(raw: &RawConfig, name: &str) -> Result<Duration, ConfigError> {
+    values::duration(raw.get(name)).map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
 }
 
-fn auto_compaction(texts: &Texts) -> Result<AutoCompaction, ConfigError> {
-    let retention = texts.get("auto-compaction-retention");
-    AutoCompaction::parse(texts.get("auto-compaction-mode"), retention)
+fn auto_compaction(raw: &RawConfig) -> Result<AutoCompaction, ConfigError> {
+    let retention = raw.get("auto-compaction-retention");
+    AutoCompaction::parse(raw.get("auto-compaction-mode"), retention)
         .map_err(|problem| ConfigError::new(format!("--auto-compaction-retention: {problem}")))
 }
 
-fn boolean(texts: &Texts, name: &str) -> Result<bool, ConfigError> {
-    values::boolean(texts.get(name)).map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
+fn boolean(raw: &RawConfig, name: &str) -> Result<bool, ConfigError> {
+    values::boolean(raw.get(name)).map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
 }
 
 /// The four lines of `--version`.
@@ -403,7 +403,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Result<Config, String> {
         match parse::read(arguments, []) {
-            Ok(parse::Request::Start(texts)) => Config::from_texts(texts).map_err(|error| error.to_string()),
+            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).map_err(|error| error.to_string()),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }
@@ -504,8 +504,8 @@ mod tests {
     fn a_url_counts_once() {
         let twice = "--listen-metrics-urls=http://127.0.0.1:2,http://127.0.0.1:1,HTTP://127.0.0.1:2";
         let urls = config(&[twice]).unwrap().listen_metrics_urls;
-        let texts: Vec<&str> = urls.iter().map(|url| url.text.as_str()).collect();
-        assert_eq!(texts, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
+        let raw: Vec<&str> = urls.iter().map(|url| url.text.as_str()).collect();
+        assert_eq!(raw, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
         let told = config(&["--advertise-client-urls=https://a:1"]).unwrap();
         assert_eq!(
             told.advertise_client_urls,

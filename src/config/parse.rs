@@ -6,7 +6,7 @@
 
 use super::flags::Kind;
 use super::names::{IGNORED, Meaning, is_old, meaning, nearest};
-use super::texts::Texts;
+use super::raw::RawConfig;
 use super::{ConfigError, checks, values};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -16,7 +16,7 @@ use std::path::Path;
 #[derive(Debug)]
 pub enum Request {
     /// Start with these.
-    Start(Texts),
+    Start(RawConfig),
     /// Print the help and end.
     Help,
     /// Print the version and end.
@@ -36,7 +36,7 @@ pub fn read(
     arguments: impl IntoIterator<Item = impl Into<OsString>>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Request, ConfigError> {
-    let mut texts = Texts::default();
+    let mut raw = RawConfig::default();
     let mut arguments = arguments.into_iter().map(Into::into);
     while let Some(argument) = arguments.next() {
         if argument == "--" {
@@ -54,25 +54,25 @@ pub fn read(
                     return Ok(Request::Version);
                 }
             }
-            _ => take(&mut texts, &name, inline, || arguments.next())?,
+            _ => take(&mut raw, &name, inline, || arguments.next())?,
         }
     }
     let environment: Vec<Variable> = environment.into_iter().filter_map(Variable::of).collect();
     let file = environment.iter().find(|variable| variable.flag == "config-file");
-    let file = match texts.path("config-file") {
+    let file = match raw.path("config-file") {
         path if path.as_os_str().is_empty() => file.map(|variable| variable.value.clone()),
         path => Some(path.into()),
     };
     if let Some(file) = file {
         // What is wrong with them is of interest even though they do not count.
-        checks::finish(&mut texts)?;
+        checks::finish(&mut raw)?;
         let mut of_file = super::file::read(Path::new(&file))?;
-        of_file.warnings.extend(hidden(&texts, &environment, &of_file));
+        of_file.warnings.extend(hidden(&raw, &environment, &of_file));
         return Ok(Request::Start(of_file));
     }
-    variables(&mut texts, environment);
-    checks::finish(&mut texts)?;
-    Ok(Request::Start(texts))
+    variables(&mut raw, environment);
+    checks::finish(&mut raw)?;
+    Ok(Request::Start(raw))
 }
 
 /// A flag's name, and its value if that stands behind a `=`.
@@ -103,9 +103,9 @@ impl Variable {
 }
 
 /// What a config file hides of the command line and the environment: what is said there and is otherwise in the file.
-fn hidden(arguments: &Texts, environment: &[Variable], file: &Texts) -> Option<String> {
-    let differs = |name: &str, value: &OsStr| name != "config-file" && file.raw(name) != value;
-    let flags = arguments.names().filter(|name| differs(name, arguments.raw(name)));
+fn hidden(arguments: &RawConfig, environment: &[Variable], file: &RawConfig) -> Option<String> {
+    let differs = |name: &str, value: &OsStr| name != "config-file" && file.os_str(name) != value;
+    let flags = arguments.names().filter(|name| differs(name, arguments.os_str(name)));
     let mut hidden: Vec<String> = flags.map(|name| format!("--{name}")).collect();
     for variable in environment {
         let is_hidden = match meaning(&variable.flag) {
@@ -127,7 +127,7 @@ fn hidden(arguments: &Texts, environment: &[Variable], file: &Texts) -> Option<S
 
 /// Takes an argument: its name, the value behind a `=` if there is one, and the next one.
 fn take(
-    texts: &mut Texts,
+    raw: &mut RawConfig,
     name: &str,
     inline: Option<OsString>,
     next: impl FnOnce() -> Option<OsString>,
@@ -136,7 +136,7 @@ fn take(
         if inline.is_none() {
             next();
         }
-        texts.warnings.push(format!("--{name} has no effect any more"));
+        raw.warnings.push(format!("--{name} has no effect any more"));
         return Ok(());
     }
     let Some(meaning) = meaning(name) else {
@@ -152,34 +152,33 @@ fn take(
         None => next(),
     };
     let value = value.ok_or_else(|| ConfigError::new(format!("flag needs an argument: --{name}")))?;
-    texts.warn_of_old(name, &format!("--{name}"), meaning);
-    texts.set(meaning, value, &format!("--{name}"));
+    raw.warn_of_old(name, &format!("--{name}"), meaning);
+    raw.set(meaning, value, &format!("--{name}"));
     Ok(())
 }
 
 /// Takes what the environment says and the arguments do not.
-fn variables(texts: &mut Texts, mut variables: Vec<Variable>) {
-    let of_arguments: Vec<&str> = texts.names().collect();
+fn variables(raw: &mut RawConfig, mut variables: Vec<Variable>) {
+    let of_arguments: Vec<&str> = raw.names().collect();
     // Today's names come last, for they win over the old ones.
     variables.sort_by_key(|variable| !is_old(&variable.flag));
     let mut unknown = Vec::new();
     for Variable { name, flag, value } in variables {
         match meaning(&flag) {
             None => unknown.push(name),
-            Some(Meaning::Flag(flag)) if of_arguments.contains(&flag.name) => texts.warnings.push(format!(
+            Some(Meaning::Flag(flag)) if of_arguments.contains(&flag.name) => raw.warnings.push(format!(
                 "the environment variable {name} is shadowed by --{}",
                 flag.name
             )),
             Some(meaning) => {
-                texts.warn_of_old(&flag, &name, meaning);
-                texts.set(meaning, value, &name);
+                raw.warn_of_old(&flag, &name, meaning);
+                raw.set(meaning, value, &name);
             }
         }
     }
     if !unknown.is_empty() {
         let names = unknown.join(", ");
-        texts
-            .warnings
+        raw.warnings
             .push(format!("environment variables that name no flag: {names}"));
     }
 }
@@ -196,10 +195,10 @@ fn unknown(name: &str) -> ConfigError {
 mod tests {
     use super::*;
 
-    fn start(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Texts, String> {
+    fn start(arguments: &[&str], environment: &[(&str, &str)]) -> Result<RawConfig, String> {
         let environment = environment.iter().map(|(name, value)| (name.into(), value.into()));
         match read(arguments, environment) {
-            Ok(Request::Start(texts)) => Ok(texts),
+            Ok(Request::Start(raw)) => Ok(raw),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }
@@ -207,14 +206,14 @@ mod tests {
 
     #[test]
     fn syntax_is_gos() {
-        let texts = start(
+        let raw = start(
             &["-name", "a", "--name=b", "--pre-vote", "--unsafe-no-fsync=false"],
             &[],
         )
         .unwrap();
-        assert_eq!(texts.get("name"), "b");
-        assert_eq!(texts.get("pre-vote"), "true");
-        assert_eq!(texts.get("unsafe-no-fsync"), "false");
+        assert_eq!(raw.get("name"), "b");
+        assert_eq!(raw.get("pre-vote"), "true");
+        assert_eq!(raw.get("unsafe-no-fsync"), "false");
         assert!(
             start(&["stray"], &[])
                 .unwrap_err()
@@ -236,8 +235,8 @@ mod tests {
             ("backend-batch-interval", "+0", "0s"),
             ("distributed-tracing-address", "", "localhost:4317"),
         ] {
-            let texts = start(&["--version=false", &format!("--{flag}"), value], &[]).unwrap();
-            assert_eq!(texts.get(flag), expected, "{flag}");
+            let raw = start(&["--version=false", &format!("--{flag}"), value], &[]).unwrap();
+            assert_eq!(raw.get(flag), expected, "{flag}");
         }
         for wrong in [
             "--max-wals=18446744073709551616",
@@ -251,14 +250,14 @@ mod tests {
 
     #[test]
     fn a_flag_shadows_its_variable() {
-        let texts = start(
+        let raw = start(
             &["--name=a"],
             &[("ETCD_NAME", "b"), ("ETCD_DATA_DIR", "d"), ("ETCD_WHAT", "x")],
         )
         .unwrap();
-        assert_eq!(texts.get("name"), "a");
-        assert_eq!(texts.get("data-dir"), "d");
-        assert_eq!(texts.warnings.len(), 2, "{:?}", texts.warnings);
+        assert_eq!(raw.get("name"), "a");
+        assert_eq!(raw.get("data-dir"), "d");
+        assert_eq!(raw.warnings.len(), 2, "{:?}", raw.warnings);
     }
 
     #[test]
@@ -304,9 +303,9 @@ mod tests {
     #[test]
     fn what_tunes_something_that_is_off_has_no_effect() {
         let flags = ["--client-cert-auth", "--cert-file=x", "--discovery-fallback=proxy"];
-        let texts = start(&flags, &[]).unwrap();
+        let raw = start(&flags, &[]).unwrap();
         let expected = ["without effect in ringd: --discovery-fallback"];
-        assert_eq!(texts.warnings, expected);
+        assert_eq!(raw.warnings, expected);
     }
 
     #[test]
@@ -314,7 +313,7 @@ mod tests {
         let bytes = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
         let start = |arguments: Vec<OsString>, name: &[u8]| match read(arguments, [(bytes(name), bytes(b"M\xfcller"))])
         {
-            Ok(Request::Start(texts)) => Ok(texts),
+            Ok(Request::Start(raw)) => Ok(raw),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         };
@@ -342,26 +341,26 @@ mod tests {
         std::fs::write(&path, "name: a\nmax-wals: 7\n").unwrap();
         let path = path.to_str().unwrap();
         let flags = ["--config-file", path, "--data-dir=/x", "--max-wals=7"];
-        let texts = start(&flags, &[("ETCD_NAME", "b"), ("ETCD_ROOT_PASSWORD", "x")]).unwrap();
-        assert_eq!((texts.get("name"), texts.get("data-dir")), ("a", ""));
+        let raw = start(&flags, &[("ETCD_NAME", "b"), ("ETCD_ROOT_PASSWORD", "x")]).unwrap();
+        assert_eq!((raw.get("name"), raw.get("data-dir")), ("a", ""));
         let expected = "a config file is read alone, so these have no effect: --data-dir, ETCD_NAME";
-        assert_eq!(texts.warnings, [expected]);
-        let texts = start(&[], &[("ETCD_CONFIG_FILE", path)]).unwrap();
-        assert_eq!((texts.get("name"), texts.warnings.len()), ("a", 0));
+        assert_eq!(raw.warnings, [expected]);
+        let raw = start(&[], &[("ETCD_CONFIG_FILE", path)]).unwrap();
+        assert_eq!((raw.get("name"), raw.warnings.len()), ("a", 0));
     }
 
     #[test]
     fn tuning_warns_in_one_line() {
-        let texts = start(&["--snapshot-count=5", "--memory-mlock", "--max-snapshots=5"], &[]).unwrap();
+        let raw = start(&["--snapshot-count=5", "--memory-mlock", "--max-snapshots=5"], &[]).unwrap();
         assert_eq!(
-            texts.warnings,
+            raw.warnings,
             ["without effect in ringd: --snapshot-count, --memory-mlock"]
         );
     }
 
     #[test]
     fn experimental_spellings_and_gates() {
-        let texts = start(
+        let raw = start(
             &[
                 "--experimental-watch-progress-notify-interval=5s",
                 "--experimental-initial-corrupt-check=true",
@@ -369,14 +368,14 @@ mod tests {
             &[],
         )
         .unwrap();
-        assert_eq!(texts.get("watch-progress-notify-interval"), "5s");
-        assert_eq!(texts.warnings.len(), 2, "{:?}", texts.warnings);
+        assert_eq!(raw.get("watch-progress-notify-interval"), "5s");
+        assert_eq!(raw.warnings.len(), 2, "{:?}", raw.warnings);
         assert!(
-            texts.warnings[0].contains("write --watch-progress-notify-interval"),
+            raw.warnings[0].contains("write --watch-progress-notify-interval"),
             "{:?}",
-            texts.warnings
+            raw.warnings
         );
-        assert!(texts.gates.is_open("InitialCorruptCheck"));
+        assert!(raw.gates.is_enabled("InitialCorruptCheck"));
         assert!(
             start(&["--feature-gates=Nope=true"], &[])
                 .unwrap_err()
@@ -389,7 +388,7 @@ mod tests {
             "--feature-gates=LeaseCheckpoint=true",
             "--feature-gates=PriorityRequest=true",
         ];
-        let texts = start(&twice, &[]).unwrap();
-        assert!(texts.gates.is_open("LeaseCheckpoint") && texts.gates.is_open("PriorityRequest"));
+        let raw = start(&twice, &[]).unwrap();
+        assert!(raw.gates.is_enabled("LeaseCheckpoint") && raw.gates.is_enabled("PriorityRequest"));
     }
 }

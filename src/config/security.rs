@@ -1,7 +1,7 @@
 //! TLS as the flags describe it, apart for the connections of clients and of peers.
 
 use super::flags::Handling;
-use super::texts::Texts;
+use super::raw::RawConfig;
 use super::values::{self, Url};
 use super::{ConfigError, boolean, directories, unsigned};
 use std::path::PathBuf;
@@ -58,9 +58,9 @@ pub enum TlsVersion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     /// `--tls-min-version`.
-    pub oldest: TlsVersion,
+    pub min_version: TlsVersion,
     /// `--tls-max-version`.
-    pub newest: TlsVersion,
+    pub max_version: TlsVersion,
     /// The ciphers for TLS 1.2, by their names; all that there are if empty.
     pub ciphers: Vec<&'static str>,
 }
@@ -80,22 +80,22 @@ pub struct Generated {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     /// What is shown to who connects, and to whom this member connects if there is nothing else for that.
-    pub own: Option<KeyPair>,
+    pub key_pair: Option<KeyPair>,
     /// What is shown to whom this member connects.
-    pub connecting: Option<KeyPair>,
+    pub client_key_pair: Option<KeyPair>,
     /// Who signs the certificates that are trusted; those that the system trusts if there is none.
-    pub authorities: Option<NamedFile>,
+    pub trusted_ca: Option<NamedFile>,
     /// Whether servers' certificates are trusted whoever has signed them.
-    pub trusts_servers: bool,
+    pub insecure_skip_verify: bool,
     /// Whether who connects has to show a certificate.
-    pub demands_certificate: bool,
+    pub client_cert_auth: bool,
     /// Which certificates were revoked.
-    pub revocations: Option<NamedFile>,
+    pub crl: Option<NamedFile>,
     /// Whose count.
     pub allowed: Allowed,
     /// Whether a certificate must be of the address that it comes from.
     pub checks_address: bool,
-    /// What takes the place of `own`.
+    /// What takes the place of `key_pair`.
     pub generated: Option<Generated>,
     /// What is spoken.
     pub protocol: Protocol,
@@ -111,9 +111,9 @@ struct Flags {
     key: &'static str,
     client_certificate: &'static str,
     client_key: &'static str,
-    authorities: &'static str,
-    demands_certificate: &'static str,
-    revocations: &'static str,
+    trusted_ca: &'static str,
+    client_cert_auth: &'static str,
+    crl: &'static str,
     allowed_names: Option<&'static str>,
     allowed_hosts: &'static str,
     generated: &'static str,
@@ -125,9 +125,9 @@ const OF_CLIENTS: Flags = Flags {
     key: "key-file",
     client_certificate: "client-cert-file",
     client_key: "client-key-file",
-    authorities: "trusted-ca-file",
-    demands_certificate: "client-cert-auth",
-    revocations: "client-crl-file",
+    trusted_ca: "trusted-ca-file",
+    client_cert_auth: "client-cert-auth",
+    crl: "client-crl-file",
     allowed_names: None,
     allowed_hosts: "client-cert-allowed-hostname",
     generated: "auto-tls",
@@ -139,9 +139,9 @@ const OF_PEERS: Flags = Flags {
     key: "peer-key-file",
     client_certificate: "peer-client-cert-file",
     client_key: "peer-client-key-file",
-    authorities: "peer-trusted-ca-file",
-    demands_certificate: "peer-client-cert-auth",
-    revocations: "peer-crl-file",
+    trusted_ca: "peer-trusted-ca-file",
+    client_cert_auth: "peer-client-cert-auth",
+    crl: "peer-crl-file",
     allowed_names: Some("peer-cert-allowed-cn"),
     allowed_hosts: "peer-cert-allowed-hostname",
     generated: "peer-auto-tls",
@@ -185,12 +185,12 @@ impl TlsSettings {
     /// Nothing to show, and trust in whom the system trusts.
     pub fn plain(protocol: Protocol) -> TlsSettings {
         TlsSettings {
-            own: None,
-            connecting: None,
-            authorities: None,
-            trusts_servers: false,
-            demands_certificate: false,
-            revocations: None,
+            key_pair: None,
+            client_key_pair: None,
+            trusted_ca: None,
+            insecure_skip_verify: false,
+            client_cert_auth: false,
+            crl: None,
             allowed: Allowed::All,
             checks_address: false,
             generated: None,
@@ -202,76 +202,76 @@ impl TlsSettings {
 
     /// The settings of one side. Those for clients count only with a URL that asks for TLS. Those for peers always
     /// count: another member may move to https at any time.
-    pub(super) fn from_texts(texts: &Texts, side: Side) -> Result<TlsSettings, ConfigError> {
-        let plain = TlsSettings::plain(Protocol::from_texts(texts)?);
+    pub(super) fn from_raw(raw: &RawConfig, side: Side) -> Result<TlsSettings, ConfigError> {
+        let plain = TlsSettings::plain(Protocol::from_raw(raw)?);
         match side {
-            Side::Clients if !counts(texts, OF_CLIENTS.certificate) => Ok(plain),
-            Side::Peers if !counts(texts, OF_PEERS.certificate) => Ok(TlsSettings {
+            Side::Clients if !counts(raw, OF_CLIENTS.certificate) => Ok(plain),
+            Side::Peers if !counts(raw, OF_PEERS.certificate) => Ok(TlsSettings {
                 is_optional: true,
-                ..TlsSettings::from_flags(texts, side, plain.clone()).unwrap_or(plain)
+                ..TlsSettings::from_flags(raw, side, plain.clone()).unwrap_or(plain)
             }),
-            _ => TlsSettings::from_flags(texts, side, plain),
+            _ => TlsSettings::from_flags(raw, side, plain),
         }
     }
 
-    fn from_flags(texts: &Texts, side: Side, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
+    fn from_flags(raw: &RawConfig, side: Side, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
         let flags = match side {
             Side::Clients => OF_CLIENTS,
             Side::Peers => OF_PEERS,
         };
-        let listened: Vec<Url> = flags.listened.iter().flat_map(|name| urls(texts, name)).collect();
-        let own = pair(texts, flags.certificate, flags.key)?;
+        let listened: Vec<Url> = flags.listened.iter().flat_map(|name| urls(raw, name)).collect();
+        let key_pair = pair(raw, flags.certificate, flags.key)?;
         let settings = TlsSettings {
-            checks_address: side == Side::Peers && !boolean(texts, "peer-skip-client-san-verification")?,
-            server_name: server_name(texts, &flags),
+            checks_address: side == Side::Peers && !boolean(raw, "peer-skip-client-san-verification")?,
+            server_name: server_name(raw, &flags),
             ..settings
         };
-        if own.is_none() && boolean(texts, flags.generated)? {
+        if key_pair.is_none() && boolean(raw, flags.generated)? {
             // As in etcd, what the member makes for itself takes the place of all else.
             return Ok(TlsSettings {
-                trusts_servers: true,
-                generated: Some(generated(texts, side, &listened)?),
+                insecure_skip_verify: true,
+                generated: Some(generated(raw, side, &listened)?),
                 ..settings
             });
         }
-        if let Some(url) = listened.iter().find(|url| url.is_secured() && own.is_none()) {
+        if let Some(url) = listened.iter().find(|url| url.uses_tls() && key_pair.is_none()) {
             return Err(ConfigError::new(format!(
                 "TLS key/cert (--{}, --{}) must be provided for url {} with HTTPS scheme",
                 flags.certificate, flags.key, url.text
             )));
         }
         Ok(TlsSettings {
-            own,
-            connecting: pair(texts, flags.client_certificate, flags.client_key)?,
-            authorities: named(texts, flags.authorities),
-            demands_certificate: boolean(texts, flags.demands_certificate)?,
-            revocations: named(texts, flags.revocations),
-            allowed: allowed(texts, &flags)?,
+            key_pair,
+            client_key_pair: pair(raw, flags.client_certificate, flags.client_key)?,
+            trusted_ca: named(raw, flags.trusted_ca),
+            client_cert_auth: boolean(raw, flags.client_cert_auth)?,
+            crl: named(raw, flags.crl),
+            allowed: allowed(raw, &flags)?,
             ..settings
         })
     }
 
     /// What the flags say for the way to a discovery service.
-    pub(super) fn for_discovery(texts: &Texts) -> Result<TlsSettings, ConfigError> {
+    pub(super) fn for_discovery(raw: &RawConfig) -> Result<TlsSettings, ConfigError> {
         Ok(TlsSettings {
-            own: pair(texts, "discovery-cert", "discovery-key")?,
-            authorities: named(texts, "discovery-cacert"),
-            trusts_servers: boolean(texts, "discovery-insecure-skip-tls-verify")?,
-            ..TlsSettings::plain(Protocol::from_texts(texts)?)
+            key_pair: pair(raw, "discovery-cert", "discovery-key")?,
+            trusted_ca: named(raw, "discovery-cacert"),
+            insecure_skip_verify: boolean(raw, "discovery-insecure-skip-tls-verify")?,
+            ..TlsSettings::plain(Protocol::from_raw(raw)?)
         })
     }
 }
 
 /// What to say of flags that have no effect, or none beside others.
-pub(super) fn warnings(texts: &Texts) -> Vec<String> {
+pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let mut warnings = Vec::new();
-    let of_tls = texts.changed().filter(|flag| flag.handling == Handling::OfTls);
-    let idle = of_tls.filter(|flag| !counts(texts, flag.name));
+    let of_tls = raw.changed().filter(|flag| flag.handling == Handling::OfTls);
+    let idle = of_tls.filter(|flag| !counts(raw, flag.name));
     let idle: Vec<String> = idle.map(|flag| format!("--{}", flag.name)).collect();
     let (of_peers, idle): (Vec<String>, Vec<String>) = idle.into_iter().partition(|flag| flag.starts_with("--peer-"));
     if !of_peers.is_empty() {
-        let plain = Protocol::from_texts(texts).map(TlsSettings::plain);
-        let settings = plain.and_then(|plain| TlsSettings::from_flags(texts, Side::Peers, plain));
+        let plain = Protocol::from_raw(raw).map(TlsSettings::plain);
+        let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, Side::Peers, plain));
         let effect = match settings {
             Ok(_) => "used only to dial members with https URLs".to_string(),
             Err(problem) => format!("ignored ({problem})"),
@@ -285,20 +285,20 @@ pub(super) fn warnings(texts: &Texts) -> Vec<String> {
         ));
     }
     for flags in [OF_CLIENTS, OF_PEERS] {
-        let is_set = |name: &str| !texts.path(name).as_os_str().is_empty() && texts.get(name) != "false";
+        let is_set = |name: &str| !raw.path(name).as_os_str().is_empty() && raw.get(name) != "false";
         if !is_set(flags.generated) {
             continue;
         }
         if is_set(flags.certificate) {
             warnings.push(format!("ignoring --{} since certs given", flags.generated));
-        } else if is_set(flags.demands_certificate) || is_set(flags.authorities) {
+        } else if is_set(flags.client_cert_auth) || is_set(flags.trusted_ca) {
             warnings.push(format!(
                 "--{} lets everybody connect, without a certificate: as in etcd --{} and --{} have no effect beside it",
-                flags.generated, flags.demands_certificate, flags.authorities
+                flags.generated, flags.client_cert_auth, flags.trusted_ca
             ));
         }
     }
-    let unknown = values::list(texts.get("cipher-suites"));
+    let unknown = values::list(raw.get("cipher-suites"));
     let unknown: Vec<String> = unknown
         .into_iter()
         .filter(|name| !CIPHERS.contains(&full(name).as_str()))
@@ -313,18 +313,13 @@ pub(super) fn warnings(texts: &Texts) -> Vec<String> {
 }
 
 /// Whether a flag that concerns TLS alone counts: there is an https URL that it is for.
-pub(super) fn counts(texts: &Texts, name: &str) -> bool {
+pub(super) fn counts(raw: &RawConfig, name: &str) -> bool {
     let of_peers = ["listen-peer-urls", "initial-advertise-peer-urls"];
-    let is_secured = |names: &[&str]| {
-        names
-            .iter()
-            .flat_map(|name| urls(texts, name))
-            .any(|url| url.is_secured())
-    };
-    let founders = ["initial-cluster", "discovery-srv"].map(|name| texts.get(name));
+    let uses_tls = |names: &[&str]| names.iter().flat_map(|name| urls(raw, name)).any(|url| url.uses_tls());
+    let founders = ["initial-cluster", "discovery-srv"].map(|name| raw.get(name));
     let mut named = founders[0].split(',').filter_map(|pair| pair.split_once('='));
-    let peers = is_secured(&of_peers) || named.any(|(_, url)| values::is_secured(url)) || !founders[1].is_empty();
-    let clients = is_secured(OF_CLIENTS.listened);
+    let peers = uses_tls(&of_peers) || named.any(|(_, url)| values::uses_tls(url)) || !founders[1].is_empty();
+    let clients = uses_tls(OF_CLIENTS.listened);
     let is_shared = [
         "cipher-suites",
         "tls-min-version",
@@ -333,25 +328,25 @@ pub(super) fn counts(texts: &Texts, name: &str) -> bool {
     ]
     .contains(&name);
     match name.starts_with("peer-") {
-        _ if is_shared => peers || clients || texts.changed().any(|flag| flag.name.starts_with("peer-")),
+        _ if is_shared => peers || clients || raw.changed().any(|flag| flag.name.starts_with("peer-")),
         true => peers,
         false => clients,
     }
 }
 
 /// A flag's URLs. Those that are none are told elsewhere.
-fn urls(texts: &Texts, name: &str) -> Vec<Url> {
-    let listed = values::list(texts.get(name));
+fn urls(raw: &RawConfig, name: &str) -> Vec<Url> {
+    let listed = values::list(raw.get(name));
     listed.iter().filter_map(|text| values::url(text).ok()).collect()
 }
 
-fn named(texts: &Texts, flag: &'static str) -> Option<NamedFile> {
-    let path = texts.path(flag).to_path_buf();
+fn named(raw: &RawConfig, flag: &'static str) -> Option<NamedFile> {
+    let path = raw.path(flag).to_path_buf();
     (!path.as_os_str().is_empty()).then_some(NamedFile { flag, path })
 }
 
-fn pair(texts: &Texts, certificate: &'static str, key: &'static str) -> Result<Option<KeyPair>, ConfigError> {
-    match (named(texts, certificate), named(texts, key)) {
+fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result<Option<KeyPair>, ConfigError> {
+    match (named(raw, certificate), named(raw, key)) {
         (Some(certificate), Some(key)) => Ok(Some(KeyPair { certificate, key })),
         (None, None) => Ok(None),
         (Some(_), None) => Err(ConfigError::new(format!("--{certificate} needs --{key}"))),
@@ -359,9 +354,9 @@ fn pair(texts: &Texts, certificate: &'static str, key: &'static str) -> Result<O
     }
 }
 
-fn allowed(texts: &Texts, flags: &Flags) -> Result<Allowed, ConfigError> {
-    let names = flags.allowed_names.map(|flag| values::list(texts.get(flag)));
-    let (names, hosts) = (names.unwrap_or_default(), values::list(texts.get(flags.allowed_hosts)));
+fn allowed(raw: &RawConfig, flags: &Flags) -> Result<Allowed, ConfigError> {
+    let names = flags.allowed_names.map(|flag| values::list(raw.get(flag)));
+    let (names, hosts) = (names.unwrap_or_default(), values::list(raw.get(flags.allowed_hosts)));
     match (names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(Allowed::All),
         (false, true) => Ok(Allowed::CommonNames(names)),
@@ -375,26 +370,26 @@ fn allowed(texts: &Texts, flags: &Flags) -> Result<Allowed, ConfigError> {
 }
 
 /// Members that were found by the DNS show certificates of the domain, unless there is an authority of their own.
-fn server_name(texts: &Texts, flags: &Flags) -> Option<String> {
-    let domain = texts.get("discovery-srv");
-    let is_for_domain = flags.allowed_names.is_some() && texts.path(flags.authorities).as_os_str().is_empty();
+fn server_name(raw: &RawConfig, flags: &Flags) -> Option<String> {
+    let domain = raw.get("discovery-srv");
+    let is_for_domain = flags.allowed_names.is_some() && raw.path(flags.trusted_ca).as_os_str().is_empty();
     (is_for_domain && !domain.is_empty()).then(|| domain.to_string())
 }
 
-fn generated(texts: &Texts, side: Side, listened: &[Url]) -> Result<Generated, ConfigError> {
-    let (data_directory, _) = directories(texts, texts.get("name"));
+fn generated(raw: &RawConfig, side: Side, listened: &[Url]) -> Result<Generated, ConfigError> {
+    let (data_directory, _) = directories(raw, raw.get("name"));
     let kind = match side {
         Side::Clients => "client",
         Side::Peers => "peer",
     };
     let hosts = listened.iter().filter_map(|url| match &url.place {
-        values::Place::Tcp { host, .. } => Some(host.clone()),
-        values::Place::Unix(_) => None,
+        values::NetAddress::Tcp { host, .. } => Some(host.clone()),
+        values::NetAddress::Unix(_) => None,
     });
     Ok(Generated {
         directory: data_directory.join("fixtures").join(kind),
         hosts: hosts.collect(),
-        years: u32::try_from(unsigned(texts, "self-signed-cert-validity")?)
+        years: u32::try_from(unsigned(raw, "self-signed-cert-validity")?)
             .unwrap_or(u32::MAX)
             .clamp(1, 1000),
     })
@@ -410,8 +405,8 @@ fn full(name: &str) -> String {
 }
 
 impl Protocol {
-    fn from_texts(texts: &Texts) -> Result<Protocol, ConfigError> {
-        let version = |flag: &str| match texts.get(flag).to_ascii_uppercase().as_str() {
+    fn from_raw(raw: &RawConfig) -> Result<Protocol, ConfigError> {
+        let version = |flag: &str| match raw.get(flag).to_ascii_uppercase().as_str() {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(TlsVersion::V1_2)),
             "TLS1.3" => Ok(Some(TlsVersion::V1_3)),
@@ -419,23 +414,23 @@ impl Protocol {
                 "--{flag}: unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"
             ))),
         };
-        let oldest = version("tls-min-version")?.unwrap_or(TlsVersion::V1_2);
-        let newest = version("tls-max-version")?.unwrap_or(TlsVersion::V1_3);
-        if oldest > newest {
+        let min_version = version("tls-min-version")?.unwrap_or(TlsVersion::V1_2);
+        let max_version = version("tls-max-version")?.unwrap_or(TlsVersion::V1_3);
+        if min_version > max_version {
             return Err(ConfigError::new(format!(
                 "min version ({}) is greater than max version ({})",
-                texts.get("tls-min-version"),
-                texts.get("tls-max-version")
+                raw.get("tls-min-version"),
+                raw.get("tls-max-version")
             )));
         }
-        let ciphers = ciphers(texts.get("cipher-suites"))?;
-        if oldest == TlsVersion::V1_3 && !texts.get("cipher-suites").is_empty() {
+        let ciphers = ciphers(raw.get("cipher-suites"))?;
+        if min_version == TlsVersion::V1_3 && !raw.get("cipher-suites").is_empty() {
             let problem = "cipher suites cannot be configured when only TLS1.3 is enabled";
             return Err(ConfigError::new(problem.to_string()));
         }
         Ok(Protocol {
-            oldest,
-            newest,
+            min_version,
+            max_version,
             ciphers,
         })
     }
@@ -473,7 +468,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Result<Config, String> {
         match parse::read(arguments, []) {
-            Ok(parse::Request::Start(texts)) => Config::from_texts(texts).map_err(|error| error.to_string()),
+            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).map_err(|error| error.to_string()),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }
@@ -499,8 +494,11 @@ mod tests {
         assert_eq!(error, "--cert-file needs --key-file");
         let settings = secured(&["--cert-file=c", "--key-file=k", "--trusted-ca-file=a"]).unwrap();
         let tls = &settings.client_tls;
-        assert_eq!(tls.own.as_ref().map(|own| own.key.path.clone()), Some("k".into()));
-        assert_eq!(tls.authorities.as_ref().map(|file| file.flag), Some("trusted-ca-file"));
+        assert_eq!(
+            tls.key_pair.as_ref().map(|key_pair| key_pair.key.path.clone()),
+            Some("k".into())
+        );
+        assert_eq!(tls.trusted_ca.as_ref().map(|file| file.flag), Some("trusted-ca-file"));
         assert_eq!(settings.warnings, [""; 0]);
         for name in ["listen-peer-urls", "listen-metrics-urls", "listen-client-http-urls"] {
             let error = config(&[&format!("--{name}=https://127.0.0.1:1")]).unwrap_err();
@@ -514,7 +512,7 @@ mod tests {
         let generated = settings.client_tls.generated.unwrap();
         assert_eq!((generated.directory, generated.years), ("/d/fixtures/client".into(), 1));
         assert_eq!(generated.hosts, ["127.0.0.1"]);
-        assert_eq!(settings.client_tls.authorities, None);
+        assert_eq!(settings.client_tls.trusted_ca, None);
         assert!(
             settings.warnings[0].contains("lets everybody connect"),
             "{:?}",
@@ -545,7 +543,7 @@ mod tests {
     fn versions_and_ciphers_are_etcds() {
         let with = |more: &[&str]| secured(&[&["--cert-file=c", "--key-file=k"], more].concat());
         let protocol = with(&["--tls-min-version=tls1.3"]).unwrap().client_tls.protocol;
-        assert_eq!(protocol.oldest, TlsVersion::V1_3);
+        assert_eq!(protocol.min_version, TlsVersion::V1_3);
         let karmada = "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA,\
                        TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
         let settings = with(&[karmada]).unwrap();

@@ -22,12 +22,12 @@ pub struct Url {
     /// The canonical text.
     pub text: String,
     /// The address to bind. An empty port is 0.
-    pub place: Place,
+    pub place: NetAddress,
 }
 
 /// The address that a URL names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum NetAddress {
     /// A port of a host.
     Tcp {
         /// A name, an IP address without brackets and possibly with `%zone`, or empty for this machine.
@@ -39,22 +39,22 @@ pub enum Place {
     Unix(PathBuf),
 }
 
-impl Place {
+impl NetAddress {
     /// The address to dial for a URL. The URL may come from a peer, and its host goes into request headers, so it is
     /// validated. The error does not repeat the URL.
-    pub fn dialled(text: &str) -> Result<Place, &'static str> {
+    pub fn for_dial(text: &str) -> Result<NetAddress, &'static str> {
         let text = text.trim();
         let bare = text.strip_suffix('/').filter(|_| !has_unix_scheme(text));
         let text = bare.unwrap_or(text);
         let place = read(text, default_port(text)).map(|url| url.place);
         match place.or_else(|problem| legacy_place(text).ok_or(problem))? {
-            Place::Unix(path) if path.as_os_str().is_empty() => Err("URL does not name a socket"),
+            NetAddress::Unix(path) if path.as_os_str().is_empty() => Err("URL does not name a socket"),
             place => Ok(place),
         }
     }
 
     /// Reads an address as Go's `net.Dial` does: `host:port`, where the port may be the name of a service.
-    pub fn from_address(address: &str) -> Result<Place, &'static str> {
+    pub fn from_address(address: &str) -> Result<NetAddress, &'static str> {
         let (host, port) = split_host_port(address).ok_or("address does not have the form \"host:port\"")?;
         if host.contains(|letter: char| letter.is_control() || " /@".contains(letter)) {
             return Err("invalid character in host name");
@@ -62,34 +62,34 @@ impl Place {
         let by_name = || service_port(&std::fs::read_to_string("/etc/services").unwrap_or_default(), port);
         let port = port.parse().ok().or_else(by_name).ok_or("invalid port")?;
         let host = host.to_string();
-        Ok(Place::Tcp { host, port })
+        Ok(NetAddress::Tcp { host, port })
     }
 
     /// Reads a gRPC target: `host:port`, `dns:///host:port`, `passthrough:///host:port` or a URL.
-    pub fn from_grpc_target(target: &str) -> Result<Place, &'static str> {
+    pub fn from_grpc_target(target: &str) -> Result<NetAddress, &'static str> {
         let mut resolvers = ["dns:///", "passthrough:///", "dns:"].into_iter();
         let address = resolvers.find_map(|resolver| target.strip_prefix(resolver));
         let address = address.unwrap_or(target).replacen("%25", "%", 1);
         if has_unix_scheme(target) || address.contains("://") {
-            return Place::dialled(target);
+            return NetAddress::for_dial(target);
         }
         if ip_and_zone(&address).is_some() {
-            return Ok(Place::Tcp {
+            return Ok(NetAddress::Tcp {
                 host: address,
                 port: GRPC_DEFAULT_PORT,
             });
         }
         match split_host_port(&address) {
-            None if !address.is_empty() => Place::from_address(&format!("{address}:{GRPC_DEFAULT_PORT}")),
-            _ => Place::from_address(&address),
+            None if !address.is_empty() => NetAddress::from_address(&format!("{address}:{GRPC_DEFAULT_PORT}")),
+            _ => NetAddress::from_address(&address),
         }
     }
 
     /// The host that a server certificate has to name.
     pub fn host(&self) -> &str {
         match self {
-            Place::Tcp { host, .. } if host.contains(':') => host.split('%').next().unwrap_or(host),
-            Place::Tcp { host, .. } if !host.is_empty() => host,
+            NetAddress::Tcp { host, .. } if host.contains(':') => host.split('%').next().unwrap_or(host),
+            NetAddress::Tcp { host, .. } if !host.is_empty() => host,
             _ => "localhost",
         }
     }
@@ -97,17 +97,17 @@ impl Place {
     /// The value of a request's Host header. A zone means nothing to the other side.
     pub fn authority(&self) -> String {
         match self {
-            Place::Tcp { port, .. } => join_host_port(self.host(), *port),
-            Place::Unix(_) => "localhost".to_string(),
+            NetAddress::Tcp { port, .. } => join_host_port(self.host(), *port),
+            NetAddress::Unix(_) => "localhost".to_string(),
         }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for NetAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Tcp { host, port } => formatter.write_str(&join_host_port(host, *port)),
-            Place::Unix(path) => write!(formatter, "{}", path.display()),
+            NetAddress::Tcp { host, port } => formatter.write_str(&join_host_port(host, *port)),
+            NetAddress::Unix(path) => write!(formatter, "{}", path.display()),
         }
     }
 }
@@ -145,12 +145,12 @@ pub fn has_unix_scheme(url: &str) -> bool {
 }
 
 /// Whether a URL asks for TLS.
-pub fn is_secured(url: &str) -> bool {
+pub fn uses_tls(url: &str) -> bool {
     has_scheme(url, ["https", "unixs"])
 }
 
 fn default_port(url: &str) -> u16 {
-    if is_secured(url) { 443 } else { 80 }
+    if uses_tls(url) { 443 } else { 80 }
 }
 
 /// Reads a URL by the rules of etcd's `types.NewURLs`. `empty_port` stands for the port of `http://host:`.
@@ -163,7 +163,7 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
     }
     let parsed = Parsed::new(text)?;
     let place = if has_unix_scheme(text) {
-        Place::Unix(parsed.socket_path())
+        NetAddress::Unix(parsed.socket_path())
     } else {
         let host = String::from_utf8_lossy(&parsed.host);
         let (host, port) = split_host_port(&host).ok_or("URL address does not have the form \"host:port\"")?;
@@ -175,7 +175,7 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
             digits => digits.parse().map_err(|_| "URL has no valid port")?,
         };
         let host = host.to_string();
-        Place::Tcp { host, port }
+        NetAddress::Tcp { host, port }
     };
     let text = parsed.canonical;
     Ok(Url { text, place })
@@ -183,10 +183,10 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
 
 /// Forms that Go refuses and earlier versions of ringd accepted, so that flags and data directories may hold them: an
 /// unescaped zone, missing or needless brackets, any character in the name of a socket.
-fn legacy_place(text: &str) -> Option<Place> {
+fn legacy_place(text: &str) -> Option<NetAddress> {
     let rest = text.split_once("://")?.1;
     if has_unix_scheme(text) {
-        return (!rest.contains(['%', '?', '#'])).then(|| Place::Unix(rest.into()));
+        return (!rest.contains(['%', '?', '#'])).then(|| NetAddress::Unix(rest.into()));
     }
     let (host, port) = rest.rsplit_once(':')?;
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -196,7 +196,7 @@ fn legacy_place(text: &str) -> Option<Place> {
     let is_clean = host.chars().all(is_plain) && host.matches('%').count() <= 1;
     let is_usable = has_scheme(text, ["http", "https"]) && is_host && is_clean;
     let (host, port) = (host.to_string(), port.parse().ok()?);
-    is_usable.then_some(Place::Tcp { host, port })
+    is_usable.then_some(NetAddress::Tcp { host, port })
 }
 
 /// Reads a URL that every etcd member can read too: for changes of the membership.
@@ -217,15 +217,15 @@ pub fn url(text: &str) -> Result<Url, String> {
 
 impl Url {
     /// Whether it asks for TLS.
-    pub fn is_secured(&self) -> bool {
-        is_secured(&self.text)
+    pub fn uses_tls(&self) -> bool {
+        uses_tls(&self.text)
     }
 
     /// Whether it can be bound: as in etcd, `localhost` is the only host name that can.
     pub fn is_bindable(&self) -> bool {
         match &self.place {
-            Place::Unix(path) => !path.as_os_str().is_empty(),
-            Place::Tcp { host, .. } => matches!(host.as_str(), "" | "localhost") || ip_and_zone(host).is_some(),
+            NetAddress::Unix(path) => !path.as_os_str().is_empty(),
+            NetAddress::Tcp { host, .. } => matches!(host.as_str(), "" | "localhost") || ip_and_zone(host).is_some(),
         }
     }
 }
@@ -265,7 +265,7 @@ pub fn literal_addresses(host: &str, port: u16) -> Option<Result<Vec<SocketAddr>
 pub type Resolve<'a> = &'a mut dyn FnMut(&str, u16) -> Vec<SocketAddr>;
 
 /// Whether two lists of URLs lead to the same member. `resolve` is called only where the texts do not decide.
-pub fn are_of_one_member(some: &[String], others: &[String], resolve: Resolve<'_>) -> bool {
+pub fn are_same_member(some: &[String], others: &[String], resolve: Resolve<'_>) -> bool {
     let mut is_among = |url: &String, urls: &[String]| {
         urls.iter().any(|other| is_same(url, other, &mut |_, _| Vec::new()))
             || urls.iter().any(|other| is_same(url, other, resolve))
@@ -280,10 +280,10 @@ fn is_same(one: &str, other: &str, resolve: Resolve<'_>) -> bool {
         Some(literal) => literal.unwrap_or_default(),
         None => resolve(host, port),
     };
-    match (Place::dialled(one), Place::dialled(other)) {
+    match (NetAddress::for_dial(one), NetAddress::for_dial(other)) {
         (
-            Ok(Place::Tcp { host, port }),
-            Ok(Place::Tcp {
+            Ok(NetAddress::Tcp { host, port }),
+            Ok(NetAddress::Tcp {
                 host: name,
                 port: number,
             }),

@@ -1,6 +1,6 @@
 //! The forms that flag values take: Go durations, byte sizes, booleans, lists, URLs.
 
-pub use super::urls::{Place, Url, bind_address, is_secured, url};
+pub use super::urls::{NetAddress, Url, bind_address, url, uses_tls};
 
 use super::yaml;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! What a replica starts from, and why it can't.
 
 use super::position::Position;
-use crate::io::damage::WAL_REMEDY;
+use crate::io::corruption::WAL_REMEDY;
 use crate::io::disk::Disk;
 use crate::wal;
 use bytes::Bytes;

@@ -7,7 +7,7 @@
 
 use super::on_disk_entries::OnDiskEntries;
 use super::position::Position;
-use crate::limits::LOG_ENTRIES_ROOM;
+use crate::limits::LOG_ENTRIES_CAPACITY;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
@@ -155,7 +155,7 @@ impl LogStorage {
         }
         self.on_disk.release_to(retained.on_disk_after);
         // After many entries their places would take more than those that are left.
-        let capacity_max = LOG_ENTRIES_ROOM.max(4 * self.entries.len());
+        let capacity_max = LOG_ENTRIES_CAPACITY.max(4 * self.entries.len());
         if self.entries.capacity() > capacity_max {
             self.entries.shrink_to(capacity_max / 2);
         }
@@ -358,10 +358,10 @@ mod tests {
     #[test]
     fn released_entries_give_their_places_back() {
         let mut storage = storage();
-        let last = 10 * LOG_ENTRIES_ROOM as u64;
+        let last = 10 * LOG_ENTRIES_CAPACITY as u64;
         storage.append((8..=last).map(|index| entry(index, 2)));
         storage.release_to(last - 100, retained(0, usize::MAX));
-        assert!(storage.entries.capacity() <= LOG_ENTRIES_ROOM);
+        assert!(storage.entries.capacity() <= LOG_ENTRIES_CAPACITY);
         assert_eq!(
             (storage.first_index().unwrap(), storage.last_index().unwrap()),
             (last - 99, last)

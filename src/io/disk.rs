@@ -228,7 +228,7 @@ pub trait Disk {
 
     /// Makes a file with these contents, or replaces it: written under the name `temporary`, synced, then renamed.
     /// The name is durable after a `SyncDirectory`, which is the caller's.
-    fn create_whole(&mut self, path: &Path, temporary: &Path, buffer: AlignedBuffer) -> Result<(), DiskError> {
+    fn write_atomically(&mut self, path: &Path, temporary: &Path, buffer: AlignedBuffer) -> Result<(), DiskError> {
         let leftover = temporary.to_path_buf();
         match self.call(Operation::Remove { path: leftover }) {
             Err(error) if !error.is_not_found() => return Err(error),

@@ -533,6 +533,6 @@ impl Disk for FaultyDisk {
     }
 }
 
-mod aside;
+mod helper;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! real implementations live in `reactor`; `memory` and `faulty` serve tests and the simulator.
 
 pub mod buffer;
-pub mod damage;
+pub mod corruption;
 pub mod disk;
 pub mod faulty;
 pub mod medium;

@@ -8,4 +8,4 @@ pub const API_SNAPSHOT_BYTES_PER_SECOND: u64 = 256 << 20;
 /// Free bytes that a page file may have besides a fiftieth of what is in use.
 pub const DEFRAGMENT_SLACK_BYTES: u64 = 256 << 10;
 /// Checkpoints in a row that make a page file no shorter, after which it stays as it is.
-pub const DEFRAGMENT_FRUITLESS_MAX: u32 = 4;
+pub const DEFRAGMENT_NO_PROGRESS_MAX: u32 = 4;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Longest request, and longest answer, of a call that a start makes.
 pub const UNARY_REQUEST_BYTES_MAX: usize = 60 << 10;
-pub const UNARY_ANSWER_BYTES_MAX: usize = 4 << 20;
+pub const UNARY_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Longest list of headers in such an answer.
 pub const UNARY_HEADER_BYTES_MAX: usize = 64 << 10;
 
@@ -15,9 +15,9 @@ pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
 /// Labels and pointers of one name.
 pub const DNS_JUMPS_MAX: usize = 128;
 /// Doublings of the pause between two attempts to reach a discovery service, which begins with two seconds; etcd's.
-pub const DISCOVERY_PAUSE_DOUBLINGS: u32 = 7;
+pub const DISCOVERY_BACKOFF_DOUBLINGS: u32 = 7;
 /// Pause between two looks for members that have still to come.
-pub const DISCOVERY_LOOK: Duration = Duration::from_millis(200);
+pub const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a member without data waits for the first usable response of the cluster that it joins; etcd's.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub const LOOKUP_THREADS_MAX: usize = 128;
 /// Concurrent lookups for one certificate.
 pub const CERTIFICATE_LOOKUPS_MAX: usize = 32;
 /// How long startup retries the names in `--initial-cluster`, and how often; etcd's.
-pub const RESOLVE_PATIENCE: Duration = Duration::from_secs(30);
+pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 /// Addresses of one name that are dialled.
 pub const DIAL_ADDRESSES_MAX: usize = 64;

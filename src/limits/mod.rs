@@ -29,8 +29,8 @@ pub const CORES_UNPINNED_MAX: usize = 64;
 /// Submission queue entries of the log core's ring; more operations than that queue in memory.
 pub const LOG_RING_ENTRIES: u32 = 256;
 /// How often, and after which pause, it is looked whether there is memory for a ring after all.
-pub const RING_MEMORY_LOOKS: u32 = 20;
-pub const RING_MEMORY_LOOK: std::time::Duration = std::time::Duration::from_millis(5);
+pub const RING_ENOMEM_RETRIES: u32 = 20;
+pub const RING_ENOMEM_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(5);
 /// Attempts to continue a short or interrupted transfer before it counts as failed.
 pub const DISK_CONTINUATIONS: u32 = 64;
 
@@ -74,13 +74,13 @@ pub const RAFT_REFUSAL_REPORT: std::time::Duration = std::time::Duration::from_s
 /// Heartbeats in a row that speak of entries beyond the log, after which a member takes its log for lost.
 pub const LOG_LOST_HEARTBEATS: u32 = 3;
 /// A member counts as connected when its messages have come through for this long, as etcd has it.
-pub const MEMBER_CONNECTED_LEAST: std::time::Duration = std::time::Duration::from_secs(5);
+pub const MEMBER_CONNECTED_MIN: std::time::Duration = std::time::Duration::from_secs(5);
 /// A learner is promoted when it has this much of the leader's log, as etcd has it.
 pub const PROMOTION_MATCH_PERCENT: u64 = 90;
 /// A removed member goes on for this long, so that others hear of it.
-pub const REMOVED_MEMBER_STAYS: std::time::Duration = std::time::Duration::from_secs(1);
+pub const REMOVED_MEMBER_LINGER: std::time::Duration = std::time::Duration::from_secs(1);
 /// And for this long, if another has told it, for the rest of a majority to know of it too.
-pub const REMOVED_MEMBER_STAYS_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+pub const REMOVED_MEMBER_LINGER_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 /// How long a proposal waits for a leader, or for its entry to come back from one, beyond two election time-outs: as
 /// long as etcd's request time-out, by which its asker is answered.
 pub const PROPOSAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -97,13 +97,13 @@ pub const READS_PER_THREAD: usize = 2;
 /// How often a serve core runs the tasks that are due, and woke each other, before it looks for I/O.
 pub const SERVE_ROUNDS: usize = 8;
 /// Weight of long reads among a serve core's work; all else has 1000.
-pub const SERVE_ASIDE_SHARES: u32 = 250;
+pub const SERVE_BACKGROUND_SHARES: u32 = 250;
 /// How often a serve core looks whether its turns are on time.
 pub const SERVE_HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(250);
 /// Most bytes taken from a socket at once, and size of a core's receive buffer.
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// With less than this left the receive buffer is replaced.
-pub const RECEIVE_BYTES_LEAST: usize = 16 * 1024;
+pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
 /// Most parts of one vectored send.
 pub const WRITE_PARTS: usize = 64;
 /// Reads of page files in flight on one serve core.
@@ -114,8 +114,8 @@ pub const ACCEPT_BACKLOG: i32 = 4096;
 pub const ACCEPTED_QUEUE: usize = 1024;
 /// Descriptors that no client's connection may take, and no more than one in so many of all: the log's segments, the
 /// page file, snapshots and connections to other members need some. Connections of peers may take half of them.
-pub const DESCRIPTORS_KEPT: u64 = 128;
-pub const DESCRIPTORS_KEPT_PART: u64 = 4;
+pub const DESCRIPTORS_RESERVED: u64 = 128;
+pub const DESCRIPTORS_RESERVED_DIVISOR: u64 = 4;
 /// Time between two warnings that connections can't be accepted.
 pub const ACCEPT_WARNING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 /// A TCP connection that is silent for this long is probed by the system, as etcd has it.
@@ -127,7 +127,7 @@ pub const TCP_KEEPALIVE_PROBES: u32 = 9;
 /// How often the accepting thread looks at the serve cores' load.
 pub const LOAD_SAMPLE: std::time::Duration = std::time::Duration::from_millis(500);
 
-const _: () = assert!(RECEIVE_BYTES_LEAST < RECEIVE_BYTES);
+const _: () = assert!(RECEIVE_BYTES_MIN < RECEIVE_BYTES);
 const _: () = assert!(ACCEPTED_QUEUE.is_power_of_two());
 
 // state
@@ -280,7 +280,7 @@ pub const NET_EVENTS_PER_TURN: usize = 1024;
 /// Bytes of requests that are not whole yet, on all connections of a core, however large the memory budget is.
 pub const NET_UNFINISHED_BYTES_MAX: usize = 128 << 20;
 /// Bytes compressed or decompressed that count as one event.
-pub const NET_PACKED_BYTES_PER_EVENT: usize = 2048;
+pub const NET_COMPRESSED_BYTES_PER_EVENT: usize = 2048;
 /// Keys looked at, directly for a connection's calls, that count as one of its events.
 pub const NET_KEYS_PER_EVENT: usize = 16;
 /// Bytes sent on one connection before the others get their turn.
@@ -300,7 +300,7 @@ pub const NET_LOCAL_CALLS: usize = 16_384;
 /// How long a connection that is over waits for its peer to close.
 pub const NET_LINGER: std::time::Duration = std::time::Duration::from_secs(1);
 /// How long the end of a core waits for its connections' tasks once their sockets are closed.
-pub const NET_TASKS_END: std::time::Duration = std::time::Duration::from_millis(200);
+pub const NET_TASK_EXIT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(200);
 
 // raft: the log core.
 
@@ -333,7 +333,7 @@ pub const CHECKPOINT_QUOTA_PAUSE: std::time::Duration = std::time::Duration::fro
 /// So much of the page file, in percent, must be of no use for them: a little more than what the page store lets lie.
 pub const CHECKPOINT_GARBAGE_PERCENT: u64 = pages::RELOCATE_FREE_PERCENT as u64 + 5;
 /// After so many in a row that gave nothing back room is not expected any more.
-pub const CHECKPOINT_FRUITLESS_MAX: u32 = 5;
+pub const CHECKPOINT_NO_PROGRESS_MAX: u32 = 5;
 /// Bytes of entries behind the page store at which no more are applied; a small memory budget makes it less.
 pub const UNSTORED_BYTES_MAX: u64 = 8 * CHECKPOINT_DIRTY_BYTES;
 /// About what a lease takes, the keys attached to it aside.
@@ -353,10 +353,10 @@ pub const COMPACTION_SLICE_RECORDS: usize = 1000;
 /// Bytes written to the log since memory was last given back to the system that are a burst, the most of them in the
 /// time between two looks at which it is over, and that time.
 pub const BURST_BYTES: u64 = 32 << 20;
-pub const BURST_CALM_BYTES: u64 = 64 << 10;
-pub const BURST_LOOK: std::time::Duration = std::time::Duration::from_millis(250);
+pub const BURST_IDLE_BYTES: u64 = 64 << 10;
+pub const BURST_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 /// Places for entries that the raft log keeps, used or not, at some 100 bytes each.
-pub const LOG_ENTRIES_ROOM: usize = 8192;
+pub const LOG_ENTRIES_CAPACITY: usize = 8192;
 /// Proposals that may wait to be applied.
 pub const PROPOSALS_PENDING_MAX: usize = 20_000;
 /// Bytes of proposals that may wait to be applied; a small memory budget makes it less.
@@ -396,7 +396,7 @@ pub const IMPORT_SKIPPED_MAX: usize = 16;
 /// The lane of requests to the log core.
 pub const API_MAILBOX_LANE: usize = 0;
 /// What is kept of a request for a line in the log, should it take long, in bytes: its keys, as a rule.
-pub const API_ASKED_BYTES: usize = 192;
+pub const API_REQUEST_PREFIX_BYTES: usize = 192;
 /// Lines about requests that took long, of one core.
 pub const API_SLOW_LINES_PER_SECOND: u32 = 10;
 /// Requests of a serve core that the log core has not answered, and bytes of the proposals among them.
@@ -435,7 +435,7 @@ pub const API_SLICE_ROWS: usize = 1000;
 pub const API_WALK_ROWS: usize = 128;
 /// How long a compaction waits for reads below it that wait for their callers: clients wait for a physical compaction
 /// for five seconds.
-pub const COMPACTION_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+pub const COMPACTION_READER_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 /// How long a read waits for memory that other reads hold, and how often it looks.
 pub const API_MEMORY_WAIT: std::time::Duration = std::time::Duration::from_secs(30);
 pub const API_MEMORY_POLL: std::time::Duration = std::time::Duration::from_millis(5);
@@ -454,11 +454,11 @@ pub const API_STREAM_ROWS_MIN: usize = 10;
 /// Requests of one serve core that wait for the log core; a power of two.
 pub const REQUEST_MAILBOX: usize = 8192;
 /// Answers that wait for one serve core; a power of two.
-pub const ANSWER_MAILBOX: usize = 32_768;
+pub const REPLY_MAILBOX: usize = 32_768;
 /// News of publications that wait for one serve core: one that was not read stands for all later ones.
 pub const PUBLISHED_MAILBOX: usize = 2;
 /// Lane of the answers.
-pub const ANSWER_LANE: usize = 0;
+pub const REPLY_LANE: usize = 0;
 /// Lane of the news of publications.
 pub const PUBLISHED_LANE: usize = 1;
 /// Messages, or orders, between the log core and the transport of peers' messages.
@@ -483,16 +483,16 @@ pub const SNAPSHOT_REMOVE_PAUSES: u32 = 2;
 /// The longest of these pauses.
 pub const SNAPSHOT_REMOVE_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(300);
 /// How long the log core may take to say what becomes of a received snapshot, and how often that is looked at.
-pub const SNAPSHOT_TAKEN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
-pub const SNAPSHOT_TAKEN_LOOK: std::time::Duration = std::time::Duration::from_millis(5);
+pub const SNAPSHOT_ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 /// How often a member without data looks for peers that come before it serves.
-pub const EARLY_PEERS_LOOK: std::time::Duration = std::time::Duration::from_millis(5);
+pub const STARTUP_PEERS_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 /// How long the other members have to answer when it counts who of them can be reached.
-pub const MEMBER_ANSWER: std::time::Duration = std::time::Duration::from_secs(2);
+pub const MEMBER_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// How long another member is waited for when it is asked who is in its cluster.
-pub const PEER_ASK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+pub const MEMBER_LIST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Longest answer to that, in bytes.
-pub const PEER_ASK_BYTES: u64 = 4 << 20;
+pub const MEMBER_LIST_BYTES_MAX: u64 = 4 << 20;
 /// Requests taken from one serve core before the others get their turn.
 pub const LOG_REQUESTS_PER_TURN: usize = 4096;
 /// Connections of one serve core.
@@ -513,21 +513,21 @@ pub const SHUTDOWN_CONNECTIONS: std::time::Duration = std::time::Duration::from_
 /// Time a serve core has to end.
 pub const SHUTDOWN_CORE: std::time::Duration = std::time::Duration::from_secs(8);
 /// Longest time in which a member that stops hands leadership over, and how often that is looked at.
-pub const SHUTDOWN_LEAVE: std::time::Duration = std::time::Duration::from_secs(5);
-pub const SHUTDOWN_LEAVE_LOOK: std::time::Duration = std::time::Duration::from_millis(2);
+pub const SHUTDOWN_TRANSFER: std::time::Duration = std::time::Duration::from_secs(5);
+pub const SHUTDOWN_TRANSFER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(2);
 /// How long a member that stops waits for other members to decide what was asked of it.
 pub const SHUTDOWN_COMMIT: std::time::Duration = std::time::Duration::from_secs(1);
 /// Time the log core has for its last checkpoint.
 pub const SHUTDOWN_LOG: std::time::Duration = std::time::Duration::from_secs(20);
 
-const _: () = assert!(ANSWER_MAILBOX >= PROPOSALS_PENDING_MAX);
+const _: () = assert!(REPLY_MAILBOX >= PROPOSALS_PENDING_MAX);
 
 /// A reader that holds a state of the page store longer than this is ended.
 pub const PIN_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(600);
 /// How long reads go on in a state that a snapshot of another member has replaced. Until they end memory holds both.
-pub const REPLACED_STORE_STAYS: std::time::Duration = std::time::Duration::from_secs(60);
+pub const REPLACED_STORE_GRACE: std::time::Duration = std::time::Duration::from_secs(60);
 /// Pause between two looks whether anybody still reads it.
-pub const STORE_FREED_LOOK: std::time::Duration = std::time::Duration::from_millis(100);
+pub const REPLACED_STORE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 /// A reader that keeps more than this of the page file from being reused is ended.
 pub const PIN_BYTES_MAX: u64 = 4 << 30;
 /// One that is old is, if it keeps more than this: backups may take their time.
@@ -541,8 +541,8 @@ pub const METRICS_CLIENT_VERSIONS: usize = 16;
 // What members do with each other's answers.
 
 /// Pause between two looks at the versions of all members, etcd's; and how soon a new leader sees that it is one.
-pub const VERSIONS_PAUSE: std::time::Duration = std::time::Duration::from_secs(4);
-pub const VERSIONS_LOOK: std::time::Duration = std::time::Duration::from_millis(100);
+pub const VERSION_MONITOR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(4);
+pub const VERSION_MONITOR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 /// Hashes made for other members at once on one core.
 pub const PEER_HASHES_MAX: usize = 4;
 /// Hashes of compactions kept, etcd's number.

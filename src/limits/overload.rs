@@ -12,18 +12,18 @@ pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 /// Writes of all serve cores that may be under way, above which connections with more than a few of them are not read
 /// for a moment. What is left of `PROPOSALS_PENDING_MAX` is for all others. Everybody waits for those before them: with
 /// 8192, keep-alives beside too many puts took two and three times as long, and no more puts were done.
-pub const WRITES_MOST: usize = 3072;
+pub const WRITES_IN_FLIGHT_MAX: usize = 3072;
 /// Of these a core has at least this many.
-pub const WRITES_OF_CORE: usize = 1024;
+pub const WRITES_PER_CORE_MIN: usize = 1024;
 /// So many of one connection are taken in any case.
-pub const WRITES_FEW: u32 = 8;
+pub const WRITES_PER_CONNECTION_MIN: u32 = 8;
 /// Writes that a connection is expected to bring when it is read again.
 pub const WRITES_PER_TURN: usize = 64;
-/// The log is slow when no write of an interval was answered within `WAIT_LONG`. Then there may be as many as it does
-/// in less than that, but at least `WRITES_LEAST`; others are refused. Clients wait for five seconds, as a rule.
-pub const WAIT_LONG: Duration = Duration::from_secs(1);
-pub const WAIT_INTERVAL: Duration = Duration::from_secs(2);
-pub const WRITES_LEAST: usize = 64;
+/// The log is slow when no write of an interval was answered within `WRITE_LATENCY_TARGET`. Then there may be as many as it does
+/// in less than that, but at least `WRITES_IN_FLIGHT_MIN`; others are refused. Clients wait for five seconds, as a rule.
+pub const WRITE_LATENCY_TARGET: Duration = Duration::from_secs(1);
+pub const WRITE_LATENCY_INTERVAL: Duration = Duration::from_secs(2);
+pub const WRITES_IN_FLIGHT_MIN: usize = 64;
 
 /// A write of at least this size is large. Small writes pass large ones that are queued.
 pub const LARGE_WRITE_BYTES: usize = 2 << 10;
@@ -35,14 +35,14 @@ pub const WATCH_BACKPRESSURE_SMALL: Duration = Duration::from_millis(25);
 /// How often a core with delayed writes checks whether the backpressure has ended.
 pub const WATCH_BACKPRESSURE_POLL: Duration = Duration::from_millis(1);
 
-const _: () = assert!(WATCH_BACKPRESSURE_MAX.as_millis() < WAIT_LONG.as_millis() / 2);
-const _: () = assert!(WRITES_MOST < super::PROPOSALS_PENDING_MAX);
+const _: () = assert!(WATCH_BACKPRESSURE_MAX.as_millis() < WRITE_LATENCY_TARGET.as_millis() / 2);
+const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);
 
-// Long reads: `reactor::serve::aside`.
+// Long reads: `reactor::serve::background`.
 
 /// How many tasks aside go on in turn before another begins; one begins all the same when none has for this time.
-pub const ASIDE_BEGUN: usize = 32;
-pub const ASIDE_PAUSE: Duration = Duration::from_millis(5);
+pub const BACKGROUND_STARTED_MAX: usize = 32;
+pub const BACKGROUND_START_INTERVAL: Duration = Duration::from_millis(5);
 /// While more than so many wait to begin, the newest does, but for one in so many.
-pub const ASIDE_WAITING: usize = 128;
-pub const ASIDE_OLDEST: u32 = 8;
+pub const BACKGROUND_LIFO_THRESHOLD: usize = 128;
+pub const BACKGROUND_FIFO_PERIOD: u32 = 8;

@@ -10,7 +10,7 @@ pub const SPANS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a collector may take to be connected and to answer, and how long the end of the process waits for both.
 pub const SPANS_DIAL: Duration = Duration::from_secs(2);
 pub const SPANS_REQUEST: Duration = Duration::from_secs(10);
-pub const SPANS_END: Duration = Duration::from_secs(2);
+pub const SPANS_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two log lines about spans that were dropped.
 pub const SPANS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Spans are put into a request until they have so many bytes; of one's state, and of its error, so many are taken.

@@ -11,11 +11,11 @@ pub const FILE_SETTLED: Duration = Duration::from_secs(1);
 /// Signatures that are checked in search of one chain; Go's number.
 pub const CHAIN_SIGNATURES_MAX: usize = 100;
 /// Pause between two looks whether open connections' certificates were revoked.
-pub const REVOCATIONS_PAUSE: Duration = Duration::from_secs(1);
+pub const CRL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest record, with what encryption adds.
 pub const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
 /// Bytes encrypted ahead of what a socket has taken.
-pub const SEALED_BYTES_MAX: usize = 64 << 10;
+pub const CIPHERTEXT_BYTES_MAX: usize = 64 << 10;
 /// Sessions that a server keeps for resumption; rustls's default.
 pub const SESSIONS_MAX: usize = 256;
 /// A rejected connection is logged once in this time for each remote address and reason.

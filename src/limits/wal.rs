@@ -6,7 +6,7 @@ pub const WAL_SEGMENT_BYTES: u64 = 64_000_000;
 pub const WAL_BATCH_BYTES_MAX: usize = 1 << 20;
 /// A batch whose tail was cut reaches at most so far behind the cut, by all that etcd's default for the size of a
 /// request allows; a start writes so many zeros behind the log's end, or more where requests may be larger.
-pub const WAL_CUT_BYTES_MAX: usize = 4 << 20;
+pub const WAL_TORN_BYTES_MAX: usize = 4 << 20;
 /// Buffers of written batches are kept for reuse up to this size.
 pub const WAL_SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
 /// A segment is zeroed and repaired in pieces of this size.
@@ -39,4 +39,4 @@ const _: () = assert!(WAL_SEGMENT_BYTES.is_multiple_of(4096));
 const _: () = assert!(WAL_PIECE_BYTES.is_multiple_of(4096) && WAL_READ_BYTES.is_multiple_of(4096));
 const _: () = assert!(WAL_BATCH_BYTES_MAX as u64 * 4 < WAL_SEGMENT_BYTES);
 const _: () = assert!(WAL_BATCH_BYTES_MAX <= WAL_SPARE_BUFFER_BYTES_MAX);
-const _: () = assert!(WAL_BATCH_BYTES_MAX < WAL_CUT_BYTES_MAX);
+const _: () = assert!(WAL_BATCH_BYTES_MAX < WAL_TORN_BYTES_MAX);

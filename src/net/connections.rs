@@ -172,7 +172,7 @@ impl<H: Handler> Connections<H> {
                 .for_each(|(_, stream)| stream.shutdown(Shutdown::Both));
         });
         // The tasks go with their sockets, so that the handler, and the mailboxes it holds, go with the last clone.
-        let until = Instant::now() + limits::NET_TASKS_END;
+        let until = Instant::now() + limits::NET_TASK_EXIT_TIMEOUT;
         while Instant::now() < until && Rc::strong_count(&self.shared) > 1 {
             serve::sleep(Duration::from_millis(1)).await;
         }
@@ -294,7 +294,7 @@ async fn greet<H: Handler>(
         {
             return Ok((stream, plaintext));
         }
-        Ok((serve::accept_secured(stream, &acceptor).await?, listener))
+        Ok((serve::accept_tls(stream, &acceptor).await?, listener))
     };
     let result = serve::timeout(HANDSHAKE_TIMEOUT, handshake).await;
     let Some(shared) = shared.upgrade() else { return };

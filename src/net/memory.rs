@@ -14,7 +14,7 @@
 
 use super::ids::Call;
 use crate::limits::{GRPC_ASSEMBLY_BYTES, HTTP_CONNECTION_QUEUE_BYTES, NET_BURST_BYTES, NET_BURST_RECEIVED_BYTES};
-use crate::reactor::allocator::{self, Bursts};
+use crate::reactor::allocator::{self, BurstDetector};
 use rustc_hash::FxHashSet;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -60,7 +60,7 @@ pub(super) struct Memory {
     promised: Rc<Cell<usize>>,
     /// The most that answers took since the allocator was last told to give back.
     answers_peak: usize,
-    received: Bursts,
+    received: BurstDetector,
     /// Calls that wait for room in the share, not for their peers, in turn.
     waiting: VecDeque<Call>,
     is_waiting: FxHashSet<Call>,
@@ -75,7 +75,7 @@ impl Memory {
             held: Held::default(),
             promised: Rc::default(),
             answers_peak: 0,
-            received: Bursts::of(NET_BURST_RECEIVED_BYTES),
+            received: BurstDetector::new(NET_BURST_RECEIVED_BYTES),
             waiting: VecDeque::new(),
             is_waiting: FxHashSet::default(),
         }
@@ -173,7 +173,7 @@ impl Memory {
             self.answers_peak = self.held.answers;
         }
         if self.received.is_over(now, received) || answered {
-            allocator::give_back();
+            allocator::trim();
         }
     }
 }

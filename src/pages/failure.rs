@@ -1,7 +1,7 @@
 //! What can go wrong with the store as a whole.
 
 use super::page::{Corrupt, TreeId};
-use crate::io::damage::REMEDY;
+use crate::io::corruption::REMEDY;
 use crate::io::disk::DiskError;
 use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES};
 use std::path::PathBuf;

@@ -158,7 +158,7 @@ impl PageStore {
             free_list: None,
         };
         meta.encode(&mut buffer[..PAGE_BYTES]);
-        disk.create_whole(path, &temporary, buffer).map_err(fail)?;
+        disk.write_atomically(path, &temporary, buffer).map_err(fail)?;
         Self::open(disk, path, options)
     }
 

@@ -1,13 +1,13 @@
 //! Runs the peer transport on a serve core and connects it to the log core's mailboxes.
 
 use super::snapshots::{self, SnapshotSender};
-use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_TAKEN_LOOK, SNAPSHOT_TAKEN_TIMEOUT};
+use crate::limits::{PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND};
 use crate::pages::Root;
 use crate::peers::messages::{FromPeers, SnapshotDecision, StagingResult, ToPeers};
 use crate::peers::transport::counters::Counters;
 use crate::peers::transport::identity::LocalMember;
 use crate::peers::transport::{LocalFuture, Sink, SnapshotBody, Transport};
-use crate::reactor::mailbox::{Receiver, Refused, Sender};
+use crate::reactor::mailbox::{Receiver, SendError, Sender};
 use crate::reactor::serve::{self, PageFileReader};
 use raft::eraftpb::Message;
 use std::cell::{Cell, RefCell};
@@ -75,7 +75,7 @@ impl LogCoreLink {
     fn flush_backlog(&self) -> bool {
         let mut backlog = self.backlog.borrow_mut();
         while let Some(event) = backlog.pop_front() {
-            if let Err(Refused::Full(event)) = self.events.borrow_mut().send(PEER_LANE, event) {
+            if let Err(SendError::Full(event)) = self.events.borrow_mut().send(PEER_LANE, event) {
                 backlog.push_front(event);
                 return false;
             }
@@ -93,8 +93,8 @@ impl LogCoreLink {
         self.decision_state.set(DecisionState::Pending);
         self.send(FromPeers::Snapshot(received));
         let started = Instant::now();
-        while started.elapsed() < SNAPSHOT_TAKEN_TIMEOUT {
-            serve::sleep(SNAPSHOT_TAKEN_LOOK).await;
+        while started.elapsed() < SNAPSHOT_ACCEPT_TIMEOUT {
+            serve::sleep(SNAPSHOT_ACCEPT_POLL_INTERVAL).await;
             let Some(decision) = self.decision.take() else { continue };
             return match decision {
                 Ok(SnapshotDecision::Install) => {

@@ -7,7 +7,7 @@
 //! connections given to it since then are expected to add. Cores that are equally busy get connections in turn.
 
 use super::activity::CoreClock;
-use super::mailbox::{self, Refused};
+use super::mailbox::{self, SendError};
 use super::{Doorbell, ListenSocket, start};
 use crate::limits;
 use std::io;
@@ -28,11 +28,11 @@ pub struct Accepted {
 
 /// Who gets the connections of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goes {
+pub enum Placement {
     /// The least loaded core.
-    ToLeastLoaded,
+    LeastLoaded,
     /// The first core, whatever its load: what comes there has to do with each other.
-    ToFirst,
+    FirstCore,
 }
 
 /// The receiving end on a serve core.
@@ -97,13 +97,17 @@ pub struct Acceptor {
 
 impl Acceptor {
     /// Starts accepting from `listeners`. `bell` is the one the targets were made with.
-    pub fn start(listeners: Vec<(ListenSocket, Goes)>, targets: Vec<Target>, bell: &Doorbell) -> io::Result<Acceptor> {
+    pub fn start(
+        listeners: Vec<(ListenSocket, Placement)>,
+        targets: Vec<Target>,
+        bell: &Doorbell,
+    ) -> io::Result<Acceptor> {
         Acceptor::start_for_peers(listeners, targets, bell).inspect(Acceptor::open_to_clients)
     }
 
-    /// As `start`, but only the listeners of [`Goes::ToFirst`] are served until [`Self::open_to_clients`].
+    /// As `start`, but only the listeners of [`Placement::FirstCore`] are served until [`Self::open_to_clients`].
     pub fn start_for_peers(
-        listeners: Vec<(ListenSocket, Goes)>,
+        listeners: Vec<(ListenSocket, Placement)>,
         targets: Vec<Target>,
         bell: &Doorbell,
     ) -> io::Result<Acceptor> {
@@ -148,7 +152,7 @@ impl Drop for Acceptor {
     }
 }
 
-fn accept_until(orders: &Orders, listeners: &[(ListenSocket, Goes)], mut targets: Vec<Target>, bell: &Doorbell) {
+fn accept_until(orders: &Orders, listeners: &[(ListenSocket, Placement)], mut targets: Vec<Target>, bell: &Doorbell) {
     let mut sampled = Instant::now();
     let mut warnings = Warnings::default();
     while !orders.stop.load(Ordering::Acquire) {
@@ -160,9 +164,9 @@ fn accept_until(orders: &Orders, listeners: &[(ListenSocket, Goes)], mut targets
         }
         for (index, (listener, goes)) in listeners.iter().enumerate() {
             let targets = match goes {
-                Goes::ToLeastLoaded if !accepts_clients => continue,
-                Goes::ToLeastLoaded => &mut targets[..],
-                Goes::ToFirst => &mut targets[..1],
+                Placement::LeastLoaded if !accepts_clients => continue,
+                Placement::LeastLoaded => &mut targets[..],
+                Placement::FirstCore => &mut targets[..1],
             };
             let last = last_descriptor(*goes, start::descriptors_max());
             accept_from(listener, index, targets, last, &mut warnings);
@@ -173,16 +177,16 @@ fn accept_until(orders: &Orders, listeners: &[(ListenSocket, Goes)], mut targets
 /// The highest descriptor that a connection may have where there are `max`. The system gives out the lowest that is
 /// free, so as many are in use below it. A part is kept for the process itself, the half of it for what peers connect
 /// to as well.
-fn last_descriptor(goes: Goes, max: u64) -> u64 {
-    let kept = limits::DESCRIPTORS_KEPT.min(max / limits::DESCRIPTORS_KEPT_PART);
+fn last_descriptor(goes: Placement, max: u64) -> u64 {
+    let kept = limits::DESCRIPTORS_RESERVED.min(max / limits::DESCRIPTORS_RESERVED_DIVISOR);
     max - match goes {
-        Goes::ToLeastLoaded => kept,
-        Goes::ToFirst => kept / 2,
+        Placement::LeastLoaded => kept,
+        Placement::FirstCore => kept / 2,
     }
 }
 
 /// Sleeps until a listener has a connection or the bell rings.
-fn wait(listeners: &[(ListenSocket, Goes)], bell: &Doorbell, orders: &Orders, accepts_clients: bool) {
+fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, orders: &Orders, accepts_clients: bool) {
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
@@ -190,7 +194,7 @@ fn wait(listeners: &[(ListenSocket, Goes)], bell: &Doorbell, orders: &Orders, ac
     };
     let listeners = listeners
         .iter()
-        .filter(|(_, goes)| accepts_clients || *goes == Goes::ToFirst);
+        .filter(|(_, goes)| accepts_clients || *goes == Placement::FirstCore);
     let mut entries: Vec<_> = listeners.map(|(listener, _)| entry(listener.as_raw_fd())).collect();
     entries.push(entry(bell.as_raw_fd()));
     bell.about_to_sleep();
@@ -295,7 +299,7 @@ fn hand_over(mut connection: Accepted, targets: &mut [Target]) -> bool {
                 target.load.total += 1;
                 return true;
             }
-            Err(Refused::Full(back) | Refused::Closed(back)) => connection = back,
+            Err(SendError::Full(back) | SendError::Closed(back)) => connection = back,
         }
     }
     false
@@ -327,7 +331,7 @@ mod tests {
 
     #[test]
     fn some_descriptors_are_kept_from_clients_and_fewer_from_peers() {
-        let last = |max| [Goes::ToLeastLoaded, Goes::ToFirst].map(|goes| last_descriptor(goes, max));
+        let last = |max| [Placement::LeastLoaded, Placement::FirstCore].map(|goes| last_descriptor(goes, max));
         assert_eq!(last(65_536), [65_408, 65_472]);
         assert_eq!(last(256), [192, 224], "a quarter, where there are few");
     }

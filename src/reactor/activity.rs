@@ -63,7 +63,7 @@ pub struct MailboxGauge {
 
 /// All of a member's.
 #[derive(Clone, Debug)]
-pub struct Activities {
+pub struct ThreadStats {
     /// The names of the serve cores in their order, and what they do.
     pub serve: Vec<(String, Activity)>,
     /// The log core.

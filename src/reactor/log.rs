@@ -99,7 +99,7 @@ impl LogReactor {
     }
 
     /// As [`LogReactor::new`], with threads in place of a ring that can't be made, which the log says.
-    pub fn with_what_there_is(writer: Writer, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
+    pub fn with_fallback(writer: Writer, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
         LogReactor::new(writer, options, bell).or_else(|error| match writer {
             Writer::Ring(_) => {
                 start::tell_fallback("log", limits::LOG_RING_ENTRIES, error);

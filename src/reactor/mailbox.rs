@@ -2,7 +2,7 @@
 //!
 //! One mailbox joins one sending core to one receiving core. Nothing blocks: a full lane gives the message back, and
 //! the sender's own bell rings when there is room again. Within a lane order is kept; the receiver empties lane 0
-//! first, so answers never queue behind the news of a publication. A `Place` is room set aside for an answer before the
+//! first, so answers never queue behind the news of a publication. A `Reservation` is room set aside for an answer before the
 //! question is taken, so that answering can't fail.
 //!
 //! `push` only makes a message visible; `ring` wakes the receiver. A turn that answers many pushes all and rings once.
@@ -16,18 +16,18 @@ use std::sync::{Arc, Weak};
 
 /// Why a message was not taken; it is handed back.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refused<T> {
+pub enum SendError<T> {
     /// No place in the lane now. The sender's bell rings when there is.
     Full(T),
     /// The receiver is gone for good.
     Closed(T),
 }
 
-impl<T> fmt::Display for Refused<T> {
+impl<T> fmt::Display for SendError<T> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Refused::Full(_) => "mailbox full: the receiving core is behind",
-            Refused::Closed(_) => "mailbox closed: the receiving core has ended",
+            SendError::Full(_) => "mailbox full: the receiving core is behind",
+            SendError::Closed(_) => "mailbox closed: the receiving core has ended",
         })
     }
 }
@@ -35,7 +35,7 @@ impl<T> fmt::Display for Refused<T> {
 /// Room for one message in one lane. Use it with `push_reserved` or give it back with `release`.
 #[derive(Debug)]
 #[must_use = "a place that is neither used nor released is lost to its lane"]
-pub struct Place {
+pub struct Reservation {
     lane: usize,
 }
 
@@ -140,19 +140,19 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
 
 impl<T, const LANES: usize> Sender<T, LANES> {
     /// `push` and `ring`.
-    pub fn send(&mut self, lane: usize, message: T) -> Result<(), Refused<T>> {
+    pub fn send(&mut self, lane: usize, message: T) -> Result<(), SendError<T>> {
         self.push(lane, message)?;
         self.ring();
         Ok(())
     }
 
     /// Makes `message` visible to the receiver without waking it: `ring` before the turn ends.
-    pub fn push(&mut self, lane: usize, message: T) -> Result<(), Refused<T>> {
+    pub fn push(&mut self, lane: usize, message: T) -> Result<(), SendError<T>> {
         if self.is_closed() {
-            return Err(Refused::Closed(message));
+            return Err(SendError::Closed(message));
         }
         if !self.has_room(lane) {
-            return Err(Refused::Full(message));
+            return Err(SendError::Full(message));
         }
         self.enqueue(lane, message);
         Ok(())
@@ -167,26 +167,26 @@ impl<T, const LANES: usize> Sender<T, LANES> {
     }
 
     /// Sets a place in `lane` aside, or `None` when there is none now (this end's bell rings when there is).
-    pub fn reserve(&mut self, lane: usize) -> Option<Place> {
+    pub fn reserve(&mut self, lane: usize) -> Option<Reservation> {
         if !self.has_room(lane) {
             return None;
         }
         self.lanes[lane].reserved += 1;
-        Some(Place { lane })
+        Some(Reservation { lane })
     }
 
     /// As `push`, into a place set aside: it can't be full. A message to a receiver that is gone is dropped.
-    pub fn push_reserved(&mut self, place: Place, message: T) {
-        let lane = place.lane;
-        self.release(place);
+    pub fn push_reserved(&mut self, reservation: Reservation, message: T) {
+        let lane = reservation.lane;
+        self.release(reservation);
         if !self.is_closed() {
             self.enqueue(lane, message);
         }
     }
 
     /// Gives a place back unused.
-    pub fn release(&mut self, place: Place) {
-        let reserved = &mut self.lanes[place.lane].reserved;
+    pub fn release(&mut self, reservation: Reservation) {
+        let reserved = &mut self.lanes[reservation.lane].reserved;
         assert!(*reserved > 0, "a place of another mailbox");
         *reserved -= 1;
     }
@@ -311,7 +311,7 @@ mod tests {
         let (mut sender, mut receiver) = pair([2, 2]);
         sender.push(1, 1).unwrap();
         sender.push(1, 2).unwrap();
-        assert_eq!(sender.push(1, 3), Err(Refused::Full(3)));
+        assert_eq!(sender.push(1, 3), Err(SendError::Full(3)));
         sender.push(0, 4).unwrap();
         assert_eq!(receiver.pop_lane(1), Some(1));
         sender.push(1, 3).unwrap();
@@ -324,7 +324,7 @@ mod tests {
         let second = sender.reserve(0).unwrap();
         sender.push(0, 1).unwrap();
         sender.push(0, 2).unwrap();
-        assert_eq!(sender.push(0, 3), Err(Refused::Full(3)));
+        assert_eq!(sender.push(0, 3), Err(SendError::Full(3)));
         assert!(sender.reserve(0).is_none());
         sender.push_reserved(first, 4);
         sender.release(second);
@@ -341,7 +341,7 @@ mod tests {
             sender.push(lane, message).unwrap();
         }
         assert_eq!((gauge.messages(), gauge.refusals()), (3, 0));
-        assert_eq!(sender.push(0, 4), Err(Refused::Full(4)));
+        assert_eq!(sender.push(0, 4), Err(SendError::Full(4)));
         assert!(sender.reserve(0).is_none());
         receiver.pop();
         assert_eq!((gauge.messages(), gauge.refusals()), (2, 2));
@@ -353,7 +353,7 @@ mod tests {
     fn either_end_learns_that_the_other_is_gone() {
         let (mut sender, receiver) = pair([2]);
         drop(receiver);
-        assert_eq!(sender.push(0, 1), Err(Refused::Closed(1)));
+        assert_eq!(sender.push(0, 1), Err(SendError::Closed(1)));
         let (mut sender, mut receiver) = pair([2]);
         sender.push(0, 7).unwrap();
         drop(sender);
@@ -371,7 +371,7 @@ mod tests {
         let sending = thread::spawn(move || {
             for number in 0..COUNT {
                 let lane = (number % 2) as usize;
-                while let Err(Refused::Full(_)) = sender.send(lane, number) {
+                while let Err(SendError::Full(_)) = sender.send(lane, number) {
                     sender_bell.sleep_unless(None, || sender.has_room(lane));
                 }
             }

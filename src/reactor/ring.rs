@@ -1,7 +1,7 @@
 //! Building an io_uring ring with the best flags that the running kernel knows.
 
 use super::roles::CpuSet;
-use crate::limits::{RING_MEMORY_LOOK, RING_MEMORY_LOOKS};
+use crate::limits::{RING_ENOMEM_RETRIES, RING_ENOMEM_RETRY_DELAY};
 use io_uring::{Builder, IoUring, types};
 use std::io;
 use std::thread;
@@ -11,9 +11,9 @@ use std::time::Duration;
 ///
 /// The kernel frees a ring a little after it was closed, so memory that is short now may be there soon.
 pub(super) fn build(entries: u32) -> io::Result<IoUring> {
-    for _ in 0..RING_MEMORY_LOOKS {
+    for _ in 0..RING_ENOMEM_RETRIES {
         match build_now(entries) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => thread::sleep(RING_MEMORY_LOOK),
+            Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => thread::sleep(RING_ENOMEM_RETRY_DELAY),
             other => return other,
         }
     }

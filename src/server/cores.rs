@@ -3,13 +3,13 @@
 use super::End;
 use super::Server;
 use super::ServerError;
-use super::activities;
 use super::budget::Budget;
-use super::claim::listener_kinds;
 use super::log_thread::{Member, PeerPort, Port, Ports};
+use super::resources::listener_kinds;
 use super::security::Securities;
 use super::spans::Exporter;
 use super::system;
+use super::thread_stats;
 use crate::api::auth::jwt::{self, KeyFiles};
 use crate::api::core::spans::Tracer;
 use crate::api::core::store::Store;
@@ -19,9 +19,9 @@ use crate::api::read::memory::ReadMemory;
 use crate::api::{self, ApiCore, PageReader, Settings, WriteLimits};
 use crate::config::{Config, ETCD_VERSION};
 use crate::consensus::replica::Identity;
-use crate::limits::overload::{WRITES_MOST, WRITES_OF_CORE};
+use crate::limits::overload::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
 use crate::limits::{
-    ANSWER_MAILBOX, CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PUBLISHED_MAILBOX, REQUEST_MAILBOX,
+    CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PUBLISHED_MAILBOX, REPLY_MAILBOX, REQUEST_MAILBOX,
     SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE,
 };
 use crate::log_core::boot::directory::PAGE_FILE;
@@ -163,7 +163,7 @@ impl Cores {
             let bell = bells[number].clone();
             let accept_bell = bell_of(&role.name)?;
             let (requests, request_receiver) = mailbox([REQUEST_MAILBOX], log_bell, &bell);
-            let (reply_sender, replies) = mailbox([ANSWER_MAILBOX, PUBLISHED_MAILBOX], &bell, log_bell);
+            let (reply_sender, replies) = mailbox([REPLY_MAILBOX, PUBLISHED_MAILBOX], &bell, log_bell);
             let stop = Arc::new(AtomicBool::new(false));
             let (accepted_sender, accepted) = mpsc::channel();
             let seat = Seat {
@@ -198,7 +198,7 @@ impl Cores {
             cores.ports.cores.push(Port::new(request_receiver, reply_sender));
             cores.stops.push(StopCore { flag: stop, bell });
         }
-        let known = activities::of(&cores.serving, &member.activity, &cores.ports, &cores.targets);
+        let known = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
         let _ = settings.activities.set(known);
         Ok(cores)
     }
@@ -230,7 +230,7 @@ pub fn end(stops: &[StopCore], serving: Vec<ServeCore>) {
 /// What is compared with other members, and how often.
 fn comparisons(config: &Config) -> CorruptionChecks {
     let periodic = Some(config.corrupt_check_time).filter(|time| !time.is_zero());
-    let compactions = config.gates.is_open("CompactHashCheck");
+    let compactions = config.gates.is_enabled("CompactHashCheck");
     CorruptionChecks {
         periodic,
         compactions: compactions.then_some(config.compact_hash_check_time),
@@ -398,7 +398,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
         election_timeout: config.election_timeout,
         access: config.access.clone(),
         write_limits: WriteLimits {
-            count: (WRITES_MOST / cores).max(WRITES_OF_CORE),
+            count: (WRITES_IN_FLIGHT_MAX / cores).max(WRITES_PER_CORE_MIN),
             bytes: budget.log_core.pending_max / 2 / cores,
         },
         watch_backpressure: Default::default(),
@@ -406,7 +406,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
         read_memory: ReadMemory::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
-        listener_tls: listener_kinds(config).into_iter().map(|kind| kind.is_secured).collect(),
+        listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
         browsers: config.browsers.clone(),
     }
 }

@@ -6,7 +6,7 @@ use crate::client::unary::{CallError, Patience, call};
 use crate::config::Config;
 use crate::config::cluster::{InitialCluster, Registry, ServiceRecords};
 use crate::config::urls::{self, Url};
-use crate::limits::client::{DISCOVERY_LOOK, DISCOVERY_PAUSE_DOUBLINGS, RESOLVE_PATIENCE};
+use crate::limits::client::{DISCOVERY_BACKOFF_DOUBLINGS, DISCOVERY_POLL_INTERVAL, RESOLVE_TIMEOUT};
 use crate::proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
@@ -55,7 +55,7 @@ pub fn by_services(config: &Config, records: &ServiceRecords, resolver: &Resolve
 }
 
 fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<String>, String> {
-    let deadline = Instant::now() + RESOLVE_PATIENCE;
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
     // Targets are absolute names: the search domains do not apply.
     let start = |Place { host, port, .. }: &Place| match urls::literal_address(host, *port) {
         Some(_) => lookup::addresses(host.clone(), *port),
@@ -63,8 +63,8 @@ fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<Strin
     };
     let lookups: Vec<_> = places.iter().map(start).collect();
     let own = config.advertise_peer_urls.iter();
-    let own = own.filter_map(|url| match urls::Place::dialled(url) {
-        Ok(urls::Place::Tcp { host, port }) => lookup::wait(lookup::addresses(host, port), deadline).ok(),
+    let own = own.filter_map(|url| match urls::NetAddress::for_dial(url) {
+        Ok(urls::NetAddress::Tcp { host, port }) => lookup::wait(lookup::addresses(host, port), deadline).ok(),
         _ => None,
     });
     let own: Vec<SocketAddr> = own.flatten().collect();
@@ -132,7 +132,7 @@ pub fn by_registry(config: &Config, registry: &Registry, id: u64) -> Result<Init
             let cluster = cluster.map_err(|_| "discovery: invalid peer URL".to_string())?;
             return cluster.with_urls_once().map_err(|error| error.to_string());
         }
-        std::thread::sleep(DISCOVERY_LOOK);
+        std::thread::sleep(DISCOVERY_POLL_INTERVAL);
     }
 }
 
@@ -163,7 +163,7 @@ impl Register<'_> {
                 self.login = None;
                 self.endpoint += 1;
             }
-            let pause = Duration::from_secs(2 << (attempt - 1).min(DISCOVERY_PAUSE_DOUBLINGS));
+            let pause = Duration::from_secs(2 << (attempt - 1).min(DISCOVERY_BACKOFF_DOUBLINGS));
             tracing::warn!(?pause, "retry connecting to discovery service");
             std::thread::sleep(pause);
         }
@@ -178,7 +178,7 @@ impl Register<'_> {
         request: &impl prost::Message,
         patience: Patience,
     ) -> Result<R, CallError> {
-        let (place, security) = (&endpoint.place, endpoint.is_secured().then_some(&*self.security));
+        let (place, security) = (&endpoint.place, endpoint.uses_tls().then_some(&*self.security));
         if let (None, Some((name, password))) = (&self.login, &self.registry.user) {
             let (name, password) = (name.clone(), password.clone());
             let request = AuthenticateRequest { name, password };
@@ -254,7 +254,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Config {
         match parse::read(arguments.iter().map(|argument| argument.to_string()), []) {
-            Ok(parse::Request::Start(texts)) => Config::from_texts(texts).unwrap(),
+            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).unwrap(),
             other => panic!("{other:?}"),
         }
     }

@@ -9,8 +9,8 @@ use crate::api::core::store::Store;
 use crate::consensus::replica::Identity;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::{
-    ANSWER_LANE, BURST_BYTES, BURST_LOOK, LOG_REQUESTS_PER_TURN, PEER_LANE, PUBLISHED_LANE, SHUTDOWN_LEAVE,
-    SHUTDOWN_LEAVE_LOOK, SHUTDOWN_LOG,
+    BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG,
+    SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use crate::log_core::boot::{self, Boot, BootError};
 use crate::log_core::core::{Fatal, LogCore};
@@ -18,10 +18,10 @@ use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::peers::messages::{FromPeers, ToPeers};
 use crate::reactor::activity::Activity;
-use crate::reactor::allocator::{self, Bursts};
+use crate::reactor::allocator::{self, BurstDetector};
 use crate::reactor::disk::DiskOptions;
 use crate::reactor::log::{LogReactor, Writer};
-use crate::reactor::mailbox::{Place, Receiver, Refused, Sender};
+use crate::reactor::mailbox::{Receiver, Reservation, SendError, Sender};
 use crate::reactor::{Doorbell, roles};
 use crate::state::members;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub struct Port {
     /// Answers to it, and the news of publications.
     pub replies: Sender<Reply, 2>,
     /// A place for the answer of every request that was taken.
-    pub places: Vec<Place>,
+    pub reservations: Vec<Reservation>,
 }
 
 impl Port {
@@ -45,7 +45,7 @@ impl Port {
         Port {
             requests,
             replies,
-            places: Vec::new(),
+            reservations: Vec::new(),
         }
     }
 }
@@ -107,8 +107,8 @@ impl Ending {
         self.leave.store(true, Ordering::Release);
         bell.ring();
         let began = Instant::now();
-        while !self.left.load(Ordering::Acquire) && began.elapsed() < SHUTDOWN_LEAVE {
-            std::thread::sleep(SHUTDOWN_LEAVE_LOOK);
+        while !self.left.load(Ordering::Acquire) && began.elapsed() < SHUTDOWN_TRANSFER {
+            std::thread::sleep(SHUTDOWN_TRANSFER_POLL_INTERVAL);
         }
     }
 
@@ -204,7 +204,7 @@ impl LogThread {
     fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<Store>), BootError> {
         self.boot_cpus.pin_this_thread();
         let mut reactor =
-            LogReactor::with_what_there_is(self.writer, self.disk, &self.bell).map_err(|source| DiskError {
+            LogReactor::with_fallback(self.writer, self.disk, &self.bell).map_err(|source| DiskError {
                 operation: "set up the disk for",
                 path: self.boot.data_directory.clone(),
                 source,
@@ -228,7 +228,7 @@ fn serve(
     let mut completions = Vec::new();
     let mut last_checkpoint: Option<Duration> = None;
     // Behind a burst what it left in memory is stored, and then what it took is given back.
-    let (mut bursts, mut has_leavings, mut stored_at) = (Bursts::of(BURST_BYTES), false, None);
+    let (mut bursts, mut has_leavings, mut stored_at) = (BurstDetector::new(BURST_BYTES), false, None);
     loop {
         reactor.begin_turn();
         activity.turns.add(1);
@@ -268,14 +268,14 @@ fn serve(
             if has_leavings && core.is_checkpoint_done() {
                 // What readers of old views hold is freed a little later.
                 let since = *stored_at.get_or_insert(now);
-                if now >= since + 4 * BURST_LOOK {
-                    allocator::give_back();
+                if now >= since + 4 * BURST_POLL_INTERVAL {
+                    allocator::trim();
                     (has_leavings, stored_at) = (false, None);
                 }
             }
             let mut until = core.deadline().saturating_sub(began.elapsed());
             if was_ending {
-                until = until.min(SHUTDOWN_LEAVE_LOOK);
+                until = until.min(SHUTDOWN_TRANSFER_POLL_INTERVAL);
             }
             let has_work = || {
                 ending.is_begun() && !was_ending
@@ -317,9 +317,9 @@ fn send_orders(core: &mut LogCore, port: &mut PeerPort) {
     let waiting = std::mem::take(&mut port.kept);
     for order in waiting.into_iter().chain(core.take_to_peers()) {
         match port.orders.push(PEER_LANE, order) {
-            Err(Refused::Full(ToPeers::Messages(messages))) => lost.extend(messages),
-            Err(Refused::Full(order)) => port.kept.push(order),
-            Ok(()) | Err(Refused::Closed(_)) => {}
+            Err(SendError::Full(ToPeers::Messages(messages))) => lost.extend(messages),
+            Err(SendError::Full(order)) => port.kept.push(order),
+            Ok(()) | Err(SendError::Closed(_)) => {}
         }
     }
     for message in lost {
@@ -337,17 +337,17 @@ fn take_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> bool 
                 left = true;
                 break;
             }
-            let Some(place) = port.replies.reserve(ANSWER_LANE) else {
+            let Some(reservation) = port.replies.reserve(REPLY_LANE) else {
                 break;
             };
             let Some(request) = port.requests.pop() else {
-                port.replies.release(place);
+                port.replies.release(reservation);
                 break;
             };
             if request.has_reply() {
-                port.places.push(place);
+                port.reservations.push(reservation);
             } else {
-                port.replies.release(place);
+                port.replies.release(reservation);
             }
             core.handle(number, request, now);
         }
@@ -363,8 +363,8 @@ fn send_replies(core: &mut LogCore, ports: &mut [Port]) {
             let _ = port.replies.push(PUBLISHED_LANE, reply);
             continue;
         }
-        let place = port.places.pop().expect("a place was set aside for every answer");
-        port.replies.push_reserved(place, reply);
+        let reservation = port.reservations.pop().expect("a place was set aside for every answer");
+        port.replies.push_reserved(reservation, reply);
     }
     for port in ports {
         port.replies.ring();

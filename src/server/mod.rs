@@ -4,21 +4,21 @@
 //! written), the data directory's lock, the log core up to the point where it leads, the serve cores, and only then the
 //! first accepted connection. Shutdown goes the other way and ends with a checkpoint.
 
-mod activities;
+mod bootstrap;
 pub mod budget;
-mod claim;
 mod compression;
 mod cores;
 mod discovery;
-mod early;
 mod log_file;
 mod log_outputs;
 mod log_thread;
 pub mod logging;
-mod origin;
+mod resources;
 mod security;
 mod spans;
+mod startup_peers;
 mod systemd;
+mod thread_stats;
 
 use crate::api::auth::jwt;
 use crate::config::cluster::has_log;
@@ -40,13 +40,13 @@ use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::tls::TlsError;
 use crate::{pages, wal};
+use bootstrap::Origin;
 use budget::Budget;
-use claim::{listen, lock};
 use cores::Cores;
-use early::EarlyPeers;
 use log_thread::{Ending, LogThread};
-use origin::Origin;
+use resources::{listen, lock};
 use security::Securities;
+use startup_peers::EarlyPeers;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -141,7 +141,7 @@ pub enum ServerError {
 
 impl ServerError {
     /// Whether it is in what the flags say, and not in the state of machine, data or cluster.
-    pub fn is_of_the_flags(&self) -> bool {
+    pub fn is_usage_error(&self) -> bool {
         matches!(self, ServerError::Roles(_) | ServerError::Flags(_))
     }
 }
@@ -162,7 +162,7 @@ enum End {
 
 /// Runs a member until it is told to stop or can't go on.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    crate::reactor::allocator::map_large_pieces();
+    crate::reactor::allocator::set_malloc_thresholds();
     logging::tell_configuration(config);
     let termination = take_signals()?;
     let allowance = Allowance::of_this_process().map_err(system("ask which CPUs may be used"))?;
@@ -252,7 +252,7 @@ impl Server<'_> {
     /// Serves until the member is told to stop or can't go on.
     fn run(self, origin: Origin, early: EarlyPeers) -> Result<(), ServerError> {
         // Whether what the member holds is to be compared with the others before it serves. A new one holds nothing.
-        let compares = self.config.gates.is_open("InitialCorruptCheck") && origin == Origin::default();
+        let compares = self.config.gates.is_enabled("InitialCorruptCheck") && origin == Origin::default();
         let end_of_log = Arc::new(Ending::default());
         let log_bell = Doorbell::new("log").map_err(system("make a doorbell"))?;
         let readers = Readers::new(self.roles.serve.len());
@@ -325,7 +325,7 @@ fn say_ready(config: &Config, cores: usize) {
     );
     for url in &config.listen_client_urls {
         let address = &url.text;
-        match url.is_secured() {
+        match url.uses_tls() {
             true => tracing::info!(address, "serving client traffic securely"),
             false => tracing::info!(
                 address,
@@ -421,7 +421,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
             min_ttl_s,
             checkpoint_interval: config
                 .gates
-                .is_open("LeaseCheckpoint")
+                .is_enabled("LeaseCheckpoint")
                 .then_some(crate::limits::LEASE_CHECKPOINT_INTERVAL),
         },
         initial_members: origin.founders,

@@ -1,7 +1,7 @@
 //! What secures the member's connections, and on which listeners.
 
 use super::ServerError;
-use super::claim::{Kind, listener_kinds};
+use super::resources::{Kind, listener_kinds};
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::security::TlsSettings;
@@ -38,7 +38,7 @@ impl Securities {
     pub fn listeners(&self, config: &Config) -> Arc<[Listener]> {
         let listener = |kind: Kind| Listener {
             speaks: kind.speaks,
-            security: kind.is_secured.then(|| Arc::new(self.acceptor(config, kind))),
+            security: kind.uses_tls.then(|| Arc::new(self.acceptor(config, kind))),
             plaintext: kind.plaintext,
         };
         listener_kinds(config).into_iter().map(listener).collect()

@@ -8,8 +8,8 @@ use crate::client::unary::{CallError, Patience, call};
 use crate::config::distributed_tracing::DistributedTracing;
 use crate::grpc::Code;
 use crate::limits::spans::{
-    SPAN_MESSAGE_BYTES_MAX, SPANS_DIAL, SPANS_END, SPANS_INTERVAL, SPANS_MAILBOX, SPANS_REQUEST, SPANS_REQUEST_BYTES,
-    SPANS_WARNING_INTERVAL,
+    SPAN_MESSAGE_BYTES_MAX, SPANS_DIAL, SPANS_INTERVAL, SPANS_MAILBOX, SPANS_REQUEST, SPANS_REQUEST_BYTES,
+    SPANS_SHUTDOWN_TIMEOUT, SPANS_WARNING_INTERVAL,
 };
 use crate::proto::otlp::{self, KeyValue, Value};
 use crate::reactor::Doorbell;
@@ -73,9 +73,9 @@ impl Exporter {
 
     /// Waits for that, but not for long.
     pub fn end(self) {
-        let until = Instant::now() + SPANS_END;
+        let until = Instant::now() + SPANS_SHUTDOWN_TIMEOUT;
         while self.0.as_ref().is_some_and(|thread| !thread.is_finished()) && Instant::now() < until {
-            thread::sleep(SPANS_END / 200);
+            thread::sleep(SPANS_SHUTDOWN_TIMEOUT / 200);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! revision, applied index and term.
 
 use crate::access::{Accounts, Change};
-use crate::io::damage::REMEDY;
+use crate::io::corruption::REMEDY;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::index::{self, IndexWriter, NEWEST, RestoreBatch, Tree};
 use crate::mvcc::revision::Revision;

@@ -27,6 +27,6 @@ pub(super) fn versions(protocol: &Protocol) -> Vec<&'static SupportedProtocolVer
     let known = [(TlsVersion::V1_2, &TLS12), (TlsVersion::V1_3, &TLS13)];
     let spoken = known
         .into_iter()
-        .filter(|(version, _)| (protocol.oldest..=protocol.newest).contains(version));
+        .filter(|(version, _)| (protocol.min_version..=protocol.max_version).contains(version));
     spoken.map(|(_, version)| version).collect()
 }

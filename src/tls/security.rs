@@ -76,12 +76,12 @@ impl Security {
             Kept::load(files, material::certified_key)
         };
         let generated = settings.generated.as_ref().map(generated::pair).transpose()?;
-        let own = settings.own.as_ref().or(generated.as_ref());
-        let authorities = settings.authorities.as_ref();
-        let revocations = settings.revocations.as_ref();
+        let own = settings.key_pair.as_ref().or(generated.as_ref());
+        let authorities = settings.trusted_ca.as_ref();
+        let revocations = settings.crl.as_ref();
         let state = State {
             own: own.map(load).transpose()?,
-            connecting: settings.connecting.as_ref().map(load).transpose()?,
+            connecting: settings.client_key_pair.as_ref().map(load).transpose()?,
             authorities: authorities
                 .map(|file| Kept::load(vec![File::new(file)], material::authorities))
                 .transpose()?,
@@ -112,7 +112,7 @@ impl Security {
 
     /// Whether certificates can be revoked at all.
     pub fn can_revoke(&self) -> bool {
-        self.settings.revocations.is_some()
+        self.settings.crl.is_some()
     }
 
     /// Begins TLS with a host that was connected to, to speak one of `protocols` over it (ALPN), or what it speaks.
@@ -130,7 +130,7 @@ impl Security {
         if let Some(config) = &state.connects {
             return Ok(config.clone());
         }
-        let authorities = (!self.settings.trusts_servers).then(|| state.authorities());
+        let authorities = (!self.settings.insecure_skip_verify).then(|| state.authorities());
         let verifier = self.verifier(&state, authorities, Arc::default());
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?
@@ -160,7 +160,7 @@ impl Security {
         let own = own.ok_or_else(|| Error::General("there is no certificate to show".to_string()))?;
         let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?;
-        let builder = match self.settings.demands_certificate || self.settings.authorities.is_some() {
+        let builder = match self.settings.client_cert_auth || self.settings.trusted_ca.is_some() {
             false => builder.with_no_client_auth(),
             true => {
                 let verifier = self.verifier(state, Some(state.authorities()), state.revoked());

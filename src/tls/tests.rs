@@ -82,7 +82,7 @@ fn open(directory: &Path, own: &str, more: &[&str]) -> Arc<Security> {
     ];
     flags.extend(more.iter().map(|flag| format!("--{flag}={}", path("crl"))));
     match parse::read(flags, []) {
-        Ok(parse::Request::Start(texts)) => Security::open(&Config::from_texts(texts).unwrap().client_tls).unwrap(),
+        Ok(parse::Request::Start(raw)) => Security::open(&Config::from_raw(raw).unwrap().client_tls).unwrap(),
         other => panic!("{other:?}"),
     }
 }

@@ -1,6 +1,6 @@
 //! What can be wrong with a log, or with the disk under it.
 
-use crate::io::damage::WAL_REMEDY;
+use crate::io::corruption::WAL_REMEDY;
 use crate::io::disk::DiskError;
 use std::fmt;
 use std::path::PathBuf;

@@ -5,7 +5,7 @@ use crate::commit::GroupCommit;
 use crate::job::{self, Job, REQUEST_BYTES};
 use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, OpenMode, Operation};
-use ringd::reactor::accept::{AcceptedReceiver, Acceptor, Goes, Target};
+use ringd::reactor::accept::{AcceptedReceiver, Acceptor, Placement, Target};
 use ringd::reactor::disk::DiskOptions;
 use ringd::reactor::log::{LogReactor, Writer};
 use ringd::reactor::mailbox::{Receiver, Sender, mailbox};
@@ -49,7 +49,7 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
     give_connections.send((accepted, accepted_bell))?;
     let listener = ListenSocket::bind(&ListenAddress::Tcp(job.listen), ListenOptions::default())?;
     let address = listener.local_address();
-    let _acceptor = Acceptor::start(vec![(listener, Goes::ToLeastLoaded)], vec![target], &acceptor_bell)?;
+    let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &acceptor_bell)?;
     job::announce(address);
     run_log(&job.path(), &log_bell, ordered, done)
 }

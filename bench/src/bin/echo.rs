@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringd::grpc::{Config, Request, Status};
 use ringd::net::{Call, ClientInfo, Connections, Handler, Net, Options};
 use ringd::reactor::Doorbell;
-use ringd::reactor::accept::{Acceptor, Goes, Target};
+use ringd::reactor::accept::{Acceptor, Placement, Target};
 use ringd::reactor::roles::CpuSet;
 use ringd::reactor::serve::{BellWaiter, CoreOptions, ServeCore, run_blocking};
 use ringd::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
@@ -93,7 +93,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     })?;
     let (target, receiver) = Target::new(core.clock(), &bell, &accept_bell);
     pass.send(receiver)?;
-    let _acceptor = Acceptor::start(vec![(listener, Goes::ToLeastLoaded)], vec![target], &accept_bell)?;
+    let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &accept_bell)?;
     let (mut requests, mut sends, mut cpu) = (0, 0, Duration::ZERO);
     loop {
         std::thread::sleep(Duration::from_secs(1));

@@ -4,8 +4,8 @@
 //! The form is that of JSON Web Tokens. Which algorithm counts is set, and never read from a token. `jsonwebtoken`
 //! knows no ES512, and has other rules for times than etcd; what is left of it beside the cryptography is this file.
 
-use crate::config::access::TokenKind;
-use crate::limits::access::{TOKEN_KEYS_PAUSE, TOKENS_KNOWN};
+use crate::config::auth::TokenKind;
+use crate::limits::access::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
 use crate::reactor::serve;
 use crate::tls::{File, Kept, TlsError};
 use aws_lc_rs::error::{KeyRejected, Unspecified};
@@ -222,7 +222,7 @@ pub type KeyFiles = Kept<Keys>;
 
 /// Reads the keys that the settings name; none if tokens are not signed.
 pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
-    let TokenKind::Signed(settings) = tokens else {
+    let TokenKind::Jwt(settings) = tokens else {
         return Ok(None);
     };
     let named = [&settings.private_key, &settings.public_key];
@@ -242,7 +242,7 @@ pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
 /// Has tokens go by what is in the files, for as long as there are any.
 pub(in crate::api) async fn reload_periodically(tokens: Weak<JwtProvider>, mut files: KeyFiles) {
     loop {
-        serve::sleep(TOKEN_KEYS_PAUSE).await;
+        serve::sleep(JWT_KEY_RELOAD_INTERVAL).await;
         let is_new;
         (files, is_new) = serve::run_blocking(move || {
             let is_new = files.refresh();
@@ -285,7 +285,7 @@ impl JwtProvider {
             None => {
                 let claims = Rc::new(self.keys.borrow().read(token)?);
                 let mut verified = self.verified.borrow_mut();
-                if verified.len() >= TOKENS_KNOWN {
+                if verified.len() >= JWT_CACHE_ENTRIES {
                     verified.clear();
                 }
                 verified.insert(token.into(), claims.clone());
@@ -316,7 +316,7 @@ impl JwtProvider {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::access::SignedTokens as Settings;
+    use crate::config::auth::JwtConfig;
     use crate::config::security::NamedFile;
     use std::path::Path;
 
@@ -349,13 +349,13 @@ mod tests {
 
     fn tokens(method: &str, [private_key, public_key]: [Option<NamedFile>; 2]) -> JwtProvider {
         let life = Duration::from_secs(60);
-        let settings = Settings {
+        let settings = JwtConfig {
             method: method.into(),
             private_key,
             public_key,
             life,
         };
-        JwtProvider::new(&open(&TokenKind::Signed(settings)).unwrap().unwrap(), life)
+        JwtProvider::new(&open(&TokenKind::Jwt(settings)).unwrap().unwrap(), life)
     }
 
     #[test]
@@ -408,13 +408,13 @@ mod tests {
         let other = tempfile::tempdir().unwrap();
         let [_, public] = write(other.path(), "ES256");
         let refused = |method: &str, private_key, public_key| {
-            let settings = Settings {
+            let settings = JwtConfig {
                 method: method.into(),
                 private_key,
                 public_key,
                 life: Duration::ZERO,
             };
-            open(&TokenKind::Signed(settings)).err().unwrap().to_string()
+            open(&TokenKind::Jwt(settings)).err().unwrap().to_string()
         };
         assert!(refused("ES256", private.clone(), public).contains("is not the public key of priv-key"));
         assert!(refused("RS256", private, None).contains("it has no key for RS256"));

@@ -4,7 +4,7 @@
 //! keyed digest, in memory alone: thousands of clients of one user that come back after a restart cost a hash, not
 //! thousands.
 
-use crate::limits::access::{PASSWORD_MAX_BYTES, PASSWORDS_KNOWN};
+use crate::limits::access::{PASSWORD_CACHE_ENTRIES, PASSWORD_MAX_BYTES};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -72,7 +72,7 @@ impl Passwords {
         let matches = bcrypt::verify(password, hash).unwrap_or(false);
         if matches {
             let mut verified = verified();
-            if verified.len() >= PASSWORDS_KNOWN {
+            if verified.len() >= PASSWORD_CACHE_ENTRIES {
                 verified.clear();
             }
             verified.insert(digest);

@@ -7,7 +7,7 @@ use crate::api::auth::jwt::JwtProvider;
 use crate::api::error;
 use crate::api::method::Permission;
 use crate::grpc::Status;
-use crate::limits::access::CREDENTIALS_KEPT;
+use crate::limits::access::CREDENTIAL_CACHE_ENTRIES;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
 use crate::state::permit;
@@ -63,7 +63,7 @@ pub(super) struct Shown {
 impl Default for Shown {
     fn default() -> Shown {
         let none = Rc::<Credentials>::default();
-        let recent = vec![(0, none.clone()); CREDENTIALS_KEPT];
+        let recent = vec![(0, none.clone()); CREDENTIAL_CACHE_ENTRIES];
         Shown { recent, none }
     }
 }
@@ -85,7 +85,7 @@ impl Shown {
             .iter()
             .take(4)
             .fold(0, |sum, letter| 31 * sum + usize::from(*letter));
-        let (since_s, recent) = &mut self.recent[letters % CREDENTIALS_KEPT];
+        let (since_s, recent) = &mut self.recent[letters % CREDENTIAL_CACHE_ENTRIES];
         if *since_s != now_s || recent.token.as_deref() != Some(text) {
             *since_s = now_s;
             *recent = Rc::new(Credentials {

@@ -10,7 +10,10 @@
 //!
 //! A connection with few writes under way has them taken in any case, however many others have.
 
-use crate::limits::overload::{WAIT_INTERVAL, WAIT_LONG, WRITES_FEW, WRITES_LEAST, WRITES_PER_TURN as PER_TURN};
+use crate::limits::overload::{
+    WRITE_LATENCY_INTERVAL, WRITE_LATENCY_TARGET, WRITES_IN_FLIGHT_MIN, WRITES_PER_CONNECTION_MIN,
+    WRITES_PER_TURN as PER_TURN,
+};
 use std::time::Duration;
 
 /// What becomes of a write.
@@ -73,7 +76,11 @@ impl WriteBackpressure {
 
     /// What becomes of another write of the connection in `slot`.
     pub fn admit(&self, slot: usize) -> WriteAdmission {
-        let has_few = || self.per_connection.get(slot).is_none_or(|count| *count < WRITES_FEW);
+        let has_few = || {
+            self.per_connection
+                .get(slot)
+                .is_none_or(|count| *count < WRITES_PER_CONNECTION_MIN)
+        };
         if self.has_capacity() || has_few() {
             WriteAdmission::Accept
         } else if self.is_log_slow() {
@@ -137,7 +144,7 @@ impl WriteBackpressure {
             return;
         }
         let next = Interval {
-            end: now + WAIT_INTERVAL,
+            end: now + WRITE_LATENCY_INTERVAL,
             started_busy: self.count > 0,
             ..Interval::default()
         };
@@ -145,11 +152,12 @@ impl WriteBackpressure {
         self.is_stalled = last.completed == 0 && last.started_busy;
         match last.shortest_wait {
             // What takes three quarters of a long wait: neither long nor short, so that the bound stays.
-            Some(wait) if wait > WAIT_LONG => {
-                let in_time = last.completed as f64 * 0.75 * WAIT_LONG.div_duration_f64(WAIT_INTERVAL);
-                self.current_limit = (in_time as usize).clamp(WRITES_LEAST, self.limits.count);
+            Some(wait) if wait > WRITE_LATENCY_TARGET => {
+                let in_time =
+                    last.completed as f64 * 0.75 * WRITE_LATENCY_TARGET.div_duration_f64(WRITE_LATENCY_INTERVAL);
+                self.current_limit = (in_time as usize).clamp(WRITES_IN_FLIGHT_MIN, self.limits.count);
             }
-            Some(wait) if wait > WAIT_LONG / 2 => {}
+            Some(wait) if wait > WRITE_LATENCY_TARGET / 2 => {}
             None if self.is_stalled => {}
             _ => self.current_limit = self.limits.count,
         }
@@ -230,8 +238,8 @@ mod tests {
         let mut log = Log::new();
         log.run(Duration::from_secs(20), 900, 32, 150);
         assert_eq!(log.rejected, 0);
-        assert!(log.longest < WAIT_LONG, "{:?}", log.longest);
-        assert!(log.writes.count < LIMITS.count + 32 * WRITES_FEW as usize);
+        assert!(log.longest < WRITE_LATENCY_TARGET, "{:?}", log.longest);
+        assert!(log.writes.count < LIMITS.count + 32 * WRITES_PER_CONNECTION_MIN as usize);
     }
 
     #[test]
@@ -240,9 +248,9 @@ mod tests {
         log.run(Duration::from_secs(20), 10, 32, 150);
         assert!(log.rejected > 0);
         log.run(Duration::from_secs(20), 10, 32, 150);
-        assert!(log.longest < 2 * WAIT_LONG, "{:?}", log.longest);
+        assert!(log.longest < 2 * WRITE_LATENCY_TARGET, "{:?}", log.longest);
         // As soon as it is fast again, nobody is refused any more.
-        log.run(2 * WAIT_INTERVAL, 900, 32, 150);
+        log.run(2 * WRITE_LATENCY_INTERVAL, 900, 32, 150);
         log.run(Duration::from_secs(10), 900, 32, 150);
         assert_eq!(log.rejected, 0);
     }
@@ -254,7 +262,7 @@ mod tests {
         while log.writes.admit(0) != WriteAdmission::Reject {
             log.writes.add(0, 300);
         }
-        for _ in 0..WRITES_FEW {
+        for _ in 0..WRITES_PER_CONNECTION_MIN {
             assert_eq!(log.writes.admit(99), WriteAdmission::Accept);
             log.writes.add(99, 300);
         }
@@ -264,13 +272,13 @@ mod tests {
     #[test]
     fn stalled_log_rejects_only_excess_writes_and_recovers() {
         let mut log = Log::new();
-        log.run(3 * WAIT_INTERVAL, 0, 1, 500);
+        log.run(3 * WRITE_LATENCY_INTERVAL, 0, 1, 500);
         assert!(log.rejected > 0);
         let accepted = log.writes.count;
         assert!((LIMITS.count..LIMITS.count + 500).contains(&accepted), "{accepted}");
-        log.run(2 * WAIT_INTERVAL, 9000, 1, 1);
+        log.run(2 * WRITE_LATENCY_INTERVAL, 9000, 1, 1);
         // Without too much under way a pause of the disk refuses nothing.
-        log.run(3 * WAIT_INTERVAL, 0, 8, 1);
+        log.run(3 * WRITE_LATENCY_INTERVAL, 0, 8, 1);
         assert_eq!(log.rejected, 0);
     }
 

@@ -189,7 +189,7 @@ impl ApiCore {
         };
         match priority {
             Priority::Foreground => serve::spawn(task),
-            Priority::Background => serve::spawn_aside(task),
+            Priority::Background => serve::spawn_background(task),
         }
     }
 

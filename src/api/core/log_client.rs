@@ -13,7 +13,7 @@ use crate::log_core::mailbox::rpc::{self, Applied, Propose, Rpc};
 use crate::net::{Connections, Net};
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::proto::wire::{put_varint, varint_length};
-use crate::reactor::mailbox::{Refused, Sender};
+use crate::reactor::mailbox::{SendError, Sender};
 use crate::reactor::serve::{self, Notify};
 use bytes::{BufMut, BytesMut};
 use prost::Message;
@@ -247,15 +247,15 @@ impl Requests {
             return;
         }
         match self.to_log_core.push(API_MAILBOX_LANE, request) {
-            Ok(()) | Err(Refused::Closed(_)) => {}
-            Err(Refused::Full(request)) => self.backlog.push_back(request),
+            Ok(()) | Err(SendError::Closed(_)) => {}
+            Err(SendError::Full(request)) => self.backlog.push_back(request),
         }
     }
 
     /// Sends what found no room before, and wakes the log core.
     pub fn post_backlog(&mut self) {
         while let Some(request) = self.backlog.pop_front() {
-            if let Err(Refused::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
+            if let Err(SendError::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
                 self.backlog.push_front(request);
                 break;
             }

@@ -46,9 +46,9 @@ use super::http::response::ListenerRole;
 use super::method::Method;
 use super::read::memory::ReadMemory;
 use super::read::records::PageReader;
-use crate::config::access::{Access, SignedTokens as SignedTokenSettings, TokenKind};
-use crate::config::browsers::Browsers;
-use crate::config::gates::Gates;
+use crate::config::auth::{AuthConfig, JwtConfig, TokenKind};
+use crate::config::feature_gates::FeatureGates;
+use crate::config::http_access::HttpAccess;
 use crate::grpc::Status;
 use crate::http::http1;
 use crate::limits::API_PART_BYTES;
@@ -62,7 +62,7 @@ use crate::net::{Connections, Exchange, Net};
 use crate::peers::transport::identity::LocalMember;
 use crate::peers::transport::{PeerClient, Transport};
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
-use crate::reactor::activity::Activities;
+use crate::reactor::activity::ThreadStats;
 use crate::reactor::mailbox::Sender;
 use crate::reactor::serve;
 use bytes::Bytes;
@@ -93,7 +93,7 @@ pub struct Settings {
     /// `--enable-grpc-gateway`.
     pub has_gateway: bool,
     /// `--feature-gates`.
-    pub gates: Gates,
+    pub gates: FeatureGates,
     /// The version reported.
     pub version: &'static str,
     /// Time until an unanswered request is given up.
@@ -115,11 +115,11 @@ pub struct Settings {
     /// Whether a listener's URL asks for TLS, by its number.
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
-    pub browsers: Browsers,
+    pub browsers: HttpAccess,
     /// What the cores count.
     pub metrics: Arc<Registry>,
     /// What the member's threads do, once all of them run.
-    pub activities: Arc<OnceLock<Activities>>,
+    pub activities: Arc<OnceLock<ThreadStats>>,
     /// What is counted of other members.
     pub peers: Arc<crate::peers::transport::counters::Counters>,
     /// This member, as it tells others of itself.
@@ -131,7 +131,7 @@ pub struct Settings {
     /// `--election-timeout`.
     pub election_timeout: Duration,
     /// `--auth-token` and what goes with it.
-    pub access: Access,
+    pub access: AuthConfig,
 }
 
 /// What answers calls and plain requests: everything above this module.
@@ -268,7 +268,7 @@ impl ApiCore {
 
     /// Users' tokens are signed, with the keys in these files.
     pub fn sign_tokens(&mut self, files: KeyFiles) {
-        let TokenKind::Signed(SignedTokenSettings { life, .. }) = self.settings.access.tokens else {
+        let TokenKind::Jwt(JwtConfig { life, .. }) = self.settings.access.tokens else {
             return;
         };
         let signed = Rc::new(JwtProvider::new(&files, life));

@@ -3,11 +3,11 @@
 //!
 //! A compaction waits for a read, and never for who asked for it: what a client holds open must not keep a member from
 //! its upkeep. So a read lets go as soon as it has read all it needs, and between the chunks of a stream. One that is
-//! in the middle of a message when a compaction passes it has [`COMPACTION_PATIENCE`]; then it reads the rest at once
+//! in the middle of a message when a compaction passes it has [`COMPACTION_READER_GRACE`]; then it reads the rest at once
 //! and holds that for its caller, and is ended where there is no memory for it.
 
 use super::ApiCore;
-use crate::limits::COMPACTION_PATIENCE;
+use crate::limits::COMPACTION_READER_GRACE;
 use crate::reactor::serve;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ impl ApiCore {
         };
         self.reading.awaited = compacted;
         serve::spawn(async move {
-            serve::sleep(COMPACTION_PATIENCE).await;
+            serve::sleep(COMPACTION_READER_GRACE).await;
             connections.with(|core, _| {
                 core.reading.overdue.set(compacted);
                 // Those that wait for their callers look again.

@@ -2,7 +2,7 @@
 //! call take long. A call that does not costs a copy of a few bytes and nothing else.
 
 use crate::api::method::Method;
-use crate::limits::API_ASKED_BYTES;
+use crate::limits::API_REQUEST_PREFIX_BYTES;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use std::fmt::Write;
 struct Prefix {
     /// Of the whole request.
     length: usize,
-    bytes: [u8; API_ASKED_BYTES],
+    bytes: [u8; API_REQUEST_PREFIX_BYTES],
 }
 
 /// Those of all calls, by the keys of their states.
@@ -26,12 +26,12 @@ impl RequestPrefixes {
         if key >= self.prefixes.len() {
             let empty = Prefix {
                 length: 0,
-                bytes: [0; API_ASKED_BYTES],
+                bytes: [0; API_REQUEST_PREFIX_BYTES],
             };
             self.prefixes.resize(key + 1, empty);
         }
         let prefix = &mut self.prefixes[key];
-        let available = request.len().min(API_ASKED_BYTES);
+        let available = request.len().min(API_REQUEST_PREFIX_BYTES);
         prefix.length = request.len();
         prefix.bytes[..available].copy_from_slice(&request[..available]);
     }
@@ -42,7 +42,7 @@ impl RequestPrefixes {
             return String::new();
         };
         let mut text = String::new();
-        let available = prefix.length.min(API_ASKED_BYTES);
+        let available = prefix.length.min(API_REQUEST_PREFIX_BYTES);
         format_fields(&mut text, fields, &prefix.bytes[..available], prefix.length);
         match name {
             "" => text,
@@ -275,7 +275,7 @@ mod tests {
         }
         let escaped = put(&[0xff; 1000], 0);
         for text in [text(Method::Txn, &nested), text(Method::Put, &escaped)] {
-            assert!(text.len() < 10 * API_ASKED_BYTES, "{}", text.len());
+            assert!(text.len() < 10 * API_REQUEST_PREFIX_BYTES, "{}", text.len());
         }
     }
 
@@ -288,7 +288,7 @@ mod tests {
                 .map(|at| (seed.wrapping_mul(2_654_435_761).rotate_left(at % 31) ^ at) as u8 & 0x7f)
                 .collect();
             prefixes.record(0, &bytes);
-            assert!(prefixes.text(0, Method::Txn).len() < 10 * API_ASKED_BYTES);
+            assert!(prefixes.text(0, Method::Txn).len() < 10 * API_REQUEST_PREFIX_BYTES);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::ApiCore;
 use crate::io::disk::DiskError;
-use crate::limits::{REPLACED_STORE_STAYS, STORE_FREED_LOOK};
+use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
 use crate::mvcc::index::Index;
 use crate::mvcc::view::View;
 use crate::reactor::serve::{self, PageFile};
@@ -42,7 +42,7 @@ impl Store {
         assert!(replaced.is_ok(), "a store is replaced once");
         let free = move || {
             while Arc::strong_count(&self) > 1 || Arc::strong_count(&self.index) > 1 {
-                std::thread::sleep(STORE_FREED_LOOK);
+                std::thread::sleep(REPLACED_STORE_POLL_INTERVAL);
             }
         };
         if let Err(error) = std::thread::Builder::new().name("free".to_string()).spawn(free) {
@@ -68,7 +68,7 @@ impl Store {
     /// Whether what reads it has to end: another took its place some time ago.
     pub(in crate::api) fn is_expired(&self) -> bool {
         let next = self.next.get();
-        next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_STAYS)
+        next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_GRACE)
     }
 }
 
@@ -94,7 +94,7 @@ impl ApiCore {
             return;
         };
         serve::spawn(async move {
-            serve::sleep(REPLACED_STORE_STAYS).await;
+            serve::sleep(REPLACED_STORE_GRACE).await;
             connections.with(|core, _| core.calls.wake_tasks());
         });
     }

@@ -7,7 +7,7 @@ use super::caller::Caller;
 use crate::access::AccessError;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::limits::access::CALLS_AHEAD;
+use crate::limits::access::TOKEN_WAITERS_MAX;
 use crate::net::Net;
 use bytes::Bytes;
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl ApiCore {
         let Some(index) = self.awaited_login(caller) else {
             return false;
         };
-        if self.ahead.len() >= CALLS_AHEAD {
+        if self.ahead.len() >= TOKEN_WAITERS_MAX {
             return false;
         }
         self.ahead.push(Ahead {

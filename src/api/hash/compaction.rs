@@ -95,7 +95,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
         return;
     };
     let (store, pages) = (core.store.clone(), core.pages.clone());
-    serve::spawn_aside(async move {
+    serve::spawn_background(async move {
         let started_at = Instant::now();
         let check_open = || {
             let is_current = |core: &ApiCore| !core.is_stopping() && Arc::ptr_eq(&core.store, &store);

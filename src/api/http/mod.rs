@@ -99,11 +99,11 @@ pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, requ
     let is_tls = core.settings.listener_tls.get(listener) == Some(&true);
     let browsers = &core.settings.browsers;
     let host = hostname(request.host());
-    if role == ListenerRole::Client && !is_tls && !browsers.knows(host) {
+    if role == ListenerRole::Client && !is_tls && !browsers.is_host_allowed(host) {
         return respond(net, exchange, &None, &misdirected(host));
     }
     let allowed_origin = match role {
-        ListenerRole::Client => browsers.readers(request.get("origin")),
+        ListenerRole::Client => browsers.allowed_origin(request.get("origin")),
         ListenerRole::Metrics | ListenerRole::Peer => None,
     };
     let endpoint = match route(role, core.settings.has_gateway, request) {

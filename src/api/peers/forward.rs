@@ -6,7 +6,7 @@ use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::grpc::Status;
 use crate::limits::API_FORWARDS;
-use crate::limits::transport::ASK_PAUSE;
+use crate::limits::transport::LEADER_RETRY_DELAY;
 use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MemberError};
 use crate::log_core::mailbox::rpc;
 use crate::net::Connections;
@@ -69,7 +69,7 @@ impl Forward {
             if self.remaining().is_zero() {
                 return Err(error::no_leader());
             }
-            serve::sleep(ASK_PAUSE).await;
+            serve::sleep(LEADER_RETRY_DELAY).await;
         }
     }
 
@@ -114,7 +114,7 @@ impl Forward {
             if self.remaining().is_zero() {
                 return Err(error::timed_out());
             }
-            serve::sleep(ASK_PAUSE).await;
+            serve::sleep(LEADER_RETRY_DELAY).await;
         }
     }
 

@@ -139,7 +139,7 @@ pub(in crate::api) fn handle(
     let (Some(connections), Some(slot)) = (core.connections(), slot) else {
         return refuse(net, Response::error(503, "too many hashes are being made"));
     };
-    serve::spawn_aside(async move {
+    serve::spawn_background(async move {
         let response = match hash_at(&connections, revision).await {
             Ok((hash, revision)) => hash_response(cluster_id, hash, revision),
             Err(HashError::BadRevision(StateError::Compacted)) => Response::error(400, COMPACTED),

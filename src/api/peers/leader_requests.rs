@@ -9,7 +9,7 @@ use crate::api::peers::forward::Forward;
 use crate::api::peers::hash_kv;
 use crate::grpc::Status;
 use crate::http::http1;
-use crate::limits::transport::LEASE_QUESTION_BYTES_MAX;
+use crate::limits::transport::LEASE_REQUEST_BYTES_MAX;
 use crate::log_core::mailbox::messages::{MemberChange, MemberError};
 use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, Exchange, Net};
@@ -67,7 +67,7 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
         let unknown = || Response::error(404, &format!("member {id} not found in cluster"));
         return Some(number.map(LeaderRequest::Promotion).ok_or_else(unknown));
     }
-    if body.len() > LEASE_QUESTION_BYTES_MAX {
+    if body.len() > LEASE_REQUEST_BYTES_MAX {
         return Some(Err(Response::error(413, "request body too large")));
     }
     let parsed = if path == "/leases" {

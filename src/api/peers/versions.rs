@@ -4,7 +4,7 @@
 use crate::api::core::ApiCore;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::config::ETCD_VERSION;
-use crate::limits::{MEMBER_ANSWER, VERSIONS_LOOK, VERSIONS_PAUSE};
+use crate::limits::{MEMBER_PROBE_TIMEOUT, VERSION_MONITOR_INTERVAL, VERSION_MONITOR_POLL_INTERVAL};
 use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
 use crate::net::Connections;
 use crate::peers::transport::PeerRequest;
@@ -26,7 +26,7 @@ pub async fn monitor(connections: Connections<ApiCore>) {
     let mut due = None;
     let mut problem = None;
     loop {
-        serve::sleep(VERSIONS_LOOK).await;
+        serve::sleep(VERSION_MONITOR_POLL_INTERVAL).await;
         if cx.is_stopping() {
             return;
         }
@@ -62,13 +62,13 @@ pub async fn monitor(connections: Connections<ApiCore>) {
                 problem = Some(error);
             }
         }
-        due = Some(Instant::now() + VERSIONS_PAUSE);
+        due = Some(Instant::now() + VERSION_MONITOR_INTERVAL);
     }
 }
 
 /// Why authentication is not to be turned on: members whose data would come to differ from that of the others.
 pub(in crate::api) async fn auth_blocker(connections: &Connections<ApiCore>) -> Option<String> {
-    let cx = PeerTaskContext::with_timeout(connections, MEMBER_ANSWER);
+    let cx = PeerTaskContext::with_timeout(connections, MEMBER_PROBE_TIMEOUT);
     let status = cx.status().await?;
     auth_incompatibilities(&fetch_all(&cx, &status).await)
         .into_iter()
@@ -129,7 +129,7 @@ async fn fetch(cx: &PeerTaskContext, member: &Member) -> Option<String> {
     None
 }
 
-const _: () = assert!(VERSIONS_LOOK.as_nanos() < VERSIONS_PAUSE.as_nanos());
+const _: () = assert!(VERSION_MONITOR_POLL_INTERVAL.as_nanos() < VERSION_MONITOR_INTERVAL.as_nanos());
 
 #[cfg(test)]
 mod tests {

@@ -182,7 +182,7 @@ impl PageReader {
     pub fn shed(&self, view: &View) {
         let in_use = usize::try_from(view.pages.bytes_in_use()).unwrap_or(usize::MAX);
         if self.cache.borrow_mut().shed(in_use) {
-            allocator::give_back();
+            allocator::trim();
         }
     }
 

@@ -41,7 +41,7 @@ pub async fn run(connections: Connections<ApiCore>) {
 fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
     *peak_bytes = bytes.max(*peak_bytes);
     if *peak_bytes >= bytes + THIN_GIVE_BACK_BYTES {
-        allocator::give_back();
+        allocator::trim();
         *peak_bytes = bytes;
     }
 }

@@ -5,7 +5,7 @@ use crate::api::core::{ApiCore, Context};
 use crate::api::error;
 use crate::api::peers::versions;
 use crate::grpc::{Code, Status};
-use crate::limits::access::PASSWORDS_WAITING;
+use crate::limits::access::LOGINS_WAITING_MAX;
 use crate::limits::pages::KEY_MAX_BYTES;
 use crate::log_core::mailbox::messages::Dropped;
 use crate::proto::etcdserverpb::*;
@@ -54,7 +54,7 @@ async fn run_password_job<T: Send + 'static>(
         core.passwords_waiting = core.passwords_waiting.saturating_add_signed(more);
         core.passwords_waiting
     };
-    if cx.connections.with(|core, _| add_pending(core, 1)) > PASSWORDS_WAITING {
+    if cx.connections.with(|core, _| add_pending(core, 1)) > LOGINS_WAITING_MAX {
         cx.connections.with(|core, _| add_pending(core, -1));
         return Err(error::dropped(Dropped::TooManyRequests));
     }

@@ -5,7 +5,7 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::backup::{
-    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_FRUITLESS_MAX, DEFRAGMENT_SLACK_BYTES,
+    API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_PART_BYTES, DEFRAGMENT_NO_PROGRESS_MAX, DEFRAGMENT_SLACK_BYTES,
 };
 use crate::log_core::mailbox::rpc;
 use crate::net::Net;
@@ -90,7 +90,7 @@ fn failed(error: &std::io::Error) -> TaskExit {
 /// Everybody is served meanwhile.
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
     let (mut least, mut fruitless) = (u64::MAX, 0);
-    while fruitless < DEFRAGMENT_FRUITLESS_MAX {
+    while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
         let file = cx.query(rpc::Checkpoint { shrink: true }).await?;
         let slack = file.size_in_use / 50 + DEFRAGMENT_SLACK_BYTES;
         if file.size <= file.size_in_use + slack && !file.is_removing {

@@ -5,7 +5,7 @@ use crate::api::peers::forward::Forward;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::config::urls::strict_url;
 use crate::grpc::{Code, Status};
-use crate::limits::MEMBER_ANSWER;
+use crate::limits::MEMBER_PROBE_TIMEOUT;
 use crate::log_core::mailbox::messages::{MemberChange, MemberError, MoveError};
 use crate::log_core::mailbox::rpc;
 use crate::peers::transport::PeerRequest;
@@ -80,7 +80,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         .connections
         .with(|core, _| (core.request_id(), core.is_multi_voter()));
     let answering = match counts_members && is_multi_voter {
-        true => Some(reachable_members(&PeerTaskContext::with_timeout(&cx.connections, MEMBER_ANSWER)).await),
+        true => Some(reachable_members(&PeerTaskContext::with_timeout(&cx.connections, MEMBER_PROBE_TIMEOUT)).await),
         false => None,
     };
     let promoted = match change {

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn tcp(host: &str, port: u16) -> Place {
+fn tcp(host: &str, port: u16) -> NetAddress {
     let host = host.to_string();
-    Place::Tcp { host, port }
+    NetAddress::Tcp { host, port }
 }
 
 #[test]
 fn urls_are_dialled_at_their_addresses() {
-    let unix = |path: &str| Place::Unix(path.into());
+    let unix = |path: &str| NetAddress::Unix(path.into());
     for (text, expected, authority) in [
         ("http://10.0.0.1:2380", tcp("10.0.0.1", 2380), "10.0.0.1:2380"),
         ("http://[::1]:2380/", tcp("::1", 2380), "[::1]:2380"),
@@ -27,7 +27,7 @@ fn urls_are_dialled_at_their_addresses() {
         ("unix://a:b", unix("a:b"), "localhost"),
         ("unix:a", unix("a"), "localhost"),
     ] {
-        let place = Place::dialled(text).unwrap();
+        let place = NetAddress::for_dial(text).unwrap();
         assert_eq!((&place, &*place.authority()), (&expected, authority), "{text}");
     }
 }
@@ -50,9 +50,9 @@ fn malformed_urls_are_refused() {
         "http://[:1",
         "ftp://a:1",
     ] {
-        assert!(Place::dialled(text).is_err() && url(text).is_err(), "{text:?}");
+        assert!(NetAddress::for_dial(text).is_err() && url(text).is_err(), "{text:?}");
     }
-    assert!(Place::dialled("unix://").is_err());
+    assert!(NetAddress::for_dial("unix://").is_err());
     assert!(!url("unix://").unwrap().is_bindable());
 }
 
@@ -67,15 +67,15 @@ fn legacy_forms_are_accepted_in_flags_only() {
 #[test]
 fn scheme_decides_about_tls_in_any_letter_case() {
     for (text, expected) in [(" HTTPS://a:1", true), ("unixS://a", true), ("http://https:1", false)] {
-        assert_eq!(is_secured(text), expected, "{text}");
+        assert_eq!(uses_tls(text), expected, "{text}");
     }
 }
 
 #[test]
 fn listen_urls_are_bound_at_their_addresses() {
     let bound = |text: &str| match url(text)?.place {
-        Place::Tcp { host, port } => bind_address(&host, port).map(|address| address.to_string()),
-        Place::Unix(_) => unreachable!(),
+        NetAddress::Tcp { host, port } => bind_address(&host, port).map(|address| address.to_string()),
+        NetAddress::Unix(_) => unreachable!(),
     };
     for (text, expected) in [
         ("http://127.0.0.1:002379", "127.0.0.1:2379"),
@@ -106,12 +106,12 @@ fn grpc_targets_are_read_as_by_grpc_go() {
         ("dns:///a:1", tcp("a", 1)),
         ("passthrough:///a:1", tcp("a", 1)),
         ("http://a:1", tcp("a", 1)),
-        ("unix:a", Place::Unix("a".into())),
+        ("unix:a", NetAddress::Unix("a".into())),
     ] {
-        assert_eq!(Place::from_grpc_target(target), Ok(expected), "{target}");
+        assert_eq!(NetAddress::from_grpc_target(target), Ok(expected), "{target}");
     }
     for target in ["", "a:", "a:no-such-service", "a b:1", "ftp://a:1"] {
-        assert!(Place::from_grpc_target(target).is_err(), "{target}");
+        assert!(NetAddress::from_grpc_target(target).is_err(), "{target}");
     }
 }
 
@@ -138,7 +138,7 @@ fn members_are_matched_by_text_first_and_then_by_address() {
             looked_up = true;
             vec![SocketAddr::from((Ipv4Addr::LOCALHOST, port))]
         };
-        let is_same = are_of_one_member(&own, &other, &mut resolve);
+        let is_same = are_same_member(&own, &other, &mut resolve);
         assert_eq!((is_same, looked_up), (expected, lookups), "{other:?}");
     }
 }

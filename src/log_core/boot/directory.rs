@@ -131,7 +131,7 @@ pub(super) fn make_guard<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskE
     let text = [GUARD_MARK, GUARD_TEXT].concat();
     let mut buffer = AlignedBuffer::zeroed(GUARD_BYTES);
     buffer[..text.len()].copy_from_slice(text.as_bytes());
-    disk.create_whole(&snap.join(GUARD_FILE), &snap.join(GUARD_TEMPORARY), buffer)?;
+    disk.write_atomically(&snap.join(GUARD_FILE), &snap.join(GUARD_TEMPORARY), buffer)?;
     let path = snap.to_path_buf();
     disk.call(Operation::SyncDirectory { path }).map(|_| ())
 }

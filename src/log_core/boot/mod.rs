@@ -17,7 +17,7 @@ use super::storage::conf_state;
 use super::storage::space;
 use crate::consensus::position::Position;
 use crate::consensus::replica::{InitialMember, Replica, ReplicaError, ReplicaOptions};
-use crate::io::damage::REMEDY;
+use crate::io::corruption::REMEDY;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
 use crate::mvcc::readers::Readers;

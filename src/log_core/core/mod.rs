@@ -43,7 +43,7 @@ use crate::access::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::io::disk::{Completion, Disk};
-use crate::limits::SNAPSHOT_TAKEN_TIMEOUT;
+use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::mvcc::readers::Readers;
 use crate::pages::{Migration, PageStore};
 use crate::peers::messages::ToPeers;
@@ -338,7 +338,7 @@ impl LogCore {
     pub fn deadline(&self) -> Duration {
         if self.snapshot_install.is_in_progress() {
             // The transport says when there is more to do.
-            return self.ticker.next() + SNAPSHOT_TAKEN_TIMEOUT;
+            return self.ticker.next() + SNAPSHOT_ACCEPT_TIMEOUT;
         }
         // While leadership is being confirmed, nothing that has run out can be revoked; by who stops, nothing at all.
         let may_expire =

@@ -1,7 +1,7 @@
 //! The end of a member that was removed from its cluster.
 
 use crate::consensus::node::quorum;
-use crate::limits::{REMOVED_MEMBER_STAYS, REMOVED_MEMBER_STAYS_MAX};
+use crate::limits::{REMOVED_MEMBER_LINGER, REMOVED_MEMBER_LINGER_MAX};
 use crate::log_core::fatal::Fatal;
 use crate::state::members::Members;
 use std::collections::BTreeSet;
@@ -41,8 +41,8 @@ impl Removal {
             .filter(|member| !member.is_learner && member.id != member_id);
         let (confirmed, others): (Vec<_>, Vec<_>) = voters.partition(|member| self.reporters.contains(&member.id));
         let is_known = others.len() < quorum(confirmed.len() + others.len());
-        let is_overdue = !self.reporters.is_empty() && now >= at + REMOVED_MEMBER_STAYS_MAX;
-        match is_overdue || is_known && now >= at + REMOVED_MEMBER_STAYS {
+        let is_overdue = !self.reporters.is_empty() && now >= at + REMOVED_MEMBER_LINGER_MAX;
+        match is_overdue || is_known && now >= at + REMOVED_MEMBER_LINGER {
             true => Err(Fatal::Removed),
             false => Ok(()),
         }

@@ -1,7 +1,7 @@
 //! Whose messages come through, as the transport tells it.
 
 use crate::consensus::node::Node;
-use crate::limits::MEMBER_CONNECTED_LEAST;
+use crate::limits::MEMBER_CONNECTED_MIN;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl Connectivity {
     /// Whether they have done so for long enough to count on it.
     pub fn is_steady(&self, id: u64, now: Duration) -> bool {
         let since = self.since.get(&id);
-        since.is_some_and(|since| now >= *since + MEMBER_CONNECTED_LEAST)
+        since.is_some_and(|since| now >= *since + MEMBER_CONNECTED_MIN)
     }
 
     /// Whether they have done so ever since `began`.

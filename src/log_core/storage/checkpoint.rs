@@ -15,7 +15,7 @@ use crate::consensus::replica::Replica;
 use crate::io::disk::{Completion, Disk};
 use crate::limits::pages::{INDEX_OVER_TOMBSTONE_BYTES, MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX};
 use crate::limits::{
-    CHECKPOINT_FRUITLESS_MAX, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_QUOTA_PAUSE,
+    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE,
     CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX,
     PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
 };
@@ -307,7 +307,7 @@ impl Checkpoints {
     pub fn is_reclaiming_space(&self, state: &State) -> bool {
         let is_pending = |pending: &Pending| !pending.changes.removed.is_empty();
         let is_removing = self.pending.as_ref().is_some_and(is_pending) || self.deletions.is_in_flight();
-        self.fruitless < CHECKPOINT_FRUITLESS_MAX && (is_removing || self.has_garbage(state, 0))
+        self.fruitless < CHECKPOINT_NO_PROGRESS_MAX && (is_removing || self.has_garbage(state, 0))
     }
 
     /// Time between checkpoints that are made to free space: longer and longer while they don't help, as when readers

@@ -45,7 +45,7 @@ mod sync;
 mod tree;
 
 use super::revision::Revision;
-use crate::io::damage::REMEDY;
+use crate::io::corruption::REMEDY;
 pub use handles::{Index, IndexWriter, Pinned};
 pub use meta::{KeyMeta, NEWEST, Put};
 pub use reader::KeyReader;

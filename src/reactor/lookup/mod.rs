@@ -4,8 +4,8 @@ pub mod dns;
 mod pool;
 
 use crate::config::urls::hosts_file::{self, HostsFile};
-use crate::config::urls::{Place, Resolve, literal_addresses};
-use crate::limits::client::{DIAL_ADDRESSES_MAX, RESOLVE_PATIENCE, RESOLVE_PAUSE};
+use crate::config::urls::{NetAddress, Resolve, literal_addresses};
+use crate::limits::client::{DIAL_ADDRESSES_MAX, RESOLVE_PAUSE, RESOLVE_TIMEOUT};
 use pool::Pool;
 use socket2::SockAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,10 +38,10 @@ pub fn addresses(host: String, port: u16) -> impl Future<Output = io::Result<Vec
 }
 
 /// The socket addresses to dial for a place, at least one.
-pub async fn socket_addresses(place: &Place) -> io::Result<Vec<SockAddr>> {
+pub async fn socket_addresses(place: &NetAddress) -> io::Result<Vec<SockAddr>> {
     match place {
-        Place::Unix(path) => Ok(vec![SockAddr::unix(path)?]),
-        Place::Tcp { host, port } => Ok(addresses(host.clone(), *port)
+        NetAddress::Unix(path) => Ok(vec![SockAddr::unix(path)?]),
+        NetAddress::Tcp { host, port } => Ok(addresses(host.clone(), *port)
             .await?
             .into_iter()
             .map(SockAddr::from)
@@ -82,10 +82,10 @@ pub fn wait<T>(lookup: impl Future<Output = io::Result<T>>, deadline: Instant) -
     }
 }
 
-/// Repeats `attempt` while it fails and some name that it needed has no address yet, for up to [`RESOLVE_PATIENCE`].
+/// Repeats `attempt` while it fails and some name that it needed has no address yet, for up to [`RESOLVE_TIMEOUT`].
 /// The name of a new pod appears some seconds after the pod has started. Blocks.
 pub fn retry_unresolved<T, E>(mut attempt: impl FnMut(Resolve<'_>) -> Result<T, E>) -> Result<T, E> {
-    let deadline = Instant::now() + RESOLVE_PATIENCE;
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
     let mut known: BTreeMap<(String, u16), Vec<SocketAddr>> = BTreeMap::new();
     loop {
         let mut missing = BTreeSet::new();

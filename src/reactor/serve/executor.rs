@@ -8,7 +8,7 @@ use super::blocking::Pool;
 use super::operations::Operations;
 use super::tasks::{Queue, Tasks};
 use super::timers::Timers;
-use crate::limits::{SERVE_ASIDE_SHARES, SERVE_ROUNDS};
+use crate::limits::{SERVE_BACKGROUND_SHARES, SERVE_ROUNDS};
 use crate::reactor::activity::Activity;
 use crate::reactor::{Doorbell, start};
 use std::cell::{Cell, RefCell};
@@ -69,7 +69,7 @@ impl Executor {
     pub fn run(self, main: impl Future<Output = ()> + 'static) {
         let ended = Rc::new(Cell::new(false));
         let end = ended.clone();
-        self.tasks.spawn(Queue::Prompt, async move {
+        self.tasks.spawn(Queue::Foreground, async move {
             main.await;
             end.set(true);
         });
@@ -121,37 +121,39 @@ impl Executor {
 
     fn is_idle(&self) -> bool {
         self.tasks.collect();
-        self.tasks.due(Queue::Prompt) == 0 && self.tasks.due(Queue::Aside) == 0 && self.deferred.borrow().is_empty()
+        self.tasks.due(Queue::Foreground) == 0
+            && self.tasks.due(Queue::Background) == 0
+            && self.deferred.borrow().is_empty()
     }
 
     /// Runs the tasks that are due, those that they wake, and one slice of work aside if it is its turn.
     fn run_due(&self) {
-        let aside_waits = self.tasks.due(Queue::Aside) > 0;
-        let began = aside_waits.then(Instant::now);
+        let background_waits = self.tasks.due(Queue::Background) > 0;
+        let began = background_waits.then(Instant::now);
         for _ in 0..SERVE_ROUNDS {
-            let due = self.tasks.due(Queue::Prompt);
+            let due = self.tasks.due(Queue::Foreground);
             if due == 0 {
                 break;
             }
             (0..due).for_each(|_| self.tasks.run_next());
         }
         if let Some(began) = began {
-            self.run_aside(began);
+            self.run_background(began);
         }
     }
 
     /// Runs a slice of work aside if nothing else is due, or if it had less than its share of the time since the turn
     /// `began`, and before.
-    fn run_aside(&self, began: Instant) {
-        let share = began.elapsed() * SERVE_ASIDE_SHARES / 1000;
+    fn run_background(&self, began: Instant) {
+        let share = began.elapsed() * SERVE_BACKGROUND_SHARES / 1000;
         let credit = (self.credit.get() + share).min(CREDIT_MAX);
         self.credit.set(credit);
-        let others_wait = self.tasks.due(Queue::Prompt) > 0 || !self.deferred.borrow().is_empty();
+        let others_wait = self.tasks.due(Queue::Foreground) > 0 || !self.deferred.borrow().is_empty();
         if others_wait && credit.is_zero() {
             return;
         }
         let began = Instant::now();
-        self.tasks.run_aside(began);
+        self.tasks.run_background(began);
         if others_wait {
             self.credit.set(credit.saturating_sub(began.elapsed()));
         }

@@ -4,7 +4,7 @@
 //! Other modules see only what is public here, so that another executor can take its place. Everything except
 //! [`ServeCore`] works only on a thread that [`ServeCore::start`] made, and stays on it.
 
-mod aside;
+mod background;
 mod bell;
 mod blocking;
 mod core;
@@ -12,11 +12,11 @@ mod driver;
 mod either;
 mod executor;
 mod files;
+mod handshake;
 mod notify;
 mod operations;
 mod peer_address;
 mod race;
-mod secured;
 mod session;
 mod sockets;
 mod stream;
@@ -28,8 +28,8 @@ pub use self::bell::BellWaiter;
 pub use self::core::{CoreOptions, ServeCore};
 pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader};
+pub use self::handshake::{accept_tls, connect_tls, watch_revocations};
 pub use self::notify::Notify;
-pub use self::secured::{accept_secured, connect_secured, watch_revocations};
 pub use self::stream::Stream;
 pub use self::waits::{run_blocking, run_heavy, run_long};
 
@@ -47,10 +47,10 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 }
 
 /// Adds a task that works long, in slices with [`yield_now`] between them. However many of these there are, the other
-/// tasks of the core get at least their share of its time ([`crate::limits::SERVE_ASIDE_SHARES`]), and wait no longer
+/// tasks of the core get at least their share of its time ([`crate::limits::SERVE_BACKGROUND_SHARES`]), and wait no longer
 /// than a slice or two for it. Whatever such a task spawns works aside too.
-pub fn spawn_aside(task: impl Future<Output = ()> + 'static) {
-    executor::with(|core| core.tasks.spawn(Queue::Aside, task));
+pub fn spawn_background(task: impl Future<Output = ()> + 'static) {
+    executor::with(|core| core.tasks.spawn(Queue::Background, task));
 }
 
 /// Waits for `duration`, at least.

@@ -1,7 +1,7 @@
 //! TLS on a connected socket: what was decrypted and not read, what was encrypted and not sent.
 
 use super::sockets::{receive_from, send_to};
-use crate::limits::tls::{RECORD_BYTES_MAX, SEALED_BYTES_MAX};
+use crate::limits::tls::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
 use bytes::Bytes;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
@@ -46,7 +46,7 @@ impl Write for Socket<'_> {
 impl Session {
     /// Of a connection, with what came behind its handshake.
     pub fn new(mut connection: Connection, early: Bytes) -> Session {
-        connection.set_buffer_limit(Some(SEALED_BYTES_MAX));
+        connection.set_buffer_limit(Some(CIPHERTEXT_BYTES_MAX));
         Session {
             connection,
             early: Some(early),

@@ -5,7 +5,7 @@ use super::session::Session;
 use super::sockets::{peek_from, receive_from, send_to};
 use super::timeout;
 use super::waits::ready;
-use crate::config::values::Place;
+use crate::config::values::NetAddress;
 use crate::limits::{self, tls::RECORD_BYTES_MAX};
 use crate::reactor::lookup;
 use crate::reactor::socket::{stagger, start_connect};
@@ -62,7 +62,7 @@ impl Stream {
 
     /// Connects to the first address of `place` that accepts, waiting at most `bound` once the addresses are known. An
     /// address that stays silent does not hold up the next one.
-    pub async fn connect(place: &Place, bound: Duration) -> io::Result<Stream> {
+    pub async fn connect(place: &NetAddress, bound: Duration) -> io::Result<Stream> {
         let addresses = timeout(limits::client::LOOKUP_TIMEOUT, lookup::socket_addresses(place)).await;
         let addresses = addresses.ok_or_else(lookup::timed_out)??;
         let attempts = addresses.iter().map(Stream::connect_to);
@@ -121,7 +121,7 @@ impl Stream {
 
     fn take_received(&self, buffer: &mut BytesMut) -> io::Result<Bytes> {
         let beyond = self.session.as_ref().map_or(0, |_| RECORD_BYTES_MAX);
-        if buffer.len() < limits::RECEIVE_BYTES_LEAST + beyond {
+        if buffer.len() < limits::RECEIVE_BYTES_MIN + beyond {
             buffer.clear();
             buffer.reserve(limits::RECEIVE_BYTES);
             buffer.resize(limits::RECEIVE_BYTES, 0);

@@ -4,7 +4,7 @@
 //! may be used on any thread. On their own core they put the task into its queue; elsewhere they send its key home and
 //! ring.
 
-use super::aside::Aside;
+use super::background::BackgroundQueue;
 use crate::reactor::Doorbell;
 use slab::Slab;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -26,16 +26,16 @@ thread_local! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Queue {
     /// Short work that somebody waits for.
-    Prompt,
+    Foreground,
     /// Long work in slices.
-    Aside,
+    Background,
 }
 
 /// All tasks of a core. Spawning, waking and polling take constant time.
 pub(super) struct Tasks {
     all: RefCell<Slab<Task>>,
-    prompt: RefCell<VecDeque<usize>>,
-    aside: RefCell<Aside>,
+    foreground: RefCell<VecDeque<usize>>,
+    background: RefCell<BackgroundQueue>,
     /// The queue of the task that runs: what it spawns waits there, too.
     current: Cell<Queue>,
     woken_elsewhere: mpsc::Receiver<usize>,
@@ -95,9 +95,9 @@ impl Tasks {
         let (woken, woken_elsewhere) = mpsc::channel();
         let tasks = Rc::new(Tasks {
             all: RefCell::new(Slab::new()),
-            prompt: RefCell::default(),
-            aside: RefCell::default(),
-            current: Cell::new(Queue::Prompt),
+            foreground: RefCell::default(),
+            background: RefCell::default(),
+            current: Cell::new(Queue::Foreground),
             woken_elsewhere,
             home: Arc::new(Home { woken, bell }),
         });
@@ -138,8 +138,8 @@ impl Tasks {
     /// Tasks of `queue` that are due.
     pub fn due(&self, queue: Queue) -> usize {
         match queue {
-            Queue::Prompt => self.prompt.borrow().len(),
-            Queue::Aside => self.aside.borrow().len(),
+            Queue::Foreground => self.foreground.borrow().len(),
+            Queue::Background => self.background.borrow().len(),
         }
     }
 
@@ -152,14 +152,14 @@ impl Tasks {
 
     /// Polls the prompt task that has been due the longest.
     pub fn run_next(&self) {
-        let next = self.prompt.borrow_mut().pop_front();
-        next.into_iter().for_each(|key| self.run(Queue::Prompt, key));
+        let next = self.foreground.borrow_mut().pop_front();
+        next.into_iter().for_each(|key| self.run(Queue::Foreground, key));
     }
 
     /// Polls one of those aside.
-    pub fn run_aside(&self, now: Instant) {
-        let next = self.aside.borrow_mut().pop(now);
-        next.into_iter().for_each(|key| self.run(Queue::Aside, key));
+    pub fn run_background(&self, now: Instant) {
+        let next = self.background.borrow_mut().pop(now);
+        next.into_iter().for_each(|key| self.run(Queue::Background, key));
     }
 
     fn run(&self, queue: Queue, key: usize) {
@@ -187,7 +187,7 @@ impl Tasks {
         } else {
             self.all.borrow_mut()[key].work = Some(work);
         }
-        self.current.set(Queue::Prompt);
+        self.current.set(Queue::Foreground);
     }
 
     /// Drops all tasks, and those that they spawn meanwhile.
@@ -205,8 +205,8 @@ impl Tasks {
         let all = self.all.borrow();
         let Some(task) = all.get(key) else { return };
         match task.queue {
-            Queue::Prompt => self.prompt.borrow_mut().push_back(key),
-            Queue::Aside => self.aside.borrow_mut().push(key, task.has_begun),
+            Queue::Foreground => self.foreground.borrow_mut().push_back(key),
+            Queue::Background => self.background.borrow_mut().push(key, task.has_begun),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The serve reactor with real threads, sockets on loopback and files.
 
 use super::*;
-use crate::config::values::Place;
+use crate::config::values::NetAddress;
 use crate::io::buffer::ALIGNMENT;
-use crate::reactor::accept::{Acceptor, Goes, Target};
+use crate::reactor::accept::{Acceptor, Placement, Target};
 use crate::reactor::mailbox::mailbox;
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use crate::reactor::start::Driver;
@@ -38,10 +38,10 @@ macro_rules! with_each_driver {
     };
 }
 
-mod secured;
 mod sockets;
-use secured::{what_comes_with_a_handshake_is_read, what_is_secured_arrives_whole};
+mod tls;
 use sockets::{a_reader_and_a_writer_wait_for_one_socket, thousands_of_sockets_come_and_go, told, until};
+use tls::{what_comes_with_a_handshake_is_read, what_is_secured_arrives_whole};
 
 with_each_driver!(
     a_reader_and_a_writer_wait_for_one_socket,
@@ -167,7 +167,7 @@ fn work_aside_does_not_hold_up_the_rest(driver: Driver) {
         let slices = Rc::new(std::cell::Cell::new(0));
         for _ in 0..TASKS {
             let slices = slices.clone();
-            spawn_aside(async move {
+            spawn_background(async move {
                 for _ in 0..2 {
                     let began = Instant::now();
                     while began.elapsed() < SLICE {}
@@ -312,7 +312,7 @@ fn echo_cores(driver: Driver, count: usize) -> (Vec<ServeCore>, Acceptor, Socket
         cores.push(core);
         counts.push(counted);
     }
-    let acceptor = Acceptor::start(vec![(listener, Goes::ToLeastLoaded)], targets, &acceptor_bell).unwrap();
+    let acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], targets, &acceptor_bell).unwrap();
     (cores, acceptor, address, counts)
 }
 
@@ -352,7 +352,7 @@ fn a_stream_reads_and_writes_at_the_same_time(driver: Driver) {
     on_core(driver, || async {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (host, port) = ("127.0.0.1".to_string(), listener.local_addr().unwrap().port());
-        let stream = Stream::connect(&Place::Tcp { host, port }, BOUND).await.unwrap();
+        let stream = Stream::connect(&NetAddress::Tcp { host, port }, BOUND).await.unwrap();
         let (mut peer, _) = listener.accept().unwrap();
         assert_eq!(stream.peer_address(), Some(peer.local_addr().unwrap()));
         let chunk = vec![1u8; 64 * 1024];

@@ -11,7 +11,7 @@
 use super::names;
 use super::row::{ConfState, Row};
 use crate::bbolt::{Measure, Plan, WriteError, Writer};
-use crate::io::damage::REMEDY;
+use crate::io::corruption::REMEDY;
 use crate::limits::EXPORT_CHUNK_BYTES;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;

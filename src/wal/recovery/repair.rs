@@ -8,7 +8,7 @@
 
 use crate::io::buffer::ALIGNMENT;
 use crate::io::disk::{Disk, FileId, OpenMode, Operation};
-use crate::limits::{WAL_CUT_BYTES_MAX, WAL_PIECE_BYTES};
+use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
 use crate::wal::segment::{ScanResult, Window};
@@ -86,7 +86,7 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     let to = match (scanned.key, repair) {
         (None, _) => length,
         (Some(_), repair) => {
-            let reach = WAL_CUT_BYTES_MAX.max(options.entry_bytes_max.saturating_add(ENTRY_OVERHEAD));
+            let reach = WAL_TORN_BYTES_MAX.max(options.entry_bytes_max.saturating_add(ENTRY_OVERHEAD));
             end.saturating_add(repair.map_or(0, |repair| repair.bytes as usize).max(reach))
         }
     };

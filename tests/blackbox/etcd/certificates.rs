@@ -153,10 +153,10 @@ fn security(directory: &Path) -> Arc<Security> {
         file("key-file", "server.pem"),
         file("trusted-ca-file", "trusted.pem"),
     ];
-    let Ok(parse::Request::Start(texts)) = parse::read(flags, []) else {
+    let Ok(parse::Request::Start(raw)) = parse::read(flags, []) else {
         panic!("these flags start a member");
     };
-    Security::open(&Config::from_texts(texts).expect("settings").peer_tls).expect("files")
+    Security::open(&Config::from_raw(texts).expect("settings").peer_tls).expect("files")
 }
 
 /// A server that shows a case, if rustls can be one with such a key.

@@ -179,7 +179,7 @@ fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() 
         let began = std::time::Instant::now();
         let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
         assert!(
-            began.elapsed() >= ringd::limits::COMPACTION_PATIENCE,
+            began.elapsed() >= ringd::limits::COMPACTION_READER_GRACE,
             "no time to finish the message"
         );
         // The message cannot be finished, and must not look finished.

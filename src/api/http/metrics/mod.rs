@@ -14,7 +14,7 @@ mod watches;
 use super::health::{self, Kind as Checks};
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
-use crate::config::gates::Gates;
+use crate::config::feature_gates::FeatureGates;
 use crate::log_core::mailbox::messages::Status;
 use crate::metrics::Kind::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CODES, CoreMetrics, LatencySum, MethodMetrics, Registry, SharedHistogram, Text};
@@ -119,7 +119,7 @@ fn put_members(core: &ApiCore, text: &mut Text, status: &Status) {
     text.single("etcd_server_is_learner", Gauge, help, flag(learner));
 }
 
-fn put_gates(text: &mut Text, gates: &Gates) {
+fn put_gates(text: &mut Text, gates: &FeatureGates) {
     text.family(
         "etcd_server_feature_enabled",
         Gauge,

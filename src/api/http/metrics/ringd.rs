@@ -7,7 +7,7 @@ use crate::log_core::memory::MemoryUse;
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
 use crate::metrics::{CoreMetrics, Text};
 use crate::pages::CacheUse;
-use crate::reactor::activity::{Activities, MailboxGauge};
+use crate::reactor::activity::{MailboxGauge, ThreadStats};
 
 /// The log core's name.
 const LOG: &str = "log";
@@ -44,7 +44,7 @@ pub(super) fn put(text: &mut Text, core: &ApiCore, status: Option<&Status>) {
     put_memory(text, &shares);
 }
 
-fn put_cores(text: &mut Text, activities: &Activities) {
+fn put_cores(text: &mut Text, activities: &ThreadStats) {
     let serve = activities
         .serve
         .iter()

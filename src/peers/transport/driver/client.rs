@@ -117,7 +117,7 @@ impl PeerClient {
 
     async fn acquire(&self) -> Permit<'_> {
         let shared = &*self.shared;
-        if shared.in_flight.get() < limits::ASKING_CONNECTIONS {
+        if shared.in_flight.get() < limits::PEER_CLIENT_CONNECTIONS {
             shared.in_flight.set(shared.in_flight.get() + 1);
             return Permit(shared);
         }
@@ -137,7 +137,13 @@ impl PeerClient {
             }
         }
         let shared = &self.shared;
-        let connection = Exchange::connect(request.url, &shared.local, &shared.open, limits::ASKED_BYTES_MAX).await?;
+        let connection = Exchange::connect(
+            request.url,
+            &shared.local,
+            &shared.open,
+            limits::PEER_RESPONSE_BYTES_MAX,
+        )
+        .await?;
         self.send_on(connection, request).await
     }
 
@@ -155,14 +161,14 @@ impl PeerClient {
         fields.extend(request.token.map(|token| ("Authorization", token.to_string())));
         exchange.send_head(request.line, &self.shared.local, &fields).await?;
         exchange.send(request.body).await?;
-        let head = exchange.head(limits::CONNECTION_SILENCE).await?;
+        let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
         let mut body = Vec::new();
         while let Some(part) = exchange.body().await? {
             body.extend_from_slice(&part);
         }
         if head.keeps_alive {
             let mut idle = self.shared.idle.borrow_mut();
-            if idle.len() >= limits::ASKING_CONNECTIONS {
+            if idle.len() >= limits::PEER_CLIENT_CONNECTIONS {
                 idle.remove(0);
             }
             idle.push((request.url.to_string(), exchange));

@@ -2,7 +2,7 @@
 
 use super::connections::{Connections, Registration};
 use super::wait;
-use crate::config::values::{Place, is_secured};
+use crate::config::values::{NetAddress, uses_tls};
 use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, Responses};
 use crate::limits::transport as limits;
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMember, truncated};
@@ -56,16 +56,13 @@ pub(super) struct Exchange {
 }
 
 /// Connects to a peer, with TLS if the URL requires it.
-async fn connect_stream(url: &str, place: &Place, local: &LocalMember) -> io::Result<Stream> {
+async fn connect_stream(url: &str, place: &NetAddress, local: &LocalMember) -> io::Result<Stream> {
     let stream = Stream::connect(place, limits::DIAL_TIMEOUT).await?;
-    if !is_secured(url) {
+    if !uses_tls(url) {
         return Ok(stream);
     }
     let security = local.security.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-    let secured = serve::timeout(
-        limits::DIAL_TIMEOUT,
-        serve::connect_secured(stream, place.host(), security),
-    );
+    let secured = serve::timeout(limits::DIAL_TIMEOUT, serve::connect_tls(stream, place.host(), security));
     secured.await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
 
@@ -77,7 +74,7 @@ impl Exchange {
         connections: &Rc<Connections>,
         body_max: u64,
     ) -> Result<Exchange, DialError> {
-        let place = Place::dialled(url).map_err(|problem| {
+        let place = NetAddress::for_dial(url).map_err(|problem| {
             let text = format!("invalid peer URL {:?}: {problem}", truncated(url));
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })?;
@@ -90,7 +87,7 @@ impl Exchange {
             stream,
             responses: Responses::new(body_max),
             authority: place.authority(),
-            write_timeout: limits::CONNECTION_SILENCE,
+            write_timeout: limits::CONNECTION_IO_TIMEOUT,
             _registration: registration,
         })
     }
@@ -133,7 +130,7 @@ impl Exchange {
 
     /// The next part of the response body; `None` at its end.
     pub async fn body(&mut self) -> Result<Option<Bytes>, DialError> {
-        match self.event(limits::CONNECTION_SILENCE).await? {
+        match self.event(limits::CONNECTION_IO_TIMEOUT).await? {
             ResponseEvent::Body(bytes) => Ok(Some(bytes)),
             ResponseEvent::End => Ok(None),
             ResponseEvent::Head(_) => Err(ClientError::Malformed("response head inside a body").into()),
@@ -153,7 +150,7 @@ impl Exchange {
         let mut body = Vec::new();
         while let Some(part) = self.body().await? {
             body.extend_from_slice(&part);
-            if body.len() as u64 > limits::ANSWER_BYTES_MAX {
+            if body.len() as u64 > limits::RAFT_RESPONSE_BYTES_MAX {
                 return Err(ClientError::TooLarge.into());
             }
         }

@@ -3,7 +3,7 @@
 //! All tasks run on the core that created the [`Transport`]. Each peer has two streams that it dialed and this member
 //! writes, two that this member dialed and reads, pipeline requests while streams are missing, and a prober. Valid
 //! incoming messages go to the [`Sink`]. Messages that cannot be sent are dropped, and the peer is reported to raft as
-//! unreachable. Waits for a peer time out after `limits::transport::CONNECTION_SILENCE`, except during snapshots.
+//! unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except during snapshots.
 
 mod client;
 mod clock;
@@ -29,7 +29,7 @@ use super::counters::Counters;
 use super::identity::LocalMember;
 use super::outbox::{Channel, split_append};
 use super::wire;
-use crate::config::values::Place;
+use crate::config::values::NetAddress;
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::reactor::serve::{self as core, Stream};
@@ -129,8 +129,9 @@ impl Inner {
             .filter(|url| !url.is_empty())
             .map(str::to_string)
             .collect();
-        let is_valid =
-            !urls.is_empty() && urls.len() <= limits::URLS_MAX && urls.iter().all(|url| Place::dialled(url).is_ok());
+        let is_valid = !urls.is_empty()
+            && urls.len() <= limits::URLS_MAX
+            && urls.iter().all(|url| NetAddress::for_dial(url).is_ok());
         if is_known || !is_valid {
             return;
         }
@@ -168,7 +169,7 @@ impl Inner {
         } else {
             (since, lines)
         };
-        let may = lines < limits::COMPLAINTS_PER_SECOND;
+        let may = lines < limits::PEER_WARNINGS_PER_SECOND;
         self.warning_window.set(Some((since, lines + u32::from(may))));
         may
     }
@@ -182,7 +183,7 @@ impl Inner {
             return;
         }
         tracing::warn!("remote-peer-id" = about, error = truncated_reason(&reason), "{what}");
-        if last_warnings.len() >= limits::COMPLAINTS_MAX {
+        if last_warnings.len() >= limits::WARNED_PEERS_MAX {
             last_warnings.clear();
         }
         last_warnings.insert(about.to_string(), warning);

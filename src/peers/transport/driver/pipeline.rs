@@ -63,7 +63,15 @@ async fn post(peer: &Peer, url: &str, idle: &mut Option<Exchange>, message: &Mes
     }
     let mut exchange = match idle.take() {
         Some(exchange) => exchange,
-        None => Exchange::connect(url, &peer.inner.local, &peer.connections, limits::ANSWER_BYTES_MAX).await?,
+        None => {
+            Exchange::connect(
+                url,
+                &peer.inner.local,
+                &peer.connections,
+                limits::RAFT_RESPONSE_BYTES_MAX,
+            )
+            .await?
+        }
     };
     let fields = [
         ("Content-Type", "application/protobuf".to_string()),
@@ -71,7 +79,7 @@ async fn post(peer: &Peer, url: &str, idle: &mut Option<Exchange>, message: &Mes
     ];
     exchange.send_head("POST /raft", &peer.inner.local, &fields).await?;
     exchange.send(&body).await?;
-    let head = exchange.head(limits::CONNECTION_SILENCE).await?;
+    let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     if head.status != 204 {
         return Err(exchange.refusal(&head).await);
     }

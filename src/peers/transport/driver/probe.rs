@@ -15,7 +15,7 @@ const SMOOTHING: u32 = 8;
 pub(super) async fn run(peer: Rc<Peer>) {
     let (mut idle, mut smoothed, mut is_healthy, mut was_drifting) = (None, None, true, false);
     loop {
-        serve::sleep(limits::PROBE_PAUSE).await;
+        serve::sleep(limits::PROBE_INTERVAL).await;
         if peer.is_stopped() {
             return;
         }
@@ -68,11 +68,19 @@ fn difference(theirs: Duration) -> Duration {
 async fn probe(peer: &Peer, url: &str, idle: &mut Option<Exchange>) -> Result<Option<Duration>, DialError> {
     let mut exchange = match idle.take() {
         Some(exchange) => exchange,
-        None => Exchange::connect(url, &peer.inner.local, &peer.connections, limits::ANSWER_BYTES_MAX).await?,
+        None => {
+            Exchange::connect(
+                url,
+                &peer.inner.local,
+                &peer.connections,
+                limits::RAFT_RESPONSE_BYTES_MAX,
+            )
+            .await?
+        }
     };
     let local = &peer.inner.local;
     exchange.send_head("GET /raft/probing", local, &[]).await?;
-    let head = exchange.head(limits::CONNECTION_SILENCE).await?;
+    let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     if head.status != 200 {
         return Err(exchange.refusal(&head).await);
     }

@@ -59,7 +59,7 @@ async fn open_at(peer: &Peer, channel: Channel, url: &str) -> Result<Exchange, D
     let line = format!("GET /raft/stream/{kind}/{:x}", local.member_id);
     let to = [(field::RAFT_TO, format!("{:x}", peer.id))];
     exchange.send_head(&line, local, &to).await?;
-    let head = exchange.head(limits::CONNECTION_SILENCE).await?;
+    let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     if head.status != 200 {
         return Err(exchange.refusal(&head).await);
     }

@@ -57,7 +57,7 @@ impl IncomingConnection {
             stream,
             connection,
             clock,
-            idle_timeout: limits::CONNECTION_SILENCE,
+            idle_timeout: limits::CONNECTION_IO_TIMEOUT,
         }
     }
 
@@ -144,7 +144,7 @@ impl SnapshotBody {
         mut served: IncomingConnection,
         first: Bytes,
     ) -> (SnapshotBody, Rc<Cell<Option<IncomingConnection>>>) {
-        served.idle_timeout = limits::SNAPSHOT_SILENCE;
+        served.idle_timeout = limits::SNAPSHOT_IO_TIMEOUT;
         let served = Rc::new(Cell::new(Some(served)));
         let body = SnapshotBody {
             served: served.clone(),

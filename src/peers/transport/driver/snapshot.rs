@@ -72,8 +72,14 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, mut source: Box<dyn Sn
 async fn post(peer: &Peer, url: &str, message: &Message, source: &mut dyn SnapshotSource) -> Result<u64, DialError> {
     // Produce the first part before connecting: it takes a long time, and the receiver would time out.
     let mut next = next_part(source).await?;
-    let mut exchange = Exchange::connect(url, &peer.inner.local, &peer.connections, limits::ANSWER_BYTES_MAX).await?;
-    exchange.set_write_timeout(limits::SNAPSHOT_SILENCE);
+    let mut exchange = Exchange::connect(
+        url,
+        &peer.inner.local,
+        &peer.connections,
+        limits::RAFT_RESPONSE_BYTES_MAX,
+    )
+    .await?;
+    exchange.set_write_timeout(limits::SNAPSHOT_IO_TIMEOUT);
     let fields = [
         ("Content-Type", "application/octet-stream".to_string()),
         ("Transfer-Encoding", "chunked".to_string()),
@@ -91,7 +97,7 @@ async fn post(peer: &Peer, url: &str, message: &Message, source: &mut dyn Snapsh
         next = next_part(source).await?;
     }
     exchange.send(b"0\r\n\r\n").await?;
-    let head = exchange.head(limits::SNAPSHOT_ANSWER_TIMEOUT).await?;
+    let head = exchange.head(limits::SNAPSHOT_RESPONSE_TIMEOUT).await?;
     match head.status {
         204 => Ok(bytes),
         _ => Err(exchange.refusal(&head).await),

@@ -19,7 +19,7 @@ use crate::support::{
 };
 
 /// Between two writes that look whether writes are taken again.
-const PROBE_PAUSE: Duration = Duration::from_millis(25);
+const PROBE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A cluster and its clients.
 pub struct Stage {
@@ -72,7 +72,7 @@ impl Stage {
         let mut probes = JoinSet::new();
         for number in 0.. {
             // Not by the clock, which goes on while whoever needs the machine for himself stops all of this.
-            assert!(number * PROBE_PAUSE < PATIENCE, "no writes by {members:?}");
+            assert!(number * PROBE_INTERVAL < PATIENCE, "no writes by {members:?}");
             for member in members {
                 let (load, address) = (self.load.clone(), self.cluster.members[*member].address());
                 probes.spawn_local(async move {
@@ -80,7 +80,7 @@ impl Stage {
                     load.write(&mut client, format!("probe/{number}"), 0, PATIENCE).await
                 });
             }
-            let pause = sleep(PROBE_PAUSE);
+            let pause = sleep(PROBE_INTERVAL);
             tokio::pin!(pause);
             loop {
                 tokio::select! {

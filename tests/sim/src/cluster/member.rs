@@ -202,7 +202,7 @@ impl Member {
     /// Switches to an installed snapshot within the same process. Clients and watches see only a pause.
     pub fn resume_after_install(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
         let handoff = self.core.take().expect("the member is up").into_handoff();
-        self.disk.close_in_order();
+        self.disk.close_cleanly();
         // Startup deletes any other snapshot received meanwhile.
         self.inbox.retain(|event| !matches!(event, FromPeers::Snapshot(_)));
         (self.is_receiving, self.decision) = (false, None);
@@ -258,7 +258,7 @@ impl Member {
     /// Exits the process without losing any writes.
     pub fn exit_cleanly(&mut self) {
         self.clear_volatile_state();
-        self.disk.close_in_order();
+        self.disk.close_cleanly();
     }
 
     fn clear_volatile_state(&mut self) {

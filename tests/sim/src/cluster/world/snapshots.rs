@@ -222,7 +222,7 @@ impl World {
             && let Some(receiver) = self.members.get_mut(&transfer.message.to)
             && transfer.receiver.is_some()
         {
-            incoming.abandon(&mut receiver.disk.aside(u64::MAX));
+            incoming.abandon(&mut receiver.disk.helper(u64::MAX));
             receiver.is_receiving = false;
         }
         if transfer.sender.is_some() {
@@ -257,7 +257,7 @@ impl World {
             return self.fails();
         }
         let message = transfer.message.clone();
-        let Ok(incoming) = SnapshotReceiver::begin(&mut receiver.disk.aside(u64::MAX), &directory(), message) else {
+        let Ok(incoming) = SnapshotReceiver::begin(&mut receiver.disk.helper(u64::MAX), &directory(), message) else {
             return self.fails();
         };
         receiver.is_receiving = true;
@@ -274,7 +274,7 @@ impl World {
         let Some(mut part) = part.filter(|_| !breaks) else {
             if breaks {
                 self.report.broken_snapshots += 1;
-                incoming.abandon(&mut receiver.disk.aside(u64::MAX));
+                incoming.abandon(&mut receiver.disk.helper(u64::MAX));
                 receiver.is_receiving = false;
                 return Ok(self.fails());
             }
@@ -284,8 +284,8 @@ impl World {
         if self.canary == Canary::AlteredSnapshot {
             alter_value(&mut part);
         }
-        if incoming.append(&mut receiver.disk.aside(u64::MAX), &part).is_err() {
-            incoming.abandon(&mut receiver.disk.aside(u64::MAX));
+        if incoming.append(&mut receiver.disk.helper(u64::MAX), &part).is_err() {
+            incoming.abandon(&mut receiver.disk.helper(u64::MAX));
             receiver.is_receiving = false;
             return Ok(self.fails());
         }
@@ -324,7 +324,7 @@ impl World {
     fn import(&mut self, transfer: &mut Transfer, incoming: SnapshotReceiver) -> Next {
         let (to, left) = (transfer.message.to, self.operations_until_crash());
         let receiver = self.members.get_mut(&to).expect("the member is up");
-        let mut aside = receiver.disk.aside(left);
+        let mut aside = receiver.disk.helper(left);
         let finished = incoming.finish(&mut aside);
         if aside.is_dead() {
             self.crash(to);
@@ -348,7 +348,7 @@ impl World {
         if decision == Ok(SnapshotDecision::Install) {
             return Next::At(self.after_latency(), Box::new(Stage::Staging));
         }
-        snapshot_receiver::discard(&mut receiver.disk.aside(u64::MAX), &directory());
+        snapshot_receiver::discard(&mut receiver.disk.helper(u64::MAX), &directory());
         receiver.is_receiving = false;
         self.report.known_snapshots += u64::from(decision.is_ok());
         Next::At(self.after_latency(), Box::new(Stage::Responding(decision.is_ok())))
@@ -359,7 +359,7 @@ impl World {
         // Staging takes two operations, and the crash may fall between them.
         let left = if left == u64::MAX { left } else { 1 + left % 3 };
         let receiver = self.members.get_mut(&to).expect("the member is up");
-        let mut aside = receiver.disk.aside(left);
+        let mut aside = receiver.disk.helper(left);
         let staged = snapshot_receiver::stage(&mut aside, &directory());
         if aside.is_dead() {
             self.crash(to);

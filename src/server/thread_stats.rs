@@ -2,11 +2,11 @@
 
 use super::log_thread::Ports;
 use crate::reactor::accept::Target;
-use crate::reactor::activity::{Activities, Activity, MailboxGauge};
+use crate::reactor::activity::{Activity, MailboxGauge, ThreadStats};
 use crate::reactor::serve::ServeCore;
 
 /// Of all threads that are joined by `ports`, and by `targets` with the one that accepts.
-pub fn of(serving: &[ServeCore], log: &Activity, ports: &Ports, targets: &[Target]) -> Activities {
+pub fn collect(serving: &[ServeCore], log: &Activity, ports: &Ports, targets: &[Target]) -> ThreadStats {
     let serve: Vec<_> = serving.iter().map(ServeCore::activity).collect();
     let mut mailboxes = Vec::new();
     let mut add = |core: &str, name, gauge| {
@@ -26,7 +26,7 @@ pub fn of(serving: &[ServeCore], log: &Activity, ports: &Ports, targets: &[Targe
         add(name, "from-peers", ports.peers.events.gauge());
         add(name, "to-peers", ports.peers.orders.gauge());
     }
-    Activities {
+    ThreadStats {
         serve,
         log: log.clone(),
         mailboxes,

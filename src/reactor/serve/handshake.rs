@@ -5,7 +5,7 @@ use super::peer_address;
 use super::session::Session;
 use super::stream::Stream;
 use super::waits::{run_blocking, run_handshake};
-use crate::limits::tls::REVOCATIONS_PAUSE;
+use crate::limits::tls::CRL_CHECK_INTERVAL;
 use crate::tls::{Acceptor, Revocations, Security, handshake_error, is_partial_hello, mask_invalid_sni};
 use bytes::{Buf, Bytes};
 use rustls::{CertificateError, Connection};
@@ -21,7 +21,7 @@ struct Part {
 }
 
 /// Secures a connection that was accepted.
-pub async fn accept_secured(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<Stream> {
+pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<Stream> {
     // Nothing is done for who says nothing.
     let (hello, is_masked) = receive_hello(&stream).await?;
     let accept = acceptor.clone();
@@ -62,7 +62,7 @@ async fn receive_some(stream: &Stream) -> io::Result<Bytes> {
 }
 
 /// Secures a connection to `host`.
-pub async fn connect_secured(stream: Stream, host: &str, security: &Arc<Security>) -> io::Result<Stream> {
+pub async fn connect_tls(stream: Stream, host: &str, security: &Arc<Security>) -> io::Result<Stream> {
     let (security, host) = (security.clone(), host.to_string());
     let connection = run_handshake(move || security.connect(&host, &[])).await;
     greet(
@@ -79,7 +79,7 @@ pub async fn connect_secured(stream: Stream, host: &str, security: &Arc<Security
 pub async fn watch_revocations<T>(owner: Weak<T>, security: Arc<Security>, end: impl Fn(Rc<T>, &Revocations)) {
     let mut known = Arc::default();
     loop {
-        super::sleep(REVOCATIONS_PAUSE).await;
+        super::sleep(CRL_CHECK_INTERVAL).await;
         let asked = security.clone();
         let revocations = run_blocking(move || asked.revocations()).await;
         let Some(owner) = owner.upgrade() else { return };

@@ -1,9 +1,9 @@
 //! `--auth-token` and what else there is of users.
 
+use super::raw::RawConfig;
 use super::security::NamedFile;
-use super::texts::Texts;
 use super::{ConfigError, unsigned, values};
-use crate::limits::access::{SIGNED_TOKEN_LIFE, TOKEN_LIFE};
+use crate::limits::access::{JWT_TTL, SIMPLE_TOKEN_TTL};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const COST_DEFAULT: u32 = 10;
 
 /// How users log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct AuthConfig {
     /// `--auth-token`.
     pub tokens: TokenKind,
     /// `--auth-token-ttl`: how long a simple token lives from its last use.
@@ -30,12 +30,12 @@ pub enum TokenKind {
     /// Text that the members know.
     Simple,
     /// Text that is signed.
-    Signed(SignedTokens),
+    Jwt(JwtConfig),
 }
 
 /// `--auth-token=jwt,…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignedTokens {
+pub struct JwtConfig {
     /// `sign-method`, in capitals.
     pub method: String,
     /// `priv-key`, without which tokens are checked and none are made.
@@ -51,25 +51,25 @@ const METHODS: [&str; 13] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "HS256", "HS384", "HS512", "EDDSA",
 ];
 
-impl Access {
-    pub(super) fn from_texts(texts: &mut Texts) -> Result<Access, ConfigError> {
-        let cost = unsigned(texts, "bcrypt-cost")?;
+impl AuthConfig {
+    pub(super) fn from_raw(raw: &mut RawConfig) -> Result<AuthConfig, ConfigError> {
+        let cost = unsigned(raw, "bcrypt-cost")?;
         if !COSTS.contains(&cost) {
             let warning = format!("--bcrypt-cost: {cost} is not between 4 and 31, and taken as {COST_DEFAULT}");
-            texts.warnings.push(warning);
+            raw.warnings.push(warning);
         }
-        let life_s = unsigned(texts, "auth-token-ttl")?;
-        Ok(Access {
-            tokens: TokenKind::from_text(texts.get("auth-token"))?,
+        let life_s = unsigned(raw, "auth-token-ttl")?;
+        Ok(AuthConfig {
+            tokens: TokenKind::from_text(raw.get("auth-token"))?,
             token_life: match life_s {
-                0 => TOKEN_LIFE,
+                0 => SIMPLE_TOKEN_TTL,
                 life_s => Duration::from_secs(life_s),
             },
             bcrypt_cost: match COSTS.contains(&cost) {
                 true => cost as u32,
                 false => COST_DEFAULT,
             },
-            users_by_certificate: super::boolean(texts, "client-cert-auth")?,
+            users_by_certificate: super::boolean(raw, "client-cert-auth")?,
         })
     }
 }
@@ -86,11 +86,11 @@ impl TokenKind {
                 return Err(wrong(text));
             }
         }
-        let mut signed = SignedTokens {
+        let mut signed = JwtConfig {
             method: String::new(),
             private_key: None,
             public_key: None,
-            life: SIGNED_TOKEN_LIFE,
+            life: JWT_TTL,
         };
         let mut seen = Vec::new();
         for part in parts {
@@ -128,7 +128,7 @@ impl TokenKind {
         match (&signed.private_key, &signed.public_key) {
             (None, None) => Err(wrong("it needs priv-key, or pub-key to check tokens only".into())),
             (None, Some(_)) if by_secret => Err(wrong(format!("{} needs its secret as priv-key", signed.method))),
-            _ => Ok(TokenKind::Signed(signed)),
+            _ => Ok(TokenKind::Jwt(signed)),
         }
     }
 }
@@ -152,14 +152,14 @@ mod tests {
                 path,
             })
         };
-        let signed = SignedTokens {
+        let signed = JwtConfig {
             method: "RS256".into(),
             private_key: file("/k"),
             public_key: file("/p"),
             life: Duration::from_secs(600),
         };
         let text = "jwt, pub-key=/p, priv-key=/k, sign-method=rs256, ttl=10m";
-        assert_eq!(kind(text), Ok(TokenKind::Signed(signed)));
+        assert_eq!(kind(text), Ok(TokenKind::Jwt(signed)));
         for (text, said) in [
             ("jwt", "sign-method"),
             ("jwt,sign-method=none,priv-key=/k", "\"NONE\""),

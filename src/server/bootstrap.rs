@@ -8,10 +8,10 @@ use super::{ServerError, discovery};
 use crate::client::get::get;
 use crate::config::Config;
 use crate::config::cluster::{Discovery, has_log};
-use crate::config::urls::{Place, Resolve, are_of_one_member, is_secured};
+use crate::config::urls::{NetAddress, Resolve, are_same_member, uses_tls};
 use crate::consensus::replica::Identity;
 use crate::limits::client::JOIN_TIMEOUT;
-use crate::limits::{PEER_ASK_BYTES, PEER_ASK_TIMEOUT};
+use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT};
 use crate::reactor::lookup::dns::Resolver;
 use crate::reactor::lookup::retry_unresolved;
 use crate::state::identity::{cluster_id, member_id};
@@ -94,7 +94,7 @@ fn discovered(config: &Config, discovery: &Discovery) -> Result<Config, String> 
 
 /// Refuses to found a cluster that was founded: this member has lost its data, and its id with it.
 fn was_founded(config: &Config, security: &Arc<Security>, own: u64) -> Result<(), ServerError> {
-    for (url, told) in ask_others(config, security, PEER_ASK_TIMEOUT) {
+    for (url, told) in ask_others(config, security, MEMBER_LIST_TIMEOUT) {
         if let Ok(told) = told {
             has_not_run(&told, &url, own)?;
         }
@@ -171,13 +171,13 @@ fn joined(config: &Config, url: &str, told: &Told, resolve: Resolve<'_>) -> Resu
         )));
     }
     // Names are looked up only for members whose URLs are spelled differently: that of another may be gone.
-    let is_spelled = |member: &Member, urls: &[String]| are_of_one_member(&member.peer_urls, urls, &mut |_, _| vec![]);
+    let is_spelled = |member: &Member, urls: &[String]| are_same_member(&member.peer_urls, urls, &mut |_, _| vec![]);
     let is_left = |member: &&Member| !named.values().any(|urls| is_spelled(member, urls));
     let mut own = None;
     for (name, urls) in named {
         let mut left = told.members.iter().filter(is_left);
         let found = told.members.iter().find(|member| is_spelled(member, urls));
-        let Some(member) = found.or_else(|| left.find(|member| are_of_one_member(&member.peer_urls, urls, resolve)))
+        let Some(member) = found.or_else(|| left.find(|member| are_same_member(&member.peer_urls, urls, resolve)))
         else {
             return Err(refused(format!(
                 "no member has the peer URLs that --initial-cluster gives {name}"
@@ -210,7 +210,7 @@ fn is_compatible(told: &Told, security: &Arc<Security>, own: Identity) -> Result
             serde_json::from_slice::<Version>(&body).map_err(|error| error.to_string())
         })?;
         // This one needs a quorum, which may be waiting for this very member. A slow member gets more time.
-        let timeout = PEER_ASK_TIMEOUT + began.elapsed();
+        let timeout = MEMBER_LIST_TIMEOUT + began.elapsed();
         let is_downgrading = first(urls, |url| {
             let (_, body) = fetch(url, &security, "downgrade/enabled", timeout)?;
             let text = String::from_utf8_lossy(&body);
@@ -227,7 +227,7 @@ fn is_compatible(told: &Told, security: &Arc<Security>, own: Identity) -> Result
     })
 }
 
-/// Runs `ask` for all of them concurrently, and returns the results in their order. All get `PEER_ASK_TIMEOUT`; after
+/// Runs `ask` for all of them concurrently, and returns the results in their order. All get `MEMBER_LIST_TIMEOUT`; after
 /// that, the slow ones are left behind as soon as one result `is_enough`.
 fn at_once<A: Send + 'static, T: Send + 'static>(
     asked: impl Iterator<Item = A>,
@@ -243,7 +243,7 @@ fn at_once<A: Send + 'static, T: Send + 'static>(
         });
     }
     drop(sender);
-    let (grace_end, mut found) = (Instant::now() + PEER_ASK_TIMEOUT, Vec::<(usize, A, T)>::new());
+    let (grace_end, mut found) = (Instant::now() + MEMBER_LIST_TIMEOUT, Vec::<(usize, A, T)>::new());
     loop {
         let next = match found.iter().any(|(_, _, result)| is_enough(result)) {
             true => results
@@ -291,9 +291,9 @@ fn ask(url: &str, security: &Security, timeout: Duration) -> Result<Told, String
 
 /// What a member has at a path, and the cluster that it names.
 fn fetch(url: &str, security: &Security, path: &str, timeout: Duration) -> Result<(Option<u64>, Vec<u8>), String> {
-    let place = Place::dialled(url)?;
-    let security = is_secured(url).then_some(security);
-    let answer = get(&place, security, &format!("/{path}"), timeout, PEER_ASK_BYTES);
+    let place = NetAddress::for_dial(url)?;
+    let security = uses_tls(url).then_some(security);
+    let answer = get(&place, security, &format!("/{path}"), timeout, MEMBER_LIST_BYTES_MAX);
     let (head, body) = answer.map_err(|error| error.to_string())?;
     let id = head.get("x-etcd-cluster-id");
     Ok((id.and_then(|id| u64::from_str_radix(id, 16).ok()), body))
@@ -365,7 +365,7 @@ mod tests {
             format!("--initial-cluster-state={state}"),
         ];
         match parse::read(arguments, []) {
-            Ok(parse::Request::Start(texts)) => Config::from_texts(texts).unwrap(),
+            Ok(parse::Request::Start(raw)) => Config::from_raw(raw).unwrap(),
             other => panic!("{other:?}"),
         }
     }
@@ -440,7 +440,7 @@ mod tests {
         let began = std::time::Instant::now();
         let origin = found(&config("new", &named)).unwrap();
         assert_eq!(origin.founders.len(), 5);
-        assert!(began.elapsed() < 2 * PEER_ASK_TIMEOUT, "{:?}", began.elapsed());
+        assert!(began.elapsed() < 2 * MEMBER_LIST_TIMEOUT, "{:?}", began.elapsed());
     }
 
     #[test]

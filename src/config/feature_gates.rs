@@ -43,11 +43,11 @@ const STAGES: &[(&str, Stage)] = &[("AllAlpha", Stage::Alpha), ("AllBeta", Stage
 
 /// What was set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gates {
+pub struct FeatureGates {
     set: BTreeMap<&'static str, bool>,
 }
 
-impl Gates {
+impl FeatureGates {
     /// Takes over a text of the form `A=true,B=false`.
     pub fn parse(&mut self, text: &str) -> Result<(), ConfigError> {
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -78,7 +78,7 @@ impl Gates {
     }
 
     /// Whether a gate of the table is open.
-    pub fn is_open(&self, name: &str) -> bool {
+    pub fn is_enabled(&self, name: &str) -> bool {
         let (name, stage) = GATES
             .iter()
             .find(|(known, _)| *known == name)
@@ -94,13 +94,16 @@ impl Gates {
         let stages = STAGES
             .iter()
             .map(|(name, stage)| (*name, *stage, self.set.get(name).copied().unwrap_or(false)));
-        let gates = GATES.iter().map(|(name, stage)| (*name, *stage, self.is_open(name)));
+        let gates = GATES.iter().map(|(name, stage)| (*name, *stage, self.is_enabled(name)));
         stages.chain(gates)
     }
 
     /// Checks what gates need of each other; what is to be warned of.
     pub fn check(&self) -> Result<Option<String>, ConfigError> {
-        match (self.is_open("LeaseCheckpoint"), self.is_open("LeaseCheckpointPersist")) {
+        match (
+            self.is_enabled("LeaseCheckpoint"),
+            self.is_enabled("LeaseCheckpointPersist"),
+        ) {
             (false, true) => Err(wrong(
                 "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
                     .to_string(),
@@ -122,8 +125,8 @@ fn wrong(problem: String) -> ConfigError {
 mod tests {
     use super::*;
 
-    fn gates(text: &str) -> Result<Gates, String> {
-        let mut gates = Gates::default();
+    fn gates(text: &str) -> Result<FeatureGates, String> {
+        let mut gates = FeatureGates::default();
         gates.parse(text).map_err(|error| error.to_string())?;
         gates.check().map_err(|error| error.to_string())?;
         Ok(gates)
@@ -132,12 +135,12 @@ mod tests {
     #[test]
     fn stages_set_what_is_not_set_by_name() {
         let defaults = gates("").unwrap();
-        assert!(defaults.is_open("FastLeaseKeepAlive") && !defaults.is_open("LeaseCheckpoint"));
+        assert!(defaults.is_enabled("FastLeaseKeepAlive") && !defaults.is_enabled("LeaseCheckpoint"));
         let all =
             gates("PriorityRequest=false,AllAlpha=true,AllBeta=false, TxnModeWriteWithSharedBuffer = true").unwrap();
-        assert!(all.is_open("LeaseCheckpoint") && all.is_open("LeaseCheckpointPersist"));
-        assert!(!all.is_open("PriorityRequest") && !all.is_open("FastLeaseKeepAlive"));
-        assert!(all.is_open("TxnModeWriteWithSharedBuffer"));
+        assert!(all.is_enabled("LeaseCheckpoint") && all.is_enabled("LeaseCheckpointPersist"));
+        assert!(!all.is_enabled("PriorityRequest") && !all.is_enabled("FastLeaseKeepAlive"));
+        assert!(all.is_enabled("TxnModeWriteWithSharedBuffer"));
     }
 
     #[test]
@@ -169,7 +172,7 @@ mod tests {
                 "{text}: {error}"
             );
         }
-        let mut gates = Gates::default();
+        let mut gates = FeatureGates::default();
         gates.parse("LeaseCheckpoint=true").unwrap();
         assert!(gates.check().unwrap().is_some());
     }

@@ -8,7 +8,7 @@ use super::{Completion, Disk, FaultyDisk, InFlight, Operation, errno, file_of};
 use crate::io::disk::DiskError;
 
 /// The second user. Made anew whenever it has something to do.
-pub struct Aside<'a> {
+pub struct HelperDisk<'a> {
     disk: &'a mut FaultyDisk,
     /// Operations until the machine dies.
     left: u64,
@@ -17,8 +17,8 @@ pub struct Aside<'a> {
 
 impl FaultyDisk {
     /// A second user, on a machine that dies behind `left` of its operations.
-    pub fn aside(&mut self, left: u64) -> Aside<'_> {
-        Aside {
+    pub fn helper(&mut self, left: u64) -> HelperDisk<'_> {
+        HelperDisk {
             disk: self,
             left,
             in_flight: Vec::new(),
@@ -27,7 +27,7 @@ impl FaultyDisk {
 
     /// Lets everything in flight happen and closes all files, as a member does that ends in order and is started again
     /// by the same process.
-    pub fn close_in_order(&mut self) {
+    pub fn close_cleanly(&mut self) {
         let mut completions = Vec::new();
         while self.in_flight() > 0 {
             self.wait(&mut completions);
@@ -37,14 +37,14 @@ impl FaultyDisk {
     }
 }
 
-impl Aside<'_> {
+impl HelperDisk<'_> {
     /// Whether the machine is dead.
     pub fn is_dead(&self) -> bool {
         self.left == 0
     }
 }
 
-impl Disk for Aside<'_> {
+impl Disk for HelperDisk<'_> {
     fn submit(&mut self, token: u64, operation: Operation) {
         let inode = file_of(&operation).and_then(|file| self.disk.volume.inode_of(file));
         if inode.is_some_and(|inode| self.disk.failed.contains(&inode)) {

@@ -1,6 +1,6 @@
 //! `--cors` and `--host-whitelist`: which web pages may ask, and by which names of this machine.
 
-use super::texts::Texts;
+use super::raw::RawConfig;
 use super::{ConfigError, urls, values};
 use std::sync::Arc;
 
@@ -9,37 +9,37 @@ const ALL: &str = "*";
 
 /// What web pages in browsers may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Browsers {
+pub struct HttpAccess {
     /// `--cors`: the origins of pages that may read answers.
     origins: Vec<Arc<str>>,
     /// `--host-whitelist`: the hosts that may be asked for without TLS.
     hosts: Vec<String>,
 }
 
-impl Browsers {
-    pub(super) fn from_texts(texts: &Texts) -> Result<Browsers, ConfigError> {
-        let origins = match texts.get("cors") {
+impl HttpAccess {
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<HttpAccess, ConfigError> {
+        let origins = match raw.get("cors") {
             "" | ALL => vec![ALL.into()],
             _ => {
-                let named = urls(texts, "cors")?.into_iter();
+                let named = urls(raw, "cors")?.into_iter();
                 named.flat_map(|url| spellings(&url.text)).collect()
             }
         };
-        let mut hosts = values::list(texts.get("host-whitelist"));
+        let mut hosts = values::list(raw.get("host-whitelist"));
         if hosts.is_empty() {
             hosts.push(ALL.to_string());
         }
-        Ok(Browsers { origins, hosts })
+        Ok(HttpAccess { origins, hosts })
     }
 
     /// Whose pages may read the answer to a request that came from a page of `origin`.
-    pub fn readers(&self, origin: Option<&[u8]>) -> Option<Arc<str>> {
+    pub fn allowed_origin(&self, origin: Option<&[u8]>) -> Option<Arc<str>> {
         let is_meant = |allowed: &&Arc<str>| &***allowed == ALL || Some(allowed.as_bytes()) == origin;
         self.origins.iter().find(is_meant).cloned()
     }
 
     /// Whether this host may be asked for without TLS.
-    pub fn knows(&self, host: &[u8]) -> bool {
+    pub fn is_host_allowed(&self, host: &[u8]) -> bool {
         self.hosts.iter().any(|known| known == ALL || known.as_bytes() == host)
     }
 }
@@ -63,9 +63,9 @@ mod tests {
     use super::*;
     use crate::config::parse::{Request, read};
 
-    fn browsers(flags: &[&str]) -> Result<Browsers, String> {
+    fn browsers(flags: &[&str]) -> Result<HttpAccess, String> {
         match read(flags, []) {
-            Ok(Request::Start(texts)) => Browsers::from_texts(&texts).map_err(|error| error.to_string()),
+            Ok(Request::Start(raw)) => HttpAccess::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -78,24 +78,27 @@ mod tests {
             &["--cors=*", "--host-whitelist=a,*"],
         ] {
             let browsers = browsers(all).unwrap();
-            assert_eq!(browsers.readers(None).as_deref(), Some("*"), "{all:?}");
-            assert!(browsers.knows(b"") && browsers.knows(b"b"), "{all:?}");
+            assert_eq!(browsers.allowed_origin(None).as_deref(), Some("*"), "{all:?}");
+            assert!(
+                browsers.is_host_allowed(b"") && browsers.is_host_allowed(b"b"),
+                "{all:?}"
+            );
         }
         let some = browsers(&["--cors=http://a:1,HTTPS://b:2", "--host-whitelist=a, b"]).unwrap();
-        let readers = |origin: &str| some.readers(Some(origin.as_bytes()));
+        let readers = |origin: &str| some.allowed_origin(Some(origin.as_bytes()));
         assert_eq!(readers("http://a:1").as_deref(), Some("http://a:1"));
         assert_eq!(readers("https://b:2").as_deref(), Some("https://b:2"));
         for other in ["", "*", "http://a", "http://a:12", "null"] {
             assert_eq!(readers(other), None, "{other}");
         }
-        assert_eq!(some.readers(None), None);
+        assert_eq!(some.allowed_origin(None), None);
         let usual = browsers(&["--cors=https://a:443,http://b:80"]).unwrap();
         for origin in ["https://a", "https://a:443", "http://b", "http://b:80"] {
-            assert_eq!(usual.readers(Some(origin.as_bytes())).as_deref(), Some(origin));
+            assert_eq!(usual.allowed_origin(Some(origin.as_bytes())).as_deref(), Some(origin));
         }
-        assert_eq!(usual.readers(Some(b"http://a")), None);
-        assert!(some.knows(b"a") && some.knows(b"b"));
-        assert!(!some.knows(b"") && !some.knows(b"A") && !some.knows(b"a.b"));
+        assert_eq!(usual.allowed_origin(Some(b"http://a")), None);
+        assert!(some.is_host_allowed(b"a") && some.is_host_allowed(b"b"));
+        assert!(!some.is_host_allowed(b"") && !some.is_host_allowed(b"A") && !some.is_host_allowed(b"a.b"));
         assert!(browsers(&["--cors=a"]).unwrap_err().starts_with("--cors: "));
     }
 }

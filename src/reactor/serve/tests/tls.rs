@@ -13,7 +13,7 @@ fn security() -> (tempfile::TempDir, Arc<Security>) {
         &format!("--data-dir={}", directory.path().display()),
     ];
     let config = match parse::read(flags, []) {
-        Ok(parse::Request::Start(texts)) => Config::from_texts(texts).unwrap(),
+        Ok(parse::Request::Start(raw)) => Config::from_raw(raw).unwrap(),
         other => panic!("{other:?}"),
     };
     (directory, Security::open(&config.peer_tls).unwrap())
@@ -35,9 +35,7 @@ pub(super) fn what_comes_with_a_handshake_is_read(driver: Driver) {
         let acceptor = acceptor(&security);
         let (mut client, server) = UnixStream::pair().unwrap();
         let said = told(async move {
-            let stream = accept_secured(Stream::from_socket(server.into()), &acceptor)
-                .await
-                .unwrap();
+            let stream = accept_tls(Stream::from_socket(server.into()), &acceptor).await.unwrap();
             stream.receive().await.unwrap()
         });
         let speak = move || {
@@ -67,8 +65,8 @@ pub(super) fn what_is_secured_arrives_whole(driver: Driver) {
         let acceptor = acceptor(&security);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (ours, theirs) = (Stream::from_socket(ours.into()), Stream::from_socket(theirs.into()));
-        let accepted = told(async move { accept_secured(theirs, &acceptor).await.unwrap() });
-        let ours = connect_secured(ours, "127.0.0.1", &security).await.unwrap();
+        let accepted = told(async move { accept_tls(theirs, &acceptor).await.unwrap() });
+        let ours = connect_tls(ours, "127.0.0.1", &security).await.unwrap();
         assert_eq!(ours.certificates().len(), 1);
         let theirs = until(&accepted).await;
         let bytes: Vec<u8> = (0..3_000_000u32).map(|number| (number % 251) as u8).collect();

@@ -3,13 +3,13 @@
 //! Members of a new cluster ask each other, before they found it, whether it exists. None of them could answer before
 //! all have given up waiting. So a member without data closes such connections at once: it knows of nothing.
 
-use crate::limits::{ACCEPT_BACKLOG, EARLY_PEERS_LOOK};
+use crate::limits::{ACCEPT_BACKLOG, STARTUP_PEERS_POLL_INTERVAL};
 use crate::reactor::ListenSocket;
-use crate::reactor::accept::Goes;
+use crate::reactor::accept::Placement;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::{io, thread};
 
-type Listeners = Vec<(ListenSocket, Goes)>;
+type Listeners = Vec<(ListenSocket, Placement)>;
 
 /// Closes what comes to the peers' listeners.
 pub struct EarlyPeers {
@@ -22,8 +22,8 @@ impl EarlyPeers {
     pub fn refuse_if(is_new: bool, listeners: Listeners) -> io::Result<EarlyPeers> {
         let (end, ended) = mpsc::channel();
         let refuse = move || {
-            while is_new && ended.recv_timeout(EARLY_PEERS_LOOK) == Err(RecvTimeoutError::Timeout) {
-                for (listener, _) in listeners.iter().filter(|(_, goes)| *goes == Goes::ToFirst) {
+            while is_new && ended.recv_timeout(STARTUP_PEERS_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                for (listener, _) in listeners.iter().filter(|(_, goes)| *goes == Placement::FirstCore) {
                     (0..ACCEPT_BACKLOG)
                         .take_while(|_| listener.accept().is_ok())
                         .for_each(drop);
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn peers_of_a_member_without_data_do_not_wait() {
         let ((clients, client_address), (peers, peer_address)) = (listener(), listener());
-        let listeners = vec![(clients, Goes::ToLeastLoaded), (peers, Goes::ToFirst)];
+        let listeners = vec![(clients, Placement::LeastLoaded), (peers, Placement::FirstCore)];
         let early = EarlyPeers::refuse_if(true, listeners).unwrap();
         assert_ne!(read(peer_address), std::io::ErrorKind::WouldBlock);
         assert_eq!(

@@ -3,10 +3,10 @@
 use super::ServerError;
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
-use crate::config::values::{Place, bind_address};
+use crate::config::values::{NetAddress, bind_address};
 use crate::net::Speaks;
 use crate::reactor::ListenSocket;
-use crate::reactor::accept::Goes;
+use crate::reactor::accept::Placement;
 use crate::reactor::socket::{ListenAddress, ListenOptions};
 use std::fs::File;
 use std::io;
@@ -16,7 +16,7 @@ use std::path::Path;
 /// A socket to listen on.
 struct Endpoint<'a> {
     flag: &'static str,
-    place: &'a Place,
+    place: &'a NetAddress,
     kind: Kind,
     /// URLs name it both with TLS and without.
     is_mixed: bool,
@@ -57,20 +57,20 @@ fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
     let mut endpoints: Vec<Endpoint<'_>> = Vec::new();
     for (flag, urls, speaks, offer) in lists {
         for url in urls {
-            let (place, is_secured) = (&url.place, url.is_secured());
+            let (place, uses_tls) = (&url.place, url.uses_tls());
             let same = endpoints
                 .iter_mut()
                 .find(|other| other.flag == flag && other.place == place);
             match same.filter(|_| offer == ListenerRole::Client) {
                 Some(same) => {
-                    same.is_mixed |= same.kind.is_secured != is_secured;
-                    same.kind.is_secured |= is_secured;
+                    same.is_mixed |= same.kind.uses_tls != uses_tls;
+                    same.kind.uses_tls |= uses_tls;
                 }
                 None => {
                     let kind = Kind {
                         speaks,
                         offer,
-                        is_secured,
+                        uses_tls,
                         plaintext: None,
                     };
                     endpoints.push(Endpoint {
@@ -87,19 +87,19 @@ fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
 }
 
 /// Binds every address that is listened on.
-pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Goes)>, ServerError> {
+pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerError> {
     let options = ListenOptions {
         reuse_port: config.reuse_port,
     };
     let mut sockets = Vec::new();
     for Endpoint { flag, place, kind, .. } in endpoints(config) {
         let goes = match kind.offer {
-            ListenerRole::Peer => Goes::ToFirst,
-            ListenerRole::Client | ListenerRole::Metrics => Goes::ToLeastLoaded,
+            ListenerRole::Peer => Placement::FirstCore,
+            ListenerRole::Client | ListenerRole::Metrics => Placement::LeastLoaded,
         };
         let address = match place {
-            Place::Unix(path) => ListenAddress::Unix(path.clone()),
-            Place::Tcp { host, port } => bind_address(host, *port)
+            NetAddress::Unix(path) => ListenAddress::Unix(path.clone()),
+            NetAddress::Tcp { host, port } => bind_address(host, *port)
                 .map(ListenAddress::Tcp)
                 .map_err(|problem| ServerError::Listen { flag, problem })?,
         };
@@ -118,7 +118,7 @@ pub struct Kind {
     /// What is offered.
     pub offer: ListenerRole,
     /// Whether its URL asks for TLS.
-    pub is_secured: bool,
+    pub uses_tls: bool,
     /// The listener of its connections that do not begin with TLS, if those are served too.
     pub plaintext: Option<usize>,
 }
@@ -131,7 +131,7 @@ pub fn listener_kinds(config: &Config) -> Vec<Kind> {
     for (number, endpoint) in endpoints.iter().enumerate().filter(|(_, endpoint)| endpoint.is_mixed) {
         kinds[number].plaintext = Some(kinds.len());
         kinds.push(Kind {
-            is_secured: false,
+            uses_tls: false,
             ..endpoint.kind
         });
     }

@@ -2,8 +2,8 @@
 //!
 //! What is wrong is collected, so that a person hears of all of it at once.
 
+use super::feature_gates::FeatureGates;
 use super::flags::{self, FLAGS, Flag, Handling, Kind};
-use super::gates::Gates;
 use super::names::{Meaning, is_old};
 use super::{values, yaml};
 use std::collections::BTreeMap;
@@ -12,32 +12,32 @@ use std::path::Path;
 
 /// Every flag's text, and the warnings that reading them gave rise to.
 #[derive(Debug, Default)]
-pub struct Texts {
+pub struct RawConfig {
     /// Flags that were set, by name. All but paths are UTF-8.
     set: BTreeMap<&'static str, OsString>,
     /// Whether they come from a config file, where etcd asks for less.
     pub(super) is_of_file: bool,
     /// Feature gates.
-    pub gates: Gates,
+    pub gates: FeatureGates,
     /// Lines to log once logging works.
     pub warnings: Vec<String>,
     /// What is wrong.
     problems: Vec<String>,
 }
 
-impl Texts {
+impl RawConfig {
     /// A flag's text: as set, else its default.
     pub fn get(&self, name: &str) -> &str {
-        self.raw(name).to_str().unwrap_or_default()
+        self.os_str(name).to_str().unwrap_or_default()
     }
 
     /// A flag's text as the name of a file.
     pub fn path(&self, name: &str) -> &Path {
-        Path::new(self.raw(name))
+        Path::new(self.os_str(name))
     }
 
     /// A flag's text as it came.
-    pub(super) fn raw(&self, name: &str) -> &OsStr {
+    pub(super) fn os_str(&self, name: &str) -> &OsStr {
         let flag = flags::find(name).expect("a flag of the table");
         self.set.get(name).map_or(OsStr::new(flag.default), OsString::as_os_str)
     }
@@ -140,7 +140,7 @@ impl Texts {
         self.is_set(flag.name)
             && match flag.kind {
                 Kind::Duration => values::duration(text) != values::duration(flag.default),
-                _ => self.raw(flag.name) != flag.default,
+                _ => self.os_str(flag.name) != flag.default,
             }
     }
 }
