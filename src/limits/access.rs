@@ -1,22 +1,22 @@
-//! Bounds of users, their passwords and their tokens.
+//! Limits for authentication: passwords and tokens.
 
 use std::time::Duration;
 
-/// How long a token lives from its last use, if nothing else is set; etcd's.
+/// Default TTL of a simple token, counted from its last use. Same as etcd.
 pub const SIMPLE_TOKEN_TTL: Duration = Duration::from_secs(300);
-/// How long a signed token lives, if nothing else is set; etcd's.
+/// Default TTL of a JWT. Same as etcd.
 pub const JWT_TTL: Duration = Duration::from_secs(300);
-/// The longest password whose every byte counts, as bcrypt works.
+/// bcrypt ignores the bytes of a password beyond this length.
 pub const PASSWORD_MAX_BYTES: usize = 72;
-/// Log-ins of a core that wait for their passwords' turn.
+/// Logins per serve core that may wait for password hashing.
 pub const LOGINS_WAITING_MAX: usize = 20_000;
-/// Passwords that are known to be right, so that who logs in again costs no hash.
+/// Verified passwords that are cached, so that a repeated login skips bcrypt.
 pub const PASSWORD_CACHE_ENTRIES: usize = 1024;
-/// Tokens of which a core remembers whose they are.
+/// Entries in a serve core's cache of credentials by token.
 pub const CREDENTIAL_CACHE_ENTRIES: usize = 256;
-/// Signed tokens that a core knows to be right.
+/// Verified JWTs cached per serve core.
 pub const JWT_CACHE_ENTRIES: usize = 4096;
-/// Pause between two looks at the files of the keys that sign tokens.
+/// How often the JWT key files are checked for changes.
 pub const JWT_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Calls of a core that wait until the log-in that their tokens come from is applied here.
+/// Calls per serve core that may wait for this member to apply the login that issued their token.
 pub const TOKEN_WAITERS_MAX: usize = 4096;

@@ -1,11 +1,11 @@
-//! Bounds of backups, and of making files short.
+//! Limits for backups and defragmentation.
 
-/// Bytes of the database in one message of a snapshot, at most. What the export hands out at a time is a message, which
-/// costs a client less than etcd's of 32 KiB; clients take up to 4 MiB.
+/// Maximum database bytes in one `Snapshot` response. Each export chunk becomes one message, which is cheaper for the
+/// client than etcd's 32 KiB messages. Clients accept up to 4 MiB.
 pub const API_SNAPSHOT_PART_BYTES: usize = 1 << 20;
-/// Bytes a second of a backup, at most. Twice a follower's, as nobody waits for more than one.
+/// Rate limit of a backup. Twice the rate of a snapshot to a follower, since a client waits for only one backup.
 pub const API_SNAPSHOT_BYTES_PER_SECOND: u64 = 256 << 20;
-/// Free bytes that a page file may have besides a fiftieth of what is in use.
+/// Free space that defragmentation may leave in the page file, in addition to 2% of the bytes in use.
 pub const DEFRAGMENT_SLACK_BYTES: u64 = 256 << 10;
-/// Checkpoints in a row that make a page file no shorter, after which it stays as it is.
+/// Defragmentation stops after this many consecutive checkpoints that do not shrink the page file.
 pub const DEFRAGMENT_NO_PROGRESS_MAX: u32 = 4;

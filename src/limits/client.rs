@@ -1,25 +1,25 @@
-//! Bounds of requests at startup, of name lookups and of dials.
+//! Limits for outgoing requests at startup, name lookups and dials.
 
 use std::time::Duration;
 
-/// Longest request, and longest answer, of a call that a start makes.
+/// Maximum request and response size of a blocking unary call.
 pub const UNARY_REQUEST_BYTES_MAX: usize = 60 << 10;
 pub const UNARY_RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Longest list of headers in such an answer.
+/// Maximum size of the response headers of such a call.
 pub const UNARY_HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// How long a name server may take, how often all are asked, and how long its answer by UDP may be.
+/// DNS client: timeout per name server, rounds over all servers, and maximum size of a UDP response.
 pub const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DNS_ATTEMPTS: u32 = 2;
 pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
-/// Labels and pointers of one name.
+/// Maximum labels and compression pointers in one DNS name.
 pub const DNS_JUMPS_MAX: usize = 128;
-/// Doublings of the pause between two attempts to reach a discovery service, which begins with two seconds; etcd's.
+/// The backoff between attempts to reach a discovery service starts at 2 s and doubles this often. Same as etcd.
 pub const DISCOVERY_BACKOFF_DOUBLINGS: u32 = 7;
-/// Pause between two looks for members that have still to come.
+/// How often discovery polls for members that have not registered yet.
 pub const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a member without data waits for the first usable response of the cluster that it joins; etcd's.
+/// How long a joining member waits for the first usable response from the cluster. Same as etcd.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two rounds of the initial corruption check while members are unreachable.
 pub const INITIAL_CHECK_PAUSE: Duration = Duration::from_millis(100);
@@ -28,17 +28,17 @@ pub const INITIAL_CHECK_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a dial or a certificate check waits for a lookup.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A lookup that has been silent for this long gets another one beside it.
+/// A lookup that is still pending after this time gets a second, concurrent attempt.
 pub const LOOKUP_RESTART: Duration = Duration::from_secs(2);
-/// Threads that look up one name, and all threads of one pool.
+/// Maximum lookup threads per name, and per pool.
 pub const LOOKUP_THREADS_PER_NAME: usize = 4;
 pub const LOOKUP_THREADS_MAX: usize = 128;
 /// Concurrent lookups for one certificate.
 pub const CERTIFICATE_LOOKUPS_MAX: usize = 32;
-/// How long startup retries the names in `--initial-cluster`, and how often; etcd's.
+/// How long startup retries resolving the names in `--initial-cluster`, and at what interval. Same as etcd.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
-/// Addresses of one name that are dialled.
+/// Maximum addresses dialed for one name.
 pub const DIAL_ADDRESSES_MAX: usize = 64;
-/// How long one address may stay silent before the next is dialled too; Go's.
+/// Delay before the next address is dialed in parallel (Happy Eyeballs). Same as Go.
 pub const DIAL_STAGGER: Duration = Duration::from_millis(300);

@@ -1,4 +1,4 @@
-//! Bounds of what is under way when clients ask for more than a member can do.
+//! Limits for backpressure and load shedding under overload.
 
 use std::time::Duration;
 
@@ -9,18 +9,20 @@ pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 
 // Writes: `api::core::backpressure`.
 
-/// Writes of all serve cores that may be under way, above which connections with more than a few of them are not read
-/// for a moment. What is left of `PROPOSALS_PENDING_MAX` is for all others. Everybody waits for those before them: with
-/// 8192, keep-alives beside too many puts took two and three times as long, and no more puts were done.
+/// In-flight writes across all serve cores above which reading pauses on connections that have more than a few. The
+/// rest of `PROPOSALS_PENDING_MAX` is left for the other connections. Writes queue in order, so a higher limit only
+/// adds latency: with 8192, keep-alives under put overload took two to three times as long and put throughput was
+/// unchanged.
 pub const WRITES_IN_FLIGHT_MAX: usize = 3072;
-/// Of these a core has at least this many.
+/// Minimum share of that limit per core.
 pub const WRITES_PER_CORE_MIN: usize = 1024;
-/// So many of one connection are taken in any case.
+/// In-flight writes that a connection is always allowed.
 pub const WRITES_PER_CONNECTION_MIN: u32 = 8;
-/// Writes that a connection is expected to bring when it is read again.
+/// Writes expected from a connection when reading resumes.
 pub const WRITES_PER_TURN: usize = 64;
-/// The log is slow when no write of an interval was answered within `WRITE_LATENCY_TARGET`. Then there may be as many as it does
-/// in less than that, but at least `WRITES_IN_FLIGHT_MIN`; others are refused. Clients wait for five seconds, as a rule.
+/// The log counts as slow when no write in an interval completed within the target. In-flight writes are then limited
+/// to what it can complete within the target, but at least `WRITES_IN_FLIGHT_MIN`, and the rest are rejected. Clients
+/// typically time out after five seconds.
 pub const WRITE_LATENCY_TARGET: Duration = Duration::from_secs(1);
 pub const WRITE_LATENCY_INTERVAL: Duration = Duration::from_secs(2);
 pub const WRITES_IN_FLIGHT_MIN: usize = 64;
@@ -40,9 +42,9 @@ const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);
 
 // Long reads: `reactor::serve::background`.
 
-/// How many tasks aside go on in turn before another begins; one begins all the same when none has for this time.
+/// Background tasks that run round-robin before new ones must wait. One still starts if none has for this interval.
 pub const BACKGROUND_STARTED_MAX: usize = 32;
 pub const BACKGROUND_START_INTERVAL: Duration = Duration::from_millis(5);
-/// While more than so many wait to begin, the newest does, but for one in so many.
+/// When more than this many wait to start, the newest starts first, except that every Nth start takes the oldest.
 pub const BACKGROUND_LIFO_THRESHOLD: usize = 128;
 pub const BACKGROUND_FIFO_PERIOD: u32 = 8;

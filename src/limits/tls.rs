@@ -1,24 +1,24 @@
-//! Bounds of what secures connections.
+//! Limits for TLS.
 
 use std::time::Duration;
 
-/// How long a handshake may take; etcd's.
+/// TLS handshake timeout. Same as etcd.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest file of certificates, keys or revocations: a list of a million serial numbers fits.
+/// Maximum size of a certificate, key or CRL file. A CRL with a million serial numbers fits.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
-/// A file that changed less long ago may change again and keep its size and time.
+/// A file modified more recently than this may change again without a change of size or timestamp.
 pub const FILE_SETTLED: Duration = Duration::from_secs(1);
-/// Signatures that are checked in search of one chain; Go's number.
+/// Signature checks allowed while building one certificate chain. Same as Go.
 pub const CHAIN_SIGNATURES_MAX: usize = 100;
-/// Pause between two looks whether open connections' certificates were revoked.
+/// How often open connections are checked against a reloaded CRL.
 pub const CRL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest record, with what encryption adds.
+/// Maximum size of a TLS record, including encryption overhead.
 pub const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
-/// Bytes encrypted ahead of what a socket has taken.
+/// Encrypted bytes buffered ahead of the socket.
 pub const CIPHERTEXT_BYTES_MAX: usize = 64 << 10;
 /// Sessions that a server keeps for resumption; rustls's default.
 pub const SESSIONS_MAX: usize = 256;
 /// A rejected connection is logged once in this time for each remote address and reason.
 pub const REJECTIONS_WINDOW: Duration = Duration::from_secs(10);
-/// Lines about rejected connections in one such window, for clients and for peers each.
+/// Log lines about rejected connections per window, counted separately for clients and peers.
 pub const REJECTIONS_LOGGED_MAX: usize = 32;

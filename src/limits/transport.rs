@@ -1,94 +1,94 @@
-//! Bounds of the peers' connections.
+//! Limits for the peer transport.
 
 use std::time::Duration;
 
-/// Longest message a peer may send by stream or pipeline. etcd takes 512 MiB; a member sends appends of about 1 MiB, or
-/// of one entry, which is as long as a request may be.
+/// Largest message accepted from a peer by stream or pipeline. etcd accepts 512 MiB, but members send appends of about
+/// 1 MiB, or a single entry of at most the request size limit.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Entries of one message: more than the shortest ones that fit an append of 1 MiB.
+/// Maximum entries per message. Exceeds the number of minimal entries that fit in a 1 MiB append.
 pub const MESSAGE_ENTRIES_MAX: usize = 1 << 18;
-/// Longest context of a message, or of a read index. etcd's are of 8 bytes, its longest word of 16.
+/// Maximum size of a message or ReadIndex context. etcd uses 8-byte IDs and strings of up to 16 bytes.
 pub const CONTEXT_BYTES_MAX: usize = 1024;
-/// Members that a configuration may name.
+/// Maximum members in a raft configuration.
 pub const CONFIGURATION_MEMBERS_MAX: usize = 1024;
-/// Highest term and index believed: far from where adding to them overflows, and never reached by counting.
+/// Highest accepted term or index. Far from overflow, and unreachable by counting.
 pub const POSITION_MAX: u64 = 1 << 62;
 
-/// How long after a snapshot that did not arrive the next one is sent at the earliest.
+/// Minimum delay before a failed snapshot is retried.
 pub const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
-/// How long nothing may come on a stream, and nothing go out, before it counts as broken; etcd's default.
+/// Read and write timeout of a stream. Same as etcd's default.
 pub const CONNECTION_IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 const _: () = assert!(super::RAFT_MESSAGE_BYTES_MAX < MESSAGE_BYTES_MAX as u64);
 
-// Queues towards one peer. What does not fit is dropped, and raft told that the peer can't be reached.
+// Per-peer queues. On overflow the message is dropped and the peer is reported to raft as unreachable.
 
-/// Messages that wait for a stream, etcd's number.
+/// Messages queued per stream. Same as etcd.
 pub const STREAM_QUEUE_MESSAGES: usize = 4096;
-/// Bytes that wait for the msgapp stream; a longer message goes if nothing else waits. They are shared with the log.
+/// Bytes queued for the msgapp stream, shared with the raft log. A larger message is accepted if the queue is empty.
 pub const APPEND_QUEUE_BYTES: usize = 32 << 20;
-// What is on its way to a follower finds room, also when all of it is sent again.
+// A follower's in-flight entries must fit even when all of them are resent.
 const _: () = assert!(2 * super::RAFT_INFLIGHT_BYTES_MAX <= APPEND_QUEUE_BYTES);
 /// Bytes that wait for the message stream.
 pub const MESSAGE_QUEUE_BYTES: usize = 16 << 20;
-/// Messages that wait for the pipeline, etcd's number.
+/// Messages queued for the pipeline. Same as etcd.
 pub const PIPELINE_QUEUE_MESSAGES: usize = 64;
 /// Bytes that wait for the pipeline.
 pub const PIPELINE_QUEUE_BYTES: usize = 16 << 20;
-/// Requests of a pipeline under way at once, etcd's number.
+/// Concurrent requests per pipeline. Same as etcd.
 pub const PIPELINE_CONNECTIONS: usize = 4;
-/// Entries' bytes in one append; longer ones are cut between entries.
+/// Entry bytes per append. Larger appends are split at entry boundaries.
 pub const APPEND_BYTES: usize = super::RAFT_MESSAGE_BYTES_MAX as usize;
-/// A stream's output is written when it is this long, before more is encoded.
+/// A stream's output buffer is flushed at this size, before more is encoded.
 pub const STREAM_WRITE_BYTES: usize = 256 << 10;
 
-// Times.
+// Timeouts and intervals.
 
-/// How long a connection may take to be made.
+/// Timeout for connecting to a peer.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two attempts at a stream, etcd's.
+/// Delay between attempts to dial a stream. Same as etcd.
 pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
-/// A stream without messages has a heartbeat this often, so that the other side sees that it lives.
+/// Heartbeat interval on an idle stream, which keeps the peer's read from timing out.
 pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(CONNECTION_IO_TIMEOUT.as_nanos() as u64 / 3);
-/// Pause between two probes of a peer, etcd's.
+/// Interval between probes of a peer. Same as etcd.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
-/// A clock that differs from ours by more is told of, as etcd does.
+/// A larger clock difference to a peer is logged, as in etcd.
 pub const CLOCK_DIFFERENCE_REPORT: Duration = Duration::from_secs(1);
-/// How long a peer may take nothing of a snapshot, or send nothing of it: disks stall for seconds on either side.
+/// Read and write timeout of a snapshot transfer. Disks on either side can stall for seconds.
 pub const SNAPSHOT_IO_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a peer may take to answer a snapshot once it has all of it: it has to be durable there.
+/// Timeout for the response after a snapshot was sent completely. The peer must make it durable first.
 pub const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 // Connections.
 
-/// Longest body of an answer that is read, where the answer is no stream.
+/// Maximum size of a non-streaming response body on a raft endpoint.
 pub const RAFT_RESPONSE_BYTES_MAX: u64 = 64 << 10;
-/// Longest body of an answer to what members ask each other: a lease with many keys.
+/// Maximum response body of other peer requests. Must fit a lease with many keys.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
-/// Questions of one serve core to other members under way at once, each on a connection; and connections kept.
+/// Concurrent peer requests per serve core, each on its own connection. Also the size of the idle connection pool.
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
-/// Longest body of a question about a lease, etcd's number.
+/// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
-/// Pause between two attempts to ask the leader, etcd's.
+/// Delay between attempts to forward a request to the leader. Same as etcd.
 pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Longest message in front of a snapshot, etcd's number.
+/// Maximum size of the raft message that precedes a snapshot. Same as etcd.
 pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Connections of peers that are served at once, streams of members aside: the oldest goes when another comes.
+/// Incoming peer connections served at once, excluding members' streams. A new one evicts the oldest.
 pub const SERVED_CONNECTIONS_MAX: usize = 256;
-/// Members whose URLs were learned from their requests and that are not known to be members.
+/// Peers that are not known members, but whose URLs were learned from their requests.
 pub const LEARNED_MAX: usize = 16;
-/// URLs of one member that are used.
+/// Maximum URLs per member.
 pub const URLS_MAX: usize = 16;
-/// What was last said of a peer, for so many peers at once.
+/// Peers whose last warning is remembered, to suppress repeats.
 pub const WARNED_PEERS_MAX: usize = 64;
 
 const _: () = assert!(STREAM_HEARTBEAT.as_nanos() * 2 < CONNECTION_IO_TIMEOUT.as_nanos());
 const _: () = assert!(PROBE_INTERVAL.as_nanos() < CONNECTION_IO_TIMEOUT.as_nanos());
-/// Bytes of requests that are not whole, over all connections: no few peers, or who says so, fill the memory.
+/// Bytes of partially received requests over all connections, so that a few peers or impostors cannot exhaust memory.
 pub const BODIES_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
-/// Lines of the log about peers that do something wrong, in a second: who alternates between two wrongs fills no disk.
+/// Rate limit for warnings about peers. Without it, a peer that alternates between two errors could fill the disk.
 pub const PEER_WARNINGS_PER_SECOND: u32 = 10;
-/// Peers that counters are kept for, over the life of the process.
+/// Peers with metrics of their own, over the lifetime of the process.
 pub const COUNTED_PEERS_MAX: usize = 128;
-/// One report that a peer can't be reached, in this time; raft learns nothing from more.
+/// Minimum interval between reports to raft that a peer is unreachable. More frequent reports add nothing.
 pub const UNREACHABLE_PAUSE: Duration = Duration::from_millis(50);
