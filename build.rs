@@ -1,12 +1,12 @@
-//! Compiles `proto/*.proto` to Rust without a system protoc, and to tables of messages, their fields, and which call takes
-//! and gives which.
+//! Compiles `proto/*.proto` to Rust without a system protoc, and generates reflection tables of the messages, their
+//! fields, and each method's request and response types.
 
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use std::{collections::BTreeSet, env, error::Error, fmt::Write, fs, path::PathBuf};
 
-/// Long and rare parts of an entry of the log get a place of their own: all entries are decoded into one type, which is
-/// moved and allocated for each of them, and the allocator is slow above 1 KiB.
+/// Large, rarely used fields of a log entry are boxed. Every entry is decoded into the same type, which is allocated
+/// and moved per entry, and the allocator is slow above 1 KiB.
 const BOXED: [&str; 8] = [
     "authenticate",
     "auth_user_add",
@@ -18,7 +18,7 @@ const BOXED: [&str; 8] = [
     "cluster_member_attr_set",
 ];
 
-/// The field number that `state::depth` writes over fields of a wrong type: no message may have it.
+/// The field number with which `state::depth` overwrites fields of the wrong wire type. No message may use it.
 const UNUSED_FIELD: i32 = 15;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -45,7 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The table of the files, each with its descriptor and what it declares.
+/// Generates the table of proto files, each with its descriptor and symbols.
 fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Error>> {
     let mut out = String::from("static FILES: &[File] = &[\n");
     for file in files {
@@ -74,7 +74,7 @@ fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Erro
     Ok(out)
 }
 
-/// The tables of all messages, enumerations and calls.
+/// Generates the tables of all messages, enums and methods.
 fn schemas(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Error>> {
     let mut out = String::new();
     let messages = files.iter().flat_map(|file| {
@@ -115,7 +115,7 @@ fn message_table(
 ) -> Result<(), Box<dyn Error>> {
     assert!(
         message.field.len() <= 64,
-        "{name} has too many fields for a set of them to be a number"
+        "{name} has too many fields for a 64-bit field set"
     );
     let mut declared: Vec<_> = message.field.iter().collect();
     declared.sort_by_key(|field| field.number());
@@ -138,9 +138,9 @@ fn message_table(
             "TYPE_ENUM" => format!("Enum({})", constant(field.type_name())),
             kind => camel_case(kind.trim_start_matches("TYPE_")),
         };
-        let oneof = field.oneof_index.map(|place| {
-            let oneof = message.oneof_decl[place as usize].name();
-            (place, format!("{}.{oneof}", &name[1..]))
+        let oneof = field.oneof_index.map(|index| {
+            let oneof = message.oneof_decl[index as usize].name();
+            (index, format!("{}.{oneof}", &name[1..]))
         });
         let (name, json_name) = (field.name(), field.json_name());
         write!(

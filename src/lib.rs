@@ -1,13 +1,12 @@
 //! ringd: an etcd v3 server built as a thread-per-core io_uring storage server.
 //!
-//! The modules are the server's inside and no interface: they are public for the tests, load generators and fuzzers of
-//! this repository, and change with any commit. Each may use only those before it; `tests/checks` holds their
-//! order and the exact edges. `ARCHITECTURE.md` describes them, and a comment that cites "rule 5" means row 5 of
-//! `docs/safety.md`.
+//! The modules are internal and have no stable API. They are public only for this repository's tests, load generators
+//! and fuzzers. `ARCHITECTURE.md` describes them and their layering, which `tests/checks` enforces. A comment
+//! that cites "rule 5" refers to row 5 of `docs/safety.md`.
 
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
-// Fuzzers are built without the modules that none of them reaches, in half the time.
+// Fuzz builds omit the modules that no fuzzer reaches, which halves their build time.
 #![cfg_attr(fuzzing, allow(unused))]
 
 pub mod access;

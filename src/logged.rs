@@ -1,4 +1,4 @@
-//! What code under test logs.
+//! Captures log output in tests.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -7,14 +7,14 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::FormatEvent;
 use tracing_subscriber::fmt::format::{DefaultFields, format};
 
-const WHOLE: &str = "nobody panics while writing";
+const NOT_POISONED: &str = "the lock is not poisoned";
 
 #[derive(Clone, Default)]
 struct Sink(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect(WHOLE).extend_from_slice(bytes);
+        self.0.lock().expect(NOT_POISONED).extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -23,12 +23,12 @@ impl Write for Sink {
     }
 }
 
-/// What `act` logs on this thread.
+/// Returns what `act` logs on this thread.
 pub fn logged(act: impl FnOnce()) -> String {
     logged_as(format(), act)
 }
 
-/// The same, in a form of one's own.
+/// Like [`logged`], with a custom format.
 pub fn logged_as(
     form: impl FormatEvent<Registry, DefaultFields> + Send + Sync + 'static,
     act: impl FnOnce(),
@@ -41,6 +41,6 @@ pub fn logged_as(
         .event_format(form)
         .finish();
     tracing::subscriber::with_default(subscriber, act);
-    let bytes = sink.0.lock().expect(WHOLE).clone();
-    String::from_utf8(bytes).expect("a log is text")
+    let bytes = sink.0.lock().expect(NOT_POISONED).clone();
+    String::from_utf8(bytes).expect("log output is UTF-8")
 }

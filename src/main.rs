@@ -8,21 +8,21 @@ use ringd::server::{ServerError, logging};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-/// etcd's exit code for a command line it does not understand.
+/// etcd's exit code for an invalid command line.
 const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    end_on_panic();
+    abort_on_panic();
     let config = match configure() {
         Ok(Some(config)) => config,
         Ok(None) => return ExitCode::SUCCESS,
         Err(error) => {
-            tell(&format!("ringd: {error}\nRun ringd --help for the flags."));
+            print_error(&format!("ringd: {error}\nRun ringd --help for the flags."));
             return ExitCode::from(USAGE);
         }
     };
     if let Err(error) = logging::start(&config.log) {
-        tell(&format!("ringd: {error}"));
+        print_error(&format!("ringd: {error}"));
         return ExitCode::FAILURE;
     }
     for warning in &config.warnings {
@@ -35,12 +35,12 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             tracing::error!("{error}");
-            // Once is enough for who sees the log anyway.
-            if !config.log.is_seen() {
-                tell(&format!("ringd: {error}"));
+            // Avoid printing the error twice.
+            if !config.log.writes_to_std_streams() {
+                print_error(&format!("ringd: {error}"));
             }
             match error {
-                // Wanted, as in etcd: who restarts what has failed leaves it ended.
+                // As in etcd, removal is a clean exit, so that a supervisor does not restart the member.
                 ServerError::Fatal(Fatal::Removed) => ExitCode::SUCCESS,
                 _ if error.is_usage_error() => ExitCode::from(USAGE),
                 _ => ExitCode::FAILURE,
@@ -49,21 +49,21 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says it on standard error, if that takes it: it may be a file on a full disk.
-fn tell(text: &str) {
+/// Prints to stderr and ignores errors: stderr may be a file on a full disk.
+fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// A core that panics takes the member with it, in builds that unwind as well: the others would wait for it for ever.
-fn end_on_panic() {
-    let tell = std::panic::take_hook();
+/// Aborts the process on any panic, even in builds that unwind. Otherwise the other cores would wait forever.
+fn abort_on_panic() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        tell(panic);
+        default_hook(panic);
         std::process::abort();
     }));
 }
 
-/// The configuration; `None` when only help or version was asked for.
+/// Reads the configuration. Returns `None` after printing the help or the version.
 fn configure() -> Result<Option<Config>, ConfigError> {
     match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
         parse::Request::Help => print!("{}", config::help()),

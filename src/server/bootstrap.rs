@@ -1,8 +1,7 @@
-//! Where a member comes from: its log, a new cluster that it founds, or one that exists and that it joins.
+//! Decides how a member starts: from its WAL, by bootstrapping a new cluster, or by joining an existing one.
 //!
-//! Only a member without a log looks at `--initial-cluster` and its neighbours, as etcd does. It asks the others who
-//! they are: before it founds a cluster, whether they have done so with this member already; to join one, which of its
-//! members it is.
+//! As in etcd, only a member without a WAL uses the `--initial-cluster*` flags. It fetches the member list from its
+//! peers: before bootstrapping, to check that it has not run before; when joining, to learn its own ID.
 
 use super::{ServerError, discovery};
 use crate::client::get::get;
@@ -21,26 +20,26 @@ use crate::tls::Security;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-/// Where a member comes from.
+/// How a member starts. The default is a restart from the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
-    /// Who it is; `None` when its log says so.
+pub struct Bootstrap {
+    /// The cluster and member ID, or `None` if they are read from the WAL.
     pub identity: Option<Identity>,
-    /// With whom it founds a cluster, this member among them.
-    pub founders: Vec<Member>,
+    /// The members of a new cluster, including this one. Empty when joining or restarting.
+    pub initial_members: Vec<Member>,
 }
 
-/// What another member says of its cluster.
-struct Told {
+/// A peer's response to `/members`.
+struct MemberList {
     cluster_id: u64,
     members: Vec<Member>,
 }
 
-impl Origin {
-    /// Finds out.
-    pub fn of(config: &Config, security: &Arc<Security>) -> Result<Origin, ServerError> {
+impl Bootstrap {
+    /// Inspects the WAL directory and, if it is empty, runs discovery and queries the peers.
+    pub fn determine(config: &Config, security: &Arc<Security>) -> Result<Bootstrap, ServerError> {
         if has_log(&config.wal_directory) {
-            return Ok(Origin::default());
+            return Ok(Bootstrap::default());
         }
         let found = match &config.discovery {
             None => config.clone(),
@@ -54,67 +53,68 @@ impl Origin {
             let (cluster, advertised) = (&config.initial_cluster, &config.advertise_peer_urls);
             retry_unresolved(|resolve| cluster.check_addresses(&config.name, advertised, resolve))?;
         }
-        let founders = founders(&config.initial_cluster.members, &config.cluster_token);
-        let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
+        let initial_members = founders(&config.initial_cluster.members, &config.cluster_token);
+        let ids: Vec<u64> = initial_members.iter().map(|member| member.id).collect();
         let identity = Identity {
             cluster_id: cluster_id(&ids),
             member_id: own_id(config),
         };
         if ids.len() > 1 {
-            was_founded(config, security, identity.member_id)?;
+            check_not_bootstrapped(config, security, identity.member_id)?;
         }
-        Ok(Origin {
+        Ok(Bootstrap {
             identity: Some(identity),
-            founders,
+            initial_members,
         })
     }
 }
 
-/// The id of a founder by its URLs in the cluster, which may not be letter for letter what it advertises.
+/// The ID of this member in a new cluster. It is derived from its URLs in `--initial-cluster`, which may be spelled
+/// differently from the advertised ones.
 fn own_id(config: &Config) -> u64 {
     let named = config.initial_cluster.members.get(&config.name);
     member_id(named.unwrap_or(&config.advertise_peer_urls), &config.cluster_token)
 }
 
-/// The configuration with the cluster that was found.
+/// Returns the configuration with the discovered initial cluster.
 fn discovered(config: &Config, discovery: &Discovery) -> Result<Config, String> {
     let mut config = config.clone();
     match discovery {
-        Discovery::Services(records) => {
-            config.initial_cluster = discovery::by_services(&config, records, &Resolver::of_system())?;
+        Discovery::Srv(records) => {
+            config.initial_cluster = discovery::from_srv(&config, records, &Resolver::of_system())?;
         }
         Discovery::Registry(registry) => {
             config.cluster_token = registry.token.clone();
             let id = own_id(&config);
-            config.initial_cluster = discovery::by_registry(&config, registry, id)?;
+            config.initial_cluster = discovery::from_registry(&config, registry, id)?;
         }
     }
     Ok(config)
 }
 
-/// Refuses to found a cluster that was founded: this member has lost its data, and its id with it.
-fn was_founded(config: &Config, security: &Arc<Security>, own: u64) -> Result<(), ServerError> {
-    for (url, told) in ask_others(config, security, MEMBER_LIST_TIMEOUT) {
-        if let Ok(told) = told {
-            has_not_run(&told, &url, own)?;
+/// Fails if any reachable peer knows that this member has already run, which means that it has lost its data.
+fn check_not_bootstrapped(config: &Config, security: &Arc<Security>, own: u64) -> Result<(), ServerError> {
+    for (url, list) in fetch_member_lists(config, security, MEMBER_LIST_TIMEOUT) {
+        if let Ok(list) = list {
+            check_never_ran(&list, &url, own)?;
         }
     }
     Ok(())
 }
 
-/// Refuses to begin without data where a member of the cluster knows that this one has run: it has forgotten its votes,
-/// and what it acknowledged.
+/// Fails if the member list shows that this member has run before. Without its data it would have forgotten its votes
+/// and the entries that it acknowledged.
 ///
-/// Once a member is up it says through the log where clients reach it, and nothing but its removal takes that away: no
-/// change of URLs, no promotion, no restart of a cluster from one member. As long as it has no log of its own it can't
-/// have said so. A name alone shows nothing: founders have theirs before they run.
+/// A running member publishes its client URLs through the log, and only its removal clears them: a URL update, a
+/// promotion or `--force-new-cluster` does not. A member that never had a log cannot have published them. A name proves
+/// nothing, because initial members have one before they run.
 ///
-/// etcd looks at this only before it founds a cluster. Its members that join without their data run on, or end when
-/// their leader speaks of what they had.
-fn has_not_run(told: &Told, url: &str, own: u64) -> Result<(), ServerError> {
+/// etcd checks this only when bootstrapping. An etcd member that joins without its data keeps running, or exits when
+/// the leader refers to entries that it has lost.
+fn check_never_ran(list: &MemberList, url: &str, own: u64) -> Result<(), ServerError> {
     let has_run = |member: &Member| member.id == own && !member.client_urls.is_empty();
-    if told.members.iter().any(has_run) {
-        return Err(ServerError::HasRun {
+    if list.members.iter().any(has_run) {
+        return Err(ServerError::AlreadyBootstrapped {
             id: own,
             url: url.to_string(),
         });
@@ -122,65 +122,66 @@ fn has_not_run(told: &Told, url: &str, own: u64) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// The other members say which of the cluster's members this one is. Any of them may have fallen behind the others, and
-/// not know of it yet, so the first that does counts, and all are asked whether it has run.
-fn join(config: &Config, security: &Arc<Security>) -> Result<Origin, ServerError> {
-    let (mut answers, mut problems) = (Vec::new(), Vec::new());
-    for (url, told) in ask_others(config, security, JOIN_TIMEOUT) {
-        match told {
-            Ok(told) => answers.push((url, told)),
+/// Learns this member's ID from its peers. A lagging peer may not know this member yet, so the first matching member
+/// list is used. All lists are checked for an earlier run.
+fn join(config: &Config, security: &Arc<Security>) -> Result<Bootstrap, ServerError> {
+    let (mut lists, mut problems) = (Vec::new(), Vec::new());
+    for (url, list) in fetch_member_lists(config, security, JOIN_TIMEOUT) {
+        match list {
+            Ok(list) => lists.push((url, list)),
             Err(problem) => problems.push(format!("{url}: {problem}")),
         }
     }
-    let (told, identity) = retry_unresolved(|resolve| {
+    let (list, identity) = retry_unresolved(|resolve| {
         let mut refusal = None;
-        for (url, told) in &answers {
-            match joined(config, url, told, resolve) {
-                Ok(identity) => return Ok((told, identity)),
+        for (url, list) in &lists {
+            match find_identity(config, url, list, resolve) {
+                Ok(identity) => return Ok((list, identity)),
                 Err(refused) => refusal = refusal.or(Some(refused)),
             }
         }
         let problem = match problems.is_empty() {
-            true => "--initial-cluster names no other member to ask".to_string(),
-            false => format!("no member answered: {}", problems.join("; ")),
+            true => "--initial-cluster lists no other member".to_string(),
+            false => format!("cannot fetch cluster info from peer urls: {}", problems.join("; ")),
         };
         Err(refusal.unwrap_or(ServerError::Join { problem }))
     })?;
-    // Ids are random enough to be those of one cluster only.
-    for (url, told) in &answers {
-        has_not_run(told, url, identity.member_id)?;
+    // Member IDs are random enough not to collide across clusters.
+    for (url, list) in &lists {
+        check_never_ran(list, url, identity.member_id)?;
     }
-    is_compatible(told, security, identity)?;
-    Ok(Origin {
+    check_version(list, security, identity)?;
+    Ok(Bootstrap {
         identity: Some(identity),
-        founders: Vec::new(),
+        initial_members: Vec::new(),
     })
 }
 
-/// Finds this member among those of a cluster, by its peer URLs; the others have to be as the command line says.
-fn joined(config: &Config, url: &str, told: &Told, resolve: Resolve<'_>) -> Result<Identity, ServerError> {
+/// Finds this member in a member list by its peer URLs. The rest of the list must match `--initial-cluster`.
+fn find_identity(config: &Config, url: &str, list: &MemberList, resolve: Resolve<'_>) -> Result<Identity, ServerError> {
     let refused = |problem: String| ServerError::Join {
-        problem: format!("{problem}, says {url}; give --initial-cluster as `etcdctl member add` printed it"),
+        problem: format!("{problem} (according to {url}); use the --initial-cluster printed by `etcdctl member add`"),
     };
     let named = &config.initial_cluster.members;
-    if told.members.len() != named.len() {
+    if list.members.len() != named.len() {
         return Err(refused(format!(
-            "the cluster has {} members and --initial-cluster {}",
-            told.members.len(),
+            "the cluster has {} members but --initial-cluster lists {}",
+            list.members.len(),
             named.len()
         )));
     }
-    // Names are looked up only for members whose URLs are spelled differently: that of another may be gone.
-    let is_spelled = |member: &Member, urls: &[String]| are_same_member(&member.peer_urls, urls, &mut |_, _| vec![]);
-    let is_left = |member: &&Member| !named.values().any(|urls| is_spelled(member, urls));
+    // Resolve names only for members whose URLs are spelled differently: another member's name may no longer resolve.
+    let matches_literally =
+        |member: &Member, urls: &[String]| are_same_member(&member.peer_urls, urls, &mut |_, _| vec![]);
+    let is_unmatched = |member: &&Member| !named.values().any(|urls| matches_literally(member, urls));
     let mut own = None;
     for (name, urls) in named {
-        let mut left = told.members.iter().filter(is_left);
-        let found = told.members.iter().find(|member| is_spelled(member, urls));
-        let Some(member) = found.or_else(|| left.find(|member| are_same_member(&member.peer_urls, urls, resolve)))
+        let mut unmatched = list.members.iter().filter(is_unmatched);
+        let found = list.members.iter().find(|member| matches_literally(member, urls));
+        let Some(member) = found.or_else(|| unmatched.find(|member| are_same_member(&member.peer_urls, urls, resolve)))
         else {
             return Err(refused(format!(
-                "no member has the peer URLs that --initial-cluster gives {name}"
+                "no member has the peer URLs that --initial-cluster lists for {name}"
             )));
         };
         if *name == config.name {
@@ -189,56 +190,56 @@ fn joined(config: &Config, url: &str, told: &Told, resolve: Resolve<'_>) -> Resu
     }
     let member_id = own.ok_or_else(|| refused("--initial-cluster does not name this member".to_string()))?;
     Ok(Identity {
-        cluster_id: told.cluster_id,
+        cluster_id: list.cluster_id,
         member_id,
     })
 }
 
-/// Refuses to join a cluster of a version that this member can't follow. Members that are down say nothing, and one
-/// that says something is enough.
-fn is_compatible(told: &Told, security: &Arc<Security>, own: Identity) -> Result<(), ServerError> {
+/// Fails if the cluster version is incompatible. Members that are down are skipped; one response is enough.
+fn check_version(list: &MemberList, security: &Arc<Security>, own: Identity) -> Result<(), ServerError> {
     #[derive(serde::Deserialize)]
     struct Version {
         etcdcluster: String,
     }
-    let others = told.members.iter().filter(|member| member.id != own.member_id);
+    let others = list.members.iter().filter(|member| member.id != own.member_id);
     let security = security.clone();
-    let ask = move |urls: &Vec<String>| {
+    let query = move |urls: &Vec<String>| {
         let began = Instant::now();
-        let version = first(urls, |url| {
+        let version = first_response(urls, |url| {
             let (_, body) = fetch(url, &security, "version", JOIN_TIMEOUT)?;
             serde_json::from_slice::<Version>(&body).map_err(|error| error.to_string())
         })?;
-        // This one needs a quorum, which may be waiting for this very member. A slow member gets more time.
+        // This request needs a quorum, which may depend on the joining member. A slow peer gets more time.
         let timeout = MEMBER_LIST_TIMEOUT + began.elapsed();
-        let is_downgrading = first(urls, |url| {
+        let is_downgrading = first_response(urls, |url| {
             let (_, body) = fetch(url, &security, "downgrade/enabled", timeout)?;
             let text = String::from_utf8_lossy(&body);
             text.parse::<bool>().map_err(|error| error.to_string())
         });
         Some((version.etcdcluster, is_downgrading))
     };
-    let said = at_once(others.map(|member| member.peer_urls.clone()), ask, Option::is_some);
-    let (versions, is_downgrading): (Vec<_>, Vec<_>) = said.into_iter().filter_map(|(_, said)| said).unzip();
-    // Any member's answer is as good as another's.
+    let responses = query_concurrently(others.map(|member| member.peer_urls.clone()), query, Option::is_some);
+    let (versions, is_downgrading): (Vec<_>, Vec<_>) =
+        responses.into_iter().filter_map(|(_, responses)| responses).unzip();
+    // Any member's response will do.
     let is_downgrading = is_downgrading.into_iter().flatten().next();
     version::may_join(&versions, is_downgrading.unwrap_or(false)).map_err(|problem| ServerError::Join {
         problem: format!("incompatible with current running cluster: {problem}"),
     })
 }
 
-/// Runs `ask` for all of them concurrently, and returns the results in their order. All get `MEMBER_LIST_TIMEOUT`; after
-/// that, the slow ones are left behind as soon as one result `is_enough`.
-fn at_once<A: Send + 'static, T: Send + 'static>(
-    asked: impl Iterator<Item = A>,
-    ask: impl Fn(&A) -> T + Clone + Send + 'static,
+/// Runs `query` concurrently for all targets and returns the results in input order. After `MEMBER_LIST_TIMEOUT`, slow
+/// targets are abandoned as soon as one result `is_enough`.
+fn query_concurrently<A: Send + 'static, T: Send + 'static>(
+    targets: impl Iterator<Item = A>,
+    query: impl Fn(&A) -> T + Clone + Send + 'static,
     is_enough: impl Fn(&T) -> bool,
 ) -> Vec<(A, T)> {
     let (sender, results) = mpsc::channel();
-    for (number, one) in asked.enumerate() {
-        let (sender, ask) = (sender.clone(), ask.clone());
+    for (number, one) in targets.enumerate() {
+        let (sender, query) = (sender.clone(), query.clone());
         std::thread::spawn(move || {
-            let result = ask(&one);
+            let result = query(&one);
             let _ = sender.send((number, one, result));
         });
     }
@@ -258,43 +259,47 @@ fn at_once<A: Send + 'static, T: Send + 'static>(
     found.into_iter().map(|(_, one, result)| (one, result)).collect()
 }
 
-/// Asks the other members of `--initial-cluster` who is in their cluster.
-fn ask_others(config: &Config, security: &Arc<Security>, timeout: Duration) -> Vec<(String, Result<Told, String>)> {
+/// Fetches the member list from every other member in `--initial-cluster`.
+fn fetch_member_lists(
+    config: &Config,
+    security: &Arc<Security>,
+    timeout: Duration,
+) -> Vec<(String, Result<MemberList, String>)> {
     let (cluster, security) = (&config.initial_cluster, security.clone());
-    // A member that has not yet applied the addition of this one is no reason to stop waiting.
-    let is_current = |told: &Told| told.members.len() == cluster.members.len();
-    at_once(
+    // Keep waiting if a peer has not yet applied the addition of this member.
+    let is_current = |list: &MemberList| list.members.len() == cluster.members.len();
+    query_concurrently(
         cluster.others(&config.name).cloned(),
-        move |url: &String| ask(url, &security, timeout),
-        |told| told.as_ref().is_ok_and(is_current),
+        move |url: &String| fetch_members(url, &security, timeout),
+        |list| list.as_ref().is_ok_and(is_current),
     )
 }
 
-/// What the first URL that has an answer says.
-fn first<T>(urls: &[String], ask: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+/// Queries the URLs in order and returns the first successful result.
+fn first_response<T>(urls: &[String], query: impl Fn(&str) -> Result<T, String>) -> Option<T> {
     urls.iter().find_map(|url| {
-        let answer = ask(url);
-        if let Err(problem) = &answer {
-            tracing::warn!(url, "a member did not answer: {problem}");
+        let response = query(url);
+        if let Err(problem) = &response {
+            tracing::warn!(url, "failed to reach the peer URL: {problem}");
         }
-        answer.ok()
+        response.ok()
     })
 }
 
-/// Asks a member who is in its cluster.
-fn ask(url: &str, security: &Security, timeout: Duration) -> Result<Told, String> {
+/// Fetches the member list from one peer.
+fn fetch_members(url: &str, security: &Security, timeout: Duration) -> Result<MemberList, String> {
     let (cluster_id, body) = fetch(url, security, "members", timeout)?;
-    let cluster_id = cluster_id.ok_or("its answer does not name a cluster")?;
-    let members = serde_json::from_slice(&body).map_err(|error| format!("its members are not etcd's JSON: {error}"))?;
-    Ok(Told { cluster_id, members })
+    let cluster_id = cluster_id.ok_or("response has no valid X-Etcd-Cluster-ID header")?;
+    let members = serde_json::from_slice(&body).map_err(|error| format!("invalid member list: {error}"))?;
+    Ok(MemberList { cluster_id, members })
 }
 
-/// What a member has at a path, and the cluster that it names.
+/// Sends a GET request to a peer. Returns the cluster ID from the response headers, and the body.
 fn fetch(url: &str, security: &Security, path: &str, timeout: Duration) -> Result<(Option<u64>, Vec<u8>), String> {
-    let place = NetAddress::for_dial(url)?;
+    let address = NetAddress::for_dial(url)?;
     let security = uses_tls(url).then_some(security);
-    let answer = get(&place, security, &format!("/{path}"), timeout, MEMBER_LIST_BYTES_MAX);
-    let (head, body) = answer.map_err(|error| error.to_string())?;
+    let response = get(&address, security, &format!("/{path}"), timeout, MEMBER_LIST_BYTES_MAX);
+    let (head, body) = response.map_err(|error| error.to_string())?;
     let id = head.get("x-etcd-cluster-id");
     Ok((id.and_then(|id| u64::from_str_radix(id, 16).ok()), body))
 }
@@ -306,28 +311,28 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    /// This member's peer URL, at which nobody is.
+    /// This member's peer URL. Nothing listens there.
     const OWN: &str = "http://127.0.0.1:1";
 
-    /// A member that answers, and at which URL. It runs as long as the tests.
+    /// A listener for a mock peer, and its URL.
     fn peer() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         (listener, url)
     }
 
-    fn answer(listener: TcpListener, members: &[Member]) {
+    fn serve_members(listener: TcpListener, members: &[Member]) {
         let members = serde_json::to_string(members).unwrap();
         let serve = move || {
             for stream in listener.incoming() {
                 let Ok(mut stream) = stream else { continue };
-                let mut asked = Vec::new();
+                let mut request = Vec::new();
                 let mut byte = [0];
-                while !asked.ends_with(b"\r\n\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
-                    asked.push(byte[0]);
+                while !request.ends_with(b"\r\n\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
+                    request.push(byte[0]);
                 }
-                let asked = String::from_utf8_lossy(&asked);
-                let body = match asked.split(' ').nth(1) {
+                let request = String::from_utf8_lossy(&request);
+                let body = match request.split(' ').nth(1) {
                     Some("/members") => &members[..],
                     Some("/version") => r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0"}"#,
                     _ => "false",
@@ -340,8 +345,8 @@ mod tests {
         std::thread::spawn(serve);
     }
 
-    fn found(config: &Config) -> Result<Origin, ServerError> {
-        Origin::of(config, &Security::open(&config.peer_tls).unwrap())
+    fn bootstrap(config: &Config) -> Result<Bootstrap, ServerError> {
+        Bootstrap::determine(config, &Security::open(&config.peer_tls).unwrap())
     }
 
     fn member(id: u64, url: &str, name: &str, client_urls: &[&str]) -> Member {
@@ -370,32 +375,35 @@ mod tests {
         }
     }
 
-    /// Joins a cluster of two others, `a` first; what each of the two says of this member.
-    fn join_by(of_a: &Member, of_b: &Member) -> Result<Origin, ServerError> {
+    /// Joins a cluster of members `a` and `b`, whose lists describe the joining member as `of_a` and `of_b`.
+    fn join_by(of_a: &Member, of_b: &Member) -> Result<Bootstrap, ServerError> {
         let [(a, a_url), (b, b_url)] = [peer(), peer()];
         let others = [
             member(1, &a_url, "a", &["http://a"]),
             member(2, &b_url, "b", &["http://b"]),
         ];
-        answer(a, &[others[0].clone(), others[1].clone(), of_a.clone()]);
-        answer(b, &[others[0].clone(), others[1].clone(), of_b.clone()]);
-        found(&config("existing", &[("a", &a_url), ("b", &b_url)]))
+        serve_members(a, &[others[0].clone(), others[1].clone(), of_a.clone()]);
+        serve_members(b, &[others[0].clone(), others[1].clone(), of_b.clone()]);
+        bootstrap(&config("existing", &[("a", &a_url), ("b", &b_url)]))
     }
 
     #[test]
-    fn who_joins_has_not_run_before() {
+    fn join_is_refused_if_the_member_has_run_before() {
         let new = member(3, OWN, "", &[]);
         let identity = Some(Identity {
             cluster_id: 0xc,
             member_id: 3,
         });
-        let founders = Vec::new();
-        let joined = Origin { identity, founders };
+        let initial_members = Vec::new();
+        let joined = Bootstrap {
+            identity,
+            initial_members,
+        };
         assert_eq!(join_by(&new, &new).unwrap(), joined);
-        // A founder has its name from the others, and may never have run.
-        let founder = member(3, OWN, "own", &[]);
-        assert_eq!(join_by(&founder, &founder).unwrap(), joined);
-        // One of the two may not know yet that a member at this place was removed and another added.
+        // An initial member has a name even if it has never run.
+        let initial = member(3, OWN, "own", &[]);
+        assert_eq!(join_by(&initial, &initial).unwrap(), joined);
+        // One peer may not know yet that the member with this URL was replaced.
         let before = member(4, OWN, "own", &["http://own"]);
         assert_eq!(join_by(&new, &before).unwrap(), joined);
 
@@ -404,80 +412,89 @@ mod tests {
             is_learner: true,
             ..ran.clone()
         };
-        for (of_a, of_b) in [(&ran, &ran), (&ran, &new), (&new, &ran), (&founder, &learner)] {
+        for (of_a, of_b) in [(&ran, &ran), (&ran, &new), (&new, &ran), (&initial, &learner)] {
             let refused = join_by(of_a, of_b).unwrap_err();
-            assert!(matches!(refused, ServerError::HasRun { id: 3, .. }), "{refused}");
-            let said = refused.to_string();
-            assert!(said.contains("etcdctl member remove 3`"), "{said}");
+            assert!(
+                matches!(refused, ServerError::AlreadyBootstrapped { id: 3, .. }),
+                "{refused}"
+            );
+            let message = refused.to_string();
+            assert!(message.contains("etcdctl member remove 3`"), "{message}");
         }
     }
 
-    /// `etcdctl member add` is answered before every member has heard of the new one.
+    /// `etcdctl member add` returns before every member has applied the change.
     #[test]
-    fn who_is_behind_refuses_nobody() {
+    fn lagging_peer_does_not_prevent_a_join() {
         let [(a, a_url), (b, b_url)] = [peer(), peer()];
         let others = [
             member(1, &a_url, "a", &["http://a"]),
             member(2, &b_url, "b", &["http://b"]),
         ];
-        answer(a, &others);
-        let behind = found(&config("existing", &[("a", &a_url), ("b", &b_url)])).unwrap_err();
+        serve_members(a, &others);
+        let behind = bootstrap(&config("existing", &[("a", &a_url), ("b", &b_url)])).unwrap_err();
         assert!(behind.to_string().contains("the cluster has 2 members"), "{behind}");
         let [first, second] = others;
-        answer(b, &[first, second, member(3, OWN, "", &[])]);
-        let joined = found(&config("existing", &[("a", &a_url), ("b", &b_url)])).unwrap();
+        serve_members(b, &[first, second, member(3, OWN, "", &[])]);
+        let joined = bootstrap(&config("existing", &[("a", &a_url), ("b", &b_url)])).unwrap();
         assert_eq!(joined.identity.map(|identity| identity.member_id), Some(3));
     }
 
-    /// Each takes as long as it may, and all of them together no longer.
+    /// The timeouts of the requests run concurrently.
     #[test]
-    fn founders_that_are_silent_are_waited_for_together() {
+    fn unresponsive_peers_are_queried_concurrently() {
         let silent = [peer(), peer(), peer(), peer()];
         let named: Vec<(&str, &str)> = ["a", "b", "c", "d"]
             .into_iter()
             .zip(silent.iter().map(|(_, url)| &url[..]))
             .collect();
         let began = std::time::Instant::now();
-        let origin = found(&config("new", &named)).unwrap();
-        assert_eq!(origin.founders.len(), 5);
+        let origin = bootstrap(&config("new", &named)).unwrap();
+        assert_eq!(origin.initial_members.len(), 5);
         assert!(began.elapsed() < 2 * MEMBER_LIST_TIMEOUT, "{:?}", began.elapsed());
     }
 
     #[test]
-    fn who_does_not_answer_is_passed_over() {
+    fn unreachable_peer_is_skipped() {
         let (listener, url) = peer();
-        let (nobody, dead) = peer();
-        drop(nobody);
+        let (closed, dead) = peer();
+        drop(closed);
         let others = [
             member(1, &dead, "a", &["http://a"]),
             member(2, &url, "b", &["http://b"]),
         ];
         let [a, b] = others;
-        answer(listener, &[a, b, member(3, OWN, "own", &["http://own"])]);
-        let refused = found(&config("existing", &[("a", &dead), ("b", &url)])).unwrap_err();
-        assert!(matches!(refused, ServerError::HasRun { id: 3, .. }), "{refused}");
-        let unheard = found(&config("existing", &[("a", &dead)])).unwrap_err();
-        assert!(unheard.to_string().contains("no member answered"), "{unheard}");
+        serve_members(listener, &[a, b, member(3, OWN, "own", &["http://own"])]);
+        let refused = bootstrap(&config("existing", &[("a", &dead), ("b", &url)])).unwrap_err();
+        assert!(
+            matches!(refused, ServerError::AlreadyBootstrapped { id: 3, .. }),
+            "{refused}"
+        );
+        let unreachable = bootstrap(&config("existing", &[("a", &dead)])).unwrap_err();
+        assert!(
+            unreachable.to_string().contains("cannot fetch cluster info"),
+            "{unreachable}"
+        );
     }
 
     #[test]
-    fn who_founds_has_not_run_before() {
+    fn bootstrap_is_refused_if_the_member_has_run_before() {
         let (listener, url) = peer();
         let config = config("new", &[("a", &url)]);
         let own = own_id(&config);
-        answer(
+        serve_members(
             listener,
             &[member(1, &url, "a", &["http://a"]), member(own, OWN, "own", &[])],
         );
-        let origin = found(&config).unwrap();
+        let origin = bootstrap(&config).unwrap();
         assert_eq!(origin.identity.map(|identity| identity.member_id), Some(own));
-        assert_eq!(origin.founders.len(), 2);
+        assert_eq!(origin.initial_members.len(), 2);
         let (listener, url) = peer();
         let config = self::config("new", &[("a", &url)]);
-        answer(listener, &[member(own, OWN, "own", &["http://own"])]);
-        let refused = found(&config).unwrap_err();
+        serve_members(listener, &[member(own, OWN, "own", &["http://own"])]);
+        let refused = bootstrap(&config).unwrap_err();
         assert!(
-            matches!(&refused, ServerError::HasRun { id, .. } if *id == own),
+            matches!(&refused, ServerError::AlreadyBootstrapped { id, .. } if *id == own),
             "{refused}"
         );
     }

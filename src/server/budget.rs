@@ -1,4 +1,4 @@
-//! How `--memory-budget` is shared out. The manual has the same as a table.
+//! Divides `--memory-budget` into shares. `docs/sizing.md` has the same as a table.
 
 use crate::config::Config;
 use crate::limits::{
@@ -8,41 +8,41 @@ use crate::limits::{
 use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, Memory};
 use crate::reactor::cgroup;
 
-/// The shares of `--memory-budget`, in bytes. They add up to at most the budget, unless a share is raised to what the
-/// largest message takes.
+/// The shares of `--memory-budget`, in bytes. They add up to at most the budget, unless a share is raised to fit the
+/// largest message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// What is shared out.
+    /// The whole budget.
     pub total: u64,
-    /// The log core's: window, what is not stored yet, its caches, the index, proposals.
+    /// The log core's shares: event window, changes not yet checkpointed, caches, index and proposals.
     pub log_core: Memory,
     /// The page caches of all serve cores.
     pub page_caches: usize,
     /// The resident set of pages, which all cores share.
     pub resident_pages: usize,
-    /// What waits for peers to read it, on all serve cores.
+    /// Unsent responses, across all serve cores.
     pub answers: usize,
-    /// What peers have sent of messages that are not whole, on all serve cores.
+    /// Partially received requests, across all serve cores.
     pub requests: usize,
-    /// What long reads hold while they run, on all serve cores.
+    /// Memory held by long reads, across all serve cores.
     pub reads: usize,
-    /// Long keys of watches, on all serve cores.
+    /// Long watch keys, across all serve cores.
     pub watch_keys: usize,
 }
 
 impl Budget {
-    /// By the configuration and the machine.
+    /// The configured budget, or by default half of the available memory.
     pub fn of(config: &Config) -> Budget {
         let total = match config.memory_budget {
-            0 => (memory_of_this_machine() / 2).max(MEMORY_BUDGET_MIN),
+            0 => (available_memory() / 2).max(MEMORY_BUDGET_MIN),
             bytes => bytes,
         };
         Budget::shares(total, config.max_request_bytes, config.quota_bytes)
     }
 
-    /// What there is to be said of the budget that was asked for, if the machine has less.
+    /// A warning if the configured budget exceeds the available memory.
     pub fn warning(config: &Config) -> Option<String> {
-        beyond(config.memory_budget, memory_of_this_machine())
+        overcommit_warning(config.memory_budget, available_memory())
     }
 
     /// The shares of `total` bytes.
@@ -53,16 +53,16 @@ impl Budget {
         let log_core = Memory {
             window: share(7).min(WINDOW_BYTES_MAX),
             checkpoint_at: (unstored / 3).min(CHECKPOINT_DIRTY_BYTES),
-            // Held twice: six parts.
+            // Held twice, so this takes six parts.
             unstored_max: unstored,
             pending_max: share(1).max(message).min(PROPOSALS_PENDING_BYTES_MAX.max(message)),
-            // Two of this size: one part.
+            // There are two such caches, so this takes one part.
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
             index_max: share(INDEX_PARTS),
         };
         let watch_keys = share(1) / 2;
-        // Two and a half parts, and what the window and the changes can't use of their thirteen. Each core has a cache
-        // of its own, so without the quota many cores would hold the store many times.
+        // Two and a half parts, plus what the window and the unstored changes leave of their thirteen. Each core has
+        // its own cache, so without the cap at the quota many cores would cache the store many times over.
         let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
         let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
         // The resident set serves most reads. The cores' own caches matter once the store outgrows it.
@@ -81,17 +81,17 @@ impl Budget {
     }
 }
 
-fn beyond(asked: u64, machine: u64) -> Option<String> {
-    (asked > machine).then(|| {
+fn overcommit_warning(requested: u64, machine: u64) -> Option<String> {
+    (requested > machine).then(|| {
         format!(
-            "--memory-budget={asked} is more than the {machine} bytes that this machine or its cgroup has: the process \
-             may be killed before its shares are used up; give less, or leave it out for half of what there is"
+            "--memory-budget={requested} is more than the {machine} bytes available to this machine or cgroup; the \
+            process may be killed for lack of memory; lower it, or omit it to use half of the available memory"
         )
     })
 }
 
 /// RAM or the cgroup's limit, whichever is less.
-fn memory_of_this_machine() -> u64 {
+fn available_memory() -> u64 {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let total = line
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_are_the_budget() {
+    fn shares_do_not_exceed_the_budget() {
         for total in [MEMORY_BUDGET_MIN, 256 << 20, 512 << 20, 8 << 30, 1 << 40] {
             let budget = Budget::shares(total, REQUEST, Some(u64::MAX));
             assert!(sum(&budget) <= total, "{total}: {budget:?}");
@@ -146,18 +146,18 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_beyond_the_machine_is_said() {
-        assert_eq!(beyond(0, 1 << 30), None);
-        assert_eq!(beyond(1 << 30, 1 << 30), None);
-        let said = beyond((1 << 30) + 1, 1 << 30).unwrap();
+    fn budget_above_available_memory_warns() {
+        assert_eq!(overcommit_warning(0, 1 << 30), None);
+        assert_eq!(overcommit_warning(1 << 30, 1 << 30), None);
+        let warning = overcommit_warning((1 << 30) + 1, 1 << 30).unwrap();
         assert!(
-            said.contains("--memory-budget=1073741825 is more than the 1073741824 bytes"),
-            "{said}"
+            warning.contains("--memory-budget=1073741825 is more than the 1073741824 bytes"),
+            "{warning}"
         );
     }
 
     #[test]
-    fn large_messages_find_room_in_any_budget() {
+    fn largest_message_fits_in_the_minimum_budget() {
         let budget = Budget::shares(MEMORY_BUDGET_MIN, 100 << 20, None);
         for share in [
             budget.requests,

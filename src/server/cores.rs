@@ -1,12 +1,12 @@
-//! The serve cores: what each is given, its life, and what connects it to the log core.
+//! Starts the serve cores, connects them to the log core, and runs their main tasks.
 
-use super::End;
 use super::Server;
 use super::ServerError;
+use super::ServerEvent;
 use super::budget::Budget;
 use super::log_thread::{Member, PeerPort, Port, Ports};
 use super::resources::listener_kinds;
-use super::security::Securities;
+use super::security::TlsContexts;
 use super::spans::Exporter;
 use super::system;
 use super::thread_stats;
@@ -43,41 +43,41 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Tells a serve core to stop.
+/// A handle for stopping a serve core.
 pub struct StopCore {
     flag: Arc<AtomicBool>,
     bell: Doorbell,
 }
 
 impl StopCore {
-    /// Tells it.
+    /// Signals the core to stop, without waiting for it.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
         self.bell.ring();
     }
 }
 
-/// The serve cores and what connects them.
+/// The running serve cores and their connections to other threads.
 pub struct Cores {
-    /// The threads.
+    /// The cores' threads.
     pub serving: Vec<ServeCore>,
-    /// Where connections go.
+    /// The acceptor's mailboxes to the cores.
     pub targets: Vec<Target>,
-    /// The log core's ends.
+    /// The log core's ends of the mailboxes.
     pub ports: Ports,
-    /// How to stop them.
+    /// One stop handle per core.
     pub stops: Vec<StopCore>,
-    /// Of the thread that accepts.
+    /// The acceptor thread's doorbell.
     pub acceptor_bell: Doorbell,
-    /// Sends their spans.
+    /// Exports the cores' tracing spans.
     pub exporter: Exporter,
 }
 
-/// The serve core on which peers' connections live.
+/// The serve core that runs the peer transport.
 const PEER_CORE: usize = 0;
 
-/// What one serve core is given.
-struct Seat {
+/// Everything that one serve core needs to start.
+struct ServeCoreInit {
     number: usize,
     settings: Settings,
     net: net::Options,
@@ -88,22 +88,22 @@ struct Seat {
     requests: Sender<Request, 1>,
     replies: Receiver<Reply, 2>,
     peers: Option<(LocalMember, PeerMailboxes)>,
-    /// Where to say that the member holds what these others hold, if that is wanted.
-    compared: Option<(Vec<members::Member>, mpsc::Sender<End>)>,
+    /// If the initial corruption check is enabled: the members to compare with, and where to send the result.
+    initial_check_job: Option<(Vec<members::Member>, mpsc::Sender<ServerEvent>)>,
     comparisons: CorruptionChecks,
     tracer: Option<Tracer>,
-    /// What signs users' tokens.
+    /// The JWT signing keys.
     token_keys: Option<KeyFiles>,
     bell: Doorbell,
     stop: Arc<AtomicBool>,
     accepted: mpsc::Receiver<(crate::reactor::accept::AcceptedReceiver, Doorbell)>,
 }
 
-fn bell_of(name: &str) -> Result<Doorbell, ServerError> {
-    Doorbell::new(name).map_err(system("make a doorbell"))
+fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
+    Doorbell::new(name).map_err(system("create a doorbell"))
 }
 
-/// The mailboxes between the log core and the transport, which lives on the core with `bell`.
+/// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `bell`.
 fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailboxes) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_bell, bell);
     let (order_sender, orders) = mailbox([PEER_MAILBOX], bell, log_bell);
@@ -119,8 +119,8 @@ fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailbo
     (port, seat)
 }
 
-/// This member as peers are told of it.
-fn local(config: &Config, security: &Securities, identity: Identity) -> LocalMember {
+/// The identity that this member presents to its peers.
+fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMember {
     LocalMember {
         member_id: identity.member_id,
         cluster_id: identity.cluster_id,
@@ -131,13 +131,13 @@ fn local(config: &Config, security: &Securities, identity: Identity) -> LocalMem
 }
 
 impl Cores {
-    /// Starts them all; they serve when their first connections come.
+    /// Starts all serve cores. They are idle until the acceptor hands them connections.
     pub fn start(
         server: &Server<'_>,
         log_bell: &Doorbell,
         readers: &Readers,
         member: &Member,
-        compared: Option<mpsc::Sender<End>>,
+        initial_check_job: Option<mpsc::Sender<ServerEvent>>,
     ) -> Result<Cores, ServerError> {
         let Server {
             config,
@@ -147,26 +147,26 @@ impl Cores {
             security,
             ..
         } = server;
-        let acceptor_bell = bell_of("accept")?;
-        let bells = roles.serve.iter().map(|role| bell_of(&role.name));
+        let acceptor_bell = new_doorbell("accept")?;
+        let bells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let bells: Vec<Doorbell> = bells.collect::<Result<_, _>>()?;
         let (peer_port, seat) = peer_mailboxes(log_bell, &bells[PEER_CORE]);
         let local = local(config, security, member.identity);
         let mut peers = Some((local.clone(), seat));
-        let mut compared = compared.map(|ends| (member.members.clone(), ends));
+        let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = Exporter::start(config.distributed_tracing.as_ref(), &bells);
-        let (exporter, mut tracers) = exporter.map_err(system("send spans"))?;
-        let mut cores = Cores::none(peer_port, acceptor_bell, exporter);
+        let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
+        let mut cores = Cores::empty(peer_port, acceptor_bell, exporter);
         let settings = settings(config, budget, member, local, roles.serve.len());
         let net = net_options(config, security, budget, roles.serve.len());
         for (number, role) in roles.serve.iter().enumerate() {
             let bell = bells[number].clone();
-            let accept_bell = bell_of(&role.name)?;
+            let accept_bell = new_doorbell(&role.name)?;
             let (requests, request_receiver) = mailbox([REQUEST_MAILBOX], log_bell, &bell);
             let (reply_sender, replies) = mailbox([REPLY_MAILBOX, PUBLISHED_MAILBOX], &bell, log_bell);
             let stop = Arc::new(AtomicBool::new(false));
             let (accepted_sender, accepted) = mpsc::channel();
-            let seat = Seat {
+            let init = ServeCoreInit {
                 number,
                 settings: settings.clone(),
                 token_keys: jwt::open(&config.access.tokens)?,
@@ -178,7 +178,7 @@ impl Cores {
                 requests,
                 replies,
                 peers: peers.take_if(|_| number == PEER_CORE),
-                compared: compared.take_if(|_| number == PEER_CORE),
+                initial_check_job: initial_check_job.take_if(|_| number == PEER_CORE),
                 comparisons: comparisons(config),
                 tracer: tracers.next(),
                 bell: bell.clone(),
@@ -190,7 +190,7 @@ impl Cores {
                 cpus: Some(role.cpus.clone()),
                 driver: *driver,
             };
-            let core = ServeCore::start(options, move || seat.serve())?;
+            let core = ServeCore::start(options, move || init.serve())?;
             let (target, receiver) = Target::new(core.clock(), &accept_bell, &cores.acceptor_bell);
             let _ = accepted_sender.send((receiver, accept_bell));
             cores.serving.push(core);
@@ -198,12 +198,12 @@ impl Cores {
             cores.ports.cores.push(Port::new(request_receiver, reply_sender));
             cores.stops.push(StopCore { flag: stop, bell });
         }
-        let known = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
-        let _ = settings.activities.set(known);
+        let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
+        let _ = settings.activities.set(stats);
         Ok(cores)
     }
 
-    fn none(peers: PeerPort, acceptor_bell: Doorbell, exporter: Exporter) -> Cores {
+    fn empty(peers: PeerPort, acceptor_bell: Doorbell, exporter: Exporter) -> Cores {
         Cores {
             serving: Vec::new(),
             targets: Vec::new(),
@@ -219,15 +219,15 @@ impl Cores {
     }
 }
 
-/// Ends serve cores.
-pub fn end(stops: &[StopCore], serving: Vec<ServeCore>) {
+/// Stops the serve cores and waits for them to exit.
+pub fn stop(stops: &[StopCore], serving: Vec<ServeCore>) {
     stops.iter().for_each(StopCore::stop);
     for core in serving {
         core.join(SHUTDOWN_CORE);
     }
 }
 
-/// What is compared with other members, and how often.
+/// The enabled corruption checks and their intervals.
 fn comparisons(config: &Config) -> CorruptionChecks {
     let periodic = Some(config.corrupt_check_time).filter(|time| !time.is_zero());
     let compactions = config.gates.is_enabled("CompactHashCheck");
@@ -237,8 +237,8 @@ fn comparisons(config: &Config) -> CorruptionChecks {
     }
 }
 
-impl Seat {
-    /// A serve core's life.
+impl ServeCoreInit {
+    /// The main task of a serve core.
     async fn serve(self) {
         let pages = PageReader::new(PageFileReader::new(self.store.file()), self.cache_bytes);
         let counters = self.settings.peers.clone();
@@ -266,7 +266,7 @@ impl Seat {
         let waiter = BellWaiter::new(&accept_bell);
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
         let done = Rc::new(Notify::new());
-        serve::spawn(expire(connections.clone(), done.clone()));
+        serve::spawn(run_timers(connections.clone(), done.clone()));
         serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, seat)| {
@@ -274,29 +274,34 @@ impl Seat {
             connections.with(|core, _| api::hash::compaction::enable(core));
             connections.with(|core, _| api::read::preload::spawn(core));
             serve::spawn(api::peers::versions::monitor(connections.clone()));
-            compare(&connections, peers.transport().clone(), self.comparisons, self.compared);
+            start_corruption_checks(
+                &connections,
+                peers.transport().clone(),
+                self.comparisons,
+                self.initial_check_job,
+            );
             peers
         });
-        take_replies(connections, self.replies, peers, waiter, &self.stop).await;
+        dispatch_replies(connections, self.replies, peers, waiter, &self.stop).await;
     }
 }
 
-/// Compares what the member holds with the others, once and again, as far as that is wanted. Raft's paths
-/// are served only after the initial check has passed.
-fn compare(
+/// Starts the enabled initial and periodic corruption checks. The raft endpoints are served only after the initial
+/// check has passed.
+fn start_corruption_checks(
     connections: &net::Connections<ApiCore>,
     transport: Transport,
     comparisons: CorruptionChecks,
-    first: Option<(Vec<members::Member>, mpsc::Sender<End>)>,
+    first: Option<(Vec<members::Member>, mpsc::Sender<ServerEvent>)>,
 ) {
-    if let Some((members, ends)) = first {
+    if let Some((members, events)) = first {
         let connections = connections.clone();
         serve::spawn(async move {
             let result = initial_check::run(&connections, &members).await;
             if result.is_ok() {
                 connections.with(|core, _| core.serve_peers(transport));
             }
-            let _ = ends.send(End::Compared(result));
+            let _ = events.send(ServerEvent::InitialCheck(result));
         });
     } else {
         connections.with(|core, _| core.serve_peers(transport));
@@ -309,8 +314,8 @@ fn compare(
     }
 }
 
-/// Gives up requests whose time is over, again and again.
-async fn expire(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
+/// Periodically runs watch timers and times out expired requests.
+async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
     loop {
         let until_tick =
             connections.with(|core, net| core.next_watch_tick().map(|tick| tick.saturating_sub(net.now())));
@@ -328,8 +333,8 @@ async fn expire(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
     }
 }
 
-/// Hands replies to the services until the core is told to stop; then ends its connections.
-async fn take_replies(
+/// Dispatches the log core's replies until the core is asked to stop, then shuts down its connections.
+async fn dispatch_replies(
     connections: net::Connections<ApiCore>,
     mut replies: Receiver<Reply, 2>,
     mut peers: Option<PeerBridge>,
@@ -359,7 +364,7 @@ async fn take_replies(
             if replies.is_closed() {
                 connections.with(|core, net| core.log_core_ended(net));
             }
-            // Connections end without ringing this bell.
+            // Poll: a closing connection does not ring the doorbell.
             serve::sleep(Duration::from_millis(2)).await;
         } else {
             waiter
@@ -402,7 +407,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
             bytes: budget.log_core.pending_max / 2 / cores,
         },
         watch_backpressure: Default::default(),
-        // Reads may hold twice as much for a time.
+        // Reads may temporarily hold twice this amount.
         read_memory: ReadMemory::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
@@ -411,7 +416,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
     }
 }
 
-fn net_options(config: &Config, security: &Securities, budget: &Budget, cores: usize) -> net::Options {
+fn net_options(config: &Config, security: &TlsContexts, budget: &Budget, cores: usize) -> net::Options {
     let keepalive = http::Keepalive {
         minimum_time: config.keepalive_min_time,
         ..http::Keepalive::pinging(config.keepalive_interval, config.keepalive_timeout)
@@ -421,20 +426,20 @@ fn net_options(config: &Config, security: &Securities, budget: &Budget, cores: u
         keepalive,
         ..Default::default()
     };
-    // etcd lets a message be half a MiB longer than a request.
+    // As in etcd, a gRPC message may exceed the request size limit by 512 KiB.
     let max_message = config.max_request_bytes + crate::limits::GRPC_OVERHEAD_BYTES;
     let grpc = grpc::Config {
         max_message,
         plain_http: false,
     };
-    // In JSON a third longer, and written with blanks.
+    // In JSON, base64 adds a third, and there may be whitespace.
     let max_body = 2 * max_message;
     net::Options {
         http: Arc::new(http),
         grpc: Arc::new(grpc),
         max_body: max_body as u64,
         connections: CONNECTIONS_PER_CORE,
-        // A core has to hold a message, however many there are.
+        // Each core must fit the largest message, however many cores there are.
         answers_bytes: (budget.answers / cores).max(max_message),
         requests_bytes: (budget.requests / cores).min(NET_UNFINISHED_BYTES_MAX).max(max_body),
         listeners: security.listeners(config),

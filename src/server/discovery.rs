@@ -1,6 +1,5 @@
-//! With whom a new cluster begins where the command line does not say it: by SRV records of the DNS
-//! (`--discovery-srv`), or by a running etcd where the founders write themselves down (`--discovery-endpoints`, etcd's
-//! v3 discovery).
+//! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
+//! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
 use crate::client::unary::{CallError, Patience, call};
 use crate::config::Config;
@@ -12,16 +11,16 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::reactor::lookup;
-use crate::reactor::lookup::dns::{Place, Resolver};
+use crate::reactor::lookup::dns::{Resolver, SrvRecord};
 use crate::tls::Security;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The founders, as the DNS names them.
+/// Builds the initial cluster from DNS SRV records.
 ///
-/// Who resolves to one of this member's own peer URLs is this member; the others have no names there and get numbers.
-pub fn by_services(config: &Config, records: &ServiceRecords, resolver: &Resolver) -> Result<InitialCluster, String> {
+/// The target that resolves to one of the advertised peer URLs is this member. The others are named by number.
+pub fn from_srv(config: &Config, records: &ServiceRecords, resolver: &Resolver) -> Result<InitialCluster, String> {
     let suffix = match records.name.as_str() {
         "" => String::new(),
         name => format!("-{name}"),
@@ -30,8 +29,8 @@ pub fn by_services(config: &Config, records: &ServiceRecords, resolver: &Resolve
     let mut problems = Vec::new();
     for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let name = format!("_{service}{suffix}._tcp.{}", records.domain);
-        match resolver.places(&name) {
-            Ok(places) => found.extend(founders(config, scheme, &places)?),
+        match resolver.srv_records(&name) {
+            Ok(targets) => found.extend(srv_members(config, scheme, &targets)?),
             Err(problem) => problems.push(format!(
                 "error querying DNS SRV records for _{service}{suffix} {problem}"
             )),
@@ -40,8 +39,8 @@ pub fn by_services(config: &Config, records: &ServiceRecords, resolver: &Resolve
     if found.is_empty() {
         return Err(problems.join("; "));
     }
-    for founder in &found {
-        tracing::info!(node = founder, "got bootstrap from DNS for etcd-server");
+    for member in &found {
+        tracing::info!(node = member, "got bootstrap from DNS for etcd-server");
     }
     let cluster = InitialCluster::parse(&found.join(","), config.initial_cluster.exists);
     let cluster = cluster.map_err(|error| error.to_string())?;
@@ -54,14 +53,14 @@ pub fn by_services(config: &Config, records: &ServiceRecords, resolver: &Resolve
     Ok(cluster)
 }
 
-fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<String>, String> {
+fn srv_members(config: &Config, scheme: &str, targets: &[SrvRecord]) -> Result<Vec<String>, String> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     // Targets are absolute names: the search domains do not apply.
-    let start = |Place { host, port, .. }: &Place| match urls::literal_address(host, *port) {
+    let start = |SrvRecord { host, port, .. }: &SrvRecord| match urls::literal_address(host, *port) {
         Some(_) => lookup::addresses(host.clone(), *port),
         None => lookup::addresses(format!("{host}."), *port),
     };
-    let lookups: Vec<_> = places.iter().map(start).collect();
+    let lookups: Vec<_> = targets.iter().map(start).collect();
     let own = config.advertise_peer_urls.iter();
     let own = own.filter_map(|url| match urls::NetAddress::for_dial(url) {
         Ok(urls::NetAddress::Tcp { host, port }) => lookup::wait(lookup::addresses(host, port), deadline).ok(),
@@ -70,9 +69,9 @@ fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<Strin
     let own: Vec<SocketAddr> = own.flatten().collect();
     let mut numbers = 0..;
     let mut found = Vec::new();
-    for (Place { host, port, .. }, lookup) in places.iter().zip(lookups) {
+    for (SrvRecord { host, port, .. }, lookup) in targets.iter().zip(lookups) {
         let Ok(resolved) = lookup::wait(lookup, deadline) else {
-            tracing::warn!(host, port, "a member that the DNS names has no address");
+            tracing::warn!(host, port, "failed to resolve SRV target; skipping it");
             continue;
         };
         let is_own = resolved.iter().any(|address| own.contains(address));
@@ -80,8 +79,8 @@ fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<Strin
             true => config.name.clone(),
             false => numbers.next().unwrap_or(0u32).to_string(),
         };
-        let is_told = |url: &String| url.split("://").next() == Some(scheme);
-        if is_own && !config.advertise_peer_urls.iter().any(is_told) {
+        let has_scheme = |url: &String| url.split("://").next() == Some(scheme);
+        if is_own && !config.advertise_peer_urls.iter().any(has_scheme) {
             return Err(format!(
                 "bootstrap at {scheme}://{host}:{port} from DNS has scheme mismatch with expected peer {}",
                 config.advertise_peer_urls.join(",")
@@ -97,38 +96,38 @@ fn founders(config: &Config, scheme: &str, places: &[Place]) -> Result<Vec<Strin
     Ok(found)
 }
 
-/// Where founders of one cluster write themselves down.
-struct Register<'a> {
+/// A client of the v3 discovery service.
+struct DiscoveryClient<'a> {
     registry: &'a Registry,
     security: Arc<Security>,
-    /// Which of the endpoints answered last.
+    /// Index of the endpoint to try first.
     endpoint: usize,
-    /// What the registry gave for the password.
-    login: Option<String>,
+    /// The auth token, once logged in.
+    auth_token: Option<String>,
 }
 
-/// The founders, as they have written themselves down; waits until all of them have. `id` is this member's.
-pub fn by_registry(config: &Config, registry: &Registry, id: u64) -> Result<InitialCluster, String> {
-    let mut register = Register {
+/// Registers this member under `id`, and waits until all initial members have registered.
+pub fn from_registry(config: &Config, registry: &Registry, id: u64) -> Result<InitialCluster, String> {
+    let mut client = DiscoveryClient {
         registry,
         security: Security::open(&registry.tls).map_err(|error| error.to_string())?,
         endpoint: 0,
-        login: None,
+        auth_token: None,
     };
-    let own = format!("{}/{id:x}", register.members());
-    register.founders(&own)?;
+    let own = format!("{}/{id:x}", client.members());
+    client.initial_members(&own)?;
     let urls = config.advertise_peer_urls.iter();
-    let said: Vec<String> = urls.map(|url| format!("{}={url}", config.name)).collect();
+    let entries: Vec<String> = urls.map(|url| format!("{}={url}", config.name)).collect();
     let put = PutRequest {
         key: own.clone().into(),
-        value: said.join(",").into(),
+        value: entries.join(",").into(),
         ..Default::default()
     };
-    register.ask::<PutResponse>("/etcdserverpb.KV/Put", &put);
+    client.request::<PutResponse>("/etcdserverpb.KV/Put", &put);
     tracing::info!("member-key" = own, "register member itself successfully");
     loop {
-        if let Some(founders) = register.founders(&own)? {
-            let cluster = InitialCluster::parse(&founders.join(","), false);
+        if let Some(initial_members) = client.initial_members(&own)? {
+            let cluster = InitialCluster::parse(&initial_members.join(","), false);
             let cluster = cluster.map_err(|_| "discovery: invalid peer URL".to_string())?;
             return cluster.with_urls_once().map_err(|error| error.to_string());
         }
@@ -136,7 +135,7 @@ pub fn by_registry(config: &Config, registry: &Registry, id: u64) -> Result<Init
     }
 }
 
-impl Register<'_> {
+impl DiscoveryClient<'_> {
     fn prefix(&self) -> String {
         format!("/_etcd/registry/{}", self.registry.token)
     }
@@ -145,8 +144,8 @@ impl Register<'_> {
         format!("{}/members", self.prefix())
     }
 
-    /// Asks until somebody answers, with longer and longer pauses.
-    fn ask<R: prost::Message + Default>(&mut self, path: &str, request: &impl prost::Message) -> R {
+    /// Sends a request, retrying over all endpoints with exponential backoff until one responds.
+    fn request<R: prost::Message + Default>(&mut self, path: &str, request: &impl prost::Message) -> R {
         let patience = Patience {
             dial: self.registry.dial_timeout,
             request: self.registry.request_timeout,
@@ -155,70 +154,70 @@ impl Register<'_> {
             let endpoints = &self.registry.endpoints;
             for _ in 0..endpoints.len() {
                 let endpoint = &endpoints[self.endpoint % endpoints.len()];
-                match self.ask_at(endpoint, path, request, patience) {
-                    Ok(answer) => return answer,
-                    Err(error) => self.complain(&error),
+                match self.request_at(endpoint, path, request, patience) {
+                    Ok(response) => return response,
+                    Err(error) => self.warn(&error),
                 }
-                // Whatever was wrong, a token is soon had.
-                self.login = None;
+                // The token may have expired, and logging in again is cheap.
+                self.auth_token = None;
                 self.endpoint += 1;
             }
             let pause = Duration::from_secs(2 << (attempt - 1).min(DISCOVERY_BACKOFF_DOUBLINGS));
             tracing::warn!(?pause, "retry connecting to discovery service");
             std::thread::sleep(pause);
         }
-        unreachable!("it goes on until it is answered")
+        unreachable!("retries until a request succeeds")
     }
 
-    /// Asks one endpoint, as the user that the flags name.
-    fn ask_at<R: prost::Message + Default>(
+    /// Sends a request to one endpoint, logging in first if `--discovery-user` is set.
+    fn request_at<R: prost::Message + Default>(
         &mut self,
         endpoint: &Url,
         path: &str,
         request: &impl prost::Message,
         patience: Patience,
     ) -> Result<R, CallError> {
-        let (place, security) = (&endpoint.place, endpoint.uses_tls().then_some(&*self.security));
-        if let (None, Some((name, password))) = (&self.login, &self.registry.user) {
+        let (address, security) = (&endpoint.address, endpoint.uses_tls().then_some(&*self.security));
+        if let (None, Some((name, password))) = (&self.auth_token, &self.registry.user) {
             let (name, password) = (name.clone(), password.clone());
             let request = AuthenticateRequest { name, password };
-            let answer = call(
-                place,
+            let response = call(
+                address,
                 security,
                 None,
                 "/etcdserverpb.Auth/Authenticate",
                 &request,
                 patience,
             );
-            let answer: AuthenticateResponse = answer?;
-            self.login = Some(answer.token);
+            let response: AuthenticateResponse = response?;
+            self.auth_token = Some(response.token);
         }
-        call(place, security, self.login.as_deref(), path, request, patience)
+        call(address, security, self.auth_token.as_deref(), path, request, patience)
     }
 
-    fn complain(&self, error: &CallError) {
+    fn warn(&self, error: &CallError) {
         tracing::warn!(
             "discovery-token" = self.registry.token,
-            "the discovery service did not answer: {error}"
+            "discovery request failed: {error}"
         );
     }
 
-    /// How many founders there are to be.
+    /// The expected size of the initial cluster.
     fn size(&mut self) -> Result<usize, String> {
         let request = RangeRequest {
             key: format!("{}/_config/size", self.prefix()).into(),
             ..Default::default()
         };
-        let found: RangeResponse = self.ask("/etcdserverpb.KV/Range", &request);
+        let found: RangeResponse = self.request("/etcdserverpb.KV/Range", &request);
         let size = found.kvs.first().ok_or("discovery: size key not found")?;
         let size = std::str::from_utf8(&size.value).ok().and_then(|size| size.parse().ok());
         size.filter(|size| *size > 0)
             .ok_or_else(|| "discovery: size key is bad".to_string())
     }
 
-    /// All founders, those first who were; `None` while some have still to come. An error if this one is not among them
-    /// and there is no room for it.
-    fn founders(&mut self, own: &str) -> Result<Option<Vec<String>>, String> {
+    /// The initial members in registration order, or `None` while some are missing. Fails if the cluster is full
+    /// without this member.
+    fn initial_members(&mut self, own: &str) -> Result<Option<Vec<String>>, String> {
         let size = self.size()?;
         let prefix = self.members();
         let request = RangeRequest {
@@ -226,24 +225,24 @@ impl Register<'_> {
             range_end: format!("{prefix}0").into(),
             ..Default::default()
         };
-        let found: RangeResponse = self.ask("/etcdserverpb.KV/Range", &request);
-        let founders = first(found.kvs, size);
-        let is_among = founders.iter().any(|(key, _)| key == own);
-        if !is_among && founders.len() == size {
+        let found: RangeResponse = self.request("/etcdserverpb.KV/Range", &request);
+        let initial_members = first_registrations(found.kvs, size);
+        let is_among = initial_members.iter().any(|(key, _)| key == own);
+        if !is_among && initial_members.len() == size {
             return Err("discovery: cluster is full".to_string());
         }
-        let whole = founders.len() == size;
-        Ok(whole.then(|| founders.into_iter().map(|(_, said)| said).collect()))
+        let is_complete = initial_members.len() == size;
+        Ok(is_complete.then(|| initial_members.into_iter().map(|(_, value)| value).collect()))
     }
 }
 
-/// Of those who wrote themselves down, the first `size`: key, and what they said.
-fn first(mut rows: Vec<KeyValue>, size: usize) -> Vec<(String, String)> {
+/// The key and value of the first `size` registrations.
+fn first_registrations(mut rows: Vec<KeyValue>, size: usize) -> Vec<(String, String)> {
     rows.sort_by_key(|row| row.create_revision);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_string();
-    let said = rows.iter().map(|row| (text(&row.key), text(&row.value)));
-    // It is of the form name=URL, or nobody's.
-    said.filter(|(_, said)| said.contains('=')).take(size).collect()
+    let entries = rows.iter().map(|row| (text(&row.key), text(&row.value)));
+    // Values that are not of the form name=URL are ignored.
+    entries.filter(|(_, value)| value.contains('=')).take(size).collect()
 }
 
 #[cfg(test)]
@@ -260,11 +259,11 @@ mod tests {
     }
 
     #[test]
-    fn founders_are_found_by_their_addresses() {
-        let places = vec![(0, 2, 2381, "localhost"), (0, 1, 2382, "localhost")];
+    fn srv_discovery_identifies_the_local_member_by_address() {
+        let targets = vec![(0, 2, 2381, "localhost"), (0, 1, 2382, "localhost")];
         let known = vec![
-            ("_etcd-server._tcp.example", places.clone()),
-            ("_etcd-server-x._tcp.example", places),
+            ("_etcd-server._tcp.example", targets.clone()),
+            ("_etcd-server-x._tcp.example", targets),
         ];
         let resolver = Resolver::with(vec![serve(known)]);
         let with = |name, url: &str| {
@@ -274,7 +273,7 @@ mod tests {
                 domain: "example".into(),
                 name,
             };
-            by_services(&config, &records, &resolver)
+            from_srv(&config, &records, &resolver)
         };
         for name in ["", "x"] {
             let found = with(name.to_string(), "http://127.0.0.1:2382").unwrap();
@@ -292,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_to_register_are_the_founders() {
+    fn first_registrations_form_the_initial_cluster() {
         let row = |key: &str, value: &str, create_revision| KeyValue {
             key: key.to_string().into(),
             value: value.to_string().into(),
@@ -305,7 +304,10 @@ mod tests {
             row("x", "nobody", 1),
             row("b", "b=u2", 5),
         ];
-        let found: Vec<_> = first(rows, 2).into_iter().map(|(_, said)| said).collect();
+        let found: Vec<_> = first_registrations(rows, 2)
+            .into_iter()
+            .map(|(_, value)| value)
+            .collect();
         assert_eq!(found, ["a=u1", "b=u2"]);
     }
 }

@@ -1,5 +1,5 @@
-//! A log file, and its rotation as etcd's logger (lumberjack) does it: a file that is full gets the time into its name,
-//! `ringd.log` becomes `ringd-2026-01-02T15-04-05.000.log`, and old ones are compressed and removed.
+//! A log file with rotation like that of etcd's logger (lumberjack). A full file is renamed with a timestamp, for
+//! example from `ringd.log` to `ringd-2026-01-02T15-04-05.000.log`, and old files are compressed and removed.
 
 use crate::config::log::Rotation;
 use crate::http::date::Civil;
@@ -19,7 +19,7 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Opens it at its end; makes it and its directory if they are not there.
+    /// Opens the file for appending, creating it and its directory if needed.
     pub fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<LogFile> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
@@ -34,14 +34,14 @@ impl LogFile {
         })
     }
 
-    /// Adds a line. One that does not fit any more begins a new file.
+    /// Appends a line, rotating first if it would exceed the size limit.
     pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let length = self.length + line.len() as u64;
         if let Some(rotation) = self
             .rotation
             .filter(|rotation| length > rotation.bytes_max && self.length > 0)
         {
-            // Where there is no room for names the file goes on as it is.
+            // If rotation fails, for example on a full disk, keep writing to the current file.
             let _ = self.rotate(rotation);
         }
         self.length += line.len() as u64;
@@ -53,18 +53,18 @@ impl LogFile {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         fs::rename(&self.path, backups.path(now))?;
         *self = LogFile::open(&self.path, Some(rotation))?;
-        // Compressing takes long, and lines are waiting.
+        // Compression is slow, so do not block logging on it.
         let thread = std::thread::Builder::new().name("log-files".to_string());
-        thread.spawn(move || backups.tidy(rotation, now)).map(drop)
+        thread.spawn(move || backups.clean_up(rotation, now)).map(drop)
     }
 }
 
-/// The old files of a log.
+/// The rotated files of a log.
 struct Backups {
     directory: PathBuf,
-    /// What their names have before the time.
+    /// The part of the file name before the timestamp.
     prefix: String,
-    /// And behind it.
+    /// The part after the timestamp.
     suffix: String,
 }
 
@@ -84,7 +84,7 @@ impl Backups {
             .join(format!("{}{}{}", self.prefix, stamp(time), self.suffix))
     }
 
-    /// The time in a name, and whether the file is compressed.
+    /// The timestamp in a rotated file's name, and whether the file is compressed.
     fn time<'a>(&self, name: &'a str) -> Option<(&'a str, bool)> {
         let plain = name.strip_suffix(".gz");
         let time = plain
@@ -96,11 +96,11 @@ impl Backups {
         is_time.then_some((time, plain.is_some()))
     }
 
-    /// Removes those that are too many or too old, and compresses the others if that is wanted.
-    fn tidy(&self, rotation: Rotation, now: Duration) {
+    /// Removes files beyond the count or age limit, and compresses the rest if configured.
+    fn clean_up(&self, rotation: Rotation, now: Duration) {
         // Two rotations in a row must not compress the same file at once.
-        static TIDYING: Mutex<()> = Mutex::new(());
-        let _alone = TIDYING.lock().unwrap_or_else(PoisonError::into_inner);
+        static CLEANUP: Mutex<()> = Mutex::new(());
+        let _guard = CLEANUP.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = match self.directory.as_os_str().is_empty() {
             true => Path::new("."),
             false => &self.directory,
@@ -124,13 +124,16 @@ impl Backups {
                 Ok(())
             };
             if let Err(error) = done {
-                tracing::warn!("old log file {}: {error}", path.display());
+                tracing::warn!(
+                    "failed to compress or remove rotated log file {}: {error}",
+                    path.display()
+                );
             }
         }
     }
 }
 
-/// The time in a name: by it names sort by age.
+/// Formats a timestamp so that file names sort by age.
 fn stamp(since_1970: Duration) -> String {
     let civil = Civil::from_unix(since_1970.as_secs());
     let Civil { year, month, day, .. } = civil;
@@ -141,7 +144,7 @@ fn stamp(since_1970: Duration) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}.{milliseconds:03}")
 }
 
-/// Puts a compressed file in the place of a plain one.
+/// Replaces a file by its gzip-compressed version.
 fn compress(path: &Path) -> io::Result<()> {
     let mut compressed = path.as_os_str().to_owned();
     compressed.push(".gz");
@@ -168,7 +171,7 @@ mod tests {
         compresses: false,
     };
 
-    /// The files of a directory with what they hold, by name.
+    /// The names and contents of the files in a directory, sorted by name.
     fn files(directory: &Path) -> Vec<(String, String)> {
         let mut files: Vec<_> = fs::read_dir(directory)
             .unwrap()
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_gets_the_time_into_its_name() {
+    fn full_file_is_renamed_with_a_timestamp() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("new/ringd.log");
         for line in ["first\n", "2\n", "third\n"] {
@@ -219,7 +222,7 @@ mod tests {
             fs::write(directory.path().join(name), "").unwrap();
         }
         let ages = |rotation| {
-            backups.tidy(rotation, 10 * day);
+            backups.clean_up(rotation, 10 * day);
             let files = files(directory.path()).into_iter().filter(|(_, text)| !text.is_empty());
             let ages: Vec<(bool, String)> = files.map(|(name, text)| (name.ends_with(".gz"), text)).collect();
             ages

@@ -1,4 +1,4 @@
-//! Where log lines go: each to all places that `--log-outputs` names.
+//! Writes each log line to every output in `--log-outputs`.
 
 use super::log_file::LogFile;
 use super::systemd::Journal;
@@ -8,15 +8,15 @@ use std::sync::{Mutex, PoisonError};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// A place that takes no log.
+/// A log output could not be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("--log-outputs: {place}: {source}")]
+#[error("--log-outputs: {name}: {source}")]
 pub struct OutputError {
-    place: String,
+    name: String,
     source: io::Error,
 }
 
-/// All places.
+/// All configured log outputs.
 pub struct Outputs(Vec<Output>);
 
 enum Output {
@@ -27,21 +27,21 @@ enum Output {
 }
 
 impl Outputs {
-    /// Opens them.
+    /// Opens the configured outputs.
     pub fn open(log: &Log) -> Result<Outputs, OutputError> {
         let open = |output: &LogOutput| {
-            let wrong = |place: &dyn std::fmt::Display, source| OutputError {
-                place: place.to_string(),
+            let failed = |name: &dyn std::fmt::Display, source| OutputError {
+                name: name.to_string(),
                 source,
             };
             Ok(match output {
                 LogOutput::Stderr => Output::Stderr,
                 LogOutput::Stdout => Output::Stdout,
                 LogOutput::Journal => {
-                    Output::Journal(Journal::open().map_err(|error| wrong(&"systemd/journal", error))?)
+                    Output::Journal(Journal::open().map_err(|error| failed(&"systemd/journal", error))?)
                 }
                 LogOutput::File(path) => {
-                    let file = LogFile::open(path, log.rotation).map_err(|error| wrong(&path.display(), error))?;
+                    let file = LogFile::open(path, log.rotation).map_err(|error| failed(&path.display(), error))?;
                     Output::File(Mutex::new(file))
                 }
             })
@@ -68,14 +68,14 @@ impl<'a> MakeWriter<'a> for Outputs {
     }
 }
 
-/// Takes one line, in one piece.
+/// A writer for one log line, which must be written in a single call.
 pub struct Line<'a> {
     outputs: &'a [Output],
     level: Level,
 }
 
 impl Write for Line<'_> {
-    /// A place that fails is no reason for the others to miss the line, and nobody could be told.
+    /// Errors are ignored: one failing output must not affect the others, and there is nowhere to report them.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for output in self.outputs {
             let _ = match output {

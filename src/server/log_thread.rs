@@ -1,10 +1,10 @@
-//! The log core's thread: mailboxes in, the log core's turns, mailboxes out, one wait.
+//! The log core's thread: each iteration drains the mailboxes, runs the log core, sends its output and waits.
 //!
-//! When a snapshot of another member has taken the place of the state, another log core begins with it and goes on for
-//! the one before. Serve cores and peers see a pause.
+//! After a snapshot from the leader is installed, a new log core starts from it and takes over from the old one. Serve
+//! cores and peers only see a pause.
 
 use super::compression::CompressionThread;
-use super::{End, ServerError};
+use super::{ServerError, ServerEvent};
 use crate::api::core::store::Store;
 use crate::consensus::replica::Identity;
 use crate::io::disk::{Disk, DiskError};
@@ -29,18 +29,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// One serve core's ends of the mailboxes.
+/// The log core's ends of the mailboxes to one serve core.
 pub struct Port {
-    /// Its requests.
+    /// Requests from the serve core.
     pub requests: Receiver<Request, 1>,
-    /// Answers to it, and the news of publications.
+    /// Replies and "view published" notifications to the serve core.
     pub replies: Sender<Reply, 2>,
-    /// A place for the answer of every request that was taken.
+    /// One reserved reply slot per pending request.
     pub reservations: Vec<Reservation>,
 }
 
 impl Port {
-    /// Of a core that has asked nothing yet.
+    /// A port without pending requests.
     pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> Port {
         Port {
             requests,
@@ -50,100 +50,101 @@ impl Port {
     }
 }
 
-/// The ends of the mailboxes to and from the transport of peers' messages.
+/// The log core's ends of the mailboxes to the peer transport.
 pub struct PeerPort {
-    /// What it received.
+    /// Messages and events from the transport.
     pub events: Receiver<FromPeers, 1>,
-    /// What it is to do.
+    /// Messages and commands to the transport.
     pub orders: Sender<ToPeers, 1>,
-    /// Orders that found no room and must not be lost: of each kind one or a few.
-    pub kept: Vec<ToPeers>,
+    /// Commands that did not fit in the mailbox and must not be dropped. At most a few of each kind.
+    pub backlog: Vec<ToPeers>,
 }
 
 /// All mailboxes of the log core.
 pub struct Ports {
-    /// Of the serve cores.
+    /// One per serve core.
     pub cores: Vec<Port>,
-    /// Of the transport.
+    /// To the peer transport.
     pub peers: PeerPort,
     /// `None` while checkpoints compress their own values.
     pub compression: Option<CompressionThread>,
 }
 
-/// What the thread is told.
+/// The parameters of the log core's thread.
 pub struct LogThread {
-    /// Where it runs.
+    /// The thread's name and CPUs.
     pub role: roles::Role,
-    /// Its disk.
+    /// The disk backend.
     pub writer: Writer,
-    /// How the disk behaves.
+    /// Options of the disk backend.
     pub disk: DiskOptions,
-    /// Where it runs, with threads of its own, while it starts: nobody else needs the CPUs then, or most wait for it.
+    /// The CPUs that the thread and its helpers use during startup, when the other cores are idle or waiting for it.
     pub boot_cpus: roles::CpuSet,
-    /// What it starts from.
+    /// The log core's startup parameters.
     pub boot: Boot,
-    /// Its doorbell.
+    /// The thread's doorbell.
     pub bell: Doorbell,
-    /// How it is told to end.
-    pub ending: Arc<Ending>,
-    /// Where it says, once, that the member is ready.
-    pub ready: Option<mpsc::Sender<End>>,
+    /// Shutdown signals.
+    pub shutdown: Arc<Shutdown>,
+    /// Notified once, when the member becomes ready.
+    pub ready: Option<mpsc::Sender<ServerEvent>>,
 }
 
-/// How the log core is told to end, in two steps: leadership leaves while peers can still be talked to, then the rest.
+/// Shuts the log core down in two steps: transfer leadership while the transport still runs, then stop.
 #[derive(Default)]
-pub struct Ending {
-    /// Set when leadership is to go to another member.
-    leave: AtomicBool,
-    /// Set by the log core when it has, or will not.
-    left: AtomicBool,
-    /// Set when the thread is to finish.
+pub struct Shutdown {
+    /// Set to request a leadership transfer.
+    transfer: AtomicBool,
+    /// Set by the log core when the transfer has completed or was abandoned.
+    transfer_done: AtomicBool,
+    /// Set to request that the thread exits.
     stop: AtomicBool,
 }
 
-impl Ending {
-    /// Asks the log core to hand leadership over, and waits for that; it takes no longer than an election would.
-    pub fn leave(&self, bell: &Doorbell) {
-        self.leave.store(true, Ordering::Release);
+impl Shutdown {
+    /// Requests a leadership transfer and waits for it, which takes no longer than an election.
+    pub fn transfer_leadership(&self, bell: &Doorbell) {
+        self.transfer.store(true, Ordering::Release);
         bell.ring();
         let began = Instant::now();
-        while !self.left.load(Ordering::Acquire) && began.elapsed() < SHUTDOWN_TRANSFER {
+        while !self.transfer_done.load(Ordering::Acquire) && began.elapsed() < SHUTDOWN_TRANSFER {
             std::thread::sleep(SHUTDOWN_TRANSFER_POLL_INTERVAL);
         }
     }
 
-    /// Asks it to finish.
+    /// Requests the final checkpoint and exit, without waiting.
     pub fn stop(&self, bell: &Doorbell) {
         self.stop.store(true, Ordering::Release);
         bell.ring();
     }
 
-    fn is_begun(&self) -> bool {
-        self.stop.load(Ordering::Acquire) || self.leave.load(Ordering::Acquire) && !self.left.load(Ordering::Acquire)
+    fn is_in_progress(&self) -> bool {
+        self.stop.load(Ordering::Acquire)
+            || self.transfer.load(Ordering::Acquire) && !self.transfer_done.load(Ordering::Acquire)
     }
 }
 
-/// A member that has started.
+/// What the serve cores need to know about a started member.
 pub struct Member {
-    /// Who it is.
+    /// Cluster and member ID.
     pub identity: Identity,
-    /// What serve cores read.
+    /// The store that serve cores read.
     pub store: Arc<Store>,
-    /// Its place in the cluster.
+    /// The published raft status.
     pub standing: Arc<SharedRaftStatus>,
-    /// Where the log core's time begins.
+    /// The origin of the log core's clock.
     pub began: Instant,
-    /// All members, as this one knows them.
+    /// The cluster's members, as known locally.
     pub members: Vec<members::Member>,
-    /// What the log core's thread does.
+    /// Activity counters of the log core's thread.
     pub activity: Activity,
 }
 
-/// How a start went.
+/// The result of starting the log core.
 pub type Started = Result<Member, BootError>;
 
 impl LogThread {
-    /// Runs the log core to its end. Says over `started` when it leads; then waits for its ports.
+    /// Runs the log core until it exits. Reports the result of startup on `started`, then waits for its `ports`.
     pub fn run(mut self, started: &mpsc::Sender<Started>, ports: &mpsc::Receiver<Ports>) -> Result<(), ServerError> {
         let (began, activity) = (Instant::now(), Activity::of_this_thread());
         let (mut reactor, mut core, mut store) = match self.start(began) {
@@ -169,7 +170,7 @@ impl LogThread {
                 &mut core,
                 &mut reactor,
                 &mut ports,
-                &self.ending,
+                &self.shutdown,
                 &mut self.ready,
                 began,
                 &activity,
@@ -178,14 +179,14 @@ impl LogThread {
                 end => return Ok(end?),
             }
             send_replies(&mut core, &mut ports.cores);
-            send_orders(&mut core, &mut ports.peers);
-            let left = core.into_handoff();
-            // Its files are closed, and nothing is written to them any more, before the next begins.
+            send_to_peers(&mut core, &mut ports.peers);
+            let handoff = core.into_handoff();
+            // Close the files and finish all writes before the next log core opens them.
             drop(reactor);
             self.boot.prepare_restart();
             let next;
             (reactor, core, next) = self.start(began)?;
-            core.inherit(left);
+            core.inherit(handoff);
             std::mem::replace(&mut store, next.clone()).replace(next);
         }
     }
@@ -200,7 +201,7 @@ impl LogThread {
         thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
     }
 
-    /// Starts a log core on a disk of its own.
+    /// Starts a log core with a new reactor and disk.
     fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<Store>), BootError> {
         self.boot_cpus.pin_this_thread();
         let mut reactor =
@@ -220,40 +221,40 @@ fn serve(
     core: &mut LogCore,
     reactor: &mut LogReactor,
     ports: &mut Ports,
-    ending: &Ending,
-    ready: &mut Option<mpsc::Sender<End>>,
+    shutdown: &Shutdown,
+    ready: &mut Option<mpsc::Sender<ServerEvent>>,
     began: Instant,
     activity: &Activity,
 ) -> Result<(), Fatal> {
     let mut completions = Vec::new();
     let mut last_checkpoint: Option<Duration> = None;
-    // Behind a burst what it left in memory is stored, and then what it took is given back.
-    let (mut bursts, mut has_leavings, mut stored_at) = (BurstDetector::new(BURST_BYTES), false, None);
+    // After a write burst, checkpoint what it left in memory, then return the freed memory to the OS.
+    let (mut bursts, mut needs_trim, mut stored_at) = (BurstDetector::new(BURST_BYTES), false, None);
     loop {
         reactor.begin_turn();
         activity.turns.add(1);
         let now = began.elapsed();
-        let was_ending = ending.is_begun();
-        // Raft's own traffic goes first (rule 18).
-        let mut busy = take_events(core, &mut ports.peers, now);
-        busy |= take_requests(core, &mut ports.cores, now);
+        let was_stopping = shutdown.is_in_progress();
+        // Raft messages have priority (rule 18).
+        let mut busy = handle_peer_events(core, &mut ports.peers, now);
+        busy |= handle_requests(core, &mut ports.cores, now);
         reactor.disk().poll(&mut completions);
         for completion in completions.drain(..) {
             core.completed(completion)?;
         }
         busy |= core.turn(reactor.disk(), now)?;
         send_replies(core, &mut ports.cores);
-        send_orders(core, &mut ports.peers);
+        send_to_peers(core, &mut ports.peers);
         reactor.end_turn();
         if core.is_ready()
-            && let Some(ends) = ready.take()
+            && let Some(events) = ready.take()
         {
-            let _ = ends.send(End::Ready);
+            let _ = events.send(ServerEvent::Ready);
         }
-        if ending.leave.load(Ordering::Acquire) && core.prepare_shutdown(now) {
-            ending.left.store(true, Ordering::Release);
+        if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
+            shutdown.transfer_done.store(true, Ordering::Release);
         }
-        if ending.stop.load(Ordering::Acquire) {
+        if shutdown.stop.load(Ordering::Acquire) {
             let since = *last_checkpoint.get_or_insert(now);
             if core.finish_shutdown() || now > since + SHUTDOWN_LOG {
                 return Ok(());
@@ -263,22 +264,22 @@ fn serve(
         if !busy {
             if bursts.is_over(now, core.log_bytes()) {
                 core.request_checkpoint();
-                has_leavings = true;
+                needs_trim = true;
             }
-            if has_leavings && core.is_checkpoint_done() {
-                // What readers of old views hold is freed a little later.
+            if needs_trim && core.is_checkpoint_done() {
+                // Memory held by readers of old views is freed slightly later.
                 let since = *stored_at.get_or_insert(now);
                 if now >= since + 4 * BURST_POLL_INTERVAL {
                     allocator::trim();
-                    (has_leavings, stored_at) = (false, None);
+                    (needs_trim, stored_at) = (false, None);
                 }
             }
             let mut until = core.deadline().saturating_sub(began.elapsed());
-            if was_ending {
+            if was_stopping {
                 until = until.min(SHUTDOWN_TRANSFER_POLL_INTERVAL);
             }
             let has_work = || {
-                ending.is_begun() && !was_ending
+                shutdown.is_in_progress() && !was_stopping
                     || !ports.peers.events.is_empty()
                     || ports.compression.as_mut().is_some_and(CompressionThread::has_result)
                     || ports.cores.iter_mut().any(|port| !port.requests.is_empty())
@@ -300,8 +301,8 @@ fn exchange_compression(core: &mut LogCore, thread: &mut Option<CompressionThrea
         .is_some()
 }
 
-/// Takes what peers sent. True when some was left.
-fn take_events(core: &mut LogCore, port: &mut PeerPort, now: Duration) -> bool {
+/// Handles a batch of events from the peer transport. Returns whether more are queued.
+fn handle_peer_events(core: &mut LogCore, port: &mut PeerPort, now: Duration) -> bool {
     for _ in 0..LOG_REQUESTS_PER_TURN {
         match port.events.pop() {
             Some(event) => core.handle_peer(event, now),
@@ -311,30 +312,31 @@ fn take_events(core: &mut LogCore, port: &mut PeerPort, now: Duration) -> bool {
     !port.events.is_empty()
 }
 
-/// Tells the transport what to do. Messages that find no room are lost, as they may be; who the members are is not.
-fn send_orders(core: &mut LogCore, port: &mut PeerPort) {
-    let mut lost = Vec::new();
-    let waiting = std::mem::take(&mut port.kept);
+/// Sends the log core's output to the transport. If the mailbox is full, raft messages are dropped, which raft
+/// tolerates. Other commands, such as membership updates, are retried.
+fn send_to_peers(core: &mut LogCore, port: &mut PeerPort) {
+    let mut dropped = Vec::new();
+    let waiting = std::mem::take(&mut port.backlog);
     for order in waiting.into_iter().chain(core.take_to_peers()) {
         match port.orders.push(PEER_LANE, order) {
-            Err(SendError::Full(ToPeers::Messages(messages))) => lost.extend(messages),
-            Err(SendError::Full(order)) => port.kept.push(order),
+            Err(SendError::Full(ToPeers::Messages(messages))) => dropped.extend(messages),
+            Err(SendError::Full(order)) => port.backlog.push(order),
             Ok(()) | Err(SendError::Closed(_)) => {}
         }
     }
-    for message in lost {
+    for message in dropped {
         core.unreachable(message.to);
     }
     port.orders.ring();
 }
 
-/// Takes requests, each with a place for its answer set aside (rule 18). True when some were left.
-fn take_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> bool {
-    let mut left = false;
+/// Handles a batch of requests, reserving a reply slot for each (rule 18). Returns whether more may be queued.
+fn handle_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> bool {
+    let mut has_more = false;
     for (number, port) in ports.iter_mut().enumerate() {
         for taken in 0.. {
             if taken == LOG_REQUESTS_PER_TURN {
-                left = true;
+                has_more = true;
                 break;
             }
             let Some(reservation) = port.replies.reserve(REPLY_LANE) else {
@@ -352,18 +354,18 @@ fn take_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> bool 
             core.handle(number, request, now);
         }
     }
-    left
+    has_more
 }
 
 fn send_replies(core: &mut LogCore, ports: &mut [Port]) {
     for (number, reply) in core.take_replies() {
         let port = &mut ports[number];
         if matches!(reply, Reply::Published) {
-            // A core that has such a message to read will see this publication, too.
+            // If the lane is full, an unread notification already covers this view.
             let _ = port.replies.push(PUBLISHED_LANE, reply);
             continue;
         }
-        let reservation = port.reservations.pop().expect("a place was set aside for every answer");
+        let reservation = port.reservations.pop().expect("a reservation exists for every reply");
         port.replies.push_reserved(reservation, reply);
     }
     for port in ports {

@@ -1,8 +1,8 @@
-//! Log lines as etcd's logger (zap) writes them: people and programs search them by their form.
+//! Formats log lines like etcd's logger (zap), because operators and tools depend on that format.
 //!
-//! JSON: one object a line, `level`, `ts`, `caller` and `msg` first, then the event's fields. Console: the same parts
-//! with tabs between them and the fields as an object at the end. Times are in UTC. An event is one line of what can be
-//! seen, whatever clients and peers put into it.
+//! JSON: one object per line, with `level`, `ts`, `caller` and `msg` first, then the event's fields. Console: the same
+//! parts separated by tabs, with the fields as an object at the end. Times are in UTC. An event is always one line of
+//! printable characters, whatever text clients and peers supply.
 
 use super::log_outputs::{OutputError, Outputs};
 use crate::config::log::{Log, LogLevel};
@@ -19,7 +19,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Sends the process's log where the flags say. To be called once.
+/// Installs the global logger. Call once.
 pub fn start(log: &Log) -> Result<(), OutputError> {
     let level = match log.level {
         LogLevel::Debug => LevelFilter::DEBUG,
@@ -28,7 +28,7 @@ pub fn start(log: &Log) -> Result<(), OutputError> {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let outputs = Outputs::open(log)?;
-    // Of a line that could not be written it would speak on standard error, and panic if that is on the full disk, too.
+    // Otherwise a failed write is reported on stderr, which panics if stderr is on the same full disk.
     tracing_subscriber::fmt()
         .log_internal_errors(false)
         .with_max_level(level)
@@ -38,8 +38,8 @@ pub fn start(log: &Log) -> Result<(), OutputError> {
     Ok(())
 }
 
-/// Tells the configuration, under the names and in the line in which etcd tells it.
-pub fn tell_configuration(config: &Config) {
+/// Logs the configuration with etcd's message and field names.
+pub fn log_configuration(config: &Config) {
     let list = |urls: &[crate::config::values::Url]| {
         let texts: Vec<&str> = urls.iter().map(|url| url.text.as_str()).collect();
         texts.join(",")
@@ -73,9 +73,8 @@ pub fn tell_configuration(config: &Config) {
     );
 }
 
-/// Tells which CPUs are used for what, and the shares of the memory budget in bytes, as `docs/sizing.md` names them.
-/// The configuration only says what was asked for.
-pub fn tell_resources(roles: &Roles, budget: &Budget) {
+/// Logs the actual CPU assignment and the memory budget's shares in bytes, named as in `docs/sizing.md`.
+pub fn log_resources(roles: &Roles, budget: &Budget) {
     let log_core = &budget.log_core;
     let serving: Vec<_> = roles.serve.iter().map(|role| role.cpus.cpus()).collect();
     tracing::info!(
@@ -94,11 +93,11 @@ pub fn tell_resources(roles: &Roles, budget: &Budget) {
         answers = budget.answers,
         requests = budget.requests,
         "long-reads" = budget.reads,
-        "cores and memory to use"
+        "assigned CPUs and memory budget"
     );
 }
 
-/// The form of a line.
+/// The log line format.
 struct Format {
     json: bool,
 }
@@ -129,7 +128,7 @@ impl Format {
             Level::DEBUG | Level::TRACE => "debug",
         };
         let time = timestamp(now);
-        let caller = format!("{}:{}", short(metadata.file()), metadata.line().unwrap_or(0));
+        let caller = format!("{}:{}", short_path(metadata.file()), metadata.line().unwrap_or(0));
         let Fields { message, members, .. } = fields;
         if self.json {
             let (caller, message) = (quoted(&caller), quoted(message));
@@ -151,14 +150,14 @@ impl Format {
     }
 }
 
-/// A file's name with the directory it is in.
-fn short(file: Option<&str>) -> &str {
+/// The last two components of a source path.
+fn short_path(file: Option<&str>) -> &str {
     let file = file.unwrap_or("ringd");
     let start = file.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
     &file[start..]
 }
 
-/// RFC 3339 with six digits of a second's fraction, so that lines sort by it.
+/// RFC 3339 with a fixed six-digit fraction, so that lines sort by time.
 fn timestamp(since_1970: Duration) -> String {
     let Civil {
         year,
@@ -175,34 +174,34 @@ fn timestamp(since_1970: Duration) -> String {
 
 fn quoted(text: &str) -> String {
     let json = serde_json::Value::from(text).to_string();
-    if !json.contains(is_unseen) {
+    if !json.contains(is_unprintable) {
         return json;
     }
     let mut quoted = String::with_capacity(json.len() + 16);
-    // A string takes all of it.
+    // Writing to a `String` cannot fail.
     let _ = write_escaped(&mut quoted, &json);
     quoted
 }
 
-/// Whether a character ends a line, moves a terminal's cursor or turns the direction of writing: JSON has to escape
+/// Whether a character can break a line, move a terminal's cursor or change the text direction. JSON requires escaping
 /// only some of these.
-fn is_unseen(c: char) -> bool {
+fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Writes a text with what can't be seen escaped as JSON does it.
+/// Writes `text` with unprintable characters as JSON escapes.
 fn write_escaped(out: &mut impl Write, text: &str) -> fmt::Result {
-    text.chars().try_for_each(|c| match is_unseen(c) {
+    text.chars().try_for_each(|c| match is_unprintable(c) {
         true => write!(out, "\\u{:04x}", u32::from(c)),
         false => out.write_char(c),
     })
 }
 
-/// An event's fields on their way into a line.
+/// The formatted fields of an event.
 #[derive(Default)]
 struct Fields {
     message: String,
-    /// Members of an object, without its braces.
+    /// The members of a JSON object, without the braces.
     members: String,
     /// Between members, and between name and value.
     separators: (&'static str, &'static str),
@@ -214,7 +213,7 @@ impl Fields {
         if !self.members.is_empty() {
             self.members.push_str(between);
         }
-        // A string takes all of it.
+        // Writing to a `String` cannot fail.
         let _ = write!(self.members, "{}{colon}{value}", quoted(field.name()));
     }
 
@@ -280,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_objects_with_etcds_keys_first() {
+    fn json_lines_start_with_etcd_keys() {
         let error = std::io::Error::other("no \"luck\"\n");
         let lines = logged(true, || {
             tracing::info!("ready");
@@ -324,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_console_has_columns() {
+    fn console_lines_are_tab_separated() {
         let lines = logged(false, || {
             tracing::error!(file = "a", line = 7, "it broke");
             tracing::info!("fine");
@@ -337,12 +336,12 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_a_line_of_what_can_be_seen() {
+    fn unprintable_characters_are_escaped() {
         let text = "a\n\r\x1b[31m\x7f\u{85}\u{2028}\u{202e}é";
         for json in [true, false] {
             let lines = logged(json, || tracing::warn!(from = text, "{text}"));
             assert_eq!(lines.len(), 1);
-            assert!(!lines[0].replace('\t', "").contains(is_unseen), "{lines:?}");
+            assert!(!lines[0].replace('\t', "").contains(is_unprintable), "{lines:?}");
             assert_eq!(lines[0].matches('é').count(), 2);
             let fields = lines[0].split('\t').next_back().unwrap();
             let object: serde_json::Value = serde_json::from_str(fields).unwrap();
@@ -351,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn times_and_callers_are_short() {
+    fn timestamps_and_callers_are_formatted_like_zap() {
         let table = [
             (1_796_024_534_541_411_999, "2026-11-30T07:42:14.541411Z"),
             (1_796_024_534_541_400_000, "2026-11-30T07:42:14.541400Z"),
@@ -360,8 +359,8 @@ mod tests {
         for (ns, expected) in table {
             assert_eq!(timestamp(Duration::from_nanos(ns)), expected);
         }
-        assert_eq!(short(Some("/a/b/src/server/mod.rs")), "server/mod.rs");
-        assert_eq!(short(Some("src/main.rs")), "src/main.rs");
-        assert_eq!(short(Some("main.rs")), "main.rs");
+        assert_eq!(short_path(Some("/a/b/src/server/mod.rs")), "server/mod.rs");
+        assert_eq!(short_path(Some("src/main.rs")), "src/main.rs");
+        assert_eq!(short_path(Some("main.rs")), "main.rs");
     }
 }

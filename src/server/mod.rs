@@ -1,8 +1,8 @@
-//! Boot and shutdown: reads `config`, assigns roles, wires everything.
+//! Startup and shutdown: reads the configuration, assigns CPUs and connects all parts.
 //!
-//! Order of the start: what the process may use, then the sockets (so that a port in use is found before anything is
-//! written), the data directory's lock, the log core up to the point where it leads, the serve cores, and only then the
-//! first accepted connection. Shutdown goes the other way and ends with a checkpoint.
+//! Startup order: determine the available resources, bind the sockets (so that a port conflict is found before anything
+//! is written), lock the data directory, start the log core, start the serve cores, and only then accept connections.
+//! Shutdown runs in reverse and ends with a checkpoint.
 
 mod bootstrap;
 pub mod budget;
@@ -32,7 +32,7 @@ use crate::reactor::Doorbell;
 use crate::reactor::accept::Acceptor;
 use crate::reactor::disk::{DiskOptions, WriteMethod};
 use crate::reactor::log::Writer;
-use crate::reactor::roles::{Allowance, Roles, RolesError, assign};
+use crate::reactor::roles::{AvailableCpus, Roles, RolesError, assign};
 use crate::reactor::signals::{self, Termination};
 use crate::reactor::socket::BindError;
 use crate::reactor::start::{Driver, StartError, choose};
@@ -40,148 +40,148 @@ use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::tls::TlsError;
 use crate::{pages, wal};
-use bootstrap::Origin;
+use bootstrap::Bootstrap;
 use budget::Budget;
 use cores::Cores;
-use log_thread::{Ending, LogThread};
+use log_thread::{LogThread, Shutdown};
 use resources::{listen, lock};
-use security::Securities;
-use startup_peers::EarlyPeers;
+use security::TlsContexts;
+use startup_peers::StartupPeers;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
 
-/// Why the server did not start, or ended before it was told to.
+/// Why the server failed to start, or exited without being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The machine does not offer what the reactor needs.
+    /// The reactor could not start on this system.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// `--cores` does not fit.
+    /// `--cores` is invalid for the available CPUs.
     #[error(transparent)]
     Roles(#[from] RolesError),
-    /// A URL can't be listened on.
+    /// A listen URL does not resolve to a bindable address.
     #[error("--{flag}: {problem}")]
     Listen {
         /// The flag.
         flag: &'static str,
-        /// What is wrong.
+        /// The reason.
         problem: String,
     },
-    /// A socket can't be bound.
+    /// A socket could not be bound.
     #[error("--{flag}: {source}")]
     Bind {
         /// The flag.
         flag: &'static str,
-        /// Where, and why not.
+        /// The address and the reason.
         source: BindError,
     },
-    /// A directory is in use, or can't be.
+    /// A directory is locked or unusable.
     #[error("--{flag}: {path}: {problem}")]
     Directory {
         /// The flag that names it.
         flag: &'static str,
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// What is wrong and what to do.
+        /// The reason and the remedy.
         problem: String,
     },
-    /// The cluster exists, and this member has run in it.
+    /// The member has no data, but the cluster knows that it has run before.
     #[error(
-        "member {id:x} has already been bootstrapped: {url} knows that it has run; its data was lost or --data-dir is \
-         wrong, and without it the member has forgotten what it acknowledged and voted for: name the directory, if it \
-         is elsewhere, or remove the member (`etcdctl member remove {id:x}`), add it again (`etcdctl member add`) and \
-         start it with an empty directory and --initial-cluster-state=existing"
+        "member {id:x} has already been bootstrapped, according to {url}; its data is lost or --data-dir is wrong, \
+        and it must not rejoin without its log and votes: correct --data-dir, or remove the member (`etcdctl member \
+        remove {id:x}`), add it again (`etcdctl member add`) and start it with an empty directory and \
+        --initial-cluster-state=existing"
     )]
-    HasRun {
-        /// This member's id.
+    AlreadyBootstrapped {
+        /// This member's ID.
         id: u64,
-        /// Who said so.
+        /// The peer that reported it.
         url: String,
     },
-    /// The flags contradict each other, as name lookups have shown.
+    /// The flags are inconsistent once host names are resolved.
     #[error(transparent)]
     Flags(#[from] ConfigError),
-    /// The cluster to join is not the one found.
+    /// Joining an existing cluster failed.
     #[error("--initial-cluster-state=existing: {problem}")]
     Join {
-        /// What is wrong.
+        /// The reason.
         problem: String,
     },
-    /// Other members hold something else.
+    /// The initial corruption check found a hash mismatch.
     #[error(
         "checkInitialHashKV failed: {0}; if the others agree with each other, remove this member (`etcdctl member \
          remove`), add it again and start it with an empty directory"
     )]
     Inconsistent(String),
-    /// Nobody says with whom the cluster begins.
+    /// Discovery of the initial cluster failed.
     #[error("discovery failed: {problem}")]
     Discovery {
-        /// Why not.
+        /// The reason.
         problem: String,
     },
-    /// TLS can't be had.
+    /// The TLS or JWT key files could not be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The data can't be served.
+    /// The data directory could not be opened or recovered.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// The member's life is over.
+    /// The log core hit a fatal error, or the member was removed.
     #[error(transparent)]
     Fatal(#[from] Fatal),
     /// A thread or a signal handler could not be set up.
-    #[error("{what}: {source}")]
+    #[error("failed to {what}: {source}")]
     System {
-        /// What was tried.
+        /// The failed action.
         what: &'static str,
-        /// The system's answer.
+        /// The OS error.
         source: std::io::Error,
     },
 }
 
 impl ServerError {
-    /// Whether it is in what the flags say, and not in the state of machine, data or cluster.
+    /// Whether the error is caused by the flags, rather than by the state of the machine, data or cluster.
     pub fn is_usage_error(&self) -> bool {
         matches!(self, ServerError::Roles(_) | ServerError::Flags(_))
     }
 }
 
-/// What ends the server.
-enum End {
+/// An event that the main thread waits for.
+enum ServerEvent {
     /// SIGTERM or SIGINT.
     Signal,
-    /// No end yet: there is a leader, and the cluster knows the member.
+    /// There is a leader, and the cluster knows this member.
     Ready,
-    /// The log core ended.
+    /// The log core exited.
     Log(Result<(), ServerError>),
-    /// No end yet: where the member comes from.
-    Origin(Result<Origin, ServerError>),
-    /// No end yet if it went well: what this member holds was compared with the others.
-    Compared(Result<(), String>),
+    /// The bootstrap mode has been determined.
+    Bootstrap(Result<Bootstrap, ServerError>),
+    /// The initial corruption check has completed.
+    InitialCheck(Result<(), String>),
 }
 
-/// Runs a member until it is told to stop or can't go on.
+/// Runs a member until it receives a termination signal or fails.
 pub fn run(config: &Config) -> Result<(), ServerError> {
     crate::reactor::allocator::set_malloc_thresholds();
-    logging::tell_configuration(config);
-    let termination = take_signals()?;
-    let allowance = Allowance::of_this_process().map_err(system("ask which CPUs may be used"))?;
-    let roles = assign((config.cores > 0).then_some(config.cores), &allowance)?;
-    let driver = choose(wish(config.io_driver), roles.serve.len())?;
+    logging::log_configuration(config);
+    let termination = block_signals()?;
+    let available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
+    let roles = assign((config.cores > 0).then_some(config.cores), &available)?;
+    let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
     let budget = Budget::of(config);
     if let Some(warning) = Budget::warning(config) {
         tracing::warn!("{warning}");
     }
-    logging::tell_resources(&roles, &budget);
-    let security = Securities::open(config)?;
-    // Each core reads them for itself; what can't be used is told before anything is made.
+    logging::log_resources(&roles, &budget);
+    let security = TlsContexts::open(config)?;
+    // Each core loads the JWT keys itself. Validate them here, before any files are created.
     jwt::open(&config.access.tokens)?;
     let listeners = listen(config)?;
-    let (ends, ended) = mpsc::channel();
-    watch_signals(termination, ends.clone())?;
-    let early = EarlyPeers::refuse_if(!has_log(&config.wal_directory), listeners);
-    let early = early.map_err(system("listen before the member serves"))?;
-    let Some(origin) = find_origin(config, &security, &ends, &ended)? else {
+    let (events, event_receiver) = mpsc::channel();
+    watch_signals(termination, events.clone())?;
+    let startup_peers = StartupPeers::refuse_if(!has_log(&config.wal_directory), listeners);
+    let startup_peers = startup_peers.map_err(system("spawn the thread for early peer connections"))?;
+    let Some(bootstrap) = determine_bootstrap(config, &security, &events, &event_receiver)? else {
         return Ok(());
     };
     let _locks = lock(config)?;
@@ -191,46 +191,52 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         roles,
         budget,
         security,
-        ends,
-        ended,
+        events,
+        event_receiver,
     };
-    server.run(origin, early)
+    server.run(bootstrap, startup_peers)
 }
 
-/// Finds out where the member comes from, for as long as that takes; `None` if the member is told to end meanwhile.
-fn find_origin(
+/// Determines the bootstrap mode, which may block indefinitely. Returns `None` if a signal arrives first.
+fn determine_bootstrap(
     config: &Config,
-    security: &Securities,
-    ends: &mpsc::Sender<End>,
-    ended: &mpsc::Receiver<End>,
-) -> Result<Option<Origin>, ServerError> {
-    let (config, security, ends) = (config.clone(), security.peers.clone(), ends.clone());
+    security: &TlsContexts,
+    events: &mpsc::Sender<ServerEvent>,
+    event_receiver: &mpsc::Receiver<ServerEvent>,
+) -> Result<Option<Bootstrap>, ServerError> {
+    let (config, security, events) = (config.clone(), security.peers.clone(), events.clone());
     let find = move || {
-        let _ = ends.send(End::Origin(Origin::of(&config, &security)));
+        let _ = events.send(ServerEvent::Bootstrap(Bootstrap::determine(&config, &security)));
     };
     let thread = std::thread::Builder::new().name("origin".to_string());
-    thread.spawn(find).map_err(system("ask other members"))?;
-    match ended.recv() {
-        Ok(End::Origin(origin)) => origin.map(Some),
-        end => ending(end).map(|()| None),
+    thread.spawn(find).map_err(system("spawn the bootstrap thread"))?;
+    match event_receiver.recv() {
+        Ok(ServerEvent::Bootstrap(bootstrap)) => bootstrap.map(Some),
+        event => exit_result(event).map(|()| None),
     }
 }
 
-/// What a member is set up with, and how it hears of its end.
+/// A member's configuration and resources, and the main thread's event channel.
 struct Server<'a> {
     config: &'a Config,
     driver: Driver,
     roles: Roles,
     budget: Budget,
-    security: Securities,
-    ends: mpsc::Sender<End>,
-    ended: mpsc::Receiver<End>,
+    security: TlsContexts,
+    events: mpsc::Sender<ServerEvent>,
+    event_receiver: mpsc::Receiver<ServerEvent>,
 }
 
 impl Server<'_> {
-    /// What the log core's thread is told.
-    fn log_thread(&self, origin: Origin, readers: &Readers, bell: &Doorbell, ending: &Arc<Ending>) -> LogThread {
-        let boot = boot(self.config, &self.roles, &self.budget, readers, origin);
+    /// Builds the parameters of the log core's thread.
+    fn log_thread(
+        &self,
+        bootstrap: Bootstrap,
+        readers: &Readers,
+        bell: &Doorbell,
+        shutdown: &Arc<Shutdown>,
+    ) -> LogThread {
+        let boot = boot(self.config, &self.roles, &self.budget, readers, bootstrap);
         LogThread {
             role: self.roles.log.clone(),
             writer: match self.driver {
@@ -244,21 +250,22 @@ impl Server<'_> {
             boot_cpus: self.roles.cpus(),
             boot,
             bell: bell.clone(),
-            ending: ending.clone(),
-            ready: Some(self.ends.clone()),
+            shutdown: shutdown.clone(),
+            ready: Some(self.events.clone()),
         }
     }
 
-    /// Serves until the member is told to stop or can't go on.
-    fn run(self, origin: Origin, early: EarlyPeers) -> Result<(), ServerError> {
-        // Whether what the member holds is to be compared with the others before it serves. A new one holds nothing.
-        let compares = self.config.gates.is_enabled("InitialCorruptCheck") && origin == Origin::default();
-        let end_of_log = Arc::new(Ending::default());
-        let log_bell = Doorbell::new("log").map_err(system("make a doorbell"))?;
+    /// Serves until a termination signal arrives or the member fails.
+    fn run(self, bootstrap: Bootstrap, startup_peers: StartupPeers) -> Result<(), ServerError> {
+        // A new member has no data to check.
+        let runs_initial_check =
+            self.config.gates.is_enabled("InitialCorruptCheck") && bootstrap == Bootstrap::default();
+        let log_shutdown = Arc::new(Shutdown::default());
+        let log_bell = Doorbell::new("log").map_err(system("create a doorbell"))?;
         let readers = Readers::new(self.roles.serve.len());
-        let thread = self.log_thread(origin, &readers, &log_bell, &end_of_log);
-        let ends = self.ends.clone();
-        let compared = compares.then(|| ends.clone());
+        let thread = self.log_thread(bootstrap, &readers, &log_bell, &log_shutdown);
+        let events = self.events.clone();
+        let check_result = runs_initial_check.then(|| events.clone());
         let (ports_sender, ports_receiver) = mpsc::channel();
         let (started_sender, started) = mpsc::channel();
         let log = std::thread::Builder::new()
@@ -266,57 +273,60 @@ impl Server<'_> {
             .spawn(move || {
                 let result = thread.run(&started_sender, &ports_receiver);
                 drop(started_sender);
-                let _ = ends.send(End::Log(result));
+                let _ = events.send(ServerEvent::Log(result));
             })
             .map_err(system("start the log core's thread"))?;
         let member = match started.recv() {
             Ok(member) => member?,
-            Err(_) => return ending(self.ended.recv()),
+            Err(_) => return exit_result(self.event_receiver.recv()),
         };
-        let cores = Cores::start(&self, &log_bell, &readers, &member, compared)?;
+        let cores = Cores::start(&self, &log_bell, &readers, &member, check_result)?;
         // Members that start together compare with each other, so peers are served during the check.
-        let acceptor = Acceptor::start_for_peers(early.end(), cores.targets, &cores.acceptor_bell);
-        let acceptor = acceptor.map_err(system("start accepting"))?;
-        if compares {
-            let end = self.ended.recv();
-            if !matches!(end, Ok(End::Compared(Ok(())))) {
+        let acceptor = Acceptor::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_bell);
+        let acceptor = acceptor.map_err(system("start the acceptor thread"))?;
+        if runs_initial_check {
+            let event = self.event_receiver.recv();
+            if !matches!(event, Ok(ServerEvent::InitialCheck(Ok(())))) {
                 acceptor.stop();
-                cores::end(&cores.stops, cores.serving);
+                cores::stop(&cores.stops, cores.serving);
                 drop(ports_sender);
                 let _ = log.join();
-                return ending(end);
+                return exit_result(event);
             }
         }
         let _ = ports_sender.send(cores.ports);
         acceptor.open_to_clients();
-        let mut end = self.ended.recv();
-        if matches!(end, Ok(End::Ready)) {
-            say_ready(self.config, cores.serving.len());
+        let mut event = self.event_receiver.recv();
+        if matches!(event, Ok(ServerEvent::Ready)) {
+            log_ready(self.config, cores.serving.len());
             systemd::notify(systemd::READY);
-            end = self.ended.recv();
+            event = self.event_receiver.recv();
         }
         tracing::info!("stopping");
         systemd::notify(systemd::STOPPING);
-        if matches!(end, Ok(End::Signal)) {
-            end_of_log.leave(&log_bell);
+        if matches!(event, Ok(ServerEvent::Signal)) {
+            log_shutdown.transfer_leadership(&log_bell);
         }
         acceptor.stop();
-        cores::end(&cores.stops, cores.serving);
-        end_of_log.stop(&log_bell);
-        cores.exporter.end();
-        match end {
-            Ok(End::Signal) => {
-                let last = self.ended.iter().find(|end| !matches!(end, End::Ready));
+        cores::stop(&cores.stops, cores.serving);
+        log_shutdown.stop(&log_bell);
+        cores.exporter.stop();
+        match event {
+            Ok(ServerEvent::Signal) => {
+                let last = self
+                    .event_receiver
+                    .iter()
+                    .find(|event| !matches!(event, ServerEvent::Ready));
                 let _ = log.join();
-                ending(last.ok_or(mpsc::RecvError))
+                exit_result(last.ok_or(mpsc::RecvError))
             }
-            other => ending(other),
+            other => exit_result(other),
         }
     }
 }
 
-/// Says in etcd's words that the member serves.
-fn say_ready(config: &Config, cores: usize) {
+/// Logs etcd's readiness messages.
+fn log_ready(config: &Config, cores: usize) {
     tracing::info!(
         name = config.name,
         version = ETCD_VERSION,
@@ -335,12 +345,12 @@ fn say_ready(config: &Config, cores: usize) {
     }
 }
 
-fn ending(end: Result<End, mpsc::RecvError>) -> Result<(), ServerError> {
-    match end {
-        Ok(End::Log(result)) => result,
-        Ok(End::Compared(result)) => result.map_err(ServerError::Inconsistent),
-        // A second signal: the operator will not wait.
-        Ok(End::Signal | End::Origin(_) | End::Ready) | Err(_) => Ok(()),
+fn exit_result(event: Result<ServerEvent, mpsc::RecvError>) -> Result<(), ServerError> {
+    match event {
+        Ok(ServerEvent::Log(result)) => result,
+        Ok(ServerEvent::InitialCheck(result)) => result.map_err(ServerError::Inconsistent),
+        // A second signal: exit without waiting for the log core.
+        Ok(ServerEvent::Signal | ServerEvent::Bootstrap(_) | ServerEvent::Ready) | Err(_) => Ok(()),
     }
 }
 
@@ -348,28 +358,28 @@ fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> ServerError {
     move |source| ServerError::System { what, source }
 }
 
-/// Signals from here on: those that ask for the end are held back, and none ends the process for a file's size.
-fn take_signals() -> Result<Termination, ServerError> {
+/// Blocks the termination signals for `watch_signals`, and ignores SIGXFSZ.
+fn block_signals() -> Result<Termination, ServerError> {
     signals::ignore_file_size_signal().map_err(system("ignore SIGXFSZ"))?;
-    Termination::hold_back().map_err(system("watch for signals"))
+    Termination::block().map_err(system("set up signal handling"))
 }
 
-fn watch_signals(termination: Termination, ends: mpsc::Sender<End>) -> Result<(), ServerError> {
+fn watch_signals(termination: Termination, events: mpsc::Sender<ServerEvent>) -> Result<(), ServerError> {
     let waiting = move || {
         loop {
             let signal = termination.wait();
-            tracing::info!(signal, "received a signal");
-            if ends.send(End::Signal).is_err() {
+            tracing::info!(signal, "received signal; shutting down");
+            if events.send(ServerEvent::Signal).is_err() {
                 return;
             }
         }
     };
     let thread = std::thread::Builder::new().name("signals".to_string());
-    thread.spawn(waiting).map_err(system("watch for signals"))?;
+    thread.spawn(waiting).map_err(system("set up signal handling"))?;
     Ok(())
 }
 
-fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, origin: Origin) -> Boot {
+fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, bootstrap: Bootstrap) -> Boot {
     let election_ticks = config
         .election_timeout
         .as_millis()
@@ -393,7 +403,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
         data_directory: config.data_directory.clone(),
         wal_directory: config.wal_directory.clone(),
         replica: ReplicaOptions {
-            identity: origin.identity,
+            identity: bootstrap.identity,
             election_ticks: election_ticks as usize,
             heartbeat_ticks: 1,
             pre_vote: config.pre_vote,
@@ -424,7 +434,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, orig
                 .is_enabled("LeaseCheckpoint")
                 .then_some(crate::limits::LEASE_CHECKPOINT_INTERVAL),
         },
-        initial_members: origin.founders,
+        initial_members: bootstrap.initial_members,
         member,
         initial_tick_advance: if config.advance_election {
             (election_ticks as usize).saturating_sub(1)
@@ -448,8 +458,8 @@ fn page_options(config: &Config, budget: &Budget, decoders: usize) -> pages::Opt
     }
 }
 
-/// The reactor's name for `--io-driver`; `None` where it chooses.
-fn wish(choice: IoDriver) -> Option<Driver> {
+/// Maps `--io-driver` to a driver. `None` lets the reactor choose.
+fn requested_driver(choice: IoDriver) -> Option<Driver> {
     match choice {
         IoDriver::Auto => None,
         IoDriver::IoUring => Some(Driver::IoUring),
@@ -457,7 +467,7 @@ fn wish(choice: IoDriver) -> Option<Driver> {
     }
 }
 
-/// The reactor's name for `--wal-writer`.
+/// Maps `--wal-writer` to a disk backend.
 fn writer(choice: WalWriter) -> Writer {
     match choice {
         WalWriter::Ring => Writer::Ring(WriteMethod::Dsync),
@@ -467,8 +477,8 @@ fn writer(choice: WalWriter) -> Writer {
     }
 }
 
-/// The longest that the page file may get. The quota holds writes back long before; what else takes room are pages that
-/// were freed and are held by readers or by the older of the two commits.
+/// The hard size limit of the page file. The quota rejects writes much earlier; the margin is for freed pages that
+/// readers or the older of the two commits still hold.
 fn page_file_limit(quota_bytes: u64) -> u64 {
     quota_bytes.saturating_mul(2).saturating_add(PIN_BYTES_MAX)
 }

@@ -1,4 +1,4 @@
-//! What a process claims for itself before anything starts: its sockets, its directories.
+//! The resources that the process acquires before anything starts: listening sockets and directory locks.
 
 use super::ServerError;
 use crate::api::http::response::ListenerRole;
@@ -14,16 +14,16 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// A socket to listen on.
-struct Endpoint<'a> {
+struct SocketSpec<'a> {
     flag: &'static str,
-    place: &'a NetAddress,
-    kind: Kind,
-    /// URLs name it both with TLS and without.
+    address: &'a NetAddress,
+    kind: ListenerKind,
+    /// The address is listed both with and without TLS.
     is_mixed: bool,
 }
 
-/// The sockets that the URLs name. As in etcd, client URLs with the same address share one.
-fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
+/// The sockets for the listen URLs. As in etcd, client URLs with the same address share one socket.
+fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
     let client = match config.listen_client_http_urls.is_empty() {
         true => Speaks::Both,
         false => Speaks::Grpc,
@@ -54,28 +54,28 @@ fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
             ListenerRole::Peer,
         ),
     ];
-    let mut endpoints: Vec<Endpoint<'_>> = Vec::new();
+    let mut socket_specs: Vec<SocketSpec<'_>> = Vec::new();
     for (flag, urls, speaks, offer) in lists {
         for url in urls {
-            let (place, uses_tls) = (&url.place, url.uses_tls());
-            let same = endpoints
+            let (address, uses_tls) = (&url.address, url.uses_tls());
+            let same = socket_specs
                 .iter_mut()
-                .find(|other| other.flag == flag && other.place == place);
+                .find(|other| other.flag == flag && other.address == address);
             match same.filter(|_| offer == ListenerRole::Client) {
                 Some(same) => {
                     same.is_mixed |= same.kind.uses_tls != uses_tls;
                     same.kind.uses_tls |= uses_tls;
                 }
                 None => {
-                    let kind = Kind {
+                    let kind = ListenerKind {
                         speaks,
                         offer,
                         uses_tls,
                         plaintext: None,
                     };
-                    endpoints.push(Endpoint {
+                    socket_specs.push(SocketSpec {
                         flag,
-                        place,
+                        address,
                         kind,
                         is_mixed: false,
                     });
@@ -83,21 +83,24 @@ fn endpoints(config: &Config) -> Vec<Endpoint<'_>> {
             }
         }
     }
-    endpoints
+    socket_specs
 }
 
-/// Binds every address that is listened on.
+/// Binds all listen addresses.
 pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerError> {
     let options = ListenOptions {
         reuse_port: config.reuse_port,
     };
     let mut sockets = Vec::new();
-    for Endpoint { flag, place, kind, .. } in endpoints(config) {
-        let goes = match kind.offer {
+    for SocketSpec {
+        flag, address, kind, ..
+    } in socket_specs(config)
+    {
+        let placement = match kind.offer {
             ListenerRole::Peer => Placement::FirstCore,
             ListenerRole::Client | ListenerRole::Metrics => Placement::LeastLoaded,
         };
-        let address = match place {
+        let address = match address {
             NetAddress::Unix(path) => ListenAddress::Unix(path.clone()),
             NetAddress::Tcp { host, port } => bind_address(host, *port)
                 .map(ListenAddress::Tcp)
@@ -105,41 +108,41 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerE
         };
         let socket = ListenSocket::bind(&address, options);
         let socket = socket.map_err(|source| ServerError::Bind { flag, source })?;
-        sockets.push((socket, goes));
+        sockets.push((socket, placement));
     }
     Ok(sockets)
 }
 
-/// What goes for a listener.
+/// The properties of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kind {
-    /// What is spoken.
+pub struct ListenerKind {
+    /// The protocols that it serves.
     pub speaks: Speaks,
-    /// What is offered.
+    /// The services that it exposes.
     pub offer: ListenerRole,
-    /// Whether its URL asks for TLS.
+    /// Whether it uses TLS.
     pub uses_tls: bool,
-    /// The listener of its connections that do not begin with TLS, if those are served too.
+    /// On a mixed socket: the index of the listener for connections that do not start with a TLS handshake.
     pub plaintext: Option<usize>,
 }
 
-/// The listeners, in the order in which `listen` binds them. After these comes a second one for each socket that serves
-/// both with TLS and without, so that a connection's listener always tells whether it is encrypted.
-pub fn listener_kinds(config: &Config) -> Vec<Kind> {
-    let endpoints = endpoints(config);
-    let mut kinds: Vec<Kind> = endpoints.iter().map(|endpoint| endpoint.kind).collect();
-    for (number, endpoint) in endpoints.iter().enumerate().filter(|(_, endpoint)| endpoint.is_mixed) {
+/// The listeners, in the order in which `listen` binds them, followed by a second listener for each socket that serves
+/// both TLS and plaintext. A connection's listener thus always determines whether it is encrypted.
+pub fn listener_kinds(config: &Config) -> Vec<ListenerKind> {
+    let socket_specs = socket_specs(config);
+    let mut kinds: Vec<ListenerKind> = socket_specs.iter().map(|spec| spec.kind).collect();
+    for (number, spec) in socket_specs.iter().enumerate().filter(|(_, spec)| spec.is_mixed) {
         kinds[number].plaintext = Some(kinds.len());
-        kinds.push(Kind {
+        kinds.push(ListenerKind {
             uses_tls: false,
-            ..endpoint.kind
+            ..spec.kind
         });
     }
     kinds
 }
 
-/// Takes the data directory, and that of the log if it lies elsewhere, for this process alone until the files are
-/// closed. Nothing is written: the directory may turn out to be etcd's.
+/// Locks the data directory, and the WAL directory if it is elsewhere, until the returned files are closed. Writes
+/// nothing, because the directory may turn out to be etcd's.
 pub fn lock(config: &Config) -> Result<Vec<File>, ServerError> {
     let mut locks = vec![lock_one("data-dir", &config.data_directory)?];
     if !config.wal_directory.starts_with(&config.data_directory) {
@@ -149,50 +152,50 @@ pub fn lock(config: &Config) -> Result<Vec<File>, ServerError> {
 }
 
 fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
-    let wrong = |problem: String| ServerError::Directory {
+    let failed = |problem: String| ServerError::Directory {
         flag,
         path: directory.to_path_buf(),
         problem,
     };
     let mut builder = std::fs::DirBuilder::new();
-    let made = builder.recursive(true).mode(0o700).create(directory);
-    if is_read_only(directory, &made) {
-        return Err(wrong(format!(
-            "it is on a read-only file system; under systemd with ProtectSystem=strict, create it and add \
+    let created = builder.recursive(true).mode(0o700).create(directory);
+    if is_read_only(directory, &created) {
+        return Err(failed(format!(
+            "directory is on a read-only file system; under systemd with ProtectSystem=strict, create it and add \
              ReadWritePaths={} to the unit (`systemctl edit ringd`)",
             directory.display()
         )));
     }
-    made.map_err(|error| wrong(format!("it can't be made: {error}; name one that ringd may write to")))?;
-    let file = File::open(directory).map_err(|error| wrong(format!("it can't be opened: {error}")))?;
-    warn_of_others(directory, &file);
+    created.map_err(|error| failed(format!("failed to create directory: {error}; use a writable path")))?;
+    let file = File::open(directory).map_err(|error| failed(format!("failed to open directory: {error}")))?;
+    warn_if_accessible(directory, &file);
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(std::fs::TryLockError::WouldBlock) => Err(wrong(
-            "it is locked: another ringd is running on it; stop that one, or name another directory".to_string(),
+        Err(std::fs::TryLockError::WouldBlock) => Err(failed(
+            "directory is locked by another ringd process; stop that process or use another directory".to_string(),
         )),
-        Err(std::fs::TryLockError::Error(error)) => Err(wrong(format!(
-            "it can't be locked: {error}; it must lie on a local file system"
+        Err(std::fs::TryLockError::Error(error)) => Err(failed(format!(
+            "failed to lock directory: {error}; it must be on a local file system"
         ))),
     }
 }
 
 /// An existing directory is probed with an unnamed file, which leaves no trace.
-fn is_read_only(directory: &Path, made: &io::Result<()>) -> bool {
-    let says_so = |error: &io::Error| error.kind() == io::ErrorKind::ReadOnlyFilesystem;
+fn is_read_only(directory: &Path, created: &io::Result<()>) -> bool {
+    let is_erofs = |error: &io::Error| error.kind() == io::ErrorKind::ReadOnlyFilesystem;
     let mut unnamed = File::options();
     unnamed.write(true).custom_flags(libc::O_TMPFILE);
-    made.as_ref().is_err_and(says_so) || unnamed.open(directory).as_ref().is_err_and(says_so)
+    created.as_ref().is_err_and(is_erofs) || unnamed.open(directory).as_ref().is_err_and(is_erofs)
 }
 
-/// A directory that was there already may be open to others on this machine.
-fn warn_of_others(path: &Path, directory: &File) {
+/// Warns if an existing directory is accessible to other users.
+fn warn_if_accessible(path: &Path, directory: &File) {
     let mode = directory.metadata().map_or(0, |found| found.mode() & 0o777);
     if mode & 0o077 != 0 {
         tracing::warn!(
             path = %path.display(),
             mode = format!("{mode:o}"),
-            "others on this machine may enter the directory; `chmod 700` keeps them out"
+            "directory is accessible to other users; restrict it with `chmod 700`"
         );
     }
 }

@@ -1,7 +1,7 @@
-//! What secures the member's connections, and on which listeners.
+//! The member's TLS contexts, and which listeners use them.
 
 use super::ServerError;
-use super::resources::{Kind, listener_kinds};
+use super::resources::{ListenerKind, listener_kinds};
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::security::TlsSettings;
@@ -9,18 +9,18 @@ use crate::net::{Listener, Speaks};
 use crate::tls::{Acceptor, Security};
 use std::sync::Arc;
 
-/// What secures each side's connections.
+/// The TLS contexts for client and peer connections.
 #[derive(Clone)]
-pub struct Securities {
-    /// Those of clients, and those for metrics.
+pub struct TlsContexts {
+    /// For client and metrics listeners.
     pub clients: Arc<Security>,
-    /// Those of members with each other.
+    /// For incoming and outgoing peer connections.
     pub peers: Arc<Security>,
 }
 
-impl Securities {
-    /// Reads the files that the flags name.
-    pub fn open(config: &Config) -> Result<Securities, ServerError> {
+impl TlsContexts {
+    /// Loads the configured certificate, key, CA and CRL files.
+    pub fn open(config: &Config) -> Result<TlsContexts, ServerError> {
         let peers = Security::open(&config.peer_tls).or_else(|error| {
             if !config.peer_tls.is_optional {
                 return Err(error);
@@ -28,15 +28,15 @@ impl Securities {
             tracing::warn!(%error, "failed to load the peer TLS files; members with https URLs may be unreachable");
             Security::open(&TlsSettings::plain(config.peer_tls.protocol.clone()))
         });
-        Ok(Securities {
+        Ok(TlsContexts {
             clients: Security::open(&config.client_tls)?,
             peers: peers?,
         })
     }
 
-    /// The listeners with what secures them.
+    /// The listeners, each with its TLS acceptor if it uses TLS.
     pub fn listeners(&self, config: &Config) -> Arc<[Listener]> {
-        let listener = |kind: Kind| Listener {
+        let listener = |kind: ListenerKind| Listener {
             speaks: kind.speaks,
             security: kind.uses_tls.then(|| Arc::new(self.acceptor(config, kind))),
             plaintext: kind.plaintext,
@@ -44,7 +44,7 @@ impl Securities {
         listener_kinds(config).into_iter().map(listener).collect()
     }
 
-    fn acceptor(&self, config: &Config, kind: Kind) -> Acceptor {
+    fn acceptor(&self, config: &Config, kind: ListenerKind) -> Acceptor {
         let is_peer = kind.offer == ListenerRole::Peer;
         Acceptor {
             security: if is_peer {
@@ -53,7 +53,7 @@ impl Securities {
                 self.clients.clone()
             },
             protocols: match kind.speaks {
-                // Members of etcd name none, and would not speak HTTP/2.
+                // etcd peers do not use ALPN or HTTP/2.
                 _ if is_peer => &[],
                 Speaks::Both => &["h2", "http/1.1"],
                 Speaks::Grpc => &["h2"],

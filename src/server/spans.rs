@@ -1,7 +1,7 @@
-//! Sends spans to a collector, by OpenTelemetry's protocol over gRPC, from a thread that no core waits for.
+//! Exports spans to an OpenTelemetry collector (OTLP over gRPC), on a thread that never blocks a core.
 //!
-//! The thread looks once a second into what the cores have for it. What there is no room for while a collector is slow
-//! or away is dropped, and the log says now and then how much that was.
+//! The thread drains the cores' mailboxes once a second. While the collector is slow or unreachable, spans that do not
+//! fit are dropped, and their number is logged periodically.
 
 use crate::api::core::spans::{Span, SpanContext, Tracer};
 use crate::client::unary::{CallError, Patience, call};
@@ -41,16 +41,16 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-const PATIENCE: Patience = Patience {
+const TIMEOUTS: Patience = Patience {
     dial: SPANS_DIAL,
     request: SPANS_REQUEST,
 };
 
-/// The thread that sends. It ends when the cores have, with the last of their spans.
+/// The exporter thread. It exits after all cores have, once it has sent their last spans.
 pub struct Exporter(Option<JoinHandle<()>>);
 
 impl Exporter {
-    /// Starts it, if there is something to be traced, with a tracer for the core of each bell.
+    /// Starts the thread if tracing is enabled, and returns one tracer per core.
     pub fn start(tracing: Option<&DistributedTracing>, cores: &[Doorbell]) -> io::Result<(Exporter, IntoIter<Tracer>)> {
         let Some(tracing) = tracing.cloned() else {
             return Ok((Exporter(None), Vec::new().into_iter()));
@@ -61,18 +61,18 @@ impl Exporter {
         let gauges = senders.iter().map(|sender| sender.gauge()).collect();
         let rate = tracing.sampling_rate;
         let tracers: Vec<_> = senders.into_iter().map(|sender| Tracer::new(sender, rate)).collect();
-        let collection = Collection {
+        let export = ExportLoop {
             tracing,
             spans,
-            losses: Losses::new(gauges),
+            dropped: DroppedSpans::new(gauges),
         };
         let thread = thread::Builder::new().name("spans".to_string());
-        let thread = thread.spawn(move || collection.run(&bell))?;
+        let thread = thread.spawn(move || export.run(&bell))?;
         Ok((Exporter(Some(thread)), tracers.into_iter()))
     }
 
-    /// Waits for that, but not for long.
-    pub fn end(self) {
+    /// Waits briefly for the thread to exit.
+    pub fn stop(self) {
         let until = Instant::now() + SPANS_SHUTDOWN_TIMEOUT;
         while self.0.as_ref().is_some_and(|thread| !thread.is_finished()) && Instant::now() < until {
             thread::sleep(SPANS_SHUTDOWN_TIMEOUT / 200);
@@ -80,30 +80,30 @@ impl Exporter {
     }
 }
 
-/// What the cores have to tell, and where it goes.
-struct Collection {
+/// The state of the exporter thread.
+struct ExportLoop {
     tracing: DistributedTracing,
     spans: Vec<Receiver<Span, 1>>,
-    losses: Losses,
+    dropped: DroppedSpans,
 }
 
-impl Collection {
+impl ExportLoop {
     fn run(mut self, bell: &Doorbell) {
-        let mut has_ended = false;
-        while !has_ended {
-            bell.sleep_unless(Some(SPANS_INTERVAL), || self.have_ended());
-            // What they left is sent still.
-            has_ended = self.have_ended();
+        let mut is_last = false;
+        while !is_last {
+            bell.sleep_unless(Some(SPANS_INTERVAL), || self.cores_have_exited());
+            // Check before sending, so that the last spans are flushed.
+            is_last = self.cores_have_exited();
             let sent = self.send();
-            self.losses.tell(&self.tracing, sent.err());
+            self.dropped.log(&self.tracing, sent.err());
         }
     }
 
-    fn have_ended(&self) -> bool {
+    fn cores_have_exited(&self) -> bool {
         self.spans.iter().all(Receiver::is_closed)
     }
 
-    /// Sends all there is, in parts that a request takes. With the first that fails the others have to wait.
+    /// Sends all queued spans in batches. Stops at the first failure and leaves the rest queued.
     fn send(&mut self) -> Result<(), CallError> {
         loop {
             let spans = self.take();
@@ -112,16 +112,16 @@ impl Collection {
             }
             let count = spans.len() as u64;
             let request = request(&self.tracing, spans);
-            let answer = call::<otlp::ExportTraceServiceResponse>(
+            let response = call::<otlp::ExportTraceServiceResponse>(
                 &self.tracing.collector,
                 None,
                 None,
                 otlp::EXPORT,
                 &request,
-                PATIENCE,
+                TIMEOUTS,
             );
-            if let Err(error) = answer {
-                self.losses.failed += count;
+            if let Err(error) = response {
+                self.dropped.failed += count;
                 return Err(error);
             }
         }
@@ -142,38 +142,38 @@ impl Collection {
     }
 }
 
-/// Spans that nobody got.
-struct Losses {
-    /// What the cores send by.
+/// Counts dropped spans.
+struct DroppedSpans {
+    /// The cores' mailboxes, which count overflows.
     gauges: Vec<Gauge>,
-    /// In requests that failed.
+    /// Spans in failed requests.
     failed: u64,
-    /// Of all, those that the log has told of, and when it did.
-    told: u64,
-    told_at: Option<Instant>,
+    /// The total that has been logged so far, and when it was last logged.
+    logged: u64,
+    logged_at: Option<Instant>,
 }
 
-impl Losses {
-    fn new(gauges: Vec<Gauge>) -> Losses {
-        Losses {
+impl DroppedSpans {
+    fn new(gauges: Vec<Gauge>) -> DroppedSpans {
+        DroppedSpans {
             gauges,
             failed: 0,
-            told: 0,
-            told_at: None,
+            logged: 0,
+            logged_at: None,
         }
     }
 
-    /// Says how many were lost since it was last said, if that was some time ago.
-    fn tell(&mut self, tracing: &DistributedTracing, error: Option<CallError>) {
+    /// Logs the number of newly dropped spans, subject to a rate limit.
+    fn log(&mut self, tracing: &DistributedTracing, error: Option<CallError>) {
         let lost = self.failed + self.gauges.iter().map(Gauge::refusals).sum::<u64>();
-        let is_due = self.told_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
-        if lost == self.told || !is_due {
+        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
+        if lost == self.logged || !is_due {
             return;
         }
-        let (collector, spans) = (&tracing.collector, lost - self.told);
+        let (collector, spans) = (&tracing.collector, lost - self.logged);
         let error = error.map(|error| error.to_string());
-        tracing::warn!(%collector, spans, error, "spans were dropped: their collector is away or too slow");
-        (self.told, self.told_at) = (lost, Some(Instant::now()));
+        tracing::warn!(%collector, spans, error, "dropped tracing spans: the collector is unreachable or too slow");
+        (self.logged, self.logged_at) = (lost, Some(Instant::now()));
     }
 }
 
@@ -203,7 +203,7 @@ fn request(tracing: &DistributedTracing, spans: Vec<otlp::Span>) -> otlp::Export
     }
 }
 
-/// A span with the names and attributes that etcd's have.
+/// Encodes a span with etcd's names and attributes.
 fn encoded(span: Span) -> otlp::Span {
     let (service, method) = span.method.path();
     let name = format!("{service}/{method}");
@@ -242,7 +242,7 @@ fn nanoseconds(time: SystemTime) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// An error is what the server is to blame for; what a caller did wrong is none.
+/// Only server faults are span errors; caller errors are not.
 fn status(code: Code, message: &str) -> otlp::Status {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     match code {
@@ -277,9 +277,9 @@ mod tests {
         }
     }
 
-    /// Byte for byte, by the numbers in OpenTelemetry's own files.
+    /// The expected bytes use the field numbers of OpenTelemetry's proto files.
     #[test]
-    fn a_span_has_opentelemetrys_form() {
+    fn span_encoding_matches_otlp() {
         let mut span = encoded(span(Code::Ok, Some([2; 8])));
         span.span_id = vec![3; 8];
         span.attributes.truncate(1);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_the_servers_and_short() {
+    fn only_server_faults_are_errors_and_messages_are_truncated() {
         assert_eq!(
             encoded(span(Code::NotFound, None)).status,
             Some(otlp::Status::default())

@@ -1,7 +1,8 @@
-//! Peers that come before this member serves.
+//! Handles peer connections that arrive before this member serves.
 //!
-//! Members of a new cluster ask each other, before they found it, whether it exists. None of them could answer before
-//! all have given up waiting. So a member without data closes such connections at once: it knows of nothing.
+//! Before they bootstrap, the members of a new cluster query each other to see whether the cluster exists. None of them
+//! can respond yet, so all would wait for the timeout. A member without data has nothing to report, and therefore
+//! closes such connections immediately.
 
 use crate::limits::{ACCEPT_BACKLOG, STARTUP_PEERS_POLL_INTERVAL};
 use crate::reactor::ListenSocket;
@@ -11,19 +12,23 @@ use std::{io, thread};
 
 type Listeners = Vec<(ListenSocket, Placement)>;
 
-/// Closes what comes to the peers' listeners.
-pub struct EarlyPeers {
-    end: mpsc::Sender<()>,
+/// A thread that closes incoming peer connections during startup.
+pub struct StartupPeers {
+    stop: mpsc::Sender<()>,
     thread: thread::JoinHandle<Listeners>,
 }
 
-impl EarlyPeers {
-    /// Begins with that, if `is_new`: one that has data will have answers, which are worth the wait.
-    pub fn refuse_if(is_new: bool, listeners: Listeners) -> io::Result<EarlyPeers> {
-        let (end, ended) = mpsc::channel();
+impl StartupPeers {
+    /// Starts closing connections if `is_new`. A member with data leaves them queued, since it will have a useful
+    /// response.
+    pub fn refuse_if(is_new: bool, listeners: Listeners) -> io::Result<StartupPeers> {
+        let (stop, stopped) = mpsc::channel();
         let refuse = move || {
-            while is_new && ended.recv_timeout(STARTUP_PEERS_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                for (listener, _) in listeners.iter().filter(|(_, goes)| *goes == Placement::FirstCore) {
+            while is_new && stopped.recv_timeout(STARTUP_PEERS_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                for (listener, _) in listeners
+                    .iter()
+                    .filter(|(_, placement)| *placement == Placement::FirstCore)
+                {
                     (0..ACCEPT_BACKLOG)
                         .take_while(|_| listener.accept().is_ok())
                         .for_each(drop);
@@ -32,13 +37,13 @@ impl EarlyPeers {
             listeners
         };
         let thread = thread::Builder::new().name("early-peers".to_string()).spawn(refuse)?;
-        Ok(EarlyPeers { end, thread })
+        Ok(StartupPeers { stop, thread })
     }
 
-    /// Ends it; the listeners are somebody else's to accept from.
-    pub fn end(self) -> Listeners {
-        drop(self.end);
-        self.thread.join().expect("refusing does not panic")
+    /// Stops the thread and returns the listeners.
+    pub fn stop(self) -> Listeners {
+        drop(self.stop);
+        self.thread.join().expect("the thread does not panic")
     }
 }
 
@@ -54,41 +59,41 @@ mod tests {
         let any = ListenAddress::from_host("127.0.0.1", 0).unwrap();
         let socket = ListenSocket::bind(&any, ListenOptions::default()).unwrap();
         let ListenAddress::Tcp(address) = socket.local_address() else {
-            unreachable!("it was bound so")
+            unreachable!("bound to a TCP address")
         };
         (socket, address)
     }
 
-    /// What a connection to `address` comes to: the time-out if nobody looks at it.
+    /// How a read from `address` fails: with a timeout if the connection is never accepted.
     fn read(address: SocketAddr) -> std::io::ErrorKind {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
         let read = stream.read_exact(&mut [0]);
-        read.expect_err("nobody writes").kind()
+        read.expect_err("nothing is written").kind()
     }
 
     #[test]
-    fn peers_of_a_member_without_data_do_not_wait() {
+    fn member_without_data_closes_peer_connections_at_startup() {
         let ((clients, client_address), (peers, peer_address)) = (listener(), listener());
         let listeners = vec![(clients, Placement::LeastLoaded), (peers, Placement::FirstCore)];
-        let early = EarlyPeers::refuse_if(true, listeners).unwrap();
+        let early = StartupPeers::refuse_if(true, listeners).unwrap();
         assert_ne!(read(peer_address), std::io::ErrorKind::WouldBlock);
         assert_eq!(
             read(client_address),
             std::io::ErrorKind::WouldBlock,
             "clients are served later"
         );
-        let listeners = early.end();
+        let listeners = early.stop();
         assert_eq!(
             read(peer_address),
             std::io::ErrorKind::WouldBlock,
-            "so are peers from now on"
+            "peers are no longer refused"
         );
-        let early = EarlyPeers::refuse_if(false, listeners).unwrap();
+        let early = StartupPeers::refuse_if(false, listeners).unwrap();
         assert_eq!(
             read(peer_address),
             std::io::ErrorKind::WouldBlock,
-            "who has data answers"
+            "a member with data does not refuse peers"
         );
         drop(early);
     }

@@ -1,4 +1,4 @@
-//! What systemd is told: that the member serves or stops (sd_notify(3)), and log lines for its journal.
+//! systemd integration: readiness notifications (sd_notify(3)) and logging to the journal.
 
 use std::ffi::OsStr;
 use std::io;
@@ -8,28 +8,28 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use tracing::Level;
 
-/// Where the journal takes lines.
+/// The journal's native protocol socket.
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
-/// Clients are served.
+/// The member serves clients.
 pub const READY: &str = "READY=1";
-/// The end has begun.
+/// Shutdown has begun.
 pub const STOPPING: &str = "STOPPING=1";
 
-/// Tells the service manager, if there is one that wants to know.
+/// Notifies the service manager, if `NOTIFY_SOCKET` is set.
 pub fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
         return;
     };
     if let Err(error) = send_to(&socket, state.as_bytes()) {
         tracing::warn!(
-            "could not tell systemd {state}: NOTIFY_SOCKET={}: {error}",
+            "failed to notify systemd of {state}: NOTIFY_SOCKET={}: {error}",
             socket.display()
         );
     }
 }
 
-/// Sends to a socket that is a path, or with an `@` before it an abstract name.
+/// Sends a datagram to a socket path, or to an abstract name if it starts with `@`.
 fn send_to(socket: &OsStr, message: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -38,14 +38,14 @@ fn send_to(socket: &OsStr, message: &[u8]) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(message, &address).map(drop)
 }
 
-/// The journal, which takes log lines one by one.
+/// A connection to the systemd journal.
 #[derive(Debug)]
 pub struct Journal {
     socket: UnixDatagram,
 }
 
 impl Journal {
-    /// Finds this machine's.
+    /// Connects to the local journal.
     pub fn open() -> io::Result<Journal> {
         Journal::at(Path::new(JOURNAL))
     }
@@ -53,7 +53,7 @@ impl Journal {
     fn at(path: &Path) -> io::Result<Journal> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(path)?;
-        // A journal that lags must not hold anybody up here.
+        // A slow journal must not block the logging thread.
         socket.set_nonblocking(true)?;
         Ok(Journal { socket })
     }

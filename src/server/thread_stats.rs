@@ -1,11 +1,11 @@
-//! What there is to be told of a member's threads, and of the mailboxes between them.
+//! Collects the handles through which metrics observe a member's threads and mailboxes.
 
 use super::log_thread::Ports;
 use crate::reactor::accept::Target;
 use crate::reactor::activity::{Activity, MailboxGauge, ThreadStats};
 use crate::reactor::serve::ServeCore;
 
-/// Of all threads that are joined by `ports`, and by `targets` with the one that accepts.
+/// Collects the handles of all cores, of their mailboxes to the log core (`ports`) and from the acceptor (`targets`).
 pub fn collect(serving: &[ServeCore], log: &Activity, ports: &Ports, targets: &[Target]) -> ThreadStats {
     let serve: Vec<_> = serving.iter().map(ServeCore::activity).collect();
     let mut mailboxes = Vec::new();
@@ -21,7 +21,7 @@ pub fn collect(serving: &[ServeCore], log: &Activity, ports: &Ports, targets: &[
         add(name, "requests", port.requests.gauge());
         add(name, "answers", port.replies.gauge());
     }
-    // The first core has the connections of peers.
+    // The peer transport runs on the first serve core.
     if let Some((name, _)) = serve.first() {
         add(name, "from-peers", ports.peers.events.gauge());
         add(name, "to-peers", ports.peers.orders.gauge());
