@@ -1,4 +1,4 @@
-//! `--auth-token` and what else there is of users.
+//! Authentication settings: `--auth-token` and related flags.
 
 use super::raw::RawConfig;
 use super::security::NamedFile;
@@ -7,38 +7,38 @@ use crate::limits::access::{JWT_TTL, SIMPLE_TOKEN_TTL};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// bcrypt's range.
+/// The valid range of bcrypt costs.
 const COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 const COST_DEFAULT: u32 = 10;
 
-/// How users log in.
+/// Authentication settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthConfig {
     /// `--auth-token`.
     pub tokens: TokenKind,
-    /// `--auth-token-ttl`: how long a simple token lives from its last use.
+    /// `--auth-token-ttl`: the TTL of a simple token, counted from its last use.
     pub token_life: Duration,
     /// `--bcrypt-cost`.
     pub bcrypt_cost: u32,
-    /// `--client-cert-auth`: the common name of a client's certificate is its user.
+    /// `--client-cert-auth`: the common name of a client certificate is used as the user name.
     pub users_by_certificate: bool,
 }
 
-/// What users get for their passwords.
+/// The kind of token that a login returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenKind {
-    /// Text that the members know.
+    /// A random string that the members store.
     Simple,
-    /// Text that is signed.
+    /// A signed JSON Web Token.
     Jwt(JwtConfig),
 }
 
 /// `--auth-token=jwt,…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtConfig {
-    /// `sign-method`, in capitals.
+    /// `sign-method`, in upper case.
     pub method: String,
-    /// `priv-key`, without which tokens are checked and none are made.
+    /// `priv-key`. Without it, tokens can be verified but not issued.
     pub private_key: Option<NamedFile>,
     /// `pub-key`.
     pub public_key: Option<NamedFile>,
@@ -46,7 +46,7 @@ pub struct JwtConfig {
     pub life: Duration,
 }
 
-/// The algorithms of signed tokens that etcd knows.
+/// The JWT signing algorithms that etcd supports.
 const METHODS: [&str; 13] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "HS256", "HS384", "HS512", "EDDSA",
 ];
@@ -55,15 +55,15 @@ impl AuthConfig {
     pub(super) fn from_raw(raw: &mut RawConfig) -> Result<AuthConfig, ConfigError> {
         let cost = unsigned(raw, "bcrypt-cost")?;
         if !COSTS.contains(&cost) {
-            let warning = format!("--bcrypt-cost: {cost} is not between 4 and 31, and taken as {COST_DEFAULT}");
+            let warning = format!("--bcrypt-cost: {cost} is not between 4 and 31; using {COST_DEFAULT}");
             raw.warnings.push(warning);
         }
-        let life_s = unsigned(raw, "auth-token-ttl")?;
+        let ttl_s = unsigned(raw, "auth-token-ttl")?;
         Ok(AuthConfig {
             tokens: TokenKind::from_text(raw.get("auth-token"))?,
-            token_life: match life_s {
+            token_life: match ttl_s {
                 0 => SIMPLE_TOKEN_TTL,
-                life_s => Duration::from_secs(life_s),
+                ttl_s => Duration::from_secs(ttl_s),
             },
             bcrypt_cost: match COSTS.contains(&cost) {
                 true => cost as u32,
@@ -76,17 +76,17 @@ impl AuthConfig {
 
 impl TokenKind {
     fn from_text(text: &str) -> Result<TokenKind, ConfigError> {
-        let wrong = |problem: String| ConfigError::new(format!("--auth-token: {problem}"));
+        let invalid = |problem: String| ConfigError::new(format!("--auth-token: {problem}"));
         let mut parts = text.split(',').map(str::trim);
         match parts.next().unwrap_or_default().to_ascii_lowercase().as_str() {
             "simple" => return Ok(TokenKind::Simple),
             "jwt" => {}
             _ => {
                 let text = format!("{text:?} is neither simple nor jwt,sign-method=…,priv-key=…,pub-key=…,ttl=…");
-                return Err(wrong(text));
+                return Err(invalid(text));
             }
         }
-        let mut signed = JwtConfig {
+        let mut jwt = JwtConfig {
             method: String::new(),
             private_key: None,
             public_key: None,
@@ -96,9 +96,9 @@ impl TokenKind {
         for part in parts {
             let (name, value) = part
                 .split_once('=')
-                .ok_or_else(|| wrong(format!("{part:?} is not of the form name=value")))?;
+                .ok_or_else(|| invalid(format!("{part:?} is not of the form name=value")))?;
             if seen.contains(&name) {
-                return Err(wrong(format!("{name} is given twice")));
+                return Err(invalid(format!("{name} is given twice")));
             }
             seen.push(name);
             let file = || {
@@ -109,26 +109,25 @@ impl TokenKind {
                 })
             };
             match name {
-                "sign-method" => signed.method = value.to_ascii_uppercase(),
-                "priv-key" => signed.private_key = file(),
-                "pub-key" => signed.public_key = file(),
+                "sign-method" => jwt.method = value.to_ascii_uppercase(),
+                "priv-key" => jwt.private_key = file(),
+                "pub-key" => jwt.public_key = file(),
                 "ttl" if value.is_empty() => {}
-                "ttl" => signed.life = values::duration(value).map_err(wrong)?,
-                _ => return Err(wrong(format!("{name:?} is no setting of signed tokens"))),
+                "ttl" => jwt.life = values::duration(value).map_err(invalid)?,
+                _ => return Err(invalid(format!("{name:?} is not a known JWT option"))),
             }
         }
-        if !METHODS.contains(&signed.method.as_str()) {
+        if !METHODS.contains(&jwt.method.as_str()) {
             let known = METHODS.join(", ");
-            return Err(wrong(format!(
-                "sign-method is {:?}, and not one of {known}",
-                signed.method
-            )));
+            return Err(invalid(format!("sign-method {:?} is not one of {known}", jwt.method)));
         }
-        let by_secret = signed.method.starts_with("HS");
-        match (&signed.private_key, &signed.public_key) {
-            (None, None) => Err(wrong("it needs priv-key, or pub-key to check tokens only".into())),
-            (None, Some(_)) if by_secret => Err(wrong(format!("{} needs its secret as priv-key", signed.method))),
-            _ => Ok(TokenKind::Jwt(signed)),
+        let is_hmac = jwt.method.starts_with("HS");
+        match (&jwt.private_key, &jwt.public_key) {
+            (None, None) => Err(invalid(
+                "jwt requires priv-key, or pub-key to only verify tokens".into(),
+            )),
+            (None, Some(_)) if is_hmac => Err(invalid(format!("{} needs its secret as priv-key", jwt.method))),
+            _ => Ok(TokenKind::Jwt(jwt)),
         }
     }
 }
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_simple_or_signed() {
+    fn auth_token_flag_parses_simple_and_jwt() {
         assert_eq!(kind("simple"), Ok(TokenKind::Simple));
         assert_eq!(kind("Simple"), Ok(TokenKind::Simple));
         let file = |path: &str| {
@@ -152,15 +151,15 @@ mod tests {
                 path,
             })
         };
-        let signed = JwtConfig {
+        let jwt = JwtConfig {
             method: "RS256".into(),
             private_key: file("/k"),
             public_key: file("/p"),
             life: Duration::from_secs(600),
         };
         let text = "jwt, pub-key=/p, priv-key=/k, sign-method=rs256, ttl=10m";
-        assert_eq!(kind(text), Ok(TokenKind::Jwt(signed)));
-        for (text, said) in [
+        assert_eq!(kind(text), Ok(TokenKind::Jwt(jwt)));
+        for (text, expected) in [
             ("jwt", "sign-method"),
             ("jwt,sign-method=none,priv-key=/k", "\"NONE\""),
             ("jwt,sign-method=RS256", "priv-key"),
@@ -173,7 +172,7 @@ mod tests {
         ] {
             let error = kind(text).unwrap_err();
             assert!(
-                error.starts_with("--auth-token: ") && error.contains(said),
+                error.starts_with("--auth-token: ") && error.contains(expected),
                 "{text}: {error}"
             );
         }

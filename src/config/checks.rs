@@ -1,4 +1,4 @@
-//! What is wrong with settings whose texts are of the right kind: all of it, so that a person hears of it at once.
+//! Validates flag values that are syntactically correct. Collects all problems, so that they are reported together.
 
 use super::cluster;
 use super::distributed_tracing::DistributedTracing;
@@ -8,25 +8,25 @@ use super::log::Log;
 use super::raw::RawConfig;
 use super::security::{Side, TlsSettings};
 use super::{
-    ConfigError, WalWriter, auto_compaction, listened, memory_budget, progress_interval, unsigned, urls, values,
+    ConfigError, WalWriter, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
 };
 use std::time::Duration;
 
-/// What looks at one setting.
+/// Validates one setting.
 type Check = fn(&RawConfig) -> Result<(), ConfigError>;
 
-/// Ends the reading of texts: an error with all that is wrong if any is none of its kind.
+/// Completes parsing. If any value is malformed, returns an error that lists all problems.
 pub fn finish(raw: &mut RawConfig) -> Result<(), ConfigError> {
     let mut found = raw.finish();
     raw.warnings.extend(Log::warning(raw));
     if !found.is_empty() {
-        // Nobody wants to hear of the rest at the next start.
+        // Report the other problems too, to save the operator another failed start.
         found.extend(problems(raw));
     }
-    ConfigError::of_all(&found)
+    ConfigError::check_all(&found)
 }
 
-/// What is wrong with single settings whose texts are of the right kind, and with some beside others.
+/// All problems with individual settings and with combinations of them.
 pub fn problems(raw: &RawConfig) -> Vec<String> {
     let mut problems = relations(raw);
     let checks: [Check; 16] = [
@@ -41,10 +41,10 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
         |raw| WalWriter::from_text(raw.get("wal-writer")).map(drop),
         |raw| DistributedTracing::from_raw(raw).map(drop),
         |raw| cluster::exists(raw).map(drop),
-        |raw| listened(raw, "listen-client-urls").map(drop),
-        |raw| listened(raw, "listen-client-http-urls").map(drop),
-        |raw| listened(raw, "listen-metrics-urls").map(drop),
-        |raw| listened(raw, "listen-peer-urls").map(drop),
+        |raw| listen_urls(raw, "listen-client-urls").map(drop),
+        |raw| listen_urls(raw, "listen-client-http-urls").map(drop),
+        |raw| listen_urls(raw, "listen-metrics-urls").map(drop),
+        |raw| listen_urls(raw, "listen-peer-urls").map(drop),
         |raw| urls(raw, "advertise-client-urls").map(drop),
         |raw| HttpAccess::from_raw(raw).map(drop),
         |raw| TlsSettings::from_raw(raw, Side::Clients).map(drop),
@@ -55,17 +55,17 @@ pub fn problems(raw: &RawConfig) -> Vec<String> {
     problems
 }
 
-/// The rules that etcd checks, and how they are broken.
+/// Violations of the constraints that etcd checks.
 fn relations(raw: &RawConfig) -> Vec<String> {
     let mut problems = Vec::new();
-    let mut check = |is_fine: bool, problem: &dyn Fn() -> String| {
-        if !is_fine {
+    let mut check = |is_valid: bool, problem: &dyn Fn() -> String| {
+        if !is_valid {
             problems.push(problem());
         }
     };
     let number = |name| unsigned(raw, name).unwrap_or_default();
-    let is_told = !raw.is_set("listen-client-urls") || raw.is_set("advertise-client-urls") || raw.is_of_file;
-    check(is_told, &|| {
+    let is_advertised = !raw.is_set("listen-client-urls") || raw.is_set("advertise-client-urls") || raw.is_from_file;
+    check(is_advertised, &|| {
         "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_string()
     });
     let (heartbeat, election) = (number("heartbeat-interval"), number("election-timeout"));
@@ -87,7 +87,7 @@ fn relations(raw: &RawConfig) -> Vec<String> {
     ] {
         let text = raw.get(name);
         check(allowed.contains(&text), &|| {
-            format!("--{name}: {text:?} is none of {}", allowed.join(", "))
+            format!("--{name}: {text:?} is not one of {}", allowed.join(", "))
         });
     }
     let time = raw.get("compact-hash-check-time");

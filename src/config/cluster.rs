@@ -1,4 +1,4 @@
-//! `--initial-cluster` and what goes with it: with whom a new cluster begins, or which one this member joins.
+//! `--initial-cluster` and related flags: the members of a new cluster, or of the cluster to join.
 
 use super::ConfigError;
 use super::raw::RawConfig;
@@ -9,39 +9,39 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// The cluster as the command line describes it. Not looked at when there is a log, which knows better: a member may be
-/// started anew with another name or other URLs and the old flag.
+/// The cluster as the flags describe it. Ignored if a WAL exists, so that a member can be restarted with another name
+/// or other URLs and an outdated flag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// Peer URLs by member name, this member's among them; nobody's when there is a log.
+    /// Peer URLs by member name, including this member. Empty if a WAL exists.
     pub members: BTreeMap<String, Vec<String>>,
-    /// Whether it exists already, and this member joins it.
+    /// Whether this member joins an existing cluster.
     pub exists: bool,
 }
 
-/// What has to agree with the initial cluster: this member itself.
-pub(super) struct Own<'a> {
+/// The local member's settings, which must be consistent with the initial cluster.
+pub(super) struct LocalMember<'a> {
     /// `--name`.
     pub name: &'a str,
     /// `--initial-advertise-peer-urls`.
     pub peer_urls: &'a [String],
-    /// Whether it was a member before.
+    /// Whether it has a WAL, and so has run before.
     pub has_log: bool,
 }
 
-/// Whether there is a log in a directory, that is, whether its member has begun already.
+/// Whether the directory contains a WAL, which means that the member has run before.
 pub fn has_log(wal_directory: &Path) -> bool {
     let names = std::fs::read_dir(wal_directory).into_iter().flatten().flatten();
     let mut names = names.map(|entry| entry.file_name());
     names.any(|name| name.to_string_lossy().ends_with(".wal"))
 }
 
-/// Who tells with whom a new cluster begins, if it is not the command line.
+/// How the initial members are discovered if the flags do not list them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// The DNS.
-    Services(ServiceRecords),
-    /// A running etcd.
+    /// DNS SRV records.
+    Srv(ServiceRecords),
+    /// etcd's v3 discovery service.
     Registry(Box<Registry>),
 }
 
@@ -50,18 +50,18 @@ pub enum Discovery {
 pub struct ServiceRecords {
     /// The domain that has the records.
     pub domain: String,
-    /// What is added to the services' names; may be empty.
+    /// The suffix of the service name. May be empty.
     pub name: String,
 }
 
-/// `--discovery-endpoints` and what goes with it.
+/// `--discovery-endpoints` and related flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
-    /// Where its members listen.
+    /// The client URLs of the discovery service.
     pub endpoints: Vec<Url>,
-    /// What secures the way to them, where that is wanted.
+    /// TLS settings for endpoints that use TLS.
     pub tls: TlsSettings,
-    /// The cluster's name there.
+    /// `--discovery-token`, which identifies the new cluster.
     pub token: String,
     /// `--discovery-user` with its password.
     pub user: Option<(String, String)>,
@@ -72,9 +72,9 @@ pub struct Registry {
 }
 
 impl Discovery {
-    /// What the flags say; `None` if the command line names the members.
+    /// Reads the discovery flags. Returns `None` if discovery is not used.
     pub(super) fn from_raw(raw: &RawConfig, has_log: bool) -> Result<Option<Discovery>, ConfigError> {
-        let wrong = |message: &str| Err(ConfigError::new(message.to_string()));
+        let invalid = |message: &str| Err(ConfigError::new(message.to_string()));
         let (domain, token) = (raw.get("discovery-srv"), raw.get("discovery-token"));
         let endpoints = values::list(raw.get("discovery-endpoints"));
         let set = [
@@ -83,16 +83,16 @@ impl Discovery {
             !endpoints.is_empty(),
         ];
         if set.into_iter().filter(|set| *set).count() > 1 {
-            return wrong(
+            return invalid(
                 "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
                  \"discovery-endpoints\" or \"discovery-srv\"",
             );
         }
         if token.is_empty() != endpoints.is_empty() {
-            return wrong("both --discovery-token and --discovery-endpoints must be set");
+            return invalid("both --discovery-token and --discovery-endpoints must be set");
         }
         if !domain.is_empty() {
-            return Ok(Some(Discovery::Services(ServiceRecords {
+            return Ok(Some(Discovery::Srv(ServiceRecords {
                 domain: domain.to_string(),
                 name: raw.get("discovery-srv-name").to_string(),
             })));
@@ -101,7 +101,7 @@ impl Discovery {
             return Ok(None);
         }
         if raw.get("initial-cluster-state") == "existing" && !has_log {
-            return wrong("--discovery-endpoints must not be set when joining existing initial cluster");
+            return invalid("--discovery-endpoints must not be set when joining existing initial cluster");
         }
         let tls = TlsSettings::for_discovery(raw)?;
         let has_tls_flags = tls.key_pair.is_some() || tls.trusted_ca.is_some() || tls.insecure_skip_verify;
@@ -120,7 +120,7 @@ impl Discovery {
     }
 }
 
-/// A user and its password, which may be given together.
+/// A user name and password, given separately or as `user:password`.
 fn user(user: &str, password: &str) -> Option<(String, String)> {
     let (name, password) = match (user.split_once(':'), password) {
         (Some(both), "") => both,
@@ -132,7 +132,7 @@ fn user(user: &str, password: &str) -> Option<(String, String)> {
 /// Reads an endpoint as etcd's client does: it may lack a scheme, and a path is ignored. `is_plain` decides about
 /// TLS where the scheme does not.
 fn url(endpoint: &str, is_plain: bool) -> Result<Url, ConfigError> {
-    let (text, place) = match endpoint.split_once("://") {
+    let (text, address) = match endpoint.split_once("://") {
         _ if urls::has_unix_scheme(endpoint) => {
             let scheme = if is_plain { "unix:" } else { "unixs:" };
             (endpoint.replacen("unix:", scheme, 1), NetAddress::for_dial(endpoint))
@@ -144,19 +144,20 @@ fn url(endpoint: &str, is_plain: bool) -> Result<Url, ConfigError> {
         None if is_plain => (format!("http://{endpoint}"), NetAddress::from_address(endpoint)),
         None => (format!("https://{endpoint}"), NetAddress::from_address(endpoint)),
     };
-    let place = place.map_err(|problem| ConfigError::new(format!("--discovery-endpoints: {problem}: {endpoint}")))?;
-    Ok(Url { text, place })
+    let address =
+        address.map_err(|problem| ConfigError::new(format!("--discovery-endpoints: {problem}: {endpoint}")))?;
+    Ok(Url { text, address })
 }
 
 impl InitialCluster {
-    /// What the flags say of `own`.
+    /// Reads and validates the initial cluster for the member `local`.
     pub(super) fn from_raw(
         raw: &RawConfig,
-        own: &Own,
+        local: &LocalMember,
         discovery: Option<&Discovery>,
     ) -> Result<InitialCluster, ConfigError> {
         let exists = exists(raw)?;
-        if own.has_log {
+        if local.has_log {
             return Ok(InitialCluster {
                 exists,
                 ..Default::default()
@@ -164,11 +165,11 @@ impl InitialCluster {
         }
         let mut cluster = InitialCluster::parse(raw.get("initial-cluster"), exists)?;
         if cluster.members.is_empty() {
-            // Who the others are is found out later, if it is at all.
-            cluster.members.insert(own.name.to_string(), own.peer_urls.to_vec());
+            // Without the flag, the member is alone unless discovery finds others later.
+            cluster.members.insert(local.name.to_string(), local.peer_urls.to_vec());
         }
         if discovery.is_none() {
-            cluster.check(own.name, own.peer_urls)?;
+            cluster.check(local.name, local.peer_urls)?;
         }
         Ok(cluster)
     }
@@ -189,20 +190,21 @@ impl InitialCluster {
         Ok(InitialCluster { members, exists })
     }
 
-    /// Whether it names this member, as what it advertises. Who joins is known by the URLs that the cluster has of it,
-    /// whatever it advertises. Looks no name up: what depends on that is left to [`Self::check_addresses`].
+    /// Checks that the cluster lists this member with its advertised URLs. A joining member is identified by the URLs
+    /// that the cluster has for it, whatever it advertises. Resolves no names: that is left to
+    /// [`Self::check_addresses`].
     pub fn check(&self, name: &str, advertised: &[String]) -> Result<(), ConfigError> {
         let Some(named) = self.members.get(name) else {
             let names: Vec<_> = self.members.keys().map(String::as_str).collect();
             return Err(ConfigError::new(format!(
-                "--initial-cluster does not name this member: --name is {name:?}, it names {}",
+                "--initial-cluster does not name this member: --name is {name:?}, but it lists {}",
                 names.join(", ")
             )));
         };
         if !self.exists && named.len() > advertised.len() {
             return Err(ConfigError::new(format!(
-                "--initial-cluster gives the name {name} to {}, and --initial-advertise-peer-urls={}; give each member \
-                 a name of its own, or advertise all URLs that this one has",
+                "--initial-cluster gives the name {name} to {}, but --initial-advertise-peer-urls={}; give each member \
+                a unique name, or advertise all of this member's URLs",
                 named.join(" and to "),
                 advertised.join(",")
             )));
@@ -215,10 +217,10 @@ impl InitialCluster {
         if !needs_lookup {
             compared?;
         }
-        self.clone().with_urls_once().map(drop)
+        self.clone().with_unique_urls().map(drop)
     }
 
-    /// Whether the URLs of this member in a new cluster lead where its advertised URLs do.
+    /// Checks that this member's URLs in a new cluster resolve to the same addresses as its advertised URLs.
     pub fn check_addresses(&self, name: &str, advertised: &[String], resolve: Resolve<'_>) -> Result<(), ConfigError> {
         let named = self.members.get(name).map_or(&[][..], Vec::as_slice);
         if self.exists || urls::are_same_member(named, advertised, resolve) {
@@ -232,20 +234,20 @@ impl InitialCluster {
         )))
     }
 
-    /// What a person may not have meant: a name that stands there twice is one member, as in etcd.
+    /// Warns about repeated names, which may be unintended: as in etcd, they are one member with several URLs.
     pub(super) fn warnings(&self) -> Vec<String> {
         let several = self.members.iter().filter(|(_, urls)| urls.len() > 1);
         let warning = |(name, urls): (&String, &Vec<String>)| {
             let urls = urls.join(" and ");
             format!(
-                "--initial-cluster names {name} more than once: it is one member, at {urls}; two members need two names"
+                "--initial-cluster names {name} more than once: treating {urls} as one member; names must be unique"
             )
         };
         several.map(warning).collect()
     }
 
-    /// The same, if no URL stands in it twice.
-    pub fn with_urls_once(self) -> Result<InitialCluster, ConfigError> {
+    /// Fails if a URL occurs twice.
+    pub fn with_unique_urls(self) -> Result<InitialCluster, ConfigError> {
         let mut urls: Vec<&String> = self.members.values().flatten().collect();
         urls.sort();
         match urls.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -263,13 +265,13 @@ impl InitialCluster {
         others.flat_map(|(_, urls)| urls)
     }
 }
-/// `--initial-cluster-state`: whether the cluster is there already.
+/// `--initial-cluster-state`: whether the cluster already exists.
 pub(super) fn exists(raw: &RawConfig) -> Result<bool, ConfigError> {
     match raw.get("initial-cluster-state") {
         "new" => Ok(false),
         "existing" => Ok(true),
         other => {
-            let text = format!("--initial-cluster-state: {other:?} is none of new, existing");
+            let text = format!("--initial-cluster-state: {other:?} is not one of new, existing");
             Err(ConfigError::new(text))
         }
     }
@@ -281,7 +283,7 @@ mod tests {
     use crate::config::parse::{Request, read};
 
     #[test]
-    fn discovery_endpoints_are_read_as_by_etcds_client() {
+    fn discovery_endpoints_parse_like_the_etcd_client() {
         for (endpoint, flag, address, uses_tls) in [
             ("a:1", "--name=a", "a:1", false),
             ("a:http", "--discovery-cacert=ca", "a:80", true),
@@ -309,7 +311,7 @@ mod tests {
                 panic!("{endpoint}");
             };
             let url = &registry.endpoints[0];
-            assert_eq!((&*url.place.to_string(), url.uses_tls()), (address, uses_tls));
+            assert_eq!((&*url.address.to_string(), url.uses_tls()), (address, uses_tls));
         }
     }
 }

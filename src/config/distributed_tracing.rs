@@ -1,13 +1,13 @@
-//! `--enable-distributed-tracing` and what goes with it.
+//! `--enable-distributed-tracing` and related flags.
 
 use super::raw::RawConfig;
 use super::values::NetAddress;
 use super::{ConfigError, boolean, integer};
 
-/// Calls of so many are sampled at most.
+/// The denominator of the sampling rate.
 const MILLION: i64 = 1_000_000;
 
-/// Where spans go, and of which calls.
+/// The span collector and sampling settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DistributedTracing {
     /// `--distributed-tracing-address`.
@@ -16,12 +16,12 @@ pub struct DistributedTracing {
     pub service: String,
     /// `--distributed-tracing-instance-id`; empty for none.
     pub instance: String,
-    /// `--distributed-tracing-sampling-rate`: calls of a million, where their callers don't decide.
+    /// `--distributed-tracing-sampling-rate`: samples per million calls, for calls without a sampling decision.
     pub sampling_rate: u32,
 }
 
 impl DistributedTracing {
-    /// `None` unless it is enabled: then the other flags are not looked at, as in etcd.
+    /// Returns `None` if tracing is disabled. As in etcd, the other flags are then not validated.
     pub(super) fn from_raw(raw: &RawConfig) -> Result<Option<DistributedTracing>, ConfigError> {
         if !boolean(raw, "enable-distributed-tracing")? {
             return Ok(None);
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_as_in_etcd() {
+    fn defaults_and_validation_match_etcd() {
         let rate = "--distributed-tracing-sampling-rate=1000001";
         assert_eq!(tracing(&[rate]), Ok(None));
         let enabled = "--enable-distributed-tracing";

@@ -1,22 +1,22 @@
-//! The feature gates of etcd 3.7: which there are, how they are set, what they need of each other.
+//! The feature gates of etcd 3.7, their parsing and their dependencies.
 //!
-//! A gate that nobody knows is an error. `AllAlpha` and `AllBeta` set the gates of a stage that are not set by name.
+//! An unknown gate is an error. `AllAlpha` and `AllBeta` set all gates of a stage that are not set explicitly.
 
 use super::ConfigError;
 use super::values;
 use std::collections::BTreeMap;
 
-/// How far a feature has come.
+/// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Off unless asked for.
+    /// Disabled by default.
     Alpha,
-    /// On unless refused.
+    /// Enabled by default.
     Beta,
 }
 
 impl Stage {
-    /// Its name where etcd tells it.
+    /// The name that etcd uses in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Alpha => "ALPHA",
@@ -25,7 +25,7 @@ impl Stage {
     }
 }
 
-/// Every gate but the two that stand for a stage. What is on by default is what is [`Stage::Beta`].
+/// All gates except `AllAlpha` and `AllBeta`.
 const GATES: &[(&str, Stage)] = &[
     ("CompactHashCheck", Stage::Alpha),
     ("FastLeaseKeepAlive", Stage::Beta),
@@ -38,25 +38,25 @@ const GATES: &[(&str, Stage)] = &[
     ("TxnModeWriteWithSharedBuffer", Stage::Beta),
 ];
 
-/// The gates that set all of a stage.
+/// The gates that set a whole stage.
 const STAGES: &[(&str, Stage)] = &[("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
 
-/// What was set.
+/// The explicitly set feature gates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     set: BTreeMap<&'static str, bool>,
 }
 
 impl FeatureGates {
-    /// Takes over a text of the form `A=true,B=false`.
+    /// Applies a list of the form `A=true,B=false`.
     pub fn parse(&mut self, text: &str) -> Result<(), ConfigError> {
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
             let (name, value) = match pair.split_once('=') {
                 Some((name, value)) => (name.trim(), value.trim()),
-                None => return Err(wrong(format!("missing bool value for {}", pair.trim()))),
+                None => return Err(invalid(format!("missing bool value for {}", pair.trim()))),
             };
             let value = values::boolean(value);
-            let value = value.map_err(|problem| wrong(format!("invalid value of {name}: {problem}")))?;
+            let value = value.map_err(|problem| invalid(format!("invalid value of {name}: {problem}")))?;
             self.set(name, value)?;
         }
         Ok(())
@@ -71,25 +71,25 @@ impl FeatureGates {
                 .min();
             let nearest = nearest.filter(|(distance, _)| *distance <= 2.max(name.len() / 3));
             let hint = nearest.map_or_else(String::new, |(_, known)| format!("; did you mean {known}?"));
-            return Err(wrong(format!("unrecognized feature gate: {name}{hint}")));
+            return Err(invalid(format!("unrecognized feature gate: {name}{hint}")));
         };
         self.set.insert(name, value);
         Ok(())
     }
 
-    /// Whether a gate of the table is open.
+    /// Whether a gate is enabled. Panics if the name is not in the table.
     pub fn is_enabled(&self, name: &str) -> bool {
         let (name, stage) = GATES
             .iter()
             .find(|(known, _)| *known == name)
-            .expect("a gate of the table");
+            .expect("a known feature gate");
         let of_stage = STAGES.iter().find(|(_, all)| all == stage);
         let of_stage = of_stage.and_then(|(all, _)| self.set.get(all));
         let set = self.set.get(name).or(of_stage);
         set.copied().unwrap_or(*stage == Stage::Beta)
     }
 
-    /// Every gate with its stage and whether it is open, those that stand for a stage first.
+    /// Every gate with its stage and whether it is enabled, starting with `AllAlpha` and `AllBeta`.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, Stage, bool)> {
         let stages = STAGES
             .iter()
@@ -98,18 +98,18 @@ impl FeatureGates {
         stages.chain(gates)
     }
 
-    /// Checks what gates need of each other; what is to be warned of.
+    /// Checks the dependencies between gates. Returns a warning, if there is one.
     pub fn check(&self) -> Result<Option<String>, ConfigError> {
         match (
             self.is_enabled("LeaseCheckpoint"),
             self.is_enabled("LeaseCheckpointPersist"),
         ) {
-            (false, true) => Err(wrong(
+            (false, true) => Err(invalid(
                 "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
                     .to_string(),
             )),
             (true, false) => Ok(Some(
-                "LeaseCheckpoint is enabled without LeaseCheckpointPersist; remaining times are persisted anyway"
+                "LeaseCheckpoint is enabled without LeaseCheckpointPersist; remaining TTLs are persisted anyway"
                     .to_string(),
             )),
             _ => Ok(None),
@@ -117,7 +117,7 @@ impl FeatureGates {
     }
 }
 
-fn wrong(problem: String) -> ConfigError {
+fn invalid(problem: String) -> ConfigError {
     ConfigError::new(format!("--feature-gates: {problem}"))
 }
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_set_what_is_not_set_by_name() {
+    fn stage_gates_apply_unless_set_explicitly() {
         let defaults = gates("").unwrap();
         assert!(defaults.is_enabled("FastLeaseKeepAlive") && !defaults.is_enabled("LeaseCheckpoint"));
         let all =
@@ -144,19 +144,19 @@ mod tests {
     }
 
     #[test]
-    fn all_gates_are_told_by_name() {
-        let told = gates("AllBeta=false,FastLeaseKeepAlive=true").unwrap();
-        let told: Vec<_> = told.all().collect();
-        assert_eq!(told.len(), GATES.len() + STAGES.len());
-        assert!(told.is_sorted_by_key(|(name, ..)| *name), "{told:?}");
-        assert!(told.contains(&("AllBeta", Stage::Beta, false)));
-        assert!(told.contains(&("FastLeaseKeepAlive", Stage::Beta, true)));
-        assert!(told.contains(&("TxnModeWriteWithSharedBuffer", Stage::Beta, false)));
+    fn all_gates_are_listed_by_name() {
+        let listed = gates("AllBeta=false,FastLeaseKeepAlive=true").unwrap();
+        let listed: Vec<_> = listed.all().collect();
+        assert_eq!(listed.len(), GATES.len() + STAGES.len());
+        assert!(listed.is_sorted_by_key(|(name, ..)| *name), "{listed:?}");
+        assert!(listed.contains(&("AllBeta", Stage::Beta, false)));
+        assert!(listed.contains(&("FastLeaseKeepAlive", Stage::Beta, true)));
+        assert!(listed.contains(&("TxnModeWriteWithSharedBuffer", Stage::Beta, false)));
     }
 
     #[test]
-    fn errors_are_etcds_and_name_what_is_wrong() {
-        for (text, said) in [
+    fn errors_match_etcd_and_name_the_gate() {
+        for (text, expected) in [
             ("Nope=true", "unrecognized feature gate: Nope"),
             ("LeaseCheckpoints=true", "did you mean LeaseCheckpoint?"),
             ("LeaseCheckpoint", "missing bool value for LeaseCheckpoint"),
@@ -168,7 +168,7 @@ mod tests {
         ] {
             let error = gates(text).unwrap_err();
             assert!(
-                error.contains(said) && error.contains("--feature-gates"),
+                error.contains(expected) && error.contains("--feature-gates"),
                 "{text}: {error}"
             );
         }

@@ -1,46 +1,45 @@
-//! The config file: YAML (or JSON, which YAML contains) with the flags' names as keys, in upper or lower case.
+//! The config file: YAML (or JSON, a subset of it) with case-insensitive flag names as keys.
 //!
-//! Durations are whole nanoseconds there, and what belongs together is nested. A file replaces flags and environment.
+//! Durations are in nanoseconds, and related settings are nested. A config file overrides all flags and variables.
 
 use super::flags::Kind;
-use super::names::{self, Meaning, nearest};
+use super::names::{self, Setting, nearest};
 use super::raw::RawConfig;
 use super::yaml::{self, Entry, Node};
 use super::{ConfigError, checks};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Reads the file into flag texts.
+/// Reads the file into raw flag values.
 pub fn read(path: &Path) -> Result<RawConfig, ConfigError> {
-    let wrong = |problem: String| ConfigError::new(format!("config file {}: {problem}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
-    parse(&bytes).map_err(|error| wrong(error.to_string()))
+    let invalid = |problem: String| ConfigError::new(format!("config file {}: {problem}", path.display()));
+    let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+    parse(&bytes).map_err(|error| invalid(error.to_string()))
 }
 
 fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
     let document = yaml::decode(bytes).and_then(|text| yaml::parse(&text));
     let document = document.map_err(ConfigError::new)?;
     let mut reader = Reader::default();
-    reader.raw.is_of_file = true;
+    reader.raw.is_from_file = true;
     match &*document.root {
         Node::Mapping(entries) => reader.mapping("", entries),
         Node::Scalar(scalar) if scalar.is_null() => {}
         _ => {
             return Err(ConfigError::new(
-                "it does not name settings, as in `name: one`".to_string(),
+                "expected a mapping of settings, such as `name: one`".to_string(),
             ));
         }
     }
     let Reader { mut raw, unknown } = reader;
     if !unknown.is_empty() {
         let names = unknown.join(", ");
-        raw.warnings.push(format!(
-            "config file: no settings of etcd's, so without effect: {names}"
-        ));
+        raw.warnings
+            .push(format!("config file: ignoring unknown settings: {names}"));
     }
     if let Some(line) = document.second {
         raw.warnings.push(format!(
-            "config file: what follows the `---` in line {line} is not read"
+            "config file: ignoring everything after the `---` in line {line}"
         ));
     }
     checks::finish(&mut raw)?;
@@ -50,26 +49,26 @@ fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
 #[derive(Default)]
 struct Reader {
     raw: RawConfig,
-    /// Keys that stand for nothing, with their lines.
+    /// Unknown keys, with their line numbers.
     unknown: Vec<String>,
 }
 
 impl Reader {
-    /// Reads a block's settings; `block` is its path with a dot behind it, or nothing.
+    /// Reads the settings of a block. `block` is its path with a trailing dot, or empty at the top level.
     fn mapping(&mut self, block: &str, entries: &[Entry]) {
         let mut seen: BTreeMap<String, usize> = BTreeMap::new();
-        // Of a key that stands there twice the last one counts, and of two spellings that which sorts last, as in etcd.
-        // Blocks come last: what etcd reads wins over a top-level key that it ignores.
+        // As in etcd, the last duplicate of a key wins, and of two spellings the one that sorts last. Blocks come last,
+        // so that a key that etcd reads wins over a top-level key that it ignores.
         let mut entries: Vec<&Entry> = entries.iter().collect();
         entries.sort_by_cached_key(|entry| {
             let is_block = names::is_block(&entry.key.to_ascii_lowercase());
-            (is_block, !names::is_old(&entry.key), &entry.key)
+            (is_block, !names::is_deprecated(&entry.key), &entry.key)
         });
         for Entry { key, line, value } in entries {
             let path = format!("{block}{}", key.to_ascii_lowercase());
             if let Some(first) = seen.insert(path.clone(), *line) {
                 self.raw.warnings.push(format!(
-                    "config file: {path} stands in line {first} and in line {line}, which counts"
+                    "config file: {path} is set in lines {first} and {line}; using the latter"
                 ));
             }
             self.entry(&path, *line, value);
@@ -77,50 +76,52 @@ impl Reader {
     }
 
     /// Ignoring these keys as etcd does would turn off protection that the file asks for.
-    fn warn_of_top_level(&mut self, path: &str, place: &str, meaning: Meaning) {
-        let Meaning::Flag(flag) = meaning else { return };
-        let advice = match names::place_in_block(flag.name) {
+    fn warn_if_top_level(&mut self, path: &str, location: &str, setting: Setting) {
+        let Setting::Flag(flag) = setting else { return };
+        let advice = match names::nested_key(flag.name) {
             Some(nested) if nested != path => format!(" unless {nested} is set, which both read"),
             None if flag.name.ends_with("-crl-file") => String::new(),
             _ => return,
         };
         self.raw.warnings.push(format!(
-            "config file: {place}: etcd ignores this key at the top level; ringd applies it{advice}"
+            "config file: {location}: etcd ignores this key at the top level; ringd applies it{advice}"
         ));
     }
 
     fn entry(&mut self, path: &str, line: usize, value: &Node) {
-        let place = format!("line {line}: {path}");
-        match (value, names::meaning_in_file(path)) {
+        let location = format!("line {line}: {path}");
+        match (value, names::resolve_file_key(path)) {
             (Node::Scalar(scalar), _) if scalar.is_null() => {}
             (Node::Mapping(entries), _) if names::is_block(path) => self.mapping(&format!("{path}."), entries),
-            (_, None) if names::is_block(path) => self.raw.wrong(&place, "it has settings of its own, not a value"),
+            (_, None) if names::is_block(path) => self
+                .raw
+                .add_problem(&location, "expected a mapping of settings, not a value"),
             (_, None) => {
                 let hint = nearest(path).map(|flag| format!(", did you mean {flag}?"));
                 self.unknown
                     .push(format!("{path} (line {line}{})", hint.unwrap_or_default()));
             }
-            (value, Some(meaning)) => {
-                let kind = match meaning {
-                    Meaning::Flag(flag) => flag.kind,
-                    Meaning::Gate(_) => Kind::Boolean,
+            (value, Some(setting)) => {
+                let kind = match setting {
+                    Setting::Flag(flag) => flag.kind,
+                    Setting::Gate(_) => Kind::Boolean,
                 };
                 match text(kind, value) {
                     Some(text) if text.is_empty() && matches!(kind, Kind::Boolean | Kind::Integer | Kind::Duration) => {
                     }
                     Some(text) => {
-                        self.raw.warn_of_old(path, &place, meaning);
-                        self.warn_of_top_level(path, &place, meaning);
-                        self.raw.set(meaning, text.into(), &place);
+                        self.raw.warn_if_deprecated(path, &location, setting);
+                        self.warn_if_top_level(path, &location, setting);
+                        self.raw.set(setting, text.into(), &location);
                     }
-                    None => self.raw.wrong(&place, "it takes a value, or a list of them"),
+                    None => self.raw.add_problem(&location, "expected a value or a list of values"),
                 }
             }
         }
     }
 }
 
-/// What the command line would say.
+/// Converts a YAML value to the equivalent command-line value.
 fn text(kind: Kind, value: &Node) -> Option<String> {
     match value {
         Node::Scalar(scalar) => Some(match (kind, yaml::integer(&scalar.text), scalar.boolean()) {
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_booleans_are_read_as_etcd_reads_them() {
+    fn numbers_and_booleans_parse_like_etcd() {
         for (line, flag, expected) in [
             (
                 "quota-backend-bytes: 8.589934592e+09",
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nested_has_its_flags() {
+    fn nested_keys_map_to_flags() {
         let yaml = "discovery-config:\n  token: t\n  client:\n    endpoints: [http://a:1, http://b:2]\n    \
                     dial-timeout: 7000000000\nsocket-options:\n  reuse-port: true\n";
         let raw = read(yaml).unwrap();
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn old_names_count_and_todays_win() {
+    fn deprecated_names_apply_but_current_names_win() {
         let yaml = "max-learners: 3\nexperimental-max-learners: 2\nexperimental-initial-corrupt-check: true\n";
         let raw = read(yaml).unwrap();
         assert_eq!(raw.get("max-learners"), "3");
@@ -215,14 +216,14 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_said_with_its_line() {
+    fn ignored_keys_are_reported_with_their_line() {
         let raw = read("data_dir: x\nname: a\nproxy: off\nenable-v2:\nname: b\n---\nname: c\n").unwrap();
         assert_eq!(raw.get("name"), "b");
         let expected = [
-            "config file: name stands in line 2 and in line 5, which counts",
-            "config file: no settings of etcd's, so without effect: data_dir (line 1, did you mean data-dir?), \
+            "config file: name is set in lines 2 and 5; using the latter",
+            "config file: ignoring unknown settings: data_dir (line 1, did you mean data-dir?), \
              proxy (line 3)",
-            "config file: what follows the `---` in line 6 is not read",
+            "config file: ignoring everything after the `---` in line 6",
         ];
         assert_eq!(raw.warnings, expected);
     }
@@ -244,7 +245,7 @@ mod tests {
             let raw = read(&format!("{anchors}{rest}\n")).unwrap();
             let found = ["name", "max-wals", "max-txn-ops"].map(|flag| raw.get(flag));
             assert_eq!(found, expected, "{rest}");
-            let warns = raw.warnings.iter().any(|warning| warning.contains("which counts"));
+            let warns = raw.warnings.iter().any(|warning| warning.contains("using the latter"));
             assert_eq!(warns, rest.starts_with("name: own"), "{rest}");
         }
         let shared = "client-transport-security: &tls {cert-file: c, key-file: k}\n\
@@ -255,7 +256,11 @@ mod tests {
             ["c", "p"]
         );
         assert_eq!(raw.warnings, [""; 0]);
-        assert!(read("<<: text").unwrap_err().contains("line 1: `<<` takes a mapping"));
+        assert!(
+            read("<<: text")
+                .unwrap_err()
+                .contains("line 1: `<<` requires a mapping")
+        );
         assert!(read("log-outputs: [[a, b]]").is_err());
     }
 
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_security_block_has_its_flags() {
+    fn transport_security_blocks_map_to_flags() {
         let raw = read("client-transport-security:\n  client-cert-auth: true\n").unwrap();
         assert_eq!(raw.get("client-cert-auth"), "true");
         let raw = read("peer-transport-security:\n  cert-file: x\n").unwrap();

@@ -1,35 +1,35 @@
-//! What a flag is: its name, default and kind, and what ringd does with it.
+//! The description of a flag: name, default, type, and how ringd handles it.
 
-/// What a flag's text must be.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Any text.
     Text,
-    /// One of a few words, or another text for which an empty one stands for the default.
+    /// A keyword or other string for which an empty value means the default.
     Word,
-    /// A file's name, which need not be UTF-8.
+    /// A file path, which need not be UTF-8.
     Path,
     /// `true` or `false`; alone on the command line it means `true`.
     Boolean,
-    /// A whole number, possibly negative.
+    /// An integer, possibly negative.
     Integer,
-    /// A duration in Go's form, `300ms` or `1h30m`; a whole number of nanoseconds in the config file.
+    /// A Go duration such as `300ms` or `1h30m`. In the config file, also an integer number of nanoseconds.
     Duration,
-    /// Texts separated by commas; a comma-separated text or a list in the config file. None stands for the default.
+    /// Comma-separated strings, or a list in the config file. An empty list means the default.
     List,
     /// URLs, as a list.
     Urls,
 }
 
-/// What ringd does when a flag is set to something else than its default.
+/// How ringd handles a flag that is set to a non-default value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handling {
     /// It takes effect.
     Used,
-    /// It tunes a part of etcd that ringd does not have or does not tune yet: accepted, with one warning.
-    Tuning,
-    /// It counts for https URLs alone, as in etcd.
-    OfTls,
+    /// It tunes a part of etcd that ringd does not have or does not tune yet: ignored, with a warning.
+    Ignored,
+    /// It applies only to https URLs, as in etcd.
+    TlsOnly,
 }
 
 /// One flag.
@@ -39,8 +39,8 @@ pub struct Flag {
     pub name: &'static str,
     /// Its default as text.
     pub default: &'static str,
-    /// What its text must be.
+    /// The type of its value.
     pub kind: Kind,
-    /// What is done with it.
+    /// How ringd handles it.
     pub handling: Handling,
 }

@@ -1,4 +1,4 @@
-//! The table of every flag of etcd 3.7: name, default, kind, and what ringd does with it.
+//! The table of all etcd 3.7 flags: name, default, type, and how ringd handles each.
 //!
 //! One row drives the command line, the `ETCD_*` environment, the config file and the help text. Names and defaults are
 //! those of etcd 3.7.
@@ -14,22 +14,22 @@ const fn flag(name: &'static str, default: &'static str, kind: Kind, handling: H
     }
 }
 
-/// A flag that counts for https URLs, with the usual default of its kind.
-const fn of_tls(name: &'static str, kind: Kind) -> Flag {
+/// A flag that applies only to https URLs, with the usual default for its type.
+const fn tls_flag(name: &'static str, kind: Kind) -> Flag {
     let default = if matches!(kind, Kind::Boolean) { "false" } else { "" };
-    flag(name, default, kind, OfTls)
+    flag(name, default, kind, TlsOnly)
 }
 
-use Handling::{OfTls, Tuning, Used};
+use Handling::{Ignored, TlsOnly, Used};
 use Kind::{Boolean, Duration, Integer, List, Path, Text, Urls, Word};
 
-/// Every flag. `help.txt` says what each is for.
+/// All flags. `help.txt` describes them.
 pub const FLAGS: &[Flag] = &[
     // Member.
     flag("name", "default", Text, Used),
     flag("data-dir", "", Path, Used),
     flag("wal-dir", "", Path, Used),
-    flag("snapshot-count", "10000", Integer, Tuning),
+    flag("snapshot-count", "10000", Integer, Ignored),
     flag("snapshot-catchup-entries", "5000", Integer, Used),
     flag("heartbeat-interval", "100", Integer, Used),
     flag("election-timeout", "1000", Integer, Used),
@@ -38,12 +38,12 @@ pub const FLAGS: &[Flag] = &[
     flag("listen-client-urls", "http://localhost:2379", Urls, Used),
     flag("listen-client-http-urls", "", Urls, Used),
     flag("max-wals", "5", Integer, Used),
-    flag("max-snapshots", "5", Integer, Tuning),
-    flag("memory-mlock", "false", Boolean, Tuning),
+    flag("max-snapshots", "5", Integer, Ignored),
+    flag("memory-mlock", "false", Boolean, Ignored),
     flag("quota-backend-bytes", "0", Integer, Used),
-    flag("backend-bbolt-freelist-type", "map", Word, Tuning),
-    flag("backend-batch-interval", "0s", Duration, Tuning),
-    flag("backend-batch-limit", "0", Integer, Tuning),
+    flag("backend-bbolt-freelist-type", "map", Word, Ignored),
+    flag("backend-batch-interval", "0s", Duration, Ignored),
+    flag("backend-batch-limit", "0", Integer, Ignored),
     flag("max-txn-ops", "128", Integer, Used),
     flag("max-request-bytes", "1572864", Integer, Used),
     flag("max-concurrent-streams", "4294967295", Integer, Used),
@@ -53,8 +53,8 @@ pub const FLAGS: &[Flag] = &[
     flag("socket-reuse-port", "false", Boolean, Used),
     flag("socket-reuse-address", "false", Boolean, Used),
     flag("enable-grpc-gateway", "true", Boolean, Used),
-    flag("raft-read-timeout", "5s", Duration, Tuning),
-    flag("raft-write-timeout", "5s", Duration, Tuning),
+    flag("raft-read-timeout", "5s", Duration, Ignored),
+    flag("raft-write-timeout", "5s", Duration, Ignored),
     flag("feature-gates", "", Text, Used),
     flag("max-learners", "1", Integer, Used),
     // Clustering.
@@ -67,8 +67,8 @@ pub const FLAGS: &[Flag] = &[
     flag("discovery-endpoints", "", List, Used),
     flag("discovery-dial-timeout", "2s", Duration, Used),
     flag("discovery-request-timeout", "5s", Duration, Used),
-    flag("discovery-keepalive-time", "2s", Duration, Tuning),
-    flag("discovery-keepalive-timeout", "6s", Duration, Tuning),
+    flag("discovery-keepalive-time", "2s", Duration, Ignored),
+    flag("discovery-keepalive-timeout", "6s", Duration, Ignored),
     flag("discovery-insecure-transport", "true", Boolean, Used),
     flag("discovery-insecure-skip-tls-verify", "false", Boolean, Used),
     flag("discovery-cert", "", Path, Used),
@@ -78,37 +78,37 @@ pub const FLAGS: &[Flag] = &[
     flag("discovery-password", "", Text, Used),
     flag("discovery-srv", "", Text, Used),
     flag("discovery-srv-name", "", Text, Used),
-    flag("discovery-fallback", "exit", Word, Tuning),
+    flag("discovery-fallback", "exit", Word, Ignored),
     flag("strict-reconfig-check", "true", Boolean, Used),
     flag("pre-vote", "true", Boolean, Used),
     flag("auto-compaction-retention", "0", Text, Used),
     flag("auto-compaction-mode", "periodic", Word, Used),
-    flag("v2-deprecation", "write-only", Word, Tuning),
+    flag("v2-deprecation", "write-only", Word, Ignored),
     // Security.
-    of_tls("cert-file", Path),
-    of_tls("key-file", Path),
-    of_tls("trusted-ca-file", Path),
-    of_tls("client-cert-auth", Boolean),
-    of_tls("client-cert-file", Path),
-    of_tls("client-key-file", Path),
-    of_tls("client-crl-file", Path),
-    of_tls("client-cert-allowed-hostname", List),
-    of_tls("auto-tls", Boolean),
-    of_tls("peer-auto-tls", Boolean),
-    flag("self-signed-cert-validity", "1", Integer, OfTls),
-    of_tls("peer-cert-file", Path),
-    of_tls("peer-key-file", Path),
-    of_tls("peer-trusted-ca-file", Path),
-    of_tls("peer-client-cert-auth", Boolean),
-    of_tls("peer-client-cert-file", Path),
-    of_tls("peer-client-key-file", Path),
-    of_tls("peer-cert-allowed-cn", List),
-    of_tls("peer-cert-allowed-hostname", List),
-    of_tls("peer-crl-file", Path),
-    of_tls("peer-skip-client-san-verification", Boolean),
-    of_tls("cipher-suites", List),
-    flag("tls-min-version", "TLS1.2", Word, OfTls),
-    of_tls("tls-max-version", Word),
+    tls_flag("cert-file", Path),
+    tls_flag("key-file", Path),
+    tls_flag("trusted-ca-file", Path),
+    tls_flag("client-cert-auth", Boolean),
+    tls_flag("client-cert-file", Path),
+    tls_flag("client-key-file", Path),
+    tls_flag("client-crl-file", Path),
+    tls_flag("client-cert-allowed-hostname", List),
+    tls_flag("auto-tls", Boolean),
+    tls_flag("peer-auto-tls", Boolean),
+    flag("self-signed-cert-validity", "1", Integer, TlsOnly),
+    tls_flag("peer-cert-file", Path),
+    tls_flag("peer-key-file", Path),
+    tls_flag("peer-trusted-ca-file", Path),
+    tls_flag("peer-client-cert-auth", Boolean),
+    tls_flag("peer-client-cert-file", Path),
+    tls_flag("peer-client-key-file", Path),
+    tls_flag("peer-cert-allowed-cn", List),
+    tls_flag("peer-cert-allowed-hostname", List),
+    tls_flag("peer-crl-file", Path),
+    tls_flag("peer-skip-client-san-verification", Boolean),
+    tls_flag("cipher-suites", List),
+    flag("tls-min-version", "TLS1.2", Word, TlsOnly),
+    tls_flag("tls-max-version", Word),
     flag("cors", "*", List, Used),
     flag("host-whitelist", "*", List, Used),
     flag("auth-token", "simple", Text, Used),
@@ -117,8 +117,8 @@ pub const FLAGS: &[Flag] = &[
     // Observability.
     flag("listen-metrics-urls", "", Urls, Used),
     flag("metrics", "basic", Word, Used),
-    flag("enable-pprof", "false", Boolean, Tuning),
-    flag("logger", "zap", Word, Tuning),
+    flag("enable-pprof", "false", Boolean, Ignored),
+    flag("logger", "zap", Word, Ignored),
     flag("log-outputs", "default", List, Used),
     flag("log-format", "json", Word, Used),
     flag("log-level", "info", Word, Used),
@@ -129,7 +129,7 @@ pub const FLAGS: &[Flag] = &[
         Word,
         Used,
     ),
-    flag("warning-unary-request-duration", "300ms", Duration, Tuning),
+    flag("warning-unary-request-duration", "300ms", Duration, Ignored),
     flag("warning-apply-duration", "100ms", Duration, Used),
     flag("enable-distributed-tracing", "false", Boolean, Used),
     flag("distributed-tracing-address", "localhost:4317", Word, Used),
@@ -139,11 +139,11 @@ pub const FLAGS: &[Flag] = &[
     // Features.
     flag("corrupt-check-time", "0s", Duration, Used),
     flag("compact-hash-check-time", "1m", Duration, Used),
-    flag("compaction-batch-limit", "0", Integer, Tuning),
-    flag("compaction-sleep-interval", "0s", Duration, Tuning),
+    flag("compaction-batch-limit", "0", Integer, Ignored),
+    flag("compaction-sleep-interval", "0s", Duration, Ignored),
     flag("watch-progress-notify-interval", "10m", Duration, Used),
-    flag("bootstrap-defrag-threshold-megabytes", "0", Integer, Tuning),
-    flag("downgrade-check-time", "5s", Duration, Tuning),
+    flag("bootstrap-defrag-threshold-megabytes", "0", Integer, Ignored),
+    flag("downgrade-check-time", "5s", Duration, Ignored),
     // Unsafe.
     flag("force-new-cluster", "false", Boolean, Used),
     flag("unsafe-no-fsync", "false", Boolean, Used),
@@ -157,7 +157,7 @@ pub const FLAGS: &[Flag] = &[
     flag("config-file", "", Path, Used),
 ];
 
-/// The row of a flag.
+/// Looks up a flag by name.
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }

@@ -1,9 +1,9 @@
-//! `ringd --help`, the reference of the flags: `help.txt`, to which each flag's default and variable are added.
+//! `ringd --help`: the text of `help.txt`, with each flag's default and environment variable added.
 
 use super::flags;
 
-/// The column of the variables.
-const VARIABLES_FROM: usize = 60;
+/// The column at which variable names start.
+const VARIABLE_COLUMN: usize = 60;
 
 /// The help text.
 pub fn help() -> String {
@@ -13,7 +13,7 @@ pub fn help() -> String {
         if let Some(flag) = line.strip_prefix("  --").and_then(flags::find) {
             let written = line.len();
             let default = format!(" {}", flag.default);
-            let width = VARIABLES_FROM - written;
+            let width = VARIABLE_COLUMN - written;
             help.push_str(&format!("{default:width$} {}", variable(flag.name)));
         }
         help.push('\n');
@@ -33,23 +33,23 @@ mod tests {
     use crate::config::parse::{Request, read};
 
     #[test]
-    fn every_flag_stands_where_it_belongs() {
+    fn every_flag_is_listed_in_the_right_section() {
         let help = help();
-        let (others, without_effect) = help.split_once("\nWithout effect ").unwrap();
+        let (others, ignored) = help.split_once("\nIgnored ").unwrap();
         let (_, tls) = others.split_once("\nTLS ").unwrap();
-        let (tls, _) = tls.split_once("\nUsers ").unwrap();
+        let (tls, _) = tls.split_once("\nAuthentication ").unwrap();
         for flag in FLAGS {
             let start = format!("  --{} {}", flag.name, flag.default);
             let line = help.lines().find(|line| line.starts_with(&start)).unwrap_or_else(|| {
                 panic!("no line {start:?}");
             });
             assert!(line.ends_with(&format!(" {}", variable(flag.name))), "{line}");
-            let places = (tls.contains(line), without_effect.contains(line));
-            let expected = (flag.handling == Handling::OfTls, flag.handling == Handling::Tuning);
-            assert_eq!(places, expected, "{line}");
+            let sections = (tls.contains(line), ignored.contains(line));
+            let expected = (flag.handling == Handling::TlsOnly, flag.handling == Handling::Ignored);
+            assert_eq!(sections, expected, "{line}");
         }
         let flags = help.lines().filter(|line| line.starts_with("  --"));
-        assert_eq!(flags.count(), FLAGS.len(), "each stands there once");
+        assert_eq!(flags.count(), FLAGS.len(), "each flag is listed once");
     }
 
     #[test]

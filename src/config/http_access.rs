@@ -1,18 +1,18 @@
-//! `--cors` and `--host-whitelist`: which web pages may ask, and by which names of this machine.
+//! `--cors` and `--host-whitelist`: the allowed CORS origins and `Host` headers.
 
 use super::raw::RawConfig;
 use super::{ConfigError, urls, values};
 use std::sync::Arc;
 
-/// What stands for everything in either list, as an empty list does.
+/// The wildcard in either list. An empty list also allows everything.
 const ALL: &str = "*";
 
-/// What web pages in browsers may do.
+/// Access control for HTTP requests from browsers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpAccess {
-    /// `--cors`: the origins of pages that may read answers.
+    /// `--cors`: the origins that may read responses.
     origins: Vec<Arc<str>>,
-    /// `--host-whitelist`: the hosts that may be asked for without TLS.
+    /// `--host-whitelist`: the hosts allowed in requests without TLS.
     hosts: Vec<String>,
 }
 
@@ -32,19 +32,19 @@ impl HttpAccess {
         Ok(HttpAccess { origins, hosts })
     }
 
-    /// Whose pages may read the answer to a request that came from a page of `origin`.
+    /// The `Access-Control-Allow-Origin` value for a request from `origin`, if it is allowed.
     pub fn allowed_origin(&self, origin: Option<&[u8]>) -> Option<Arc<str>> {
-        let is_meant = |allowed: &&Arc<str>| &***allowed == ALL || Some(allowed.as_bytes()) == origin;
-        self.origins.iter().find(is_meant).cloned()
+        let matches = |allowed: &&Arc<str>| &***allowed == ALL || Some(allowed.as_bytes()) == origin;
+        self.origins.iter().find(matches).cloned()
     }
 
-    /// Whether this host may be asked for without TLS.
+    /// Whether a request without TLS may name this host.
     pub fn is_host_allowed(&self, host: &[u8]) -> bool {
         self.hosts.iter().any(|known| known == ALL || known.as_bytes() == host)
     }
 }
 
-/// An origin as it is named, and as browsers write it: without its scheme's own port.
+/// An origin as configured, and as browsers send it: without the scheme's default port.
 fn spellings(origin: &str) -> Vec<Arc<str>> {
     let without_port = match origin.split_once("://") {
         Some(("https", _)) => origin.strip_suffix(":443"),
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
     use crate::config::parse::{Request, read};
 
-    fn browsers(flags: &[&str]) -> Result<HttpAccess, String> {
+    fn access(flags: &[&str]) -> Result<HttpAccess, String> {
         match read(flags, []) {
             Ok(Request::Start(raw)) => HttpAccess::from_raw(&raw).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
@@ -71,20 +71,17 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_taken_as_by_etcd() {
+    fn cors_and_host_lists_match_like_etcd() {
         for all in [
             &[][..],
             &["--cors=", "--host-whitelist="],
             &["--cors=*", "--host-whitelist=a,*"],
         ] {
-            let browsers = browsers(all).unwrap();
-            assert_eq!(browsers.allowed_origin(None).as_deref(), Some("*"), "{all:?}");
-            assert!(
-                browsers.is_host_allowed(b"") && browsers.is_host_allowed(b"b"),
-                "{all:?}"
-            );
+            let access = access(all).unwrap();
+            assert_eq!(access.allowed_origin(None).as_deref(), Some("*"), "{all:?}");
+            assert!(access.is_host_allowed(b"") && access.is_host_allowed(b"b"), "{all:?}");
         }
-        let some = browsers(&["--cors=http://a:1,HTTPS://b:2", "--host-whitelist=a, b"]).unwrap();
+        let some = access(&["--cors=http://a:1,HTTPS://b:2", "--host-whitelist=a, b"]).unwrap();
         let readers = |origin: &str| some.allowed_origin(Some(origin.as_bytes()));
         assert_eq!(readers("http://a:1").as_deref(), Some("http://a:1"));
         assert_eq!(readers("https://b:2").as_deref(), Some("https://b:2"));
@@ -92,13 +89,13 @@ mod tests {
             assert_eq!(readers(other), None, "{other}");
         }
         assert_eq!(some.allowed_origin(None), None);
-        let usual = browsers(&["--cors=https://a:443,http://b:80"]).unwrap();
+        let usual = access(&["--cors=https://a:443,http://b:80"]).unwrap();
         for origin in ["https://a", "https://a:443", "http://b", "http://b:80"] {
             assert_eq!(usual.allowed_origin(Some(origin.as_bytes())).as_deref(), Some(origin));
         }
         assert_eq!(usual.allowed_origin(Some(b"http://a")), None);
         assert!(some.is_host_allowed(b"a") && some.is_host_allowed(b"b"));
         assert!(!some.is_host_allowed(b"") && !some.is_host_allowed(b"A") && !some.is_host_allowed(b"a.b"));
-        assert!(browsers(&["--cors=a"]).unwrap_err().starts_with("--cors: "));
+        assert!(access(&["--cors=a"]).unwrap_err().starts_with("--cors: "));
     }
 }

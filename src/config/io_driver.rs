@@ -5,11 +5,11 @@ use super::ConfigError;
 /// How the server waits for sockets and files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoDriver {
-    /// `auto`: by io_uring if it can be had, else by epoll and threads.
+    /// `auto`: io_uring if available, otherwise epoll and threads.
     Auto,
-    /// `io_uring`: or not at all.
+    /// `io_uring`: fail to start if it is unavailable.
     IoUring,
-    /// `epoll`: epoll for sockets, threads for files, and io_uring is not touched.
+    /// `epoll`: epoll for sockets and threads for files. Never uses io_uring.
     Epoll,
 }
 
@@ -20,7 +20,7 @@ impl IoDriver {
             "io_uring" => Ok(IoDriver::IoUring),
             "epoll" => Ok(IoDriver::Epoll),
             _ => Err(ConfigError::new(format!(
-                "--io-driver: {text:?} is none of auto, io_uring, epoll"
+                "--io-driver: {text:?} is not one of auto, io_uring, epoll"
             ))),
         }
     }

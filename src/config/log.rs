@@ -1,4 +1,4 @@
-//! What is logged, how, and where to: `--log-level`, `--log-format`, `--log-outputs`, and how log files are rotated.
+//! Logging settings: `--log-level`, `--log-format`, `--log-outputs` and log rotation.
 
 use super::raw::RawConfig;
 use super::{ConfigError, boolean, values};
@@ -6,33 +6,33 @@ use serde_json::{Map, Value};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The log, as the flags want it.
+/// The logging settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
     /// `--log-level`.
     pub level: LogLevel,
-    /// Whether lines are JSON (else for a console).
+    /// Whether the format is JSON rather than console.
     pub is_json: bool,
-    /// Where they go; nowhere if there is none.
+    /// The outputs. Empty if logging is disabled.
     pub outputs: Vec<LogOutput>,
-    /// How the one file among them is rotated, if it is.
+    /// How the single file among the outputs is rotated, if at all.
     pub rotation: Option<Rotation>,
 }
 
-/// What is logged at least.
+/// The minimum level that is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
     /// Everything.
     Debug,
-    /// What happens.
+    /// Normal events.
     Info,
-    /// What may be wrong.
+    /// Possible problems.
     Warn,
-    /// What is wrong. etcd's higher levels are the same here.
+    /// Errors. etcd's higher levels map to this one.
     Error,
 }
 
-/// A place for log lines.
+/// A destination for log lines.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogOutput {
     /// Standard error.
@@ -41,20 +41,20 @@ pub enum LogOutput {
     Stdout,
     /// systemd's journal.
     Journal,
-    /// A file, which lines are added to.
+    /// A file, opened for appending.
     File(PathBuf),
 }
 
 /// `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// The bytes that a file may have.
+    /// The size at which the file is rotated.
     pub bytes_max: u64,
-    /// How long old files are kept; for ever if there is none.
+    /// How long rotated files are kept. `None` is forever.
     pub age_max: Option<Duration>,
-    /// How many old files are kept; all if there is none.
+    /// How many rotated files are kept. `None` is all.
     pub backups_max: Option<usize>,
-    /// Whether old files are compressed.
+    /// Whether rotated files are compressed.
     pub compresses: bool,
 }
 
@@ -68,7 +68,9 @@ impl Log {
             "error" | "dpanic" | "panic" | "fatal" => LogLevel::Error,
             _ => {
                 let known = "debug, info, warn, error, panic, fatal";
-                return Err(ConfigError::new(format!("--log-level: {level:?} is none of {known}")));
+                return Err(ConfigError::new(format!(
+                    "--log-level: {level:?} is not one of {known}"
+                )));
             }
         };
         let outputs = outputs(raw.get("log-outputs"));
@@ -89,30 +91,30 @@ impl Log {
     pub(super) fn warning(raw: &RawConfig) -> Option<String> {
         let is_enabled = boolean(raw, "enable-log-rotation").unwrap_or_default();
         (is_enabled && !has_one_file(&outputs(raw.get("log-outputs")))).then(|| {
-            "--enable-log-rotation has no effect: --log-outputs has to name exactly one file to rotate".to_string()
+            "--enable-log-rotation has no effect: --log-outputs must name exactly one file to rotate".to_string()
         })
     }
 
-    /// Whether somebody who looks at the program's own output sees the log.
-    pub fn is_seen(&self) -> bool {
-        let seen = [LogOutput::Stderr, LogOutput::Stdout];
-        self.outputs.iter().any(|output| seen.contains(output))
+    /// Whether the log goes to stdout or stderr.
+    pub fn writes_to_std_streams(&self) -> bool {
+        let streams = [LogOutput::Stderr, LogOutput::Stdout];
+        self.outputs.iter().any(|output| streams.contains(output))
     }
 }
 
-/// The places that `--log-outputs` names, each once. `/dev/null` among them is for all, as in etcd.
+/// Parses `--log-outputs` and removes duplicates. As in etcd, `/dev/null` disables all outputs.
 fn outputs(text: &str) -> Vec<LogOutput> {
-    let places = values::list(text);
-    if places.iter().any(|place| place == "/dev/null") {
+    let names = values::list(text);
+    if names.iter().any(|name| name == "/dev/null") {
         return Vec::new();
     }
-    let output = |place: &String| match place.as_str() {
+    let output = |name: &String| match name.as_str() {
         "default" | "stderr" => LogOutput::Stderr,
         "stdout" => LogOutput::Stdout,
         "systemd/journal" => LogOutput::Journal,
         path => LogOutput::File(path.strip_prefix("file://").unwrap_or(path).into()),
     };
-    let mut outputs: Vec<LogOutput> = places.iter().map(output).collect();
+    let mut outputs: Vec<LogOutput> = names.iter().map(output).collect();
     outputs.sort();
     outputs.dedup();
     outputs
@@ -124,8 +126,8 @@ fn has_one_file(outputs: &[LogOutput]) -> bool {
 }
 
 impl Rotation {
-    /// Reads the settings of etcd's logger: `maxsize` in MB, `maxage` in days, `maxbackups`, `compress`. `localtime` is
-    /// about the names of old files only, which have UTC here.
+    /// Parses etcd's rotation settings: `maxsize` in MB, `maxage` in days, `maxbackups` and `compress`. `localtime` is
+    /// ignored: it only affects the names of rotated files, which always use UTC here.
     fn parse(json: &str) -> Result<Rotation, String> {
         let settings: Map<String, Value> = serde_json::from_str(json).map_err(|error| error.to_string())?;
         let setting = |name: &str| {
@@ -178,11 +180,15 @@ mod tests {
         ] {
             assert_eq!(log(&["--log-level", text]).unwrap().level, expected, "{text}");
         }
-        assert!(log(&["--log-level=loud"]).unwrap_err().contains("\"loud\" is none of"));
+        assert!(
+            log(&["--log-level=loud"])
+                .unwrap_err()
+                .contains("\"loud\" is not one of")
+        );
     }
 
     #[test]
-    fn outputs_are_places_and_files() {
+    fn outputs_are_parsed_and_deduplicated() {
         let outputs = |text| log(&["--log-outputs", text]).unwrap().outputs;
         assert_eq!(outputs(""), [LogOutput::Stderr]);
         assert_eq!(outputs("default,stderr"), [LogOutput::Stderr]);
@@ -193,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_is_rotated() {
+    fn rotation_requires_exactly_one_file() {
         let rotation = |json| {
             log(&[
                 "--enable-log-rotation",

@@ -1,7 +1,7 @@
 //! Flags, `ETCD_*` environment, YAML file and feature gates as one struct with etcd's names and defaults.
 //!
-//! Promises: every flag of etcd 3.7 is known; one whose being ignored would weaken security or change membership
-//! refuses the start; every error names the flag. Knows nothing of the rest of the server.
+//! Every flag of etcd 3.7 is recognized. A flag is never silently ignored if that would weaken security or change
+//! membership. Every error names the flag. This module does not depend on the rest of the server.
 
 pub mod auth;
 mod checks;
@@ -31,7 +31,7 @@ pub use yaml::decode as decode_text;
 
 use crate::limits::MEMORY_BUDGET_MIN;
 use auth::AuthConfig;
-use cluster::{Discovery, InitialCluster, Own};
+use cluster::{Discovery, InitialCluster, LocalMember};
 use distributed_tracing::DistributedTracing;
 use feature_gates::FeatureGates;
 use http_access::HttpAccess;
@@ -43,12 +43,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 use values::{AutoCompaction, Url};
 
-/// The etcd version whose behaviour and files ringd offers.
+/// The etcd version whose behavior and file formats ringd implements.
 pub const ETCD_VERSION: &str = "3.7.4";
-/// The cluster and storage version that goes with it.
+/// The corresponding cluster and storage version.
 pub const CLUSTER_VERSION: &str = "3.7.0";
 
-/// What is wrong with the configuration, for a person.
+/// An invalid configuration, with a message for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ConfigError {
@@ -56,22 +56,22 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// An error that says `message`.
+    /// An error with this message.
     pub fn new(message: String) -> ConfigError {
         ConfigError { message }
     }
 
-    /// One error of all problems, if there are any: a person is to hear of them at once.
-    pub(crate) fn of_all(problems: &[String]) -> Result<(), ConfigError> {
+    /// Combines all problems into one error, if there are any.
+    pub(crate) fn check_all(problems: &[String]) -> Result<(), ConfigError> {
         let mut problems: Vec<&str> = problems.iter().map(String::as_str).collect();
-        // One that is looked at for clients and for peers is wrong once.
+        // A flag that is checked for both clients and peers is reported once.
         let mut seen = HashSet::new();
         problems.retain(|problem| seen.insert(*problem));
         match problems[..] {
             [] => Ok(()),
             [problem] => Err(ConfigError::new(problem.to_string())),
             _ => Err(ConfigError::new(format!(
-                "{} settings can't be used:\n  {}",
+                "{} invalid settings:\n  {}",
                 problems.len(),
                 problems.join("\n  ")
             ))),
@@ -79,17 +79,17 @@ impl ConfigError {
     }
 }
 
-/// Quota that `--quota-backend-bytes=0` stands for.
+/// The default quota, for `--quota-backend-bytes=0`.
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
 
-/// Everything the server is told.
+/// The validated server configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// `--name`.
     pub name: String,
     /// `--data-dir`.
     pub data_directory: PathBuf,
-    /// `--wal-dir`, or the place inside the data directory.
+    /// `--wal-dir`, or `member/wal` in the data directory.
     pub wal_directory: PathBuf,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
@@ -157,7 +157,7 @@ pub struct Config {
     pub gates: FeatureGates,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
-    /// `--corrupt-check-time`; zero for no such comparison.
+    /// `--corrupt-check-time`; zero disables the check.
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`.
     pub compact_hash_check_time: Duration,
@@ -167,11 +167,11 @@ pub struct Config {
     pub extensive_metrics: bool,
     /// `--warning-apply-duration`.
     pub expected_duration: Duration,
-    /// `--log-level` and what else there is of the log.
+    /// `--log-level` and the other logging flags.
     pub log: Log,
-    /// `--auth-token` and what else there is of users.
+    /// `--auth-token` and the other authentication flags.
     pub access: AuthConfig,
-    /// `--enable-distributed-tracing`, and where to.
+    /// The tracing settings, if `--enable-distributed-tracing` is set.
     pub distributed_tracing: Option<DistributedTracing>,
     /// `--cores`; 0 for all this process may use.
     pub cores: usize,
@@ -185,24 +185,24 @@ pub struct Config {
     pub wal_pad_batches: bool,
     /// `--value-compression`.
     pub value_compression: bool,
-    /// What secures the connections of clients, where their URLs ask for it.
+    /// TLS settings for client listeners.
     pub client_tls: TlsSettings,
-    /// The same for those of peers.
+    /// TLS settings for peer connections.
     pub peer_tls: TlsSettings,
-    /// What to log once logging works.
+    /// Warnings to log once the logger is installed.
     pub warnings: Vec<String>,
 }
 
 impl Config {
-    /// Checks the texts and makes them values. An error tells what was noticed in the config file besides.
+    /// Validates and converts the raw values. An error also includes any warnings about the config file.
     pub fn from_raw(raw: RawConfig) -> Result<Config, ConfigError> {
-        let noticed = raw
+        let file_warnings = raw
             .warnings
             .iter()
             .filter(|warning| warning.starts_with("config file: "));
-        let noticed: String = noticed.map(|warning| format!("\n  {warning}")).collect();
-        let checked = ConfigError::of_all(&checks::problems(&raw)).and_then(|()| Config::from_all(raw));
-        checked.map_err(|error| ConfigError::new(format!("{error}{noticed}")))
+        let file_warnings: String = file_warnings.map(|warning| format!("\n  {warning}")).collect();
+        let checked = ConfigError::check_all(&checks::problems(&raw)).and_then(|()| Config::from_all(raw));
+        checked.map_err(|error| ConfigError::new(format!("{error}{file_warnings}")))
     }
 
     fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
@@ -212,12 +212,12 @@ impl Config {
         let advertised = advertised(&raw, "initial-advertise-peer-urls")?;
         let has_log = cluster::has_log(&wal_directory);
         let discovery = Discovery::from_raw(&raw, has_log)?;
-        let own = Own {
+        let local = LocalMember {
             name: &name,
             peer_urls: &advertised,
             has_log,
         };
-        let initial_cluster = InitialCluster::from_raw(&raw, &own, discovery.as_ref())?;
+        let initial_cluster = InitialCluster::from_raw(&raw, &local, discovery.as_ref())?;
         let warnings = [initial_cluster.warnings(), security::warnings(&raw)].concat();
         raw.warnings.extend(warnings);
         Ok(Config {
@@ -233,10 +233,10 @@ impl Config {
             catchup_entries: unsigned(&raw, "snapshot-catchup-entries")?,
             heartbeat_interval: Duration::from_millis(unsigned(&raw, "heartbeat-interval")?),
             election_timeout: Duration::from_millis(unsigned(&raw, "election-timeout")?),
-            listen_client_urls: listened(&raw, "listen-client-urls")?,
-            listen_client_http_urls: listened(&raw, "listen-client-http-urls")?,
-            listen_metrics_urls: listened(&raw, "listen-metrics-urls")?,
-            listen_peer_urls: listened(&raw, "listen-peer-urls")?,
+            listen_client_urls: listen_urls(&raw, "listen-client-urls")?,
+            listen_client_http_urls: listen_urls(&raw, "listen-client-http-urls")?,
+            listen_metrics_urls: listen_urls(&raw, "listen-metrics-urls")?,
+            listen_peer_urls: listen_urls(&raw, "listen-peer-urls")?,
             advertise_client_urls: self::advertised(&raw, "advertise-client-urls")?,
             cluster_token: raw.get("initial-cluster-token").to_string(),
             max_wals: unsigned(&raw, "max-wals")? as usize,
@@ -278,18 +278,18 @@ impl Config {
     }
 }
 
-/// As etcd, ringd takes every word that it does not know for `basic`; but it says so.
+/// As in etcd, an unknown value means `basic`. ringd also warns about it.
 fn extensive_metrics(raw: &mut RawConfig) -> bool {
     let word = raw.get("metrics");
     if !["basic", "extensive"].contains(&word) {
-        let warning = format!("--metrics: {word:?} is neither basic nor extensive, and taken as basic");
+        let warning = format!("--metrics: {word:?} is neither basic nor extensive; using basic");
         raw.warnings.push(warning);
         return false;
     }
     word == "extensive"
 }
 
-/// `--quota-backend-bytes` as it is told.
+/// `--quota-backend-bytes` as `Status` reports it.
 fn quota(raw: &RawConfig) -> Result<i64, ConfigError> {
     match integer(raw, "quota-backend-bytes")? {
         0 => Ok(QUOTA_BYTES_DEFAULT),
@@ -297,7 +297,7 @@ fn quota(raw: &RawConfig) -> Result<i64, ConfigError> {
     }
 }
 
-/// Where the data and the log are.
+/// The data directory and the WAL directory.
 fn directories(raw: &RawConfig, name: &str) -> (PathBuf, PathBuf) {
     let given = |flag| Some(raw.path(flag).to_path_buf()).filter(|path| !path.as_os_str().is_empty());
     let data_directory = given("data-dir").unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
@@ -306,17 +306,17 @@ fn directories(raw: &RawConfig, name: &str) -> (PathBuf, PathBuf) {
 }
 
 fn memory_budget(text: &str) -> Result<u64, ConfigError> {
-    let wrong = |problem: String| ConfigError::new(format!("--memory-budget: {problem}"));
-    match values::bytes(text).map_err(wrong)? {
-        bytes @ 1..MEMORY_BUDGET_MIN => Err(wrong(format!(
-            "{bytes} bytes are too few to run with; give at least {}MiB, or 0 for half of what there is",
+    let invalid = |problem: String| ConfigError::new(format!("--memory-budget: {problem}"));
+    match values::bytes(text).map_err(invalid)? {
+        bytes @ 1..MEMORY_BUDGET_MIN => Err(invalid(format!(
+            "{bytes} bytes is too small; use at least {}MiB, or 0 for half of the available memory",
             MEMORY_BUDGET_MIN >> 20
         ))),
         bytes => Ok(bytes),
     }
 }
 
-/// A flag's URLs as etcd keeps them: sorted, each once.
+/// A flag's URLs, sorted and deduplicated as in etcd.
 fn urls(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
     let listed = values::list(raw.get(name));
     let parsed: Result<Vec<Url>, _> = listed.iter().map(|text| values::url(text)).collect();
@@ -326,13 +326,13 @@ fn urls(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
     Ok(urls)
 }
 
-/// URLs that others are told.
+/// The URLs of an advertise flag.
 fn advertised(raw: &RawConfig, name: &str) -> Result<Vec<String>, ConfigError> {
     Ok(urls(raw, name)?.into_iter().map(|url| url.text).collect())
 }
 
-/// URLs to listen on, which name addresses of this machine.
-fn listened(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
+/// The URLs of a listen flag, which must be bindable.
+fn listen_urls(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
     let urls = urls(raw, name)?;
     let named = urls.iter().find(|url| !url.is_bindable());
     match named {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_etcds() {
+    fn defaults_match_etcd() {
         let config = config(&[]).unwrap();
         assert_eq!(config.data_directory, PathBuf::from("default.etcd"));
         assert_eq!(config.wal_directory, PathBuf::from("default.etcd/member/wal"));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn relations_between_flags() {
+    fn inconsistent_flags_are_rejected() {
         let error = config(&["--heartbeat-interval=300"]).unwrap_err();
         assert_eq!(
             error,
@@ -441,7 +441,7 @@ mod tests {
                 "gives the name default to http://localhost:2380 and to http://localhost:2390",
             ),
             ("--initial-cluster=default", "not of the form"),
-            ("--initial-cluster-state=old", "none of new, existing"),
+            ("--initial-cluster-state=old", "not one of new, existing"),
         ] {
             let error = config(&[flag]).unwrap_err();
             assert!(error.contains(expected), "{error}");
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_log_the_initial_cluster_is_nobodys_business() {
+    fn initial_cluster_is_ignored_when_a_wal_exists() {
         let directory = tempfile::tempdir().unwrap();
         let wal_directory = directory.path().join("member").join("wal");
         std::fs::create_dir_all(&wal_directory).unwrap();
@@ -478,7 +478,7 @@ mod tests {
             let config = config(&[&data_directory, flag, "--name=new"]).unwrap();
             assert_eq!((config.name.as_str(), config.initial_cluster.members.len()), ("new", 0));
         }
-        // These don't depend on what is there.
+        // These errors do not depend on whether a WAL exists.
         let both = [
             "--discovery-srv=example.com",
             "--initial-cluster=default=http://localhost:2380",
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_are_listened_on() {
+    fn listen_urls_require_an_ip_or_localhost() {
         for name in ["listen-peer-urls", "listen-metrics-urls", "listen-client-http-urls"] {
             let error = config(&[&format!("--{name}=http://example.com:80")]).unwrap_err();
             let expected = format!("--{name}: expected IP in URL for binding (http://example.com:80)");
@@ -501,21 +501,21 @@ mod tests {
     }
 
     #[test]
-    fn a_url_counts_once() {
+    fn duplicate_urls_are_removed() {
         let twice = "--listen-metrics-urls=http://127.0.0.1:2,http://127.0.0.1:1,HTTP://127.0.0.1:2";
         let urls = config(&[twice]).unwrap().listen_metrics_urls;
         let raw: Vec<&str> = urls.iter().map(|url| url.text.as_str()).collect();
         assert_eq!(raw, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
-        let told = config(&["--advertise-client-urls=https://a:1"]).unwrap();
+        let advertised = config(&["--advertise-client-urls=https://a:1"]).unwrap();
         assert_eq!(
-            told.advertise_client_urls,
+            advertised.advertise_client_urls,
             ["https://a:1"],
-            "others may speak TLS for us"
+            "a proxy may terminate TLS"
         );
     }
 
     #[test]
-    fn all_that_is_wrong_is_told_at_once() {
+    fn all_invalid_settings_are_reported_together() {
         let flags = [
             "--auto-compaction-mode=foo",
             "--log-level=zz",
@@ -524,7 +524,7 @@ mod tests {
         ];
         let error = config(&flags).unwrap_err().to_string();
         let lines: Vec<&str> = error.lines().collect();
-        assert_eq!((lines.len(), lines[0]), (5, "4 settings can't be used:"), "{error}");
+        assert_eq!((lines.len(), lines[0]), (5, "4 invalid settings:"), "{error}");
         for name in ["auto-compaction-mode", "log-level", "election-timeout", "io-driver"] {
             assert_eq!(error.matches(name).count(), 1, "{error}");
         }
@@ -544,16 +544,19 @@ mod tests {
     }
 
     #[test]
-    fn no_quota_below_zero() {
+    fn negative_quota_disables_the_quota() {
         assert_eq!(config(&["--quota-backend-bytes=-1"]).unwrap().quota_bytes, None);
         assert_eq!(config(&["--quota-backend-bytes=100"]).unwrap().quota_bytes, Some(100));
     }
 
     #[test]
-    fn a_memory_budget_is_none_or_enough() {
+    fn memory_budget_below_the_minimum_is_rejected() {
         assert_eq!(config(&[]).unwrap().memory_budget, 0);
         assert_eq!(config(&["--memory-budget=64MiB"]).unwrap().memory_budget, 64 << 20);
         let error = config(&["--memory-budget=63MiB"]).unwrap_err();
-        assert!(error.contains("--memory-budget: 66060288 bytes are too few"), "{error}");
+        assert!(
+            error.contains("--memory-budget: 66060288 bytes is too small"),
+            "{error}"
+        );
     }
 }

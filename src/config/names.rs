@@ -1,17 +1,17 @@
-//! Under which names a setting goes: the flag's own, those of etcd 3.6, and those of the config file's blocks.
+//! The names of a setting: the flag itself, etcd 3.6's experimental spelling, and its key in a config file block.
 
 use super::flags::{self, FLAGS, Flag};
 
-/// What a name stands for.
+/// The setting that a name refers to.
 #[derive(Clone, Copy, Debug)]
-pub enum Meaning {
+pub enum Setting {
     /// A flag.
     Flag(&'static Flag),
-    /// A feature gate, which was a flag of its own.
+    /// A feature gate that used to be a flag.
     Gate(&'static str),
 }
 
-/// Flags that etcd once had and still swallows with their value.
+/// Removed flags that etcd still accepts and ignores, along with their value.
 pub const IGNORED: &[&str] = &[
     "cluster-active-size",
     "cluster-remove-delay",
@@ -30,7 +30,7 @@ pub const IGNORED: &[&str] = &[
     "test.outputdir",
 ];
 
-/// etcd 3.6's experimental spellings: the part after `experimental-`, and what they are now.
+/// etcd 3.6's experimental flags: the part after `experimental-`, and the current setting.
 const EXPERIMENTAL: &[(&str, &str)] = &[
     ("initial-corrupt-check", "feature-gates:InitialCorruptCheck"),
     ("compact-hash-check-enabled", "feature-gates:CompactHashCheck"),
@@ -68,7 +68,7 @@ const EXPERIMENTAL: &[(&str, &str)] = &[
     ("peer-skip-client-san-verification", "peer-skip-client-san-verification"),
 ];
 
-/// Blocks of the config file: where a key stands, and its flag.
+/// Nested config file keys and their flags.
 const BLOCKS: &[(&str, &str)] = &[
     ("client-transport-security.cert-file", "cert-file"),
     ("client-transport-security.key-file", "key-file"),
@@ -120,44 +120,44 @@ const BLOCKS: &[(&str, &str)] = &[
     ("discovery-config.client.auth.password", "discovery-password"),
 ];
 
-/// What a flag's name stands for, be it today's or one of etcd 3.6.
-pub fn meaning(name: &str) -> Option<Meaning> {
+/// Resolves a current or etcd 3.6 flag name.
+pub fn resolve(name: &str) -> Option<Setting> {
     if let Some(flag) = flags::find(name) {
-        return Some(Meaning::Flag(flag));
+        return Some(Setting::Flag(flag));
     }
     let old = name.strip_prefix("experimental-")?;
     let (_, now) = EXPERIMENTAL.iter().find(|(spelling, _)| *spelling == old)?;
     match now.strip_prefix("feature-gates:") {
-        Some(gate) => Some(Meaning::Gate(gate)),
-        None => flags::find(now).map(Meaning::Flag),
+        Some(gate) => Some(Setting::Gate(gate)),
+        None => flags::find(now).map(Setting::Flag),
     }
 }
 
-/// Whether a flag's name is one that only etcd 3.6 has.
-pub fn is_old(name: &str) -> bool {
+/// Whether a flag name is etcd 3.6's experimental spelling.
+pub fn is_deprecated(name: &str) -> bool {
     name.starts_with("experimental-")
 }
 
-/// What a place in the config file stands for: its key, behind the blocks it lies in, with dots between.
-pub fn meaning_in_file(path: &str) -> Option<Meaning> {
-    match BLOCKS.iter().find(|(place, _)| *place == path) {
-        Some((_, flag)) => flags::find(flag).map(Meaning::Flag),
-        None => meaning(path),
+/// Resolves a config file key, given as a dotted path.
+pub fn resolve_file_key(path: &str) -> Option<Setting> {
+    match BLOCKS.iter().find(|(key, _)| *key == path) {
+        Some((_, flag)) => flags::find(flag).map(Setting::Flag),
+        None => resolve(path),
     }
 }
 
-/// Where etcd's config file has a flag that it reads in a block only.
-pub fn place_in_block(flag: &str) -> Option<&'static str> {
-    BLOCKS.iter().find(|(_, name)| *name == flag).map(|(place, _)| *place)
+/// The dotted path of a flag that etcd's config file accepts only inside a block.
+pub fn nested_key(flag: &str) -> Option<&'static str> {
+    BLOCKS.iter().find(|(_, name)| *name == flag).map(|(key, _)| *key)
 }
 
-/// Whether a place in the config file has keys of its own.
+/// Whether a config file path is a block of nested keys.
 pub fn is_block(path: &str) -> bool {
-    let inside = |place: &str| place.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));
-    BLOCKS.iter().any(|(place, _)| inside(place))
+    let inside = |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));
+    BLOCKS.iter().any(|(key, _)| inside(key))
 }
 
-/// The flag whose name is most like this one.
+/// The closest flag name, for "did you mean" hints.
 pub fn nearest(name: &str) -> Option<&'static str> {
     let flags = FLAGS
         .iter()
@@ -171,14 +171,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_leads_to_a_flag() {
+    fn every_alias_resolves_to_a_setting() {
         for (old, _) in EXPERIMENTAL {
-            assert!(meaning(&format!("experimental-{old}")).is_some(), "{old}");
+            assert!(resolve(&format!("experimental-{old}")).is_some(), "{old}");
         }
-        for (place, flag) in BLOCKS {
+        for (key, flag) in BLOCKS {
             assert!(
-                matches!(meaning_in_file(place), Some(Meaning::Flag(found)) if found.name == *flag),
-                "{place}"
+                matches!(resolve_file_key(key), Some(Setting::Flag(found)) if found.name == *flag),
+                "{key}"
             );
         }
         assert!(is_block("discovery-config") && is_block("discovery-config.client"));

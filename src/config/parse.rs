@@ -1,37 +1,37 @@
-//! The command line and the environment, as one text per flag.
+//! Parses the command line and the environment into one raw value per flag.
 //!
-//! Precedence is etcd's: a config file alone when one is named; else flag, `ETCD_*` variable, default. Command line
-//! syntax is Go's: one or two dashes, `-x v` or `-x=v`, a boolean's value only after `=`, the last of a repeated flag
-//! wins. Arguments and variables are bytes, and only what is ringd's own has to be UTF-8.
+//! Precedence is as in etcd: a config file overrides everything; otherwise flag, then `ETCD_*` variable, then default.
+//! The syntax is Go's: one or two dashes, `-x v` or `-x=v`, a boolean's value only after `=`, and the last of a
+//! repeated flag wins. Arguments and variables are bytes; only non-path values that ringd reads must be UTF-8.
 
 use super::flags::Kind;
-use super::names::{IGNORED, Meaning, is_old, meaning, nearest};
+use super::names::{IGNORED, Setting, is_deprecated, nearest, resolve};
 use super::raw::RawConfig;
 use super::{ConfigError, checks, values};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Request {
-    /// Start with these.
+    /// Start a member with this configuration.
     Start(RawConfig),
-    /// Print the help and end.
+    /// Print the help and exit.
     Help,
-    /// Print the version and end.
+    /// Print the version and exit.
     Version,
 }
 
-/// A variable that names a flag, or should.
+/// An `ETCD_*` environment variable.
 struct Variable {
     name: String,
-    /// The flag's name that it is made of.
+    /// The corresponding flag name, which may be unknown.
     flag: String,
     value: OsString,
 }
 
-/// Reads arguments (without the program's name) and `ETCD_*` variables; reads the config file they name.
+/// Parses the arguments (without the program name), the `ETCD_*` variables and the config file, if one is named.
 pub fn read(
     arguments: impl IntoIterator<Item = impl Into<OsString>>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -54,7 +54,7 @@ pub fn read(
                     return Ok(Request::Version);
                 }
             }
-            _ => take(&mut raw, &name, inline, || arguments.next())?,
+            _ => apply_flag(&mut raw, &name, inline, || arguments.next())?,
         }
     }
     let environment: Vec<Variable> = environment.into_iter().filter_map(Variable::of).collect();
@@ -64,18 +64,18 @@ pub fn read(
         path => Some(path.into()),
     };
     if let Some(file) = file {
-        // What is wrong with them is of interest even though they do not count.
+        // Invalid flags are errors even though the file overrides them.
         checks::finish(&mut raw)?;
-        let mut of_file = super::file::read(Path::new(&file))?;
-        of_file.warnings.extend(hidden(&raw, &environment, &of_file));
-        return Ok(Request::Start(of_file));
+        let mut from_file = super::file::read(Path::new(&file))?;
+        from_file.warnings.extend(overridden(&raw, &environment, &from_file));
+        return Ok(Request::Start(from_file));
     }
     variables(&mut raw, environment);
     checks::finish(&mut raw)?;
     Ok(Request::Start(raw))
 }
 
-/// A flag's name, and its value if that stands behind a `=`.
+/// Splits an argument into the flag name and the value after `=`, if any.
 fn split(argument: &OsStr) -> Option<(String, Option<OsString>)> {
     let bytes = argument.as_bytes().strip_prefix(b"-")?;
     let bytes = bytes.strip_prefix(b"-").unwrap_or(bytes);
@@ -91,42 +91,42 @@ fn stray(argument: &OsStr) -> ConfigError {
 }
 
 impl Variable {
-    /// `None` if it is nobody's here. As etcd's flags do, an empty variable leaves the default; lists of variables have
-    /// such lines.
+    /// Returns `None` for unrelated variables. As in etcd, an empty variable keeps the default; environment files often
+    /// contain such lines.
     fn of((name, value): (OsString, OsString)) -> Option<Variable> {
         const NOT_FLAGS: &[&str] = &["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
         let name = name.into_string().ok()?;
         let flag = name.strip_prefix("ETCD_")?.to_ascii_lowercase().replace('_', "-");
-        let counts = !value.is_empty() && !NOT_FLAGS.contains(&name.as_str());
-        counts.then_some(Variable { name, flag, value })
+        let is_relevant = !value.is_empty() && !NOT_FLAGS.contains(&name.as_str());
+        is_relevant.then_some(Variable { name, flag, value })
     }
 }
 
-/// What a config file hides of the command line and the environment: what is said there and is otherwise in the file.
-fn hidden(arguments: &RawConfig, environment: &[Variable], file: &RawConfig) -> Option<String> {
+/// A warning that lists the flags and variables whose values the config file overrides.
+fn overridden(arguments: &RawConfig, environment: &[Variable], file: &RawConfig) -> Option<String> {
     let differs = |name: &str, value: &OsStr| name != "config-file" && file.os_str(name) != value;
     let flags = arguments.names().filter(|name| differs(name, arguments.os_str(name)));
-    let mut hidden: Vec<String> = flags.map(|name| format!("--{name}")).collect();
+    let mut overridden: Vec<String> = flags.map(|name| format!("--{name}")).collect();
     for variable in environment {
-        let is_hidden = match meaning(&variable.flag) {
-            Some(Meaning::Flag(flag)) => differs(flag.name, &variable.value),
-            Some(Meaning::Gate(_)) => true,
+        let is_overridden = match resolve(&variable.flag) {
+            Some(Setting::Flag(flag)) => differs(flag.name, &variable.value),
+            Some(Setting::Gate(_)) => true,
             None => false,
         };
-        if is_hidden {
-            hidden.push(variable.name.clone());
+        if is_overridden {
+            overridden.push(variable.name.clone());
         }
     }
-    (!hidden.is_empty()).then(|| {
+    (!overridden.is_empty()).then(|| {
         format!(
-            "a config file is read alone, so these have no effect: {}",
-            hidden.join(", ")
+            "a config file is in use; ignoring these flags and environment variables: {}",
+            overridden.join(", ")
         )
     })
 }
 
-/// Takes an argument: its name, the value behind a `=` if there is one, and the next one.
-fn take(
+/// Applies one flag. Its value is `inline` if given after `=`, and otherwise the next argument.
+fn apply_flag(
     raw: &mut RawConfig,
     name: &str,
     inline: Option<OsString>,
@@ -136,15 +136,16 @@ fn take(
         if inline.is_none() {
             next();
         }
-        raw.warnings.push(format!("--{name} has no effect any more"));
+        raw.warnings
+            .push(format!("--{name} is no longer supported; ignoring it"));
         return Ok(());
     }
-    let Some(meaning) = meaning(name) else {
+    let Some(setting) = resolve(name) else {
         return Err(unknown(name));
     };
-    let is_boolean = match meaning {
-        Meaning::Flag(flag) => flag.kind == Kind::Boolean,
-        Meaning::Gate(_) => true,
+    let is_boolean = match setting {
+        Setting::Flag(flag) => flag.kind == Kind::Boolean,
+        Setting::Gate(_) => true,
     };
     let value = match inline {
         Some(value) => Some(value),
@@ -152,38 +153,38 @@ fn take(
         None => next(),
     };
     let value = value.ok_or_else(|| ConfigError::new(format!("flag needs an argument: --{name}")))?;
-    raw.warn_of_old(name, &format!("--{name}"), meaning);
-    raw.set(meaning, value, &format!("--{name}"));
+    raw.warn_if_deprecated(name, &format!("--{name}"), setting);
+    raw.set(setting, value, &format!("--{name}"));
     Ok(())
 }
 
-/// Takes what the environment says and the arguments do not.
+/// Applies the environment variables whose flags were not given.
 fn variables(raw: &mut RawConfig, mut variables: Vec<Variable>) {
-    let of_arguments: Vec<&str> = raw.names().collect();
-    // Today's names come last, for they win over the old ones.
-    variables.sort_by_key(|variable| !is_old(&variable.flag));
+    let from_arguments: Vec<&str> = raw.names().collect();
+    // Current names come last, so that they override deprecated ones.
+    variables.sort_by_key(|variable| !is_deprecated(&variable.flag));
     let mut unknown = Vec::new();
     for Variable { name, flag, value } in variables {
-        match meaning(&flag) {
+        match resolve(&flag) {
             None => unknown.push(name),
-            Some(Meaning::Flag(flag)) if of_arguments.contains(&flag.name) => raw.warnings.push(format!(
+            Some(Setting::Flag(flag)) if from_arguments.contains(&flag.name) => raw.warnings.push(format!(
                 "the environment variable {name} is shadowed by --{}",
                 flag.name
             )),
-            Some(meaning) => {
-                raw.warn_of_old(&flag, &name, meaning);
-                raw.set(meaning, value, &name);
+            Some(setting) => {
+                raw.warn_if_deprecated(&flag, &name, setting);
+                raw.set(setting, value, &name);
             }
         }
     }
     if !unknown.is_empty() {
         let names = unknown.join(", ");
         raw.warnings
-            .push(format!("environment variables that name no flag: {names}"));
+            .push(format!("unrecognized environment variables: {names}"));
     }
 }
 
-/// The error for a flag nobody knows, with the nearest known name.
+/// The error for an unknown flag, with a suggestion.
 fn unknown(name: &str) -> ConfigError {
     let hint = nearest(name)
         .map(|flag| format!("; did you mean --{flag}?"))
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn syntax_is_gos() {
+    fn flag_syntax_matches_go() {
         let raw = start(
             &["-name", "a", "--name=b", "--pre-vote", "--unsafe-no-fsync=false"],
             &[],
@@ -238,12 +239,12 @@ mod tests {
             let raw = start(&["--version=false", &format!("--{flag}"), value], &[]).unwrap();
             assert_eq!(raw.get(flag), expected, "{flag}");
         }
-        for wrong in [
+        for invalid in [
             "--max-wals=18446744073709551616",
             "--corrupt-check-time=-x",
             "--version=2",
         ] {
-            assert!(start(&[wrong], &[]).is_err(), "{wrong}");
+            assert!(start(&[invalid], &[]).is_err(), "{invalid}");
         }
         assert!(matches!(read(["-version=1"], []), Ok(Request::Version)));
     }
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_told_at_once() {
+    fn malformed_and_invalid_values_are_reported_together() {
         let flags = [
             "--quota-backend-bytes=x",
             "--log-level=nope",
@@ -293,7 +294,7 @@ mod tests {
         ];
         let error = start(&flags, &[]).unwrap_err();
         let lines: Vec<&str> = error.lines().map(str::trim).collect();
-        assert_eq!((lines[0], lines.len()), ("5 settings can't be used:", 6), "{error}");
+        assert_eq!((lines[0], lines.len()), ("5 invalid settings:", 6), "{error}");
         for flag in &flags[..5] {
             let name = flag.split('=').next().unwrap();
             assert!(lines.iter().any(|line| line.starts_with(name)), "{name}: {error}");
@@ -301,15 +302,15 @@ mod tests {
     }
 
     #[test]
-    fn what_tunes_something_that_is_off_has_no_effect() {
+    fn only_ignored_flags_warn_during_parsing() {
         let flags = ["--client-cert-auth", "--cert-file=x", "--discovery-fallback=proxy"];
         let raw = start(&flags, &[]).unwrap();
-        let expected = ["without effect in ringd: --discovery-fallback"];
+        let expected = ["ignoring flags that have no effect in ringd: --discovery-fallback"];
         assert_eq!(raw.warnings, expected);
     }
 
     #[test]
-    fn only_what_is_ringds_has_to_be_utf_8() {
+    fn only_non_path_values_must_be_utf_8() {
         let bytes = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
         let start = |arguments: Vec<OsString>, name: &[u8]| match read(arguments, [(bytes(name), bytes(b"M\xfcller"))])
         {
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_file_says_what_it_hides() {
+    fn config_file_warns_about_overridden_flags() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("etcd.yml");
         std::fs::write(&path, "name: a\nmax-wals: 7\n").unwrap();
@@ -343,18 +344,18 @@ mod tests {
         let flags = ["--config-file", path, "--data-dir=/x", "--max-wals=7"];
         let raw = start(&flags, &[("ETCD_NAME", "b"), ("ETCD_ROOT_PASSWORD", "x")]).unwrap();
         assert_eq!((raw.get("name"), raw.get("data-dir")), ("a", ""));
-        let expected = "a config file is read alone, so these have no effect: --data-dir, ETCD_NAME";
+        let expected = "a config file is in use; ignoring these flags and environment variables: --data-dir, ETCD_NAME";
         assert_eq!(raw.warnings, [expected]);
         let raw = start(&[], &[("ETCD_CONFIG_FILE", path)]).unwrap();
         assert_eq!((raw.get("name"), raw.warnings.len()), ("a", 0));
     }
 
     #[test]
-    fn tuning_warns_in_one_line() {
+    fn ignored_flags_share_one_warning() {
         let raw = start(&["--snapshot-count=5", "--memory-mlock", "--max-snapshots=5"], &[]).unwrap();
         assert_eq!(
             raw.warnings,
-            ["without effect in ringd: --snapshot-count, --memory-mlock"]
+            ["ignoring flags that have no effect in ringd: --snapshot-count, --memory-mlock"]
         );
     }
 
@@ -371,7 +372,7 @@ mod tests {
         assert_eq!(raw.get("watch-progress-notify-interval"), "5s");
         assert_eq!(raw.warnings.len(), 2, "{:?}", raw.warnings);
         assert!(
-            raw.warnings[0].contains("write --watch-progress-notify-interval"),
+            raw.warnings[0].contains("use --watch-progress-notify-interval"),
             "{:?}",
             raw.warnings
         );

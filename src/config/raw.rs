@@ -1,44 +1,44 @@
-//! One text per flag, whoever set it, and what must be said about them all.
+//! The raw value of every flag, from whichever source, with the warnings and problems found while parsing.
 //!
-//! What is wrong is collected, so that a person hears of all of it at once.
+//! Problems are collected so that they can be reported together.
 
 use super::feature_gates::FeatureGates;
 use super::flags::{self, FLAGS, Flag, Handling, Kind};
-use super::names::{Meaning, is_old};
+use super::names::{Setting, is_deprecated};
 use super::{values, yaml};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// Every flag's text, and the warnings that reading them gave rise to.
+/// The unvalidated configuration: one string per flag.
 #[derive(Debug, Default)]
 pub struct RawConfig {
     /// Flags that were set, by name. All but paths are UTF-8.
     set: BTreeMap<&'static str, OsString>,
-    /// Whether they come from a config file, where etcd asks for less.
-    pub(super) is_of_file: bool,
+    /// Whether the values come from a config file, for which etcd's checks are less strict.
+    pub(super) is_from_file: bool,
     /// Feature gates.
     pub gates: FeatureGates,
-    /// Lines to log once logging works.
+    /// Warnings to log once the logger is installed.
     pub warnings: Vec<String>,
-    /// What is wrong.
+    /// Errors found so far.
     problems: Vec<String>,
 }
 
 impl RawConfig {
-    /// A flag's text: as set, else its default.
+    /// A flag's value, or its default.
     pub fn get(&self, name: &str) -> &str {
         self.os_str(name).to_str().unwrap_or_default()
     }
 
-    /// A flag's text as the name of a file.
+    /// A flag's value as a path.
     pub fn path(&self, name: &str) -> &Path {
         Path::new(self.os_str(name))
     }
 
-    /// A flag's text as it came.
+    /// A flag's value as an OS string.
     pub(super) fn os_str(&self, name: &str) -> &OsStr {
-        let flag = flags::find(name).expect("a flag of the table");
+        let flag = flags::find(name).expect("a known flag");
         self.set.get(name).map_or(OsStr::new(flag.default), OsString::as_os_str)
     }
 
@@ -52,32 +52,32 @@ impl RawConfig {
         self.set.keys().copied()
     }
 
-    /// Notes what is wrong at `place`: a flag, a variable or a line.
-    pub(super) fn wrong(&mut self, place: &str, problem: &str) {
-        self.problems.push(format!("{place}: {problem}"));
+    /// Records a problem at `location`: a flag, a variable or a line of the config file.
+    pub(super) fn add_problem(&mut self, location: &str, problem: &str) {
+        self.problems.push(format!("{location}: {problem}"));
     }
 
-    /// Sets what a name stands for. `place` is where it was said.
-    pub(super) fn set(&mut self, meaning: Meaning, value: OsString, place: &str) {
-        let set = match meaning {
-            Meaning::Flag(flag) => checked(flag, value).map(|value| self.set_flag(flag, value)),
-            Meaning::Gate(gate) => match value.to_str().map(values::boolean) {
+    /// Sets a flag or feature gate. `location` names the source for error messages.
+    pub(super) fn set(&mut self, setting: Setting, value: OsString, location: &str) {
+        let set = match setting {
+            Setting::Flag(flag) => normalize(flag, value).map(|value| self.set_flag(flag, value)),
+            Setting::Gate(gate) => match value.to_str().map(values::boolean) {
                 Some(Ok(value)) => {
-                    self.open_gates(&format!("{gate}={value}"));
+                    self.append_gates(&format!("{gate}={value}"));
                     Ok(())
                 }
                 _ => Err(format!("{value:?} is neither true nor false")),
             },
         };
         if let Err(problem) = set {
-            self.wrong(place, &problem);
+            self.add_problem(location, &problem);
         }
     }
 
     fn set_flag(&mut self, flag: &'static Flag, value: OsString) {
         let default_if_empty = matches!(flag.kind, Kind::Word | Kind::List | Kind::Urls);
         if flag.name == "feature-gates" {
-            self.open_gates(value.to_str().unwrap_or_default());
+            self.append_gates(value.to_str().unwrap_or_default());
         } else if value.is_empty() && default_if_empty {
             self.set.remove(flag.name);
         } else {
@@ -85,8 +85,8 @@ impl RawConfig {
         }
     }
 
-    /// Every use of `--feature-gates` counts.
-    fn open_gates(&mut self, more: &str) {
+    /// Repeated uses of `--feature-gates` accumulate.
+    fn append_gates(&mut self, more: &str) {
         let gates = self.set.entry("feature-gates").or_default();
         if !gates.is_empty() {
             gates.push(",");
@@ -94,47 +94,48 @@ impl RawConfig {
         gates.push(more);
     }
 
-    /// Says how a name of etcd 3.6 is written now. `place` is how it was written.
-    pub(super) fn warn_of_old(&mut self, name: &str, place: &str, meaning: Meaning) {
-        if is_old(name) {
-            let now = match meaning {
-                Meaning::Flag(flag) => flag.name.to_string(),
-                Meaning::Gate(gate) => format!("feature-gates={gate}=true"),
+    /// Warns if `name` is an etcd 3.6 spelling. `location` is the name as the user wrote it.
+    pub(super) fn warn_if_deprecated(&mut self, name: &str, location: &str, setting: Setting) {
+        if is_deprecated(name) {
+            let now = match setting {
+                Setting::Flag(flag) => flag.name.to_string(),
+                Setting::Gate(gate) => format!("feature-gates={gate}=true"),
             };
             self.warnings
-                .push(format!("{place} is etcd 3.6's spelling; write --{now}"));
+                .push(format!("{location} is a deprecated etcd 3.6 name; use --{now}"));
         }
     }
 
-    /// Reads the feature gates, and notes what has no effect. Returns all that is wrong so far.
+    /// Parses the feature gates and warns about ignored flags. Returns all problems found so far.
     pub(super) fn finish(&mut self) -> Vec<String> {
         let gates = self.get("feature-gates").to_string();
         match self.gates.parse(&gates).and_then(|()| self.gates.check()) {
             Ok(warning) => self.warnings.extend(warning),
             Err(error) => self.problems.push(error.to_string()),
         }
-        let mut without_effect = Vec::new();
+        let mut ignored = Vec::new();
         let set: Vec<&Flag> = self.changed().collect();
         for flag in set {
             match flag.handling {
-                // Whether the latter have one depends on the URLs (`security::warnings`).
-                Handling::Used | Handling::OfTls => {}
-                Handling::Tuning => without_effect.push(format!("--{}", flag.name)),
+                // Whether TLS flags have an effect depends on the URLs (see `security::warnings`).
+                Handling::Used | Handling::TlsOnly => {}
+                Handling::Ignored => ignored.push(format!("--{}", flag.name)),
             }
         }
-        if !without_effect.is_empty() {
-            let names = without_effect.join(", ");
-            self.warnings.push(format!("without effect in ringd: {names}"));
+        if !ignored.is_empty() {
+            let names = ignored.join(", ");
+            self.warnings
+                .push(format!("ignoring flags that have no effect in ringd: {names}"));
         }
         std::mem::take(&mut self.problems)
     }
 
-    /// The flags that say something else than their defaults.
+    /// The flags that differ from their defaults.
     pub(super) fn changed(&self) -> impl Iterator<Item = &'static Flag> {
         FLAGS.iter().filter(|flag| self.differs(flag))
     }
 
-    /// Whether a flag says something else than its default.
+    /// Whether a flag differs from its default.
     fn differs(&self, flag: &Flag) -> bool {
         let text = self.get(flag.name);
         self.is_set(flag.name)
@@ -145,8 +146,8 @@ impl RawConfig {
     }
 }
 
-/// A flag's text in the form that is read later, if it is what the flag takes.
-fn checked(flag: &Flag, value: OsString) -> Result<OsString, String> {
+/// Checks a value against the flag's type and normalizes it.
+fn normalize(flag: &Flag, value: OsString) -> Result<OsString, String> {
     if flag.kind == Kind::Path {
         return Ok(value);
     }
@@ -166,7 +167,7 @@ fn checked(flag: &Flag, value: OsString) -> Result<OsString, String> {
     Ok(text.into())
 }
 
-/// A flag's number, with the ways to write "no limit" mapped to one that can be computed with.
+/// Parses a flag's integer value, mapping the spellings of "no limit" to a finite number.
 fn integer(flag: &Flag, text: &str) -> Result<i64, String> {
     // Go's unsigned flags go beyond `i64`.
     let is_unsigned = yaml::integer(text).is_some_and(|number| u64::try_from(number).is_ok());

@@ -1,4 +1,4 @@
-//! TLS as the flags describe it, apart for the connections of clients and of peers.
+//! TLS settings, separately for client and peer connections.
 
 use super::flags::Handling;
 use super::raw::RawConfig;
@@ -6,42 +6,42 @@ use super::values::{self, Url};
 use super::{ConfigError, boolean, directories, unsigned};
 use std::path::PathBuf;
 
-/// Whose connections are secured.
+/// Which connections a set of TLS settings applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Clients', and those for metrics.
+    /// Client and metrics connections.
     Clients,
-    /// Those of members with each other.
+    /// Connections between members.
     Peers,
 }
 
 /// A file and the flag that names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
-    /// Without dashes.
+    /// The flag name, without dashes.
     pub flag: &'static str,
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
 }
 
 /// A certificate and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPair {
-    /// What is shown.
+    /// The certificate file.
     pub certificate: NamedFile,
-    /// What proves it.
+    /// The private key file.
     pub key: NamedFile,
 }
 
-/// Whose certificates are taken, of those that an authority has signed.
+/// Which of the certificates signed by a trusted CA are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
-    /// Everybody's.
+    /// All of them.
     #[default]
     All,
     /// Those with one of these common names.
     CommonNames(Vec<String>),
-    /// Those of one of these hosts.
+    /// Those valid for one of these host names.
     Hosts(Vec<String>),
 }
 
@@ -54,59 +54,59 @@ pub enum TlsVersion {
     V1_3,
 }
 
-/// What is spoken.
+/// The allowed TLS versions and cipher suites.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     /// `--tls-min-version`.
     pub min_version: TlsVersion,
     /// `--tls-max-version`.
     pub max_version: TlsVersion,
-    /// The ciphers for TLS 1.2, by their names; all that there are if empty.
+    /// The names of the TLS 1.2 cipher suites. Empty means all supported ones.
     pub ciphers: Vec<&'static str>,
 }
 
-/// A certificate that the member makes for itself if there is none yet (`--auto-tls`).
+/// A self-signed certificate that the member generates if it has none yet (`--auto-tls`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generated {
-    /// Where it is kept.
+    /// The directory in which it is stored.
     pub directory: PathBuf,
-    /// What it names.
+    /// Its subject alternative names.
     pub hosts: Vec<String>,
-    /// How long it counts.
+    /// Its validity period.
     pub years: u32,
 }
 
-/// What secures the connections of one side.
+/// The TLS settings for client or for peer connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// What is shown to who connects, and to whom this member connects if there is nothing else for that.
+    /// The server certificate. Also used for outgoing connections if there is no `client_key_pair`.
     pub key_pair: Option<KeyPair>,
-    /// What is shown to whom this member connects.
+    /// The client certificate for outgoing connections.
     pub client_key_pair: Option<KeyPair>,
-    /// Who signs the certificates that are trusted; those that the system trusts if there is none.
+    /// The trusted CAs. `None` means the system's root certificates.
     pub trusted_ca: Option<NamedFile>,
-    /// Whether servers' certificates are trusted whoever has signed them.
+    /// Whether server certificates are accepted without verification.
     pub insecure_skip_verify: bool,
-    /// Whether who connects has to show a certificate.
+    /// Whether incoming connections must present a certificate (mTLS).
     pub client_cert_auth: bool,
-    /// Which certificates were revoked.
+    /// The certificate revocation list.
     pub crl: Option<NamedFile>,
-    /// Whose count.
+    /// Restrictions on the names in client certificates.
     pub allowed: Allowed,
-    /// Whether a certificate must be of the address that it comes from.
+    /// Whether a client certificate must be valid for the address that the connection comes from.
     pub checks_address: bool,
-    /// What takes the place of `key_pair`.
+    /// A self-signed certificate to use instead of `key_pair`.
     pub generated: Option<Generated>,
-    /// What is spoken.
+    /// The allowed TLS versions and cipher suites.
     pub protocol: Protocol,
-    /// Whom servers' certificates have to name, if not the host that is connected to.
+    /// The name that server certificates must be valid for, if not the dialed host.
     pub server_name: Option<String>,
-    /// Whether the member starts even if the files can't be used, because none of its own URLs needs them.
+    /// Whether the member starts even if the files cannot be loaded, because none of its own URLs needs them.
     pub is_optional: bool,
 }
 
-/// The flags of a side.
-struct Flags {
+/// The names of the TLS flags for one side.
+struct FlagNames {
     certificate: &'static str,
     key: &'static str,
     client_certificate: &'static str,
@@ -117,10 +117,10 @@ struct Flags {
     allowed_names: Option<&'static str>,
     allowed_hosts: &'static str,
     generated: &'static str,
-    listened: &'static [&'static str],
+    listen_urls: &'static [&'static str],
 }
 
-const OF_CLIENTS: Flags = Flags {
+const CLIENT_FLAGS: FlagNames = FlagNames {
     certificate: "cert-file",
     key: "key-file",
     client_certificate: "client-cert-file",
@@ -131,10 +131,10 @@ const OF_CLIENTS: Flags = Flags {
     allowed_names: None,
     allowed_hosts: "client-cert-allowed-hostname",
     generated: "auto-tls",
-    listened: &["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"],
+    listen_urls: &["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"],
 };
 
-const OF_PEERS: Flags = Flags {
+const PEER_FLAGS: FlagNames = FlagNames {
     certificate: "peer-cert-file",
     key: "peer-key-file",
     client_certificate: "peer-client-cert-file",
@@ -145,10 +145,10 @@ const OF_PEERS: Flags = Flags {
     allowed_names: Some("peer-cert-allowed-cn"),
     allowed_hosts: "peer-cert-allowed-hostname",
     generated: "peer-auto-tls",
-    listened: &["listen-peer-urls"],
+    listen_urls: &["listen-peer-urls"],
 };
 
-/// The ciphers of TLS 1.2 that ringd speaks, by Go's names.
+/// The TLS 1.2 cipher suites that ringd supports, by their Go names.
 const CIPHERS: &[&str] = &[
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -158,7 +158,7 @@ const CIPHERS: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 
-/// Those that etcd knows besides. Those of TLS 1.3 are always spoken.
+/// The other cipher suites that etcd recognizes. The TLS 1.3 suites are always enabled.
 const OTHER_CIPHERS: &[&str] = &[
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -182,7 +182,7 @@ const OTHER_CIPHERS: &[&str] = &[
 ];
 
 impl TlsSettings {
-    /// Nothing to show, and trust in whom the system trusts.
+    /// Settings without certificates that trust the system's CAs.
     pub fn plain(protocol: Protocol) -> TlsSettings {
         TlsSettings {
             key_pair: None,
@@ -200,13 +200,13 @@ impl TlsSettings {
         }
     }
 
-    /// The settings of one side. Those for clients count only with a URL that asks for TLS. Those for peers always
-    /// count: another member may move to https at any time.
+    /// The settings of one side. Client settings apply only if a URL uses TLS. Peer settings always apply, because
+    /// another member may switch to https at any time.
     pub(super) fn from_raw(raw: &RawConfig, side: Side) -> Result<TlsSettings, ConfigError> {
         let plain = TlsSettings::plain(Protocol::from_raw(raw)?);
         match side {
-            Side::Clients if !counts(raw, OF_CLIENTS.certificate) => Ok(plain),
-            Side::Peers if !counts(raw, OF_PEERS.certificate) => Ok(TlsSettings {
+            Side::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
+            Side::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
                 is_optional: true,
                 ..TlsSettings::from_flags(raw, side, plain.clone()).unwrap_or(plain)
             }),
@@ -216,10 +216,10 @@ impl TlsSettings {
 
     fn from_flags(raw: &RawConfig, side: Side, settings: TlsSettings) -> Result<TlsSettings, ConfigError> {
         let flags = match side {
-            Side::Clients => OF_CLIENTS,
-            Side::Peers => OF_PEERS,
+            Side::Clients => CLIENT_FLAGS,
+            Side::Peers => PEER_FLAGS,
         };
-        let listened: Vec<Url> = flags.listened.iter().flat_map(|name| urls(raw, name)).collect();
+        let listen_urls: Vec<Url> = flags.listen_urls.iter().flat_map(|name| urls(raw, name)).collect();
         let key_pair = pair(raw, flags.certificate, flags.key)?;
         let settings = TlsSettings {
             checks_address: side == Side::Peers && !boolean(raw, "peer-skip-client-san-verification")?,
@@ -227,14 +227,14 @@ impl TlsSettings {
             ..settings
         };
         if key_pair.is_none() && boolean(raw, flags.generated)? {
-            // As in etcd, what the member makes for itself takes the place of all else.
+            // As in etcd, auto-TLS overrides all other certificate settings.
             return Ok(TlsSettings {
                 insecure_skip_verify: true,
-                generated: Some(generated(raw, side, &listened)?),
+                generated: Some(generated(raw, side, &listen_urls)?),
                 ..settings
             });
         }
-        if let Some(url) = listened.iter().find(|url| url.uses_tls() && key_pair.is_none()) {
+        if let Some(url) = listen_urls.iter().find(|url| url.uses_tls() && key_pair.is_none()) {
             return Err(ConfigError::new(format!(
                 "TLS key/cert (--{}, --{}) must be provided for url {} with HTTPS scheme",
                 flags.certificate, flags.key, url.text
@@ -251,7 +251,7 @@ impl TlsSettings {
         })
     }
 
-    /// What the flags say for the way to a discovery service.
+    /// The TLS settings for connections to a discovery service.
     pub(super) fn for_discovery(raw: &RawConfig) -> Result<TlsSettings, ConfigError> {
         Ok(TlsSettings {
             key_pair: pair(raw, "discovery-cert", "discovery-key")?,
@@ -262,13 +262,14 @@ impl TlsSettings {
     }
 }
 
-/// What to say of flags that have no effect, or none beside others.
+/// Warnings about TLS flags that have no effect, alone or in combination.
 pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let mut warnings = Vec::new();
-    let of_tls = raw.changed().filter(|flag| flag.handling == Handling::OfTls);
-    let idle = of_tls.filter(|flag| !counts(raw, flag.name));
-    let idle: Vec<String> = idle.map(|flag| format!("--{}", flag.name)).collect();
-    let (of_peers, idle): (Vec<String>, Vec<String>) = idle.into_iter().partition(|flag| flag.starts_with("--peer-"));
+    let tls_only = raw.changed().filter(|flag| flag.handling == Handling::TlsOnly);
+    let unused = tls_only.filter(|flag| !applies(raw, flag.name));
+    let unused: Vec<String> = unused.map(|flag| format!("--{}", flag.name)).collect();
+    let (of_peers, unused): (Vec<String>, Vec<String>) =
+        unused.into_iter().partition(|flag| flag.starts_with("--peer-"));
     if !of_peers.is_empty() {
         let plain = Protocol::from_raw(raw).map(TlsSettings::plain);
         let settings = plain.and_then(|plain| TlsSettings::from_flags(raw, Side::Peers, plain));
@@ -278,13 +279,13 @@ pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
         };
         warnings.push(format!("no peer listener uses TLS; {effect}: {}", of_peers.join(", ")));
     }
-    if !idle.is_empty() {
+    if !unused.is_empty() {
         warnings.push(format!(
-            "without effect, as in etcd where no URL for it is https: {}",
-            idle.join(", ")
+            "ignoring TLS flags, as etcd does, because no matching URL uses https: {}",
+            unused.join(", ")
         ));
     }
-    for flags in [OF_CLIENTS, OF_PEERS] {
+    for flags in [CLIENT_FLAGS, PEER_FLAGS] {
         let is_set = |name: &str| !raw.path(name).as_os_str().is_empty() && raw.get(name) != "false";
         if !is_set(flags.generated) {
             continue;
@@ -293,7 +294,7 @@ pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
             warnings.push(format!("ignoring --{} since certs given", flags.generated));
         } else if is_set(flags.client_cert_auth) || is_set(flags.trusted_ca) {
             warnings.push(format!(
-                "--{} lets everybody connect, without a certificate: as in etcd --{} and --{} have no effect beside it",
+                "--{} lets anyone connect without a certificate: as in etcd, it overrides --{} and --{}",
                 flags.generated, flags.client_cert_auth, flags.trusted_ca
             ));
         }
@@ -301,25 +302,25 @@ pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let unknown = values::list(raw.get("cipher-suites"));
     let unknown: Vec<String> = unknown
         .into_iter()
-        .filter(|name| !CIPHERS.contains(&full(name).as_str()))
+        .filter(|name| !CIPHERS.contains(&canonical_cipher_name(name).as_str()))
         .collect();
     if !unknown.is_empty() {
         warnings.push(format!(
-            "--cipher-suites: without effect, since ringd does not speak them or always does: {}",
+            "--cipher-suites: ignoring suites that are unsupported or always enabled: {}",
             unknown.join(", ")
         ));
     }
     warnings
 }
 
-/// Whether a flag that concerns TLS alone counts: there is an https URL that it is for.
-pub(super) fn counts(raw: &RawConfig, name: &str) -> bool {
+/// Whether a TLS-only flag applies, because an https URL needs it.
+pub(super) fn applies(raw: &RawConfig, name: &str) -> bool {
     let of_peers = ["listen-peer-urls", "initial-advertise-peer-urls"];
     let uses_tls = |names: &[&str]| names.iter().flat_map(|name| urls(raw, name)).any(|url| url.uses_tls());
-    let founders = ["initial-cluster", "discovery-srv"].map(|name| raw.get(name));
-    let mut named = founders[0].split(',').filter_map(|pair| pair.split_once('='));
-    let peers = uses_tls(&of_peers) || named.any(|(_, url)| values::uses_tls(url)) || !founders[1].is_empty();
-    let clients = uses_tls(OF_CLIENTS.listened);
+    let bootstrap_flags = ["initial-cluster", "discovery-srv"].map(|name| raw.get(name));
+    let mut named = bootstrap_flags[0].split(',').filter_map(|pair| pair.split_once('='));
+    let peers = uses_tls(&of_peers) || named.any(|(_, url)| values::uses_tls(url)) || !bootstrap_flags[1].is_empty();
+    let clients = uses_tls(CLIENT_FLAGS.listen_urls);
     let is_shared = [
         "cipher-suites",
         "tls-min-version",
@@ -334,7 +335,7 @@ pub(super) fn counts(raw: &RawConfig, name: &str) -> bool {
     }
 }
 
-/// A flag's URLs. Those that are none are told elsewhere.
+/// A flag's valid URLs. Invalid ones are reported elsewhere.
 fn urls(raw: &RawConfig, name: &str) -> Vec<Url> {
     let listed = values::list(raw.get(name));
     listed.iter().filter_map(|text| values::url(text).ok()).collect()
@@ -354,7 +355,7 @@ fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result
     }
 }
 
-fn allowed(raw: &RawConfig, flags: &Flags) -> Result<Allowed, ConfigError> {
+fn allowed(raw: &RawConfig, flags: &FlagNames) -> Result<Allowed, ConfigError> {
     let names = flags.allowed_names.map(|flag| values::list(raw.get(flag)));
     let (names, hosts) = (names.unwrap_or_default(), values::list(raw.get(flags.allowed_hosts)));
     match (names.is_empty(), hosts.is_empty()) {
@@ -369,20 +370,20 @@ fn allowed(raw: &RawConfig, flags: &Flags) -> Result<Allowed, ConfigError> {
     }
 }
 
-/// Members that were found by the DNS show certificates of the domain, unless there is an authority of their own.
-fn server_name(raw: &RawConfig, flags: &Flags) -> Option<String> {
+/// With SRV discovery, peers must present a certificate for the domain, unless a peer CA is configured.
+fn server_name(raw: &RawConfig, flags: &FlagNames) -> Option<String> {
     let domain = raw.get("discovery-srv");
     let is_for_domain = flags.allowed_names.is_some() && raw.path(flags.trusted_ca).as_os_str().is_empty();
     (is_for_domain && !domain.is_empty()).then(|| domain.to_string())
 }
 
-fn generated(raw: &RawConfig, side: Side, listened: &[Url]) -> Result<Generated, ConfigError> {
+fn generated(raw: &RawConfig, side: Side, listen_urls: &[Url]) -> Result<Generated, ConfigError> {
     let (data_directory, _) = directories(raw, raw.get("name"));
     let kind = match side {
         Side::Clients => "client",
         Side::Peers => "peer",
     };
-    let hosts = listened.iter().filter_map(|url| match &url.place {
+    let hosts = listen_urls.iter().filter_map(|url| match &url.address {
         values::NetAddress::Tcp { host, .. } => Some(host.clone()),
         values::NetAddress::Unix(_) => None,
     });
@@ -395,8 +396,8 @@ fn generated(raw: &RawConfig, side: Side, listened: &[Url]) -> Result<Generated,
     })
 }
 
-/// Two names have a short form in etcd.
-fn full(name: &str) -> String {
+/// Normalizes a cipher suite name. etcd accepts short forms of the two ChaCha20 suites.
+fn canonical_cipher_name(name: &str) -> String {
     let name = name.to_ascii_uppercase();
     match name.ends_with("_CHACHA20_POLY1305") {
         true => name + "_SHA256",
@@ -437,28 +438,28 @@ impl Protocol {
 }
 
 fn ciphers(text: &str) -> Result<Vec<&'static str>, ConfigError> {
-    let mut spoken = Vec::new();
+    let mut supported = Vec::new();
     let (mut is_limited, names) = (false, values::list(text));
     for name in &names {
-        let name = full(name);
+        let name = canonical_cipher_name(name);
         if let Some(known) = CIPHERS.iter().find(|known| **known == name) {
-            spoken.push(*known);
+            supported.push(*known);
         } else if !OTHER_CIPHERS.contains(&name.as_str()) {
             let problem = format!(
-                "--cipher-suites: unexpected TLS cipher suite {name:?}; there are {}",
+                "--cipher-suites: unexpected TLS cipher suite {name:?}; supported suites are {}",
                 CIPHERS.join(", ")
             );
             return Err(ConfigError::new(problem));
         }
         is_limited |= !name.starts_with("TLS_AES_") && !name.starts_with("TLS_CHACHA20_");
     }
-    if is_limited && spoken.is_empty() {
+    if is_limited && supported.is_empty() {
         return Err(ConfigError::new(format!(
-            "--cipher-suites: ringd speaks none of these; name some of {}",
+            "--cipher-suites: ringd supports none of these; use one of {}",
             CIPHERS.join(", ")
         )));
     }
-    Ok(spoken)
+    Ok(supported)
 }
 
 #[cfg(test)]
@@ -507,24 +508,24 @@ mod tests {
     }
 
     #[test]
-    fn a_member_can_make_its_own() {
+    fn auto_tls_generates_a_certificate_unless_one_is_given() {
         let settings = secured(&["--auto-tls", "--data-dir=/d", "--trusted-ca-file=a"]).unwrap();
         let generated = settings.client_tls.generated.unwrap();
         assert_eq!((generated.directory, generated.years), ("/d/fixtures/client".into(), 1));
         assert_eq!(generated.hosts, ["127.0.0.1"]);
         assert_eq!(settings.client_tls.trusted_ca, None);
         assert!(
-            settings.warnings[0].contains("lets everybody connect"),
+            settings.warnings[0].contains("lets anyone connect"),
             "{:?}",
             settings.warnings
         );
         let settings = secured(&["--auto-tls", "--cert-file=c", "--key-file=k"]).unwrap();
         assert_eq!(settings.client_tls.generated, None);
         assert_eq!(settings.warnings, ["ignoring --auto-tls since certs given"]);
-        let idle = config(&["--cert-file=c", "--client-cert-auth", "--tls-min-version=TLS1.3"]).unwrap();
-        let expected = "without effect, as in etcd where no URL for it is https: --cert-file, --client-cert-auth, \
-                        --tls-min-version";
-        assert_eq!(idle.warnings, [expected]);
+        let unused = config(&["--cert-file=c", "--client-cert-auth", "--tls-min-version=TLS1.3"]).unwrap();
+        let expected = "ignoring TLS flags, as etcd does, because no matching URL uses https: --cert-file, \
+                        --client-cert-auth, --tls-min-version";
+        assert_eq!(unused.warnings, [expected]);
         let secured = config(&[
             "--listen-client-urls=https://127.0.0.1:1",
             "--advertise-client-urls=https://a:1",
@@ -540,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_and_ciphers_are_etcds() {
+    fn versions_and_ciphers_are_validated_like_etcd() {
         let with = |more: &[&str]| secured(&[&["--cert-file=c", "--key-file=k"], more].concat());
         let protocol = with(&["--tls-min-version=tls1.3"]).unwrap().client_tls.protocol;
         assert_eq!(protocol.min_version, TlsVersion::V1_3);
@@ -557,7 +558,7 @@ mod tests {
             (&["--cipher-suites=TLS_X"][..], "unexpected TLS cipher suite"),
             (
                 &["--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"],
-                "speaks none of these",
+                "supports none of these",
             ),
             (&["--tls-min-version=TLS1.1"], "unexpected TLS version"),
             (

@@ -22,7 +22,7 @@ pub struct Url {
     /// The canonical text.
     pub text: String,
     /// The address to bind. An empty port is 0.
-    pub place: NetAddress,
+    pub address: NetAddress,
 }
 
 /// The address that a URL names.
@@ -35,7 +35,7 @@ pub enum NetAddress {
         /// The TCP port.
         port: u16,
     },
-    /// A socket in the file system.
+    /// A Unix socket path.
     Unix(PathBuf),
 }
 
@@ -46,10 +46,10 @@ impl NetAddress {
         let text = text.trim();
         let bare = text.strip_suffix('/').filter(|_| !has_unix_scheme(text));
         let text = bare.unwrap_or(text);
-        let place = read(text, default_port(text)).map(|url| url.place);
-        match place.or_else(|problem| legacy_place(text).ok_or(problem))? {
+        let address = read(text, default_port(text)).map(|url| url.address);
+        match address.or_else(|problem| legacy_address(text).ok_or(problem))? {
             NetAddress::Unix(path) if path.as_os_str().is_empty() => Err("URL does not name a socket"),
-            place => Ok(place),
+            address => Ok(address),
         }
     }
 
@@ -94,7 +94,7 @@ impl NetAddress {
         }
     }
 
-    /// The value of a request's Host header. A zone means nothing to the other side.
+    /// The value of a request's Host header, without the IPv6 zone, which is only meaningful locally.
     pub fn authority(&self) -> String {
         match self {
             NetAddress::Tcp { port, .. } => join_host_port(self.host(), *port),
@@ -144,7 +144,7 @@ pub fn has_unix_scheme(url: &str) -> bool {
     has_scheme(url, ["unix", "unixs"])
 }
 
-/// Whether a URL asks for TLS.
+/// Whether a URL uses TLS.
 pub fn uses_tls(url: &str) -> bool {
     has_scheme(url, ["https", "unixs"])
 }
@@ -162,7 +162,7 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
         });
     }
     let parsed = Parsed::new(text)?;
-    let place = if has_unix_scheme(text) {
+    let address = if has_unix_scheme(text) {
         NetAddress::Unix(parsed.socket_path())
     } else {
         let host = String::from_utf8_lossy(&parsed.host);
@@ -178,12 +178,12 @@ fn read(text: &str, empty_port: u16) -> Result<Url, &'static str> {
         NetAddress::Tcp { host, port }
     };
     let text = parsed.canonical;
-    Ok(Url { text, place })
+    Ok(Url { text, address })
 }
 
 /// Forms that Go refuses and earlier versions of ringd accepted, so that flags and data directories may hold them: an
 /// unescaped zone, missing or needless brackets, any character in the name of a socket.
-fn legacy_place(text: &str) -> Option<NetAddress> {
+fn legacy_address(text: &str) -> Option<NetAddress> {
     let rest = text.split_once("://")?.1;
     if has_unix_scheme(text) {
         return (!rest.contains(['%', '?', '#'])).then(|| NetAddress::Unix(rest.into()));
@@ -199,7 +199,7 @@ fn legacy_place(text: &str) -> Option<NetAddress> {
     is_usable.then_some(NetAddress::Tcp { host, port })
 }
 
-/// Reads a URL that every etcd member can read too: for changes of the membership.
+/// Parses a URL that etcd members can parse too. Used for membership changes.
 pub fn strict_url(text: &str) -> Result<Url, String> {
     let text = text.trim();
     read(text, 0).map_err(|problem| format!("{problem}: {text}"))
@@ -208,22 +208,22 @@ pub fn strict_url(text: &str) -> Result<Url, String> {
 /// Reads the URL of a flag: `http://host:port` or `unix://path`, or `https` or `unixs` for TLS.
 pub fn url(text: &str) -> Result<Url, String> {
     strict_url(text).or_else(|problem| {
-        let legacy = legacy_place(text.trim()).zip(text.trim().split_once(':'));
-        let (place, (scheme, rest)) = legacy.ok_or(problem)?;
+        let legacy = legacy_address(text.trim()).zip(text.trim().split_once(':'));
+        let (address, (scheme, rest)) = legacy.ok_or(problem)?;
         let text = format!("{}:{rest}", scheme.to_ascii_lowercase());
-        Ok(Url { text, place })
+        Ok(Url { text, address })
     })
 }
 
 impl Url {
-    /// Whether it asks for TLS.
+    /// Whether the URL uses TLS.
     pub fn uses_tls(&self) -> bool {
         uses_tls(&self.text)
     }
 
     /// Whether it can be bound: as in etcd, `localhost` is the only host name that can.
     pub fn is_bindable(&self) -> bool {
-        match &self.place {
+        match &self.address {
             NetAddress::Unix(path) => !path.as_os_str().is_empty(),
             NetAddress::Tcp { host, .. } => matches!(host.as_str(), "" | "localhost") || ip_and_zone(host).is_some(),
         }
@@ -261,10 +261,10 @@ pub fn literal_addresses(host: &str, port: u16) -> Option<Result<Vec<SocketAddr>
     Some(literal_address(host, port)?.map(|address| vec![address]))
 }
 
-/// Returns the addresses of a host name and a port; none if they are not known.
+/// Resolves a host name and port. Returns no addresses if the name is unknown.
 pub type Resolve<'a> = &'a mut dyn FnMut(&str, u16) -> Vec<SocketAddr>;
 
-/// Whether two lists of URLs lead to the same member. `resolve` is called only where the texts do not decide.
+/// Whether two URL lists refer to the same member. `resolve` is called only if comparing the text is inconclusive.
 pub fn are_same_member(some: &[String], others: &[String], resolve: Resolve<'_>) -> bool {
     let mut is_among = |url: &String, urls: &[String]| {
         urls.iter().any(|other| is_same(url, other, &mut |_, _| Vec::new()))

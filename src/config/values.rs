@@ -1,24 +1,26 @@
-//! The forms that flag values take: Go durations, byte sizes, booleans, lists, URLs.
+//! Parsers for flag values: Go durations, byte sizes, booleans, lists and URLs.
 
 pub use super::urls::{NetAddress, Url, bind_address, url, uses_tls};
 
 use super::yaml;
 use std::time::Duration;
 
-/// Reads a duration in Go's form: `1h30m`, `300ms`, `1.5s`, `0`. The error says what is wrong with it.
+/// Parses a Go duration: `1h30m`, `300ms`, `1.5s`, `0`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    let wrong = || format!("{text:?} is not a duration such as 300ms, 5s or 1h30m");
+    let invalid = || format!("{text:?} is not a duration such as 300ms, 5s or 1h30m");
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest.is_empty() {
-        return Err(wrong());
+        return Err(invalid());
     }
     let mut seconds = 0f64;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| wrong())?;
+        let digits = rest
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .ok_or_else(invalid)?;
+        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
         rest = &rest[digits..];
         let unit_end = rest
             .find(|c: char| c.is_ascii_digit() || c == '.')
@@ -30,12 +32,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
             "s" => 1.0,
             "m" => 60.0,
             "h" => 3600.0,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         seconds += number * unit;
         rest = &rest[unit_end..];
     }
-    Duration::try_from_secs_f64(seconds).map_err(|_| wrong())
+    Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
 }
 
 /// Reads a boolean as Go's flag package does.
@@ -57,39 +59,39 @@ pub fn integer(text: &str) -> Result<i64, String> {
 /// Reads a size in bytes: a number, possibly with a fraction or an exponent, and a unit in any case. `Gi`, `GiB` and
 /// `G` are powers of 1024, `GB` is one of 1000.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size such as 536870912, 512MiB, 2Gi or 2GB");
+    let invalid = || format!("{text:?} is not a size such as 536870912, 512MiB, 2Gi or 2GB");
     let lower = text.trim().to_ascii_lowercase().replace('_', "");
     let (number, unit) = lower.split_at(lower.trim_end_matches(char::is_alphabetic).len());
     let factor = match unit.as_bytes() {
         [] | [b'b'] => 1,
         [prefix, rest @ ..] => {
             let power = (1..).zip(b"kmgt").find(|(_, known)| *known == prefix);
-            let power = power.ok_or_else(wrong)?.0;
+            let power = power.ok_or_else(invalid)?.0;
             match rest {
                 b"" | b"i" | b"ib" => 1024u64.pow(power),
                 b"b" => 1000u64.pow(power),
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             }
         }
     };
     if let Ok(whole) = number.trim().parse::<u64>() {
-        return whole.checked_mul(factor).ok_or_else(wrong);
+        return whole.checked_mul(factor).ok_or_else(invalid);
     }
-    let bytes = number.trim().parse::<f64>().map_err(|_| wrong())? * factor as f64;
+    let bytes = number.trim().parse::<f64>().map_err(|_| invalid())? * factor as f64;
     // Less than a byte must not become 0, which means the default.
     let is_valid = (1.0..u64::MAX as f64).contains(&bytes);
-    is_valid.then_some(bytes.round() as u64).ok_or_else(wrong)
+    is_valid.then_some(bytes.round() as u64).ok_or_else(invalid)
 }
 
-/// How history is compacted without being asked.
+/// The auto-compaction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Not at all.
+    /// Disabled.
     #[default]
     Off,
-    /// What is older than this goes.
+    /// Compacts revisions older than this.
     Periodic(Duration),
-    /// All but this many of the newest revisions goes.
+    /// Retains this many of the newest revisions.
     Revision(i64),
 }
 
@@ -97,7 +99,8 @@ impl AutoCompaction {
     /// From `--auto-compaction-mode` and `--auto-compaction-retention`. As in etcd a whole number is hours or
     /// revisions, and anything else a duration, whose nanoseconds are revisions in mode `revision`.
     pub fn parse(mode: &str, retention: &str) -> Result<AutoCompaction, String> {
-        let wrong = || format!("{retention:?} is neither a whole number nor a duration such as 30m (or is too large)");
+        let invalid =
+            || format!("{retention:?} is neither a whole number nor a duration such as 30m (or is too large)");
         let is_revision = match mode {
             "periodic" => false,
             "revision" => true,
@@ -107,10 +110,10 @@ impl AutoCompaction {
         let number = retention.parse::<i64>().ok().filter(|number| *number >= 0);
         let nanoseconds = match number {
             Some(revisions) if is_revision => revisions,
-            Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(wrong)?,
+            Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(invalid)?,
             None => {
-                let duration = duration(retention).map_err(|_| wrong())?;
-                i64::try_from(duration.as_nanos()).map_err(|_| wrong())?
+                let duration = duration(retention).map_err(|_| invalid())?;
+                i64::try_from(duration.as_nanos()).map_err(|_| invalid())?
             }
         };
         Ok(match nanoseconds {
@@ -135,18 +138,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_parse_like_go() {
         assert_eq!(duration("1h30m").unwrap(), Duration::from_secs(5400));
         assert_eq!(duration("300ms").unwrap(), Duration::from_millis(300));
         assert_eq!(duration("1.5s").unwrap(), Duration::from_millis(1500));
         assert_eq!(duration("0").unwrap(), Duration::ZERO);
-        for wrong in ["", "5", "s", "5x", "-1s", "1h30"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
+        for invalid in ["", "5", "s", "5x", "-1s", "1h30"] {
+            assert!(duration(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn retentions_are_etcds() {
+    fn retention_parses_like_etcd() {
         let hour = Duration::from_secs(3600);
         for (mode, retention, expected) in [
             ("periodic", "0", AutoCompaction::Off),
@@ -165,14 +168,14 @@ mod tests {
                 "{mode} {retention}"
             );
         }
-        for wrong in ["-1", "-1h", "x", "1.5", "2562048", "99999999999999999999"] {
-            assert!(AutoCompaction::parse("periodic", wrong).is_err(), "{wrong}");
+        for invalid in ["-1", "-1h", "x", "1.5", "2562048", "99999999999999999999"] {
+            assert!(AutoCompaction::parse("periodic", invalid).is_err(), "{invalid}");
         }
         assert!(AutoCompaction::parse("sometimes", "1").is_err());
     }
 
     #[test]
-    fn sizes() {
+    fn byte_sizes_accept_binary_and_decimal_units() {
         assert_eq!(bytes("512MiB").unwrap(), 512 << 20);
         assert_eq!(bytes("7").unwrap(), 7);
         for text in ["2Gi", "2gi", "2 GiB", "2G", "2048m", "2_048Mi"] {
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers() {
+    fn integers_accept_go_and_yaml_forms() {
         for text in ["8589934592", "8_589_934_592", "8.589934592e+09", "0x200000000"] {
             assert_eq!(integer(text), Ok(8_589_934_592), "{text}");
         }

@@ -23,7 +23,7 @@ impl WalWriter {
             "ring-helper" => Ok(WalWriter::RingHelper),
             "threads" => Ok(WalWriter::Threads),
             _ => Err(ConfigError::new(format!(
-                "--wal-writer: {text:?} is none of ring, ring-linked, ring-helper, threads"
+                "--wal-writer: {text:?} is not one of ring, ring-linked, ring-helper, threads"
             ))),
         }
     }

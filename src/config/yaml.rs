@@ -1,15 +1,15 @@
-//! A YAML file as etcd reads it: by the rules of YAML 1.1, in which `yes` and `off` are booleans, `8_589_934_592` is a
-//! number and `010` is eight. Where a text is wanted all of them are what is written. Knows the lines of what it reads,
-//! and nothing of flags.
+//! Parses YAML as etcd does, by the rules of YAML 1.1: `yes` and `off` are booleans, `8_589_934_592` is a number and
+//! `010` is eight. Where a string is expected, scalars keep their literal text. Tracks line numbers, and knows nothing
+//! about flags.
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// How deep lists and mappings may lie in each other. Nothing that is read lies deeper than four.
+/// Maximum nesting depth of lists and mappings. No setting is nested deeper than four levels.
 const DEPTH_MAX: usize = 32;
 
-/// What stands at a place of the document.
+/// A node of the document.
 #[derive(Debug)]
 pub enum Node {
     /// A single value.
@@ -20,14 +20,14 @@ pub enum Node {
     Mapping(Vec<Entry>),
 }
 
-/// One line of a mapping.
+/// One key and value of a mapping.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The key as written.
     pub key: String,
-    /// The line it stands in, counted from 1.
+    /// The key's line number, starting at 1.
     pub line: usize,
-    /// What it has.
+    /// The value.
     pub value: Rc<Node>,
 }
 
@@ -36,21 +36,21 @@ pub struct Entry {
 pub struct Scalar {
     /// As written, without its quotes.
     pub text: String,
-    /// Whether it had quotes: then it is nothing but a text.
+    /// Whether it was quoted, which makes it a string.
     pub is_quoted: bool,
 }
 
 /// A file's first document.
 #[derive(Debug)]
 pub struct Document {
-    /// What it holds.
+    /// The root node.
     pub root: Rc<Node>,
-    /// The line in which another document begins. Nobody reads that.
+    /// The line at which a second document starts. That document is ignored.
     pub second: Option<usize>,
 }
 
-/// A file's text, decoded by its byte order mark: without one it is UTF-8. Other marks within the text are what is left
-/// where files were joined, and a Ctrl-Z at the end is how old editors of Windows end a file.
+/// Decodes a file according to its byte order mark, or as UTF-8 if it has none. Removes further marks, which result
+/// from concatenating files, and a trailing Ctrl-Z, which old Windows editors append.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
@@ -58,10 +58,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         text.ok().filter(|_| bytes.len().is_multiple_of(2))
     };
     let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes).ok_or("it is not whole UTF-16")?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes).ok_or("it is not whole UTF-16")?,
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes).ok_or("the file is not valid UTF-16")?,
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes).ok_or("the file is not valid UTF-16")?,
         _ if bytes.contains(&0) => {
-            let problem = "it has zero bytes, as UTF-16 without a byte order mark has; save the file as UTF-8";
+            let problem = "the file has NUL bytes, like UTF-16 without a byte order mark; save it as UTF-8";
             return Err(problem.to_string());
         }
         _ => std::str::from_utf8(bytes)
@@ -80,9 +80,12 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 /// Reads the first document of a text. The error names the line.
 pub fn parse(text: &str) -> Result<Document, String> {
     load(text).map_err(|problem| {
-        // Copied from a web page it looks like any other space, and is none.
+        // A no-break space, often pasted from a web page, looks like a normal space.
         match text.lines().position(|line| line.contains('\u{a0}')) {
-            Some(before) => format!("{problem}; line {} has a no-break space, type a usual one", before + 1),
+            Some(before) => format!(
+                "{problem}; line {} has a no-break space, replace it with a normal one",
+                before + 1
+            ),
             None => problem,
         }
     })
@@ -112,9 +115,9 @@ fn load(text: &str) -> Result<Document, String> {
 
 struct Loader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    /// What aliases lead to.
+    /// Anchored nodes, for resolving aliases.
     anchors: BTreeMap<usize, Rc<Node>>,
-    /// Of the last event.
+    /// The line of the last event.
     line: usize,
 }
 
@@ -130,19 +133,19 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// The node that `event` begins.
+    /// Parses the node that starts with `event`.
     fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Rc<Node>, String> {
         let line = self.line;
         if depth > DEPTH_MAX {
-            return Err(format!("line {line}: lists and mappings lie too deep in each other"));
+            return Err(format!("line {line}: lists and mappings are nested too deeply"));
         }
         let (node, anchor) = match event {
             Event::Alias(anchor) => {
                 let node = self.anchors.get(&anchor).cloned();
-                return node.ok_or_else(|| format!("line {line}: an alias of something that contains it"));
+                return node.ok_or_else(|| format!("line {line}: recursive alias"));
             }
             Event::Scalar(text, style, anchor, tag) => {
-                // A tag that says what it is anyway changes nothing; `!!str` is like quotes.
+                // `!!str` acts like quotes. Other tags are ignored.
                 let is_quoted = style != ScalarStyle::Plain || tag.is_some_and(|tag| tag.suffix == "str");
                 let text = text.into_owned();
                 (Node::Scalar(Scalar { text, is_quoted }), anchor)
@@ -180,14 +183,16 @@ impl<'a> Loader<'a> {
             }
             let key = self.node(event, depth + 1)?;
             let Node::Scalar(key) = &*key else {
-                return Err(format!("line {line}: a key is no name"));
+                return Err(format!("line {line}: a key must be a scalar"));
             };
             let value = self.next()?;
             let value = self.node(value, depth + 1)?;
             let is_merge = key.text == "<<" && !key.is_quoted;
             let key = key.text.clone();
             let added = match is_merge {
-                true => merge(&value).ok_or_else(|| format!("line {line}: `<<` takes a mapping or a list of them"))?,
+                true => {
+                    merge(&value).ok_or_else(|| format!("line {line}: `<<` requires a mapping or list of mappings"))?
+                }
                 false => vec![Entry { key, line, value }],
             };
             for entry in added {
@@ -203,8 +208,8 @@ impl<'a> Loader<'a> {
     }
 }
 
-/// The entries that `<<: value` stands for; of a list, the first mapping with a key wins. As in etcd's parser, and
-/// unlike in the YAML specification, they also replace keys that stand before the `<<`.
+/// The entries that `<<: value` merges. In a list, the first mapping with a key wins. As in etcd's parser, and unlike
+/// in the YAML specification, they also override keys that precede the `<<`.
 fn merge(value: &Rc<Node>) -> Option<Vec<Entry>> {
     let sources = match &**value {
         Node::List(items) => &items[..],
@@ -221,7 +226,7 @@ fn merge(value: &Rc<Node>) -> Option<Vec<Entry>> {
 }
 
 impl Scalar {
-    /// Whether it is nothing.
+    /// Whether the value is null.
     pub fn is_null(&self) -> bool {
         !self.is_quoted && matches!(self.text.as_str(), "" | "~" | "null" | "Null" | "NULL")
     }
@@ -266,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_what_yaml_1_1_says() {
+    fn scalars_follow_yaml_1_1() {
         let scalar = |text: &str, is_quoted| Scalar {
             text: text.to_string(),
             is_quoted,
@@ -296,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_go_by_the_byte_order_mark() {
+    fn encoding_follows_the_byte_order_mark() {
         let text = "name: münchen\n";
         let units: Vec<u16> = text.encode_utf16().collect();
         let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_known_and_documents_told_apart() {
+    fn line_numbers_and_second_document_are_reported() {
         let document = parse("# first\n---\na: 1\nb:\n  c: [x, y]\n---\nd: 1\n").unwrap();
         let Node::Mapping(entries) = &*document.root else {
             panic!("{document:?}");
@@ -332,7 +337,7 @@ mod tests {
         assert!(
             parse("name:\u{a0}one\na: 1\n")
                 .unwrap_err()
-                .ends_with("line 1 has a no-break space, type a usual one")
+                .ends_with("line 1 has a no-break space, replace it with a normal one")
         );
         assert!(parse(&"[".repeat(10_000)).is_err());
         assert!(matches!(&*parse("").unwrap().root, Node::Scalar(scalar) if scalar.is_null()));

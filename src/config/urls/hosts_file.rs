@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_and_alias_counts() {
+    fn all_lines_and_aliases_are_used() {
         let text = "::1 a.test b # c\n# 10.0.0.9 a.test\nnonsense a.test\n10.0.0.1\tA.Test. d\n10.0.0.1 e\n";
         let hosts = HostsFile(text.to_string());
         let expected: [SocketAddr; 2] = ["[::1]:0", "10.0.0.1:0"].map(|text| text.parse().unwrap());

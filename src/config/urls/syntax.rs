@@ -160,7 +160,7 @@ pub(super) fn ip_and_zone(host: &str) -> Option<(IpAddr, Option<&str>)> {
     }
 }
 
-/// The socket address of an IP address with or without a zone; `None` for a host name. Asks no name server.
+/// The socket address of an IP literal, with or without a zone. Returns `None` for a host name, without a lookup.
 pub fn literal_address(host: &str, port: u16) -> Option<Result<SocketAddr, String>> {
     Some(match ip_and_zone(host)? {
         (IpAddr::V6(ip), Some(zone)) if ip.is_unicast_link_local() => {

@@ -1,4 +1,4 @@
-//! `tests/blackbox/cluster/urls.rs` compares the grammar with etcd's; these are about what the URLs lead to.
+//! Tests of the addresses that URLs map to. `tests/blackbox/cluster/urls.rs` compares the grammar with etcd's.
 
 use super::*;
 
@@ -27,8 +27,8 @@ fn urls_are_dialled_at_their_addresses() {
         ("unix://a:b", unix("a:b"), "localhost"),
         ("unix:a", unix("a"), "localhost"),
     ] {
-        let place = NetAddress::for_dial(text).unwrap();
-        assert_eq!((&place, &*place.authority()), (&expected, authority), "{text}");
+        let address = NetAddress::for_dial(text).unwrap();
+        assert_eq!((&address, &*address.authority()), (&expected, authority), "{text}");
     }
 }
 
@@ -73,7 +73,7 @@ fn scheme_decides_about_tls_in_any_letter_case() {
 
 #[test]
 fn listen_urls_are_bound_at_their_addresses() {
-    let bound = |text: &str| match url(text)?.place {
+    let bound = |text: &str| match url(text)?.address {
         NetAddress::Tcp { host, port } => bind_address(&host, port).map(|address| address.to_string()),
         NetAddress::Unix(_) => unreachable!(),
     };
