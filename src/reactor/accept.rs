@@ -1,10 +1,10 @@
-//! Accepting connections: one thread takes them from all listeners and hands each to the least loaded serve core.
+//! The acceptor: one thread accepts from all listeners and hands each connection to the least loaded serve core.
 //!
-//! Some of the process's descriptors are kept free: a log that can't open its next segment is the end of the member,
-//! and whoever opens connections without end shall not bring that about, nor keep other members out.
+//! Some file descriptors are reserved. Failing to open the next WAL segment is fatal, so a flood of client connections
+//! must neither cause that nor lock out peers.
 //!
-//! Load is recent work, not the number of connections: the share of a CPU that a core used of late, plus what the
-//! connections given to it since then are expected to add. Cores that are equally busy get connections in turn.
+//! Load is recent work, not the number of connections: the core's recent CPU utilization, plus the expected load of the
+//! connections assigned since it was measured. Equally loaded cores are assigned connections round-robin.
 
 use super::activity::CoreClock;
 use super::mailbox::{self, SendError};
@@ -17,21 +17,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A connection on its way to a serve core.
+/// An accepted connection for a serve core.
 #[derive(Debug)]
 pub struct Accepted {
     /// The socket.
     pub socket: OwnedFd,
-    /// Which of the acceptor's listeners it came in by, counted from 0.
+    /// The index of the listener that accepted it.
     pub listener: usize,
 }
 
-/// Who gets the connections of a listener.
+/// Which serve core gets a listener's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
     /// The least loaded core.
     LeastLoaded,
-    /// The first core, whatever its load: what comes there has to do with each other.
+    /// The first core, regardless of load. For peer connections, which share state.
     FirstCore,
 }
 
@@ -46,24 +46,24 @@ pub struct Target {
     load: Load,
 }
 
-/// What decides which core is next.
+/// The load estimate of a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Load {
-    /// Share of a CPU used lately, between 0 and 1.
+    /// Recent CPU utilization, between 0 and 1.
     busy: f64,
-    /// Connections given to it since that was measured.
-    given: u32,
-    /// Connections given to it in all.
+    /// Connections assigned since the last sample.
+    assigned: u32,
+    /// Connections assigned in total.
     total: u64,
 }
 
-/// What one more connection is taken to add to a core's load until it was measured.
-const LOAD_OF_A_CONNECTION: f64 = 0.01;
+/// The assumed load of a new connection until the next sample.
+const LOAD_PER_CONNECTION: f64 = 0.01;
 /// Loads that differ by less count as equal.
 const LOAD_STEP: f64 = 0.05;
 
 impl Target {
-    /// A mailbox for connections to the core with `clock`, woken by `bell`.
+    /// Creates the connection mailbox for the core that owns `clock` and `bell`.
     pub fn new(clock: CoreClock, bell: &Doorbell, acceptor: &Doorbell) -> (Target, AcceptedReceiver) {
         let (sender, receiver) = mailbox::mailbox([limits::ACCEPTED_QUEUE], bell, acceptor);
         let target = Target {
@@ -75,7 +75,7 @@ impl Target {
         (target, receiver)
     }
 
-    /// How full its mailbox is.
+    /// A gauge of the mailbox's occupancy.
     pub fn gauge(&self) -> mailbox::Gauge {
         self.sender.gauge()
     }
@@ -83,20 +83,20 @@ impl Target {
 
 /// Flags that the thread reads before it sleeps.
 #[derive(Default)]
-struct Orders {
+struct Control {
     stop: AtomicBool,
     accepts_clients: AtomicBool,
 }
 
-/// The accepting thread.
+/// The acceptor thread.
 pub struct Acceptor {
-    orders: Arc<Orders>,
+    control: Arc<Control>,
     bell: Doorbell,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Acceptor {
-    /// Starts accepting from `listeners`. `bell` is the one the targets were made with.
+    /// Starts accepting from `listeners`. `bell` must be the acceptor doorbell that the targets were created with.
     pub fn start(
         listeners: Vec<(ListenSocket, Placement)>,
         targets: Vec<Target>,
@@ -111,14 +111,14 @@ impl Acceptor {
         targets: Vec<Target>,
         bell: &Doorbell,
     ) -> io::Result<Acceptor> {
-        assert!(!targets.is_empty(), "nobody to accept for");
-        let orders = Arc::<Orders>::default();
-        let (orders_of_thread, bell_of_thread) = (orders.clone(), bell.clone());
+        assert!(!targets.is_empty(), "the acceptor needs a serve core");
+        let control = Arc::<Control>::default();
+        let (thread_control, thread_bell) = (control.clone(), bell.clone());
         let thread = thread::Builder::new().name("accept".to_string()).spawn(move || {
-            accept_until(&orders_of_thread, &listeners, targets, &bell_of_thread);
+            accept_until(&thread_control, &listeners, targets, &thread_bell);
         })?;
         Ok(Acceptor {
-            orders,
+            control,
             bell: bell.clone(),
             thread: Some(thread),
         })
@@ -126,7 +126,7 @@ impl Acceptor {
 
     /// Accepts from all listeners from now on.
     pub fn open_to_clients(&self) {
-        self.orders.accepts_clients.store(true, Ordering::Release);
+        self.control.accepts_clients.store(true, Ordering::Release);
         self.bell.ring();
     }
 
@@ -136,12 +136,12 @@ impl Acceptor {
     }
 
     fn end(&mut self) {
-        self.orders.stop.store(true, Ordering::Release);
+        self.control.stop.store(true, Ordering::Release);
         self.bell.ring();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the accepting thread panicked");
+            tracing::error!("the acceptor thread panicked");
         }
     }
 }
@@ -152,41 +152,40 @@ impl Drop for Acceptor {
     }
 }
 
-fn accept_until(orders: &Orders, listeners: &[(ListenSocket, Placement)], mut targets: Vec<Target>, bell: &Doorbell) {
+fn accept_until(control: &Control, listeners: &[(ListenSocket, Placement)], mut targets: Vec<Target>, bell: &Doorbell) {
     let mut sampled = Instant::now();
-    let mut warnings = Warnings::default();
-    while !orders.stop.load(Ordering::Acquire) {
-        let accepts_clients = orders.accepts_clients.load(Ordering::Acquire);
-        wait(listeners, bell, orders, accepts_clients);
+    let mut warnings = WarningLimiter::default();
+    while !control.stop.load(Ordering::Acquire) {
+        let accepts_clients = control.accepts_clients.load(Ordering::Acquire);
+        wait(listeners, bell, control, accepts_clients);
         if sampled.elapsed() >= limits::LOAD_SAMPLE {
             sample(&mut targets, sampled.elapsed());
             sampled = Instant::now();
         }
-        for (index, (listener, goes)) in listeners.iter().enumerate() {
-            let targets = match goes {
+        for (index, (listener, placement)) in listeners.iter().enumerate() {
+            let targets = match placement {
                 Placement::LeastLoaded if !accepts_clients => continue,
                 Placement::LeastLoaded => &mut targets[..],
                 Placement::FirstCore => &mut targets[..1],
             };
-            let last = last_descriptor(*goes, start::descriptors_max());
+            let last = last_descriptor(*placement, start::descriptors_max());
             accept_from(listener, index, targets, last, &mut warnings);
         }
     }
 }
 
-/// The highest descriptor that a connection may have where there are `max`. The system gives out the lowest that is
-/// free, so as many are in use below it. A part is kept for the process itself, the half of it for what peers connect
-/// to as well.
-fn last_descriptor(goes: Placement, max: u64) -> u64 {
-    let kept = limits::DESCRIPTORS_RESERVED.min(max / limits::DESCRIPTORS_RESERVED_DIVISOR);
-    max - match goes {
-        Placement::LeastLoaded => kept,
-        Placement::FirstCore => kept / 2,
+/// The descriptor number at which connections are rejected, given the limit `max`. The kernel allocates the lowest free
+/// descriptor, so all lower ones are in use. Clients may not use the reserve, and peers only half of it.
+fn last_descriptor(placement: Placement, max: u64) -> u64 {
+    let reserved = limits::DESCRIPTORS_RESERVED.min(max / limits::DESCRIPTORS_RESERVED_DIVISOR);
+    max - match placement {
+        Placement::LeastLoaded => reserved,
+        Placement::FirstCore => reserved / 2,
     }
 }
 
 /// Sleeps until a listener has a connection or the bell rings.
-fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, orders: &Orders, accepts_clients: bool) {
+fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, control: &Control, accepts_clients: bool) {
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
@@ -194,11 +193,11 @@ fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, orders: &Order
     };
     let listeners = listeners
         .iter()
-        .filter(|(_, goes)| accepts_clients || *goes == Placement::FirstCore);
+        .filter(|(_, placement)| accepts_clients || *placement == Placement::FirstCore);
     let mut entries: Vec<_> = listeners.map(|(listener, _)| entry(listener.as_raw_fd())).collect();
     entries.push(entry(bell.as_raw_fd()));
     bell.about_to_sleep();
-    if !orders.stop.load(Ordering::Acquire) && orders.accepts_clients.load(Ordering::Acquire) == accepts_clients {
+    if !control.stop.load(Ordering::Acquire) && control.accepts_clients.load(Ordering::Acquire) == accepts_clients {
         // SAFETY: the pointer and the length describe `entries`, which outlives the call.
         unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) };
     }
@@ -208,19 +207,25 @@ fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, orders: &Order
     }
 }
 
-/// Measures how busy each core was since the last time, half of it weighed against what was known before.
+/// Updates each core's utilization, as a moving average in which the new sample has half the weight.
 fn sample(targets: &mut [Target], interval: Duration) {
     for target in targets {
         let cpu_time = target.clock.cpu_time();
         let busy = cpu_time.saturating_sub(target.cpu_time).as_secs_f64() / interval.as_secs_f64();
         target.cpu_time = cpu_time;
         target.load.busy = (target.load.busy + busy.min(1.0)) / 2.0;
-        target.load.given = 0;
+        target.load.assigned = 0;
     }
 }
 
 /// Accepts a bounded number of connections, so that no listener starves another.
-fn accept_from(listener: &ListenSocket, index: usize, targets: &mut [Target], last: u64, warnings: &mut Warnings) {
+fn accept_from(
+    listener: &ListenSocket,
+    index: usize,
+    targets: &mut [Target],
+    last: u64,
+    warnings: &mut WarningLimiter,
+) {
     for _ in 0..limits::ACCEPTED_QUEUE {
         match listener.accept() {
             Ok(socket) if socket.as_raw_fd() as u64 >= last => {
@@ -228,7 +233,7 @@ fn accept_from(listener: &ListenSocket, index: usize, targets: &mut [Target], la
                     let address = listener.local_address();
                     tracing::warn!(
                         last,
-                        "closed a connection on {address}: too few descriptors are left; raise LimitNOFILE"
+                        "rejected a connection on {address}: too few file descriptors are left; raise LimitNOFILE"
                     );
                 }
             }
@@ -238,15 +243,15 @@ fn accept_from(listener: &ListenSocket, index: usize, targets: &mut [Target], la
                     listener: index,
                 };
                 if !hand_over(accepted, targets) && warnings.is_due(Instant::now()) {
-                    tracing::warn!("no serve core takes a connection: closed it");
+                    tracing::warn!("rejected a connection: the queues of all serve cores are full");
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            Err(error) if is_of_one_connection(&error) => {}
+            Err(error) if is_connection_error(&error) => {}
             Err(error) => {
-                // Out of descriptors or memory: the connection stays in the kernel's queue. Trying at once would spin.
+                // Out of descriptors or memory. The connection stays in the backlog, so retrying at once would spin.
                 if warnings.is_due(Instant::now()) {
-                    tracing::warn!("could not accept a connection on {}: {error}", listener.local_address());
+                    tracing::warn!("failed to accept a connection on {}: {error}", listener.local_address());
                 }
                 thread::sleep(Duration::from_millis(50));
                 return;
@@ -255,13 +260,13 @@ fn accept_from(listener: &ListenSocket, index: usize, targets: &mut [Target], la
     }
 }
 
-/// Warnings that are worth it once in a while: what they tell of may last for days.
+/// Rate-limits warnings, because their cause may persist for days.
 #[derive(Default)]
-struct Warnings {
+struct WarningLimiter {
     last: Option<Instant>,
 }
 
-impl Warnings {
+impl WarningLimiter {
     fn is_due(&mut self, now: Instant) -> bool {
         let is_due = self
             .last
@@ -273,9 +278,9 @@ impl Warnings {
     }
 }
 
-/// Errors that accept reports about the connection it would have returned (accept(2)).
-fn is_of_one_connection(error: &io::Error) -> bool {
-    let of_network = [
+/// Whether an error of accept(2) concerns only the pending connection, and not the listener.
+fn is_connection_error(error: &io::Error) -> bool {
+    let network_errors = [
         libc::ENETDOWN,
         libc::EPROTO,
         libc::EHOSTDOWN,
@@ -285,17 +290,19 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted
-    ) || error.raw_os_error().is_some_and(|errno| of_network.contains(&errno))
+    ) || error
+        .raw_os_error()
+        .is_some_and(|errno| network_errors.contains(&errno))
 }
 
-/// Gives a connection to the least loaded core that has room; closes it when none has. Whether one had.
+/// Sends a connection to the least loaded core whose mailbox is not full. If all are, closes it and returns `false`.
 fn hand_over(mut connection: Accepted, targets: &mut [Target]) -> bool {
     let loads: Vec<Load> = targets.iter().map(|target| target.load).collect();
     for index in by_load(&loads) {
         let target = &mut targets[index];
         match target.sender.send(0, connection) {
             Ok(()) => {
-                target.load.given += 1;
+                target.load.assigned += 1;
                 target.load.total += 1;
                 return true;
             }
@@ -308,7 +315,7 @@ fn hand_over(mut connection: Accepted, targets: &mut [Target]) -> bool {
 /// The cores from least to most loaded.
 fn by_load(loads: &[Load]) -> Vec<usize> {
     let step = |load: &Load| {
-        let expected = load.busy + f64::from(load.given) * LOAD_OF_A_CONNECTION;
+        let expected = load.busy + f64::from(load.assigned) * LOAD_PER_CONNECTION;
         (expected / LOAD_STEP) as u64
     };
     let mut order: Vec<usize> = (0..loads.len()).collect();
@@ -322,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_less_busy_core_comes_first() {
-        let load = |busy, given, total| Load { busy, given, total };
+        let load = |busy, assigned, total| Load { busy, assigned, total };
         assert_eq!(by_load(&[load(0.9, 0, 1), load(0.1, 0, 100)]), [1, 0]);
         assert_eq!(by_load(&[load(0.11, 0, 7), load(0.12, 0, 5)]), [1, 0]);
         // A burst fills the idle core only until it is expected to be as busy as the other.
@@ -330,15 +337,16 @@ mod tests {
     }
 
     #[test]
-    fn some_descriptors_are_kept_from_clients_and_fewer_from_peers() {
-        let last = |max| [Placement::LeastLoaded, Placement::FirstCore].map(|goes| last_descriptor(goes, max));
+    fn descriptor_reserve_is_larger_for_clients_than_for_peers() {
+        let last =
+            |max| [Placement::LeastLoaded, Placement::FirstCore].map(|placement| last_descriptor(placement, max));
         assert_eq!(last(65_536), [65_408, 65_472]);
-        assert_eq!(last(256), [192, 224], "a quarter, where there are few");
+        assert_eq!(last(256), [192, 224], "a quarter of a low limit");
     }
 
     #[test]
-    fn warnings_are_few() {
-        let (mut warnings, begin) = (Warnings::default(), Instant::now());
+    fn warnings_are_rate_limited() {
+        let (mut warnings, begin) = (WarningLimiter::default(), Instant::now());
         let due = (0..600).filter(|at| warnings.is_due(begin + *at * Duration::from_millis(50)));
         assert_eq!(due.count(), 3, "in 30 seconds");
     }
@@ -348,7 +356,7 @@ mod tests {
         let mut loads = [Load::default(); 3];
         for _ in 0..90 {
             let next = by_load(&loads)[0];
-            loads[next].given += 1;
+            loads[next].assigned += 1;
             loads[next].total += 1;
         }
         assert!(loads.iter().all(|load| load.total == 30), "{loads:?}");

@@ -1,4 +1,4 @@
-//! What the threads of a member do, and how full the mailboxes between them are, for any thread to read.
+//! Handles through which any thread can read the activity of a member's threads and the occupancy of their mailboxes.
 
 use super::mailbox::Gauge;
 use crate::metrics::Cell;
@@ -17,10 +17,10 @@ impl CoreClock {
         CoreClock(clock)
     }
 
-    /// CPU time used so far; zero if the thread has ended.
+    /// CPU time used so far, or zero if the thread has exited.
     pub fn cpu_time(self) -> Duration {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: `time` is a timespec that outlives the call; a clock of a thread that has ended gives an error.
+        // SAFETY: `time` is a timespec that outlives the call; the clock of an exited thread only returns an error.
         if unsafe { libc::clock_gettime(self.0, &mut time) } != 0 {
             return Duration::ZERO;
         }
@@ -31,17 +31,17 @@ impl CoreClock {
     }
 }
 
-/// What one core's thread does. The thread alone counts; clones are the same.
+/// The activity counters of one core's thread. Only that thread writes them. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Activity {
     /// Its CPU time.
     pub clock: CoreClock,
-    /// Turns of its loop.
+    /// Iterations of its event loop.
     pub turns: Arc<Cell>,
 }
 
 impl Activity {
-    /// Of the calling thread, which has done nothing yet.
+    /// New counters for the calling thread.
     pub fn of_this_thread() -> Activity {
         Activity {
             clock: CoreClock::of_this_thread(),
@@ -53,18 +53,18 @@ impl Activity {
 /// A mailbox between a serve core and another thread.
 #[derive(Clone, Debug)]
 pub struct MailboxGauge {
-    /// What is in it.
+    /// The mailbox's name in metrics.
     pub name: &'static str,
     /// The serve core's name.
     pub core: String,
-    /// How full it is.
+    /// Its occupancy.
     pub gauge: Gauge,
 }
 
-/// All of a member's.
+/// The activity of all of a member's cores and mailboxes.
 #[derive(Clone, Debug)]
 pub struct ThreadStats {
-    /// The names of the serve cores in their order, and what they do.
+    /// The name and activity of each serve core, in order.
     pub serve: Vec<(String, Activity)>,
     /// The log core.
     pub log: Activity,

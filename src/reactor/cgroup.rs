@@ -1,53 +1,53 @@
-//! What the control groups of this process allow it: CPU time and memory, in versions 1 and 2.
+//! Reads the CPU and memory limits of this process's cgroup, v1 or v2.
 //!
-//! Each group on the way from the process's own to the root may bound it, so the least bound counts.
+//! Every ancestor of the cgroup may set a limit, so the lowest one applies.
 
 use std::path::Path;
 
 /// Where control groups are mounted.
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// CPU seconds per second that the quota pays for, if there is one.
+/// The CPU quota in CPU seconds per second, if there is one.
 pub fn cpu_quota() -> Option<f64> {
-    least(Path::new(ROOT), &groups_of_this_process(), &CPU)
+    lowest_limit(Path::new(ROOT), &groups_of_this_process(), &CPU)
 }
 
-/// Bytes of memory that may be used, if there is a bound.
+/// The memory limit in bytes, if there is one.
 pub fn memory_limit() -> Option<u64> {
-    least(Path::new(ROOT), &groups_of_this_process(), &MEMORY)
+    lowest_limit(Path::new(ROOT), &groups_of_this_process(), &MEMORY)
 }
 
 fn groups_of_this_process() -> String {
     std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
 }
 
-/// How a group's bound is read in either version.
-struct Bound<T> {
+/// How to read a limit in each cgroup version.
+struct Limit<T> {
     /// The controller's name in version 1, which is also the directory of its hierarchy.
     controller: &'static str,
     version_1: fn(&Path) -> Option<T>,
     version_2: fn(&Path) -> Option<T>,
 }
 
-const CPU: Bound<f64> = Bound {
+const CPU: Limit<f64> = Limit {
     controller: "cpu",
     version_1: quota_of_version_1,
     version_2: quota_of_version_2,
 };
 
-const MEMORY: Bound<u64> = Bound {
+const MEMORY: Limit<u64> = Limit {
     controller: "memory",
     // Without a limit it is a number larger than any memory.
     version_1: |group| number(group, "memory.limit_in_bytes"),
     version_2: |group| {
-        // Above `memory.high` a group is slowed down until it hardly runs, which is no better than being killed.
+        // Above `memory.high` a cgroup is throttled until it barely runs, which is no better than being killed.
         let bounds = ["memory.max", "memory.high"].map(|name| number(group, name));
         bounds.into_iter().flatten().min()
     },
 };
 
-/// The least bound, by the text of `/proc/self/cgroup`.
-fn least<T: PartialOrd>(root: &Path, groups: &str, bound: &Bound<T>) -> Option<T> {
+/// The lowest limit of the cgroups in `groups`, the contents of `/proc/self/cgroup`.
+fn lowest_limit<T: PartialOrd>(root: &Path, groups: &str, bound: &Limit<T>) -> Option<T> {
     let mut found: Vec<T> = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -61,7 +61,7 @@ fn least<T: PartialOrd>(root: &Path, groups: &str, bound: &Bound<T>) -> Option<T
         } else {
             continue;
         };
-        // Inside a container the path may be the host's: then only the root is there to be read.
+        // In a container the path may be the host's, in which case only the root is readable.
         let relative = Path::new(path.trim_start_matches('/'));
         found.extend(relative.ancestors().filter_map(|ancestor| read(&base.join(ancestor))));
     }
@@ -86,7 +86,7 @@ fn quota_of_version_1(group: &Path) -> Option<f64> {
     (quota > 0.0 && period > 0.0).then_some(quota / period)
 }
 
-/// What a file holds, if it is there and holds a number alone; `max` is none.
+/// Parses a file that contains one number. Returns `None` if it is missing or contains `max`.
 fn number<T: std::str::FromStr>(group: &Path, name: &str) -> Option<T> {
     std::fs::read_to_string(group.join(name)).ok()?.trim().parse().ok()
 }
@@ -102,43 +102,43 @@ mod tests {
         let group = root.path().join("a/b");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("cpu.max"), "max 100000\n").unwrap();
-        assert_eq!(least(root.path(), "0::/a/b\n", &CPU), None);
+        assert_eq!(lowest_limit(root.path(), "0::/a/b\n", &CPU), None);
         fs::write(root.path().join("a/cpu.max"), "150000 100000\n").unwrap();
-        assert_eq!(least(root.path(), "0::/a/b\n", &CPU), Some(1.5));
+        assert_eq!(lowest_limit(root.path(), "0::/a/b\n", &CPU), Some(1.5));
         let group = root.path().join("cpu/docker/x");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("cpu.cfs_quota_us"), "50000\n").unwrap();
         fs::write(group.join("cpu.cfs_period_us"), "100000\n").unwrap();
         let groups = "4:memory:/x\n3:cpu,cpuacct:/docker/x\n";
-        assert_eq!(least(root.path(), groups, &CPU), Some(0.5));
+        assert_eq!(lowest_limit(root.path(), groups, &CPU), Some(0.5));
     }
 
-    /// A service's limit is that of its own group, and the root has none to be read.
+    /// A systemd service has its limit in its own cgroup, and the root has no limit files.
     #[test]
-    fn the_least_memory_limit_on_the_way_to_the_root_counts() {
+    fn lowest_memory_limit_of_all_ancestors_applies() {
         let root = tempfile::tempdir().unwrap();
         let group = root.path().join("system.slice/ringd.service");
         fs::create_dir_all(&group).unwrap();
         let groups = "0::/system.slice/ringd.service\n";
-        assert_eq!(least(root.path(), groups, &MEMORY), None);
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), None);
         fs::write(group.join("memory.max"), "max\n").unwrap();
-        assert_eq!(least(root.path(), groups, &MEMORY), None);
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), None);
         fs::write(root.path().join("system.slice/memory.max"), "2147483648\n").unwrap();
-        assert_eq!(least(root.path(), groups, &MEMORY), Some(2 << 30));
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(2 << 30));
         fs::write(group.join("memory.max"), "1073741824\n").unwrap();
-        assert_eq!(least(root.path(), groups, &MEMORY), Some(1 << 30));
-        // Where a group is slowed down counts as well, be it its own or one above it.
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(1 << 30));
+        // `memory.high` applies too, in the cgroup itself or in an ancestor.
         fs::write(group.join("memory.high"), "805306368\n").unwrap();
-        assert_eq!(least(root.path(), groups, &MEMORY), Some(768 << 20));
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(768 << 20));
         fs::write(root.path().join("system.slice/memory.high"), "max\n").unwrap();
-        assert_eq!(least(root.path(), groups, &MEMORY), Some(768 << 20));
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(768 << 20));
         fs::write(root.path().join("system.slice/memory.high"), "671088640\n").unwrap();
-        assert_eq!(least(root.path(), groups, &MEMORY), Some(640 << 20));
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(640 << 20));
         let group = root.path().join("memory");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("memory.limit_in_bytes"), "536870912\n").unwrap();
         // As seen from inside a container: the path is the host's, and the root is the container's own group.
         let groups = "4:memory:/docker/0123\n0::/\n";
-        assert_eq!(least(root.path(), groups, &MEMORY), Some(512 << 20));
+        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(512 << 20));
     }
 }

@@ -22,9 +22,9 @@ pub struct Doorbell {
 struct Bell {
     owner: String,
     sleeping: AtomicBool,
-    /// Rung since its owner asked last.
+    /// Rung since the owner last checked.
     rung: AtomicBool,
-    /// When the sleeping owner was rung, as `stall::now_ns`, 0 when it has answered.
+    /// When the sleeping owner was rung, as `stall::now_ns`; 0 once it has woken.
     rung_at_ns: AtomicU64,
     event: EventFd,
 }
@@ -53,18 +53,18 @@ impl Doorbell {
         }
     }
 
-    /// Whether it was rung since the last call, be the owner asleep or awake. What the ringer wrote before is visible.
+    /// Whether it was rung since the last call, asleep or not. If so, the ringer's earlier writes are visible.
     pub(super) fn was_rung(&self) -> bool {
         self.bell.rung.load(Ordering::Relaxed) && self.bell.rung.swap(false, Ordering::AcqRel)
     }
 
-    /// The owner says that it will sleep unless a last look, after this call, finds work.
+    /// Announces that the owner will sleep, unless one more check after this call finds work.
     pub fn about_to_sleep(&self) {
         self.bell.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// The owner says that it is awake: rings are free again. Reports a bell that was answered late.
+    /// Announces that the owner is awake, so that ringing needs no system call. Logs a stall if the wakeup was slow.
     pub fn awake(&self) {
         self.bell.sleeping.store(false, Ordering::Relaxed);
         let rung_at_ns = self.bell.rung_at_ns.swap(0, Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl Doorbell {
         }
     }
 
-    /// Takes signals that a wait on the descriptor left, so that the next wait is not ended by them.
+    /// Drains the eventfd after an external poll, so that stale signals do not end the next wait.
     pub(super) fn clear(&self) {
         self.bell.event.wait(Some(Duration::ZERO));
     }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn ringing_the_awake_leaves_no_signal() {
+    fn ringing_an_awake_owner_does_not_signal_the_eventfd() {
         let bell = Doorbell::new("test").unwrap();
         bell.ring();
         assert!(!bell.bell.event.wait(Some(Duration::ZERO)));

@@ -1,6 +1,6 @@
-//! An eventfd: the one way in which a thread of ringd wakes another that sleeps in the kernel.
+//! An eventfd, with which one thread wakes another that sleeps in the kernel.
 //!
-//! It is a blocking one: io_uring answers a read of a non-blocking file with EAGAIN instead of waiting for it.
+//! It is in blocking mode, because io_uring fails a read of a non-blocking file with EAGAIN instead of waiting.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -21,7 +21,7 @@ impl EventFd {
         Ok(EventFd(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// Wakes whoever reads or polls it, now or later.
+    /// Wakes the current or next waiter.
     pub(super) fn signal(&self) {
         let one = 1u64.to_ne_bytes();
         loop {
@@ -35,7 +35,7 @@ impl EventFd {
         }
     }
 
-    /// Waits until it was signalled, at most `timeout` (no bound if `None`), and takes the signals. Whether there were
+    /// Waits for a signal, for at most `timeout` if given, and consumes all pending signals. Returns whether there were
     /// any.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> bool {
         let mut poll = libc::pollfd {

@@ -1,8 +1,8 @@
 //! The log core's reactor: one thread, one disk, one wait.
 //!
-//! A turn of its loop drains mailboxes, takes completions and does the work, between [`LogReactor::begin_turn`] and
-//! [`LogReactor::end_turn`]. If there is nothing more to do at once it calls [`LogReactor::wait`], which sleeps for
-//! disk completions, the doorbell and a time-out together. Nothing spins and no socket is ever touched here.
+//! Each loop iteration ("turn") drains mailboxes, reaps completions and does its work between
+//! [`LogReactor::begin_turn`] and [`LogReactor::end_turn`]. When idle, the loop calls [`LogReactor::wait`], which
+//! sleeps until a disk completion, the doorbell or a timeout. It never spins and never touches a socket.
 
 use super::disk::{DiskOptions, RingDisk, ThreadDisk, WriteMethod};
 use super::roles::CpuSet;
@@ -12,23 +12,23 @@ use crate::limits;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// Which disk the log core works on.
+/// The disk backend of the log core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
-    /// An io_uring ring, durable writes by the method named.
+    /// An io_uring ring, with the given method for durable writes.
     Ring(WriteMethod),
     /// Blocking system calls on threads; needs no io_uring.
     Threads,
 }
 
 impl Default for Writer {
-    /// With many writes in flight it has the shortest tail and takes the least CPU; with one, all ways are as fast.
+    /// Has the lowest tail latency and CPU use with many writes in flight. With one, all backends are equally fast.
     fn default() -> Writer {
         Writer::Ring(WriteMethod::Dsync)
     }
 }
 
-/// The log core's disk, chosen at the start.
+/// The log core's disk, chosen at startup.
 pub enum LogDisk {
     /// On the log core's own ring.
     Ring(Box<RingDisk>),
@@ -75,7 +75,7 @@ impl Disk for LogDisk {
     }
 }
 
-/// The reactor. It stays on the thread that made it.
+/// The log core's reactor. Bound to the thread that created it.
 pub struct LogReactor {
     disk: LogDisk,
     turn_began: Instant,
@@ -84,7 +84,7 @@ pub struct LogReactor {
 }
 
 impl LogReactor {
-    /// A reactor for the calling thread, which owns `bell`: mailboxes to this core are made with it.
+    /// Creates a reactor for the calling thread. `bell` is the doorbell that its incoming mailboxes ring.
     pub fn new(writer: Writer, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
         let disk = match writer {
             Writer::Ring(method) => LogDisk::Ring(Box::new(RingDisk::new(options, method, bell)?)),
@@ -98,18 +98,18 @@ impl LogReactor {
         })
     }
 
-    /// As [`LogReactor::new`], with threads in place of a ring that can't be made, which the log says.
+    /// Like [`LogReactor::new`], but falls back to threads with a warning if the ring cannot be created.
     pub fn with_fallback(writer: Writer, options: DiskOptions, bell: &Doorbell) -> io::Result<LogReactor> {
         LogReactor::new(writer, options, bell).or_else(|error| match writer {
             Writer::Ring(_) => {
-                start::tell_fallback("log", limits::LOG_RING_ENTRIES, error);
+                start::log_fallback("log", limits::LOG_RING_ENTRIES, error);
                 LogReactor::new(Writer::Threads, options, bell)
             }
             Writer::Threads => Err(error),
         })
     }
 
-    /// Confines the calling thread, its threads to come and the kernel's workers of its ring to `cpus`.
+    /// Pins the calling thread, its future threads and the ring's kernel workers to `cpus`.
     pub fn pin(&self, cpus: &CpuSet) {
         cpus.pin_this_thread();
         if let LogDisk::Ring(disk) = &self.disk {
@@ -122,27 +122,27 @@ impl LogReactor {
         &mut self.disk
     }
 
-    /// Begins a turn. What was done before is not part of it: a start may take its time.
+    /// Starts timing a loop iteration. Earlier work, such as startup, is not counted.
     pub fn begin_turn(&mut self) {
         self.turn_began = Instant::now();
         self.check_disk();
     }
 
-    /// Ends the turn, whether or not there is more to do at once, and says so if it took too long. How long it took.
+    /// Ends a loop iteration and returns its duration. Logs a stall if it took too long.
     pub fn end_turn(&mut self) -> Duration {
         let took = self.turn_began.elapsed();
-        stall::report(took, &"a turn of the log core to end");
+        stall::report(took, &"an event loop iteration of the log core");
         took
     }
 
-    /// Between turns: sleeps until a disk operation completes, the bell rings, or `until` has passed (never, if
-    /// `None`). Returns at once if a completion is ready, or if `has_work`, asked after the bell was armed, finds a
-    /// message. May return without a reason.
+    /// Between iterations: sleeps until a disk operation completes, the doorbell rings, or `until` (if given) has
+    /// passed. Returns immediately if a completion is ready or if `has_work`, called after the doorbell is armed,
+    /// returns true. May return spuriously.
     pub fn wait(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.disk.park(until, has_work);
     }
 
-    /// Reports an operation that is still in flight; its end is reported once more by the disk.
+    /// Logs a stall for an operation that is still in flight. The disk logs it again on completion.
     fn check_disk(&mut self) {
         if self.turn_began.duration_since(self.disk_checked) < limits::STALL_REPORT {
             return;
@@ -164,9 +164,9 @@ mod tests {
     use crate::reactor::mailbox::mailbox;
     use std::thread;
 
-    /// Neither what came before the first turn nor several turns without a pause are one long turn.
+    /// Neither the time before the first iteration nor back-to-back iterations count as one long iteration.
     #[test]
-    fn a_turn_is_from_its_beginning_to_its_end() {
+    fn turn_duration_excludes_earlier_time() {
         const LONG: Duration = Duration::from_secs(60);
         let bell = Doorbell::new("log").unwrap();
         let mut reactor = LogReactor::new(Writer::Threads, DiskOptions::default(), &bell).unwrap();
@@ -178,7 +178,7 @@ mod tests {
         reactor.turn_began = long_ago();
         for _ in 0..2 {
             reactor.begin_turn();
-            assert!(reactor.end_turn() < LONG, "what came before counts");
+            assert!(reactor.end_turn() < LONG, "earlier time was counted");
             // As if the turn that just ended had begun then.
             reactor.turn_began = long_ago();
         }

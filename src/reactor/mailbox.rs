@@ -1,11 +1,11 @@
-//! A mailbox: the bounded way from one core to another, in lanes, with reservations.
+//! A mailbox: a bounded queue from one core to another, with priority lanes and reservations.
 //!
-//! One mailbox joins one sending core to one receiving core. Nothing blocks: a full lane gives the message back, and
-//! the sender's own bell rings when there is room again. Within a lane order is kept; the receiver empties lane 0
-//! first, so answers never queue behind the news of a publication. A `Reservation` is room set aside for an answer before the
-//! question is taken, so that answering can't fail.
+//! A mailbox has one sender and one receiver. Nothing blocks: a full lane returns the message (backpressure), and the
+//! sender's doorbell rings when there is space again. Each lane is FIFO. The receiver drains lane 0 first, so replies
+//! never queue behind "view published" notifications. A `Reservation` holds a slot for a reply before its request is
+//! dequeued, so that sending the reply cannot fail.
 //!
-//! `push` only makes a message visible; `ring` wakes the receiver. A turn that answers many pushes all and rings once.
+//! `push` only makes a message visible; `ring` wakes the receiver. A batch of pushes needs only one ring.
 
 use super::doorbell::Doorbell;
 use super::spsc;
@@ -14,12 +14,12 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
-/// Why a message was not taken; it is handed back.
+/// Why a message could not be sent. Contains the message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SendError<T> {
-    /// No place in the lane now. The sender's bell rings when there is.
+    /// The lane is full. The sender's doorbell rings when there is space.
     Full(T),
-    /// The receiver is gone for good.
+    /// The receiver has been dropped.
     Closed(T),
 }
 
@@ -27,40 +27,40 @@ impl<T> fmt::Display for SendError<T> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             SendError::Full(_) => "mailbox full: the receiving core is behind",
-            SendError::Closed(_) => "mailbox closed: the receiving core has ended",
+            SendError::Closed(_) => "mailbox closed: the receiving core has exited",
         })
     }
 }
 
-/// Room for one message in one lane. Use it with `push_reserved` or give it back with `release`.
+/// A reserved slot in one lane. Use it with `push_reserved` or return it with `release`.
 #[derive(Debug)]
-#[must_use = "a place that is neither used nor released is lost to its lane"]
+#[must_use = "a reservation that is neither used nor released leaks its slot"]
 pub struct Reservation {
     lane: usize,
 }
 
 /// State that both ends share besides the lanes' queues.
-struct Ends {
+struct Shared {
     closed: AtomicBool,
-    /// The sender found a lane full and wants its bell rung.
-    wants_room: AtomicBool,
-    /// How often it did.
+    /// The sender found a lane full and wants to be woken when there is space.
+    wants_space: AtomicBool,
+    /// How often the sender found a lane full.
     refusals: Cell,
     lanes: Vec<Weak<dyn spsc::Queue>>,
 }
 
-/// Tells of a mailbox, from any thread. Neither the mailbox nor what is in it stays for its sake.
+/// Reads a mailbox's statistics from any thread, without keeping its queues or messages alive.
 #[derive(Clone)]
-pub struct Gauge(Arc<Ends>);
+pub struct Gauge(Arc<Shared>);
 
 impl Gauge {
-    /// How many messages are in it, or were a moment ago.
+    /// The approximate number of queued messages.
     pub fn messages(&self) -> usize {
         let lanes = self.0.lanes.iter().filter_map(Weak::upgrade);
         lanes.map(|lane| lane.length()).sum()
     }
 
-    /// How often the sender found no room.
+    /// How often the sender found a lane full.
     pub fn refusals(&self) -> u64 {
         self.0.refusals.get()
     }
@@ -75,7 +75,7 @@ impl fmt::Debug for Gauge {
 /// The sending end. It stays on one core.
 pub struct Sender<T, const LANES: usize> {
     lanes: [SendLane<T>; LANES],
-    ends: Arc<Ends>,
+    shared: Arc<Shared>,
     receiver_bell: Doorbell,
     unannounced: bool,
 }
@@ -88,14 +88,14 @@ struct SendLane<T> {
 /// The receiving end. It stays on one core.
 pub struct Receiver<T, const LANES: usize> {
     lanes: [spsc::Consumer<T>; LANES],
-    ends: Arc<Ends>,
+    shared: Arc<Shared>,
     sender_bell: Doorbell,
     popped_since_check: usize,
     check_every: usize,
 }
 
-/// A mailbox with one lane per capacity (powers of two), most urgent first. `receiver_bell` wakes the receiving core on
-/// new messages, `sender_bell` the sending core when a full lane has room again.
+/// Creates a mailbox with one lane per capacity (powers of two), highest priority first. `receiver_bell` wakes the
+/// receiver for new messages, and `sender_bell` wakes the sender when a full lane has space again.
 pub fn mailbox<T: Send + 'static, const LANES: usize>(
     capacities: [usize; LANES],
     receiver_bell: &Doorbell,
@@ -112,15 +112,15 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
         }
     });
     let mut consumers = consumers.into_iter();
-    let ends = Arc::new(Ends {
+    let shared = Arc::new(Shared {
         closed: AtomicBool::new(false),
-        wants_room: AtomicBool::new(false),
+        wants_space: AtomicBool::new(false),
         refusals: Cell::default(),
         lanes: lanes.iter().map(|lane| lane.queue.queue()).collect(),
     });
     let sender = Sender {
         lanes,
-        ends: ends.clone(),
+        shared: shared.clone(),
         receiver_bell: receiver_bell.clone(),
         unannounced: false,
     };
@@ -130,7 +130,7 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
                 .next()
                 .unwrap_or_else(|| unreachable!("one consumer per capacity"))
         }),
-        ends,
+        shared,
         sender_bell: sender_bell.clone(),
         popped_since_check: 0,
         check_every: (smallest / 4).max(1),
@@ -146,12 +146,12 @@ impl<T, const LANES: usize> Sender<T, LANES> {
         Ok(())
     }
 
-    /// Makes `message` visible to the receiver without waking it: `ring` before the turn ends.
+    /// Makes `message` visible to the receiver without waking it. Call `ring` before the loop iteration ends.
     pub fn push(&mut self, lane: usize, message: T) -> Result<(), SendError<T>> {
         if self.is_closed() {
             return Err(SendError::Closed(message));
         }
-        if !self.has_room(lane) {
+        if !self.has_space(lane) {
             return Err(SendError::Full(message));
         }
         self.enqueue(lane, message);
@@ -166,16 +166,16 @@ impl<T, const LANES: usize> Sender<T, LANES> {
         }
     }
 
-    /// Sets a place in `lane` aside, or `None` when there is none now (this end's bell rings when there is).
+    /// Reserves a slot in `lane`. Returns `None` if the lane is full; the sender's doorbell rings when there is space.
     pub fn reserve(&mut self, lane: usize) -> Option<Reservation> {
-        if !self.has_room(lane) {
+        if !self.has_space(lane) {
             return None;
         }
         self.lanes[lane].reserved += 1;
         Some(Reservation { lane })
     }
 
-    /// As `push`, into a place set aside: it can't be full. A message to a receiver that is gone is dropped.
+    /// Like `push`, but into a reserved slot, so it cannot fail. Drops the message if the receiver is gone.
     pub fn push_reserved(&mut self, reservation: Reservation, message: T) {
         let lane = reservation.lane;
         self.release(reservation);
@@ -184,42 +184,42 @@ impl<T, const LANES: usize> Sender<T, LANES> {
         }
     }
 
-    /// Gives a place back unused.
+    /// Returns an unused reservation.
     pub fn release(&mut self, reservation: Reservation) {
         let reserved = &mut self.lanes[reservation.lane].reserved;
-        assert!(*reserved > 0, "a place of another mailbox");
+        assert!(*reserved > 0, "reservation belongs to another mailbox");
         *reserved -= 1;
     }
 
     /// Whether the receiver is gone.
     pub fn is_closed(&self) -> bool {
-        self.ends.closed.load(Ordering::Relaxed)
+        self.shared.closed.load(Ordering::Relaxed)
     }
 
     fn enqueue(&mut self, lane: usize, message: T) {
         let pushed = self.lanes[lane].queue.push(message);
-        assert!(pushed.is_ok(), "lane {lane} was full though room had been seen");
+        assert!(pushed.is_ok(), "lane {lane} is full despite the capacity check");
         self.unannounced = true;
     }
 
-    fn has_room(&mut self, lane: usize) -> bool {
+    fn has_space(&mut self, lane: usize) -> bool {
         let SendLane { queue, reserved } = &mut self.lanes[lane];
         let wanted = *reserved + 1;
         if queue.free(wanted) >= wanted {
             return true;
         }
-        // The receiver frees room first and reads the flag afterwards; here it is the other way round, with a fence on
-        // both sides, so that either room is seen here or the flag is seen there.
-        self.ends.wants_room.store(true, Ordering::Relaxed);
+        // The receiver frees a slot and then reads the flag; the sender sets the flag and then rechecks. With a fence
+        // on both sides, either the sender sees the slot or the receiver sees the flag.
+        self.shared.wants_space.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        let has_room = queue.free(wanted) >= wanted;
-        self.ends.refusals.add(u64::from(!has_room));
-        has_room
+        let has_space = queue.free(wanted) >= wanted;
+        self.shared.refusals.add(u64::from(!has_space));
+        has_space
     }
 
-    /// For others to look at it.
+    /// A gauge for metrics.
     pub fn gauge(&self) -> Gauge {
-        Gauge(self.ends.clone())
+        Gauge(self.shared.clone())
     }
 }
 
@@ -243,17 +243,17 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
         self.lanes.iter_mut().all(spsc::Consumer::is_empty)
     }
 
-    /// For others to look at it.
+    /// A gauge for metrics.
     pub fn gauge(&self) -> Gauge {
-        Gauge(self.ends.clone())
+        Gauge(self.shared.clone())
     }
 
-    /// Whether the sender is gone. Messages it left are still to be popped.
+    /// Whether the sender is gone. Its queued messages can still be popped.
     pub fn is_closed(&self) -> bool {
-        self.ends.closed.load(Ordering::Acquire)
+        self.shared.closed.load(Ordering::Acquire)
     }
 
-    /// Tells a waiting sender of room: when the lanes have run dry, and now and then before.
+    /// Wakes a blocked sender when the lanes are drained, and periodically before that.
     fn after_pop(&mut self, popped: bool) {
         if popped {
             self.popped_since_check += 1;
@@ -265,7 +265,7 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
         }
         self.popped_since_check = 0;
         fence(Ordering::SeqCst);
-        let wanted = &self.ends.wants_room;
+        let wanted = &self.shared.wants_space;
         if wanted.load(Ordering::Relaxed) && wanted.swap(false, Ordering::AcqRel) {
             self.sender_bell.ring();
         }
@@ -274,14 +274,14 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
 
 impl<T, const LANES: usize> Drop for Sender<T, LANES> {
     fn drop(&mut self) {
-        self.ends.closed.store(true, Ordering::Release);
+        self.shared.closed.store(true, Ordering::Release);
         self.receiver_bell.ring();
     }
 }
 
 impl<T, const LANES: usize> Drop for Receiver<T, LANES> {
     fn drop(&mut self) {
-        self.ends.closed.store(true, Ordering::Release);
+        self.shared.closed.store(true, Ordering::Release);
         self.sender_bell.ring();
     }
 }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lane_gives_back_and_leaves_others_open() {
+    fn full_lane_returns_the_message_and_does_not_block_others() {
         let (mut sender, mut receiver) = pair([2, 2]);
         sender.push(1, 1).unwrap();
         sender.push(1, 2).unwrap();
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_place_stays_free() {
+    fn reserved_slot_stays_free() {
         let (mut sender, mut receiver) = pair([4]);
         let first = sender.reserve(0).unwrap();
         let second = sender.reserve(0).unwrap();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gauge_tells_how_full_it_is() {
+    fn gauge_reports_occupancy_and_refusals() {
         let (mut sender, mut receiver) = pair([2, 4]);
         let gauge = receiver.gauge();
         for (lane, message) in [(0, 1), (0, 2), (1, 3)] {
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(receiver.pop(), Some(7));
     }
 
-    /// A sender that outruns its receiver sleeps on its bell until there is room; a lost ring would hang the test.
+    /// A sender that outruns its receiver sleeps until there is space. A lost wakeup would hang the test.
     #[test]
     fn stress_with_both_ends_sleeping() {
         const COUNT: u64 = 100_000;
@@ -372,7 +372,7 @@ mod tests {
             for number in 0..COUNT {
                 let lane = (number % 2) as usize;
                 while let Err(SendError::Full(_)) = sender.send(lane, number) {
-                    sender_bell.sleep_unless(None, || sender.has_room(lane));
+                    sender_bell.sleep_unless(None, || sender.has_space(lane));
                 }
             }
         });

@@ -1,7 +1,7 @@
-//! Cores, roles, pinning, mailboxes, timers, the blocking pool, shutdown; the real implementations of `io`.
+//! The runtime: cores, CPU pinning, mailboxes, timers, sockets, blocking threads, and the real disks behind `io`.
 //!
 //! The log core runs a plain loop over [`log::LogReactor`]; each serve core runs the executor of [`serve`]. Threads
-//! meet in [`mailbox`]es only.
+//! communicate only through [`mailbox`]es.
 
 mod doorbell;
 mod eventfd;

@@ -1,8 +1,8 @@
-//! Threads that read files by position, for an owner that has no io_uring ring.
+//! A thread pool for positional file reads, for cores without an io_uring ring.
 //!
-//! A thread is given one read beside that on which it works, so that it need not wait for the next. Others stay with
-//! the owner, who can take them back. A read that was handed out owns its buffer until it is reported, whoever still
-//! wants it.
+//! Each thread has one read queued in addition to the one that it runs, so that it never idles between reads. The rest
+//! stay with the owner, where they can be cancelled. A dispatched read owns its buffer until it is reported, even if
+//! its caller is gone.
 
 use super::Doorbell;
 use super::disk::{OpenFile, read_at};
@@ -13,7 +13,7 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-/// A read from `offset` + `done` on into what is behind the first `done` bytes of `buffer`.
+/// A read at `offset + done` into `buffer[done..]`.
 pub(super) struct FileRead {
     pub(super) file: Arc<OpenFile>,
     pub(super) offset: u64,
@@ -22,21 +22,21 @@ pub(super) struct FileRead {
 }
 
 impl FileRead {
-    /// Reads all there is, on the calling thread, and says how many bytes that were.
+    /// Runs the read on the calling thread and returns the number of bytes read.
     fn execute(&mut self) -> io::Result<usize> {
         let offset = self.offset + self.done as u64;
         read_at(&self.file.file, offset, &mut self.buffer[self.done..])
     }
 }
 
-/// A read that is over, with the key that it was begun with.
+/// A completed read and its key.
 pub(super) struct Report {
     pub(super) key: usize,
     pub(super) read: FileRead,
     pub(super) result: io::Result<usize>,
 }
 
-/// The threads. Each starts when all before it are at work, and ends after what it was given; nobody waits for that.
+/// The reader threads. A new one starts when all others are busy. They are detached, and exit after their last read.
 pub(super) struct Readers {
     owner: String,
     bell: Doorbell,
@@ -44,18 +44,18 @@ pub(super) struct Readers {
     waiting: VecDeque<(usize, FileRead)>,
     report: mpsc::Sender<(usize, Report)>,
     reports: mpsc::Receiver<(usize, Report)>,
-    /// Reads for which there was no thread.
-    own: VecDeque<Report>,
+    /// Reads that ran inline because no thread could be spawned.
+    inline: VecDeque<Report>,
 }
 
 struct Reader {
     reads: mpsc::Sender<(usize, FileRead)>,
-    /// How many it has not reported yet.
-    given: usize,
+    /// Reads dispatched to this thread and not yet reported.
+    queued: usize,
 }
 
 impl Readers {
-    /// Without a thread yet. `bell`, on which `owner` sleeps, is rung after every report.
+    /// Creates a pool without threads. `bell`, the doorbell of `owner`, is rung after every completed read.
     pub(super) fn new(owner: &str, bell: &Doorbell) -> Readers {
         let (report, reports) = mpsc::channel();
         Readers {
@@ -65,63 +65,63 @@ impl Readers {
             waiting: VecDeque::new(),
             report,
             reports,
-            own: VecDeque::new(),
+            inline: VecDeque::new(),
         }
     }
 
-    /// Has `read` carried out and reported with `key`.
+    /// Queues `read`, to be reported with `key`.
     pub(super) fn begin(&mut self, key: usize, read: FileRead) {
         self.waiting.push_back((key, read));
-        self.hand_out();
+        self.dispatch();
     }
 
-    /// Takes a read back that was not handed out yet. Whether there was one.
+    /// Cancels a read that has not been dispatched yet. Returns whether it was cancelled.
     pub(super) fn cancel(&mut self, key: usize) -> bool {
         let position = self.waiting.iter().position(|(waiting, _)| *waiting == key);
         position.and_then(|position| self.waiting.remove(position)).is_some()
     }
 
-    /// The next read that is over. To be asked for after the bell was armed and before a sleep.
+    /// The next completed read. Call after arming the doorbell and before sleeping.
     pub(super) fn next_report(&mut self) -> Option<Report> {
         if let Ok((number, report)) = self.reports.try_recv() {
-            self.threads[number].given -= 1;
-            self.hand_out();
+            self.threads[number].queued -= 1;
+            self.dispatch();
             return Some(report);
         }
-        self.own.pop_front()
+        self.inline.pop_front()
     }
 
-    fn hand_out(&mut self) {
+    fn dispatch(&mut self) {
         while !self.waiting.is_empty() {
             match self.free_thread() {
                 Ok(Some(number)) => {
                     let thread = &mut self.threads[number];
-                    thread.given += 1;
+                    thread.queued += 1;
                     let next = self.waiting.pop_front();
                     let sent = next.is_some_and(|next| thread.reads.send(next).is_ok());
-                    assert!(sent, "a reading thread of {} has ended", self.owner);
+                    assert!(sent, "a reader thread of {} has exited", self.owner);
                 }
                 Ok(None) => return,
                 Err(error) => {
                     tracing::warn!(
-                        "{} reads a file itself: no thread could be started: {error}",
+                        "failed to spawn a reader thread; blocking {} for the read: {error}",
                         self.owner
                     );
-                    let own = self.waiting.pop_front().map(|(key, mut read)| {
+                    let inline = self.waiting.pop_front().map(|(key, mut read)| {
                         let result = read.execute();
                         Report { key, read, result }
                     });
-                    self.own.extend(own);
+                    self.inline.extend(inline);
                 }
             }
         }
     }
 
-    /// The thread with the least to do, a new one if that is not idle; `None` if all have enough. Fails only when there
-    /// is none at all.
+    /// The least loaded thread, or a new one if none is idle. Returns `None` if all queues are full. Fails only if
+    /// there is no thread and none can be spawned.
     fn free_thread(&mut self) -> io::Result<Option<usize>> {
-        let threads = self.threads.iter().map(|thread| thread.given).enumerate();
-        let least = threads.min_by_key(|(_, given)| *given);
+        let threads = self.threads.iter().map(|thread| thread.queued).enumerate();
+        let least = threads.min_by_key(|(_, queued)| *queued);
         if let Some((idle, 0)) = least {
             return Ok(Some(idle));
         }
@@ -132,16 +132,16 @@ impl Readers {
                 Err(_) => {}
             }
         }
-        let free = least.filter(|(_, given)| *given < READS_PER_THREAD);
+        let free = least.filter(|(_, queued)| *queued < READS_PER_THREAD);
         Ok(free.map(|(number, _)| number))
     }
 
     fn start(&mut self) -> io::Result<()> {
-        let (reads, given) = mpsc::channel::<(usize, FileRead)>();
+        let (reads, queued) = mpsc::channel::<(usize, FileRead)>();
         let (number, report, bell) = (self.threads.len(), self.report.clone(), self.bell.clone());
         let thread = thread::Builder::new().name(format!("{}-read-{number}", self.owner));
         thread.spawn(move || {
-            for (key, mut read) in given {
+            for (key, mut read) in queued {
                 let result = read.execute();
                 if report.send((number, Report { key, read, result })).is_err() {
                     return;
@@ -149,7 +149,7 @@ impl Readers {
                 bell.ring();
             }
         })?;
-        self.threads.push(Reader { reads, given: 0 });
+        self.threads.push(Reader { reads, queued: 0 });
         Ok(())
     }
 }
@@ -162,9 +162,9 @@ mod tests {
     use crate::reactor::disk::open;
     use std::time::Duration;
 
-    /// Each read is either taken back or reported, with its own bytes, and threads are given no more than a few each.
+    /// Each read is either cancelled or reported with its own bytes, and the per-thread queues stay bounded.
     #[test]
-    fn reads_are_reported_or_taken_back() {
+    fn reads_are_reported_or_cancelled() {
         const READS: usize = 200;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
@@ -182,12 +182,12 @@ mod tests {
             };
             readers.begin(key, read);
         }
-        let given = |readers: &Readers| readers.threads.iter().map(|thread| thread.given).sum::<usize>();
-        assert!(given(&readers) <= READ_THREADS * READS_PER_THREAD);
-        let taken_back = (0..READS).filter(|key| key % 2 == 0 && readers.cancel(*key)).count();
-        assert!(taken_back >= READS / 2 - READ_THREADS * READS_PER_THREAD);
+        let queued = |readers: &Readers| readers.threads.iter().map(|thread| thread.queued).sum::<usize>();
+        assert!(queued(&readers) <= READ_THREADS * READS_PER_THREAD);
+        let cancelled = (0..READS).filter(|key| key % 2 == 0 && readers.cancel(*key)).count();
+        assert!(cancelled >= READS / 2 - READ_THREADS * READS_PER_THREAD);
         let mut reported = 0;
-        while reported < READS - taken_back {
+        while reported < READS - cancelled {
             match readers.next_report() {
                 Some(Report { key, read, result }) => {
                     assert_eq!(result.unwrap(), ALIGNMENT);
@@ -198,6 +198,6 @@ mod tests {
                 None => bell.sleep_unless(Some(Duration::from_millis(100)), || false),
             }
         }
-        assert_eq!(given(&readers), 0);
+        assert_eq!(queued(&readers), 0);
     }
 }

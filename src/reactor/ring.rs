@@ -1,4 +1,4 @@
-//! Building an io_uring ring with the best flags that the running kernel knows.
+//! Creates io_uring rings with the best flags that the running kernel supports.
 
 use super::roles::CpuSet;
 use crate::limits::{RING_ENOMEM_RETRIES, RING_ENOMEM_RETRY_DELAY};
@@ -7,9 +7,9 @@ use std::io;
 use std::thread;
 use std::time::Duration;
 
-/// A ring of `entries` submissions for the calling thread, which alone may use it.
+/// Creates a ring with `entries` submission entries, for use by the calling thread only.
 ///
-/// The kernel frees a ring a little after it was closed, so memory that is short now may be there soon.
+/// Retries on ENOMEM, because the kernel frees closed rings asynchronously.
 pub(super) fn build(entries: u32) -> io::Result<IoUring> {
     for _ in 0..RING_ENOMEM_RETRIES {
         match build_now(entries) {
@@ -20,8 +20,8 @@ pub(super) fn build(entries: u32) -> io::Result<IoUring> {
     build_now(entries)
 }
 
-/// With SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1) completions are worked off when this thread asks for them and
-/// nowhere else; with COOP_TASKRUN (5.19) they don't interrupt it; older kernels get neither.
+/// With SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1), completion work runs only when this thread asks for it. With
+/// COOP_TASKRUN (5.19) it does not interrupt the thread. Older kernels get neither.
 fn build_now(entries: u32) -> io::Result<IoUring> {
     type Flags = fn(&mut Builder) -> &mut Builder;
     let variants: [Flags; 3] = [
@@ -41,14 +41,14 @@ fn build_now(entries: u32) -> io::Result<IoUring> {
     Err(last)
 }
 
-/// Whether the kernel has completions to work off, or entries to take, that need a system call.
+/// Whether a system call is needed to submit entries or run pending completion work.
 pub(super) fn needs_enter(ring: &mut IoUring) -> bool {
     let queue = ring.submission();
     !queue.is_empty() || queue.taskrun() || queue.cq_overflow()
 }
 
-/// Hands over what is queued and runs deferred completions; with a bound, which may be `None` for none, sleeps until
-/// there is one.
+/// Submits queued entries and runs deferred completions. If `sleep` is `Some`, also waits for a completion, with the
+/// inner value as an optional timeout.
 pub(super) fn enter(ring: &IoUring, sleep: Option<Option<Duration>>) {
     let timespec = sleep.flatten().map(types::Timespec::from);
     let mut arguments = types::SubmitArgs::new();
@@ -61,32 +61,31 @@ pub(super) fn enter(ring: &IoUring, sleep: Option<Option<Duration>>) {
     {
         Ok(_) => {}
         Err(error) => match error.raw_os_error() {
-            // Time passed, a signal, or completions that have to be taken before more can be submitted.
+            // A timeout, a signal, or completions that must be reaped before more can be submitted.
             Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => {}
             _ => panic!("io_uring_enter: {error}"),
         },
     }
 }
 
-/// Keeps the kernel's worker threads of the calling thread, which has `ring`, where the thread itself may run. They are
-/// the thread's, not the ring's.
+/// Pins the kernel's io-wq workers to the calling thread's CPUs. The workers belong to the thread, not to `ring`.
 pub(super) fn confine_kernel_workers(ring: &IoUring) {
     let confined = CpuSet::of_this_thread().and_then(|cpus| ring.submitter().register_iowq_aff(cpus.mask()));
     if let Err(error) = confined {
-        tracing::debug!("the kernel's io_uring workers could not be pinned: {error}");
+        tracing::debug!("failed to pin the kernel's io_uring workers: {error}");
     }
 }
 
-/// Whether the kernel can do all that is asked of a ring. The youngest part of it are polls that go on (Linux 5.13),
-/// which came with the tags of resources; time-outs of a wait (5.11) are older.
-pub(super) fn has_what_is_used(ring: &IoUring) -> bool {
+/// Whether the kernel supports all io_uring features in use. The newest is multishot poll (Linux 5.13), detected
+/// through resource tagging from the same release. Wait timeouts (5.11) are older.
+pub(super) fn has_required_features(ring: &IoUring) -> bool {
     ring.params().is_feature_resource_tagging()
 }
 
-/// About what a ring of `entries` submissions takes, all of which kernels may count as locked memory.
+/// The approximate size of a ring with `entries` submission entries. Some kernels count it as locked memory.
 pub(super) fn bytes(entries: u32) -> u64 {
     const PAGE: u64 = 4096;
-    // A submission has 64 bytes and an index of 4; of completions, of 16 bytes, there are twice as many.
+    // A submission takes 64 bytes plus a 4-byte index. There are twice as many completions, at 16 bytes each.
     let entries = u64::from(entries);
     (entries * 64).next_multiple_of(PAGE) + (entries * (4 + 2 * 16) + 1).next_multiple_of(PAGE)
 }

@@ -1,9 +1,9 @@
-//! Which thread runs where: the CPUs this process may use, and what each of them is for.
+//! Assigns the available CPUs to the log core and the serve cores.
 //!
-//! Usable are the CPUs of the process's affinity mask (so `taskset` and cpusets are respected), as many as the cgroup's
-//! CPU quota pays for. Threads are pinned one to a CPU when the CPUs are this process's own by all signs: the whole
-//! mask is used, or `--cores` was given. Under a quota below the mask they float, because every container of the
-//! machine would pin itself to the same first CPUs. They also float when `--cores` exceeds the mask.
+//! The available CPUs are those in the affinity mask (so `taskset` and cpusets are respected), limited in number by the
+//! cgroup's CPU quota. Each thread is pinned to one CPU if the CPUs appear to be dedicated: the whole mask is used, or
+//! `--cores` was given. With a quota smaller than the mask, threads are not pinned, because all containers on the
+//! machine would choose the same first CPUs. Nor are they pinned when `--cores` exceeds the mask.
 
 use super::cgroup;
 use crate::limits::CORES_UNPINNED_MAX;
@@ -26,7 +26,7 @@ impl CpuSet {
         }
     }
 
-    /// Just these CPUs.
+    /// The set of these CPUs.
     pub fn of(cpus: &[usize]) -> CpuSet {
         // SAFETY: cpu_set_t is a bit mask, for which zeros are a valid value.
         let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
@@ -49,17 +49,17 @@ impl CpuSet {
             .collect()
     }
 
-    /// The set as system calls take it.
+    /// The raw mask, for system calls.
     pub(super) fn mask(&self) -> &libc::cpu_set_t {
         &self.0
     }
 
-    /// Confines the calling thread and the threads it starts to the set. Failing is harmless and only logged.
+    /// Pins the calling thread and its future threads to the set. A failure is harmless and only logged.
     pub fn pin_this_thread(&self) {
         // SAFETY: the pointer and the size describe the set; 0 is the calling thread.
         if unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &self.0) } != 0 {
             let error = std::io::Error::last_os_error();
-            tracing::warn!("could not pin a thread to CPUs {:?}: {error}", self.cpus());
+            tracing::warn!("failed to pin a thread to CPUs {:?}: {error}", self.cpus());
         }
     }
 }
@@ -70,7 +70,7 @@ impl fmt::Debug for CpuSet {
     }
 }
 
-/// One thread's name and place.
+/// A thread's name and CPU affinity.
 #[derive(Clone, Debug)]
 pub struct Role {
     /// The thread's name.
@@ -79,7 +79,7 @@ pub struct Role {
     pub cpus: CpuSet,
 }
 
-/// All of them.
+/// The roles of all cores.
 #[derive(Clone, Debug)]
 pub struct Roles {
     /// Raft, log, apply.
@@ -89,20 +89,20 @@ pub struct Roles {
 }
 
 impl Roles {
-    /// All CPUs that any of them may use.
+    /// The union of all roles' CPUs.
     pub fn cpus(&self) -> CpuSet {
         let roles = std::iter::once(&self.log).chain(&self.serve);
         let cpus: Vec<usize> = roles.flat_map(|role| role.cpus.cpus()).collect();
         CpuSet::of(&cpus)
     }
 
-    /// How many threads run at a time, at most.
+    /// The maximum number of cores that run in parallel.
     pub fn cores(&self) -> usize {
         self.cpus().cpus().len().min(1 + self.serve.len())
     }
 }
 
-/// `--cores` asks for what the process may not have.
+/// An invalid `--cores` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RolesError {
     /// Zero cores.
@@ -110,50 +110,52 @@ pub enum RolesError {
     None,
     /// More cores than CPUs in the affinity mask, and too many to share them.
     #[error(
-        "--cores {asked}: this process may use {usable} CPUs only (its affinity mask, see `taskset -p`), and at most \
-         {CORES_UNPINNED_MAX} cores can share CPUs; give --cores {usable} or less, or widen the mask"
+        "--cores {requested}: this process may use {usable} CPUs only (its affinity mask, see `taskset -p`), and at \
+        most {CORES_UNPINNED_MAX} cores can share CPUs; use --cores {usable} or less, or widen the mask"
     )]
     TooMany {
-        /// What was asked for.
-        asked: usize,
+        /// The requested number of cores.
+        requested: usize,
         /// CPUs in the mask.
         usable: usize,
     },
 }
 
-/// What the machine gives this process.
+/// The CPUs available to this process.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Allowance {
+pub struct AvailableCpus {
     /// The CPUs of the affinity mask, ascending, not empty.
     pub cpus: Vec<usize>,
-    /// CPU seconds per second that the cgroup's quota pays for, if there is one.
+    /// The cgroup's CPU quota in CPU seconds per second, if there is one.
     pub quota: Option<f64>,
 }
 
-impl Allowance {
-    /// Asks the running system.
-    pub fn of_this_process() -> std::io::Result<Allowance> {
+impl AvailableCpus {
+    /// Reads the affinity mask and the cgroup quota.
+    pub fn of_this_process() -> std::io::Result<AvailableCpus> {
         let cpus = CpuSet::of_this_thread()?.cpus();
         let quota = cgroup::cpu_quota();
-        Ok(Allowance { cpus, quota })
+        Ok(AvailableCpus { cpus, quota })
     }
 
-    /// How many cores to use if `--cores` doesn't say.
+    /// The number of cores to use without `--cores`.
     fn default_cores(&self) -> usize {
-        let paid = self.quota.map_or(usize::MAX, |quota| (quota.ceil() as usize).max(1));
-        paid.min(self.cpus.len())
+        let quota_cores = self.quota.map_or(usize::MAX, |quota| (quota.ceil() as usize).max(1));
+        quota_cores.min(self.cpus.len())
     }
 }
 
-/// Gives each thread its place: with one core log and serve share it, else the first is the log's and the others serve.
-/// They stay two threads on one core: under load it changes between them once in hundreds of calls.
-pub fn assign(cores: Option<usize>, allowance: &Allowance) -> Result<Roles, RolesError> {
-    let usable = allowance.cpus.len();
+/// Assigns CPUs: the first to the log core and the rest to serve cores. With one CPU, both share it. They remain two
+/// threads even then, since under load there is only one context switch per several hundred calls.
+pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<Roles, RolesError> {
+    let usable = available.cpus.len();
     let count = match cores {
         Some(0) => return Err(RolesError::None),
-        Some(asked) if asked > usable.max(CORES_UNPINNED_MAX) => return Err(RolesError::TooMany { asked, usable }),
-        Some(asked) => asked,
-        None => allowance.default_cores(),
+        Some(requested) if requested > usable.max(CORES_UNPINNED_MAX) => {
+            return Err(RolesError::TooMany { requested, usable });
+        }
+        Some(requested) => requested,
+        None => available.default_cores(),
     };
     if count > usable {
         tracing::warn!(
@@ -163,22 +165,22 @@ pub fn assign(cores: Option<usize>, allowance: &Allowance) -> Result<Roles, Role
         );
     }
     let pinned = count == usable || (cores.is_some() && count < usable);
-    let place = |index: usize| {
+    let affinity = |index: usize| {
         if pinned {
-            CpuSet::of(&allowance.cpus[index..=index])
+            CpuSet::of(&available.cpus[index..=index])
         } else {
-            CpuSet::of(&allowance.cpus)
+            CpuSet::of(&available.cpus)
         }
     };
     let serving = if count == 1 { 0..1 } else { 1..count };
     let serve = serving.enumerate().map(|(number, index)| Role {
         name: format!("serve-{number}"),
-        cpus: place(index),
+        cpus: affinity(index),
     });
     Ok(Roles {
         log: Role {
             name: "log".to_string(),
-            cpus: place(0),
+            cpus: affinity(0),
         },
         serve: serve.collect(),
     })
@@ -188,12 +190,12 @@ pub fn assign(cores: Option<usize>, allowance: &Allowance) -> Result<Roles, Role
 mod tests {
     use super::*;
 
-    fn places(cores: Option<usize>, cpus: &[usize], quota: Option<f64>) -> (Vec<usize>, Vec<Vec<usize>>) {
-        let allowance = Allowance {
+    fn affinities(cores: Option<usize>, cpus: &[usize], quota: Option<f64>) -> (Vec<usize>, Vec<Vec<usize>>) {
+        let available = AvailableCpus {
             cpus: cpus.to_vec(),
             quota,
         };
-        let roles = assign(cores, &allowance).unwrap();
+        let roles = assign(cores, &available).unwrap();
         (
             roles.log.cpus.cpus(),
             roles.serve.iter().map(|role| role.cpus.cpus()).collect(),
@@ -201,19 +203,19 @@ mod tests {
     }
 
     #[test]
-    fn cores_are_given_to_roles() {
-        assert_eq!(places(None, &[3], None), (vec![3], vec![vec![3]]));
-        assert_eq!(places(None, &[0, 1], None), (vec![0], vec![vec![1]]));
-        assert_eq!(places(None, &[2, 4, 6], None), (vec![2], vec![vec![4], vec![6]]));
-        assert_eq!(places(Some(1), &[5, 6], None), (vec![5], vec![vec![5]]));
-        assert_eq!(places(Some(2), &[5, 6, 7], None), (vec![5], vec![vec![6]]));
+    fn cpus_are_assigned_to_roles() {
+        assert_eq!(affinities(None, &[3], None), (vec![3], vec![vec![3]]));
+        assert_eq!(affinities(None, &[0, 1], None), (vec![0], vec![vec![1]]));
+        assert_eq!(affinities(None, &[2, 4, 6], None), (vec![2], vec![vec![4], vec![6]]));
+        assert_eq!(affinities(Some(1), &[5, 6], None), (vec![5], vec![vec![5]]));
+        assert_eq!(affinities(Some(2), &[5, 6, 7], None), (vec![5], vec![vec![6]]));
     }
 
     #[test]
-    fn all_roles_together() {
+    fn roles_report_their_cpus_and_parallelism() {
         let together = |cores, cpus: &[usize], quota| {
             let cpus = cpus.to_vec();
-            let roles = assign(cores, &Allowance { cpus, quota }).unwrap();
+            let roles = assign(cores, &AvailableCpus { cpus, quota }).unwrap();
             (roles.cpus().cpus(), roles.cores())
         };
         assert_eq!(together(None, &[2, 4, 6], None), (vec![2, 4, 6], 3));
@@ -222,12 +224,12 @@ mod tests {
     }
 
     #[test]
-    fn under_a_quota_threads_float() {
+    fn threads_are_unpinned_under_a_small_quota() {
         let all = vec![0, 1, 2, 3];
-        assert_eq!(places(None, &all, Some(1.5)), (all.clone(), vec![all.clone()]));
-        assert_eq!(places(None, &all, Some(0.2)), (all.clone(), vec![all.clone()]));
+        assert_eq!(affinities(None, &all, Some(1.5)), (all.clone(), vec![all.clone()]));
+        assert_eq!(affinities(None, &all, Some(0.2)), (all.clone(), vec![all.clone()]));
         assert_eq!(
-            places(None, &all, Some(9.0)),
+            affinities(None, &all, Some(9.0)),
             (vec![0], vec![vec![1], vec![2], vec![3]])
         );
     }
@@ -235,17 +237,17 @@ mod tests {
     #[test]
     fn more_cores_than_cpus_are_unpinned() {
         let all = vec![2, 5];
-        assert_eq!(places(Some(5), &all, None), (all.clone(), vec![all.clone(); 4]));
+        assert_eq!(affinities(Some(5), &all, None), (all.clone(), vec![all.clone(); 4]));
     }
 
     #[test]
-    fn impossible_wishes_are_refused() {
-        let allowance = Allowance {
+    fn invalid_core_counts_are_rejected() {
+        let available = AvailableCpus {
             cpus: vec![0, 1],
             quota: None,
         };
-        assert_eq!(assign(Some(0), &allowance).unwrap_err(), RolesError::None);
-        let error = assign(Some(65), &allowance).unwrap_err();
+        assert_eq!(assign(Some(0), &available).unwrap_err(), RolesError::None);
+        let error = assign(Some(65), &available).unwrap_err();
         assert!(
             error
                 .to_string()

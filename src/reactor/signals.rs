@@ -1,16 +1,16 @@
-//! Waiting for the signals that ask the process to end, and passing over those that would end it without a word.
+//! Waits for termination signals, and ignores signals that would kill the process silently.
 
 use std::io;
 
-/// SIGTERM and SIGINT, held back until somebody waits for them.
+/// SIGTERM and SIGINT, blocked so that a thread can wait for them.
 pub struct Termination {
     signals: libc::sigset_t,
 }
 
 impl Termination {
-    /// Holds the signals back from the calling thread and every thread it starts from now on. Call it first in `main`:
-    /// a thread that was there before would still be killed by them.
-    pub fn hold_back() -> io::Result<Termination> {
+    /// Blocks the signals in the calling thread and all threads that it spawns later. Call this first in `main`: a
+    /// thread that already exists could still receive them and kill the process.
+    pub fn block() -> io::Result<Termination> {
         // SAFETY: sigset_t is a bit mask, for which zeros are a valid value; it is emptied before it is used.
         let mut signals: libc::sigset_t = unsafe { std::mem::zeroed() };
         // SAFETY: `signals` outlives the calls and the numbers are those of signals.
@@ -26,7 +26,7 @@ impl Termination {
         Ok(Termination { signals })
     }
 
-    /// Sleeps until one of the signals comes and says which.
+    /// Waits for one of the signals and returns its name.
     pub fn wait(&self) -> &'static str {
         loop {
             let mut signal = 0;
@@ -41,8 +41,7 @@ impl Termination {
     }
 }
 
-/// Lets a write beyond the process's limit of a file's size fail, as any other write that fails, instead of killing the
-/// process by SIGXFSZ.
+/// Ignores SIGXFSZ, so that a write beyond RLIMIT_FSIZE fails with an error instead of killing the process.
 pub fn ignore_file_size_signal() -> io::Result<()> {
     // SAFETY: no handler of ours is installed; the signal is one that may be ignored.
     match unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) } {
@@ -56,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signal_held_back_is_waited_for() {
+    fn blocked_signal_is_returned_by_wait() {
         std::thread::spawn(|| {
-            let termination = Termination::hold_back().unwrap();
+            let termination = Termination::block().unwrap();
             for (signal, name) in [(libc::SIGTERM, "SIGTERM"), (libc::SIGINT, "SIGINT")] {
-                // SAFETY: raise sends the signal to the calling thread, which holds it back.
+                // SAFETY: raise sends the signal to the calling thread, which has blocked it.
                 assert_eq!(unsafe { libc::raise(signal) }, 0);
                 assert_eq!(termination.wait(), name);
             }

@@ -20,8 +20,8 @@ pub enum ListenAddress {
 }
 
 impl ListenAddress {
-    /// From the host of a listen URL: an IP address, `localhost` (IPv4 first, as etcd's resolver has it) or nothing,
-    /// which is every address. `None` if it is something else.
+    /// Parses the host of a listen URL: an IP address, `localhost` (IPv4, as in etcd), or empty for all addresses.
+    /// Returns `None` for anything else.
     pub fn from_host(host: &str, port: u16) -> Option<ListenAddress> {
         let bare = host
             .strip_prefix('[')
@@ -52,22 +52,22 @@ pub struct ListenOptions {
     pub reuse_port: bool,
 }
 
-/// Why an address can't be listened on.
+/// Why an address could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another socket listens there.
-    #[error("{0}: address already in use; stop whoever listens there (`ss -ltnp`, `ss -lxp`) or give another URL")]
+    #[error("{0}: address already in use; stop the process that uses it (`ss -ltnp`, `ss -lxp`) or use another URL")]
     InUse(ListenAddress),
-    /// The address is none of this machine's.
+    /// The address is not local.
     #[error("{0}: cannot assign requested address; it must be an address of this machine")]
-    NotHere(ListenAddress),
+    NotLocal(ListenAddress),
     /// The port or path needs a privilege.
     #[error("{0}: permission denied; ports below 1024 need CAP_NET_BIND_SERVICE, a Unix socket a writable directory")]
     Denied(ListenAddress),
     /// Anything else.
     #[error("{address}: {source}")]
     Other {
-        /// Where it was to listen.
+        /// The address.
         address: ListenAddress,
         /// The system's error.
         source: io::Error,
@@ -82,7 +82,7 @@ pub struct ListenSocket {
 }
 
 impl ListenSocket {
-    /// Binds and listens. A wildcard address takes IPv4 and IPv6, as etcd's does, where the machine has IPv6.
+    /// Binds and listens. As in etcd, a wildcard address is dual-stack if the machine has IPv6.
     pub fn bind(address: &ListenAddress, options: ListenOptions) -> Result<ListenSocket, BindError> {
         let bound = match address {
             ListenAddress::Tcp(address) => bind_tcp(*address, options),
@@ -98,10 +98,10 @@ impl ListenSocket {
                 socket,
                 address: address.clone(),
             })
-            .map_err(|source| refusal(address.clone(), source))
+            .map_err(|source| bind_error(address.clone(), source))
     }
 
-    /// Where it listens, with the port that the system chose if it was asked to.
+    /// The bound address, including the port that the OS chose for port 0.
     pub fn local_address(&self) -> ListenAddress {
         match self.socket.local_addr().ok().and_then(|address| address.as_socket()) {
             Some(address) => ListenAddress::Tcp(address),
@@ -109,9 +109,9 @@ impl ListenSocket {
         }
     }
 
-    /// A connection that waits to be accepted, or `WouldBlock`.
+    /// Accepts a pending connection, or fails with `WouldBlock`.
     pub fn accept(&self) -> io::Result<OwnedFd> {
-        // Accepted sockets are made non-blocking by nobody: streams say with each call that it must not wait.
+        // Accepted sockets stay in blocking mode: streams pass MSG_DONTWAIT with each call.
         self.socket.accept().map(|(socket, _)| socket.into())
     }
 }
@@ -146,12 +146,12 @@ fn bind_one(address: SocketAddr, options: ListenOptions, only_v6: Option<bool>) 
     if let Some(only_v6) = only_v6 {
         socket.set_only_v6(only_v6)?;
     }
-    // Lets a restart bind while old connections linger; two listeners on one port it does not allow.
+    // Lets a restarted process bind while old connections linger. Does not allow two listeners on one port.
     socket.set_reuse_address(true)?;
     if options.reuse_port {
         socket.set_reuse_port(true)?;
     }
-    // Accepted sockets take it over. A watch may be silent for days, and what lies between forgets silent connections.
+    // Accepted sockets inherit keepalive. A watch may be idle for days, and middleboxes drop idle connections.
     let keepalive = TcpKeepalive::new()
         .with_time(limits::TCP_KEEPALIVE_IDLE)
         .with_interval(limits::TCP_KEEPALIVE_INTERVAL)
@@ -161,14 +161,14 @@ fn bind_one(address: SocketAddr, options: ListenOptions, only_v6: Option<bool>) 
     Ok(socket)
 }
 
-/// Binds to a path. A socket file that nobody listens on any more is replaced.
+/// Binds a Unix socket, replacing a stale socket file.
 fn bind_unix(path: &PathBuf) -> io::Result<Socket> {
     let address = SockAddr::unix(path)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     match socket.bind(&address) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-            // A file that is no socket refuses connections as well, and is somebody's.
+            // A regular file also refuses connections, but must not be removed.
             let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
             match probe.connect(&address) {
                 Err(refused) if is_socket && refused.kind() == io::ErrorKind::ConnectionRefused => {
@@ -197,8 +197,8 @@ pub(super) fn stagger(timeout: Duration, count: usize) -> Duration {
     limits::client::DIAL_STAGGER.min(timeout / count.max(1) as u32)
 }
 
-/// Connects to the first address that accepts, and returns a blocking socket. An address that stays silent does not
-/// hold up the next one. Blocks until `deadline` at the latest.
+/// Connects to the first address that accepts, and returns a blocking socket. An unresponsive address does not delay
+/// the next one. Blocks until `deadline` at the latest.
 pub fn connect_any(addresses: &[SockAddr], deadline: Instant) -> io::Result<Socket> {
     let delay = stagger(deadline.saturating_duration_since(Instant::now()), addresses.len());
     let (mut addresses, mut in_flight) = (addresses.iter(), Vec::<Socket>::new());
@@ -251,10 +251,10 @@ fn first_writable(sockets: &[Socket], timeout: Duration) -> Option<usize> {
     entries.iter().position(|entry| entry.revents != 0)
 }
 
-fn refusal(address: ListenAddress, source: io::Error) -> BindError {
+fn bind_error(address: ListenAddress, source: io::Error) -> BindError {
     match source.kind() {
         io::ErrorKind::AddrInUse => BindError::InUse(address),
-        io::ErrorKind::AddrNotAvailable => BindError::NotHere(address),
+        io::ErrorKind::AddrNotAvailable => BindError::NotLocal(address),
         io::ErrorKind::PermissionDenied => BindError::Denied(address),
         _ => BindError::Other { address, source },
     }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_seen_unless_shared() {
+    fn port_in_use_fails_without_reuse_port() {
         let first = ListenSocket::bind(&local(0), ListenOptions::default()).unwrap();
         let address = local(port_of(&first));
         let error = ListenSocket::bind(&address, ListenOptions::default()).unwrap_err();
@@ -300,11 +300,11 @@ mod tests {
     fn an_address_of_another_machine_is_refused() {
         let address = ListenAddress::from_host("192.0.2.1", 0).unwrap();
         let error = ListenSocket::bind(&address, ListenOptions::default()).unwrap_err();
-        assert!(matches!(error, BindError::NotHere(_)), "{error}");
+        assert!(matches!(error, BindError::NotLocal(_)), "{error}");
     }
 
     #[test]
-    fn every_address_means_both_families() {
+    fn wildcard_address_is_dual_stack() {
         let socket = ListenSocket::bind(
             &ListenAddress::from_host("0.0.0.0", 0).unwrap(),
             ListenOptions::default(),
@@ -329,7 +329,7 @@ mod tests {
             }
         };
         assert!(accepted.keepalive().unwrap());
-        assert_eq!(accepted.tcp_keepalive_time().unwrap().as_secs(), 30, "as etcd's");
+        assert_eq!(accepted.tcp_keepalive_time().unwrap().as_secs(), 30, "same as etcd");
         assert_eq!(
             accepted.tcp_keepalive_interval().unwrap(),
             limits::TCP_KEEPALIVE_INTERVAL

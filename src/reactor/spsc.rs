@@ -1,15 +1,15 @@
 //! A bounded queue between exactly one producer and one consumer, wait-free on both sides.
 //!
-//! `head` and `tail` count pops and pushes since the start and wrap freely. The producer owns `tail` and the slots from
-//! `tail` to `head + capacity`; the consumer owns `head` and the slots from `head` to `tail`. Each side keeps a copy of
-//! the other's counter and reads the shared one only when the copy says that there is nothing to do.
+//! `head` and `tail` count pops and pushes, and may wrap. The producer owns `tail` and the slots from `tail` to `head +
+//! capacity`; the consumer owns `head` and the slots from `head` to `tail`. Each side caches the other's counter, and
+//! reloads it only when the queue appears full or empty.
 
 use std::cell::UnsafeCell;
 use std::mem::MaybeUninit;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// A counter on a cache line (pair) of its own, so that the two sides don't take it from each other.
+/// A counter on its own pair of cache lines, to avoid false sharing.
 #[repr(align(128))]
 struct Padded(AtomicUsize);
 
@@ -26,15 +26,15 @@ unsafe impl<T: Send> Sync for Shared<T> {}
 // SAFETY: as above; nothing in it is tied to a thread.
 unsafe impl<T: Send> Send for Shared<T> {}
 
-/// A queue as other threads may look at it.
+/// A read-only view of a queue for other threads.
 pub(super) trait Queue: Send + Sync {
-    /// How many values it holds, or held a moment ago.
+    /// The approximate number of queued values.
     fn length(&self) -> usize;
 }
 
 impl<T: Send> Queue for Shared<T> {
     fn length(&self) -> usize {
-        // What is pushed between the two loads counts, however much has left meanwhile.
+        // Values pushed between the two loads are counted even if others were popped, hence the cap.
         let head = self.head.0.load(Ordering::Acquire);
         let tail = self.tail.0.load(Ordering::Acquire);
         tail.wrapping_sub(head).min(self.slots.len())
@@ -55,9 +55,9 @@ pub(super) struct Consumer<T> {
     tail_seen: usize,
 }
 
-/// A queue of `capacity` places, which is a power of two.
+/// Creates a queue. `capacity` must be a power of two.
 pub(super) fn queue<T: Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
-    assert!(capacity.is_power_of_two(), "capacity {capacity} is no power of two");
+    assert!(capacity.is_power_of_two(), "capacity {capacity} is not a power of two");
     let slots = (0..capacity).map(|_| UnsafeCell::new(MaybeUninit::uninit())).collect();
     let shared = Arc::new(Shared {
         head: Padded(AtomicUsize::new(0)),
@@ -84,7 +84,7 @@ impl<T> Shared<T> {
 }
 
 impl<T: Send + 'static> Producer<T> {
-    /// The queue for others to look at. It does not outlive its ends.
+    /// A weak handle for observing the queue.
     pub(super) fn queue(&self) -> Weak<dyn Queue> {
         let shared: Arc<dyn Queue> = self.shared.clone();
         Arc::downgrade(&shared)
@@ -92,7 +92,7 @@ impl<T: Send + 'static> Producer<T> {
 }
 
 impl<T> Producer<T> {
-    /// Free places, at least: the consumer may free more at any moment.
+    /// A lower bound on the number of free slots. Reloads `head` only if fewer than `wanted` are known to be free.
     pub(super) fn free(&mut self, wanted: usize) -> usize {
         let capacity = self.shared.slots.len();
         let free = capacity - self.tail.wrapping_sub(self.head_seen);
@@ -103,13 +103,13 @@ impl<T> Producer<T> {
         capacity - self.tail.wrapping_sub(self.head_seen)
     }
 
-    /// Appends `value`, or gives it back when there is no place.
+    /// Appends `value`, or returns it if the queue is full.
     pub(super) fn push(&mut self, value: T) -> Result<(), T> {
         if self.free(1) == 0 {
             return Err(value);
         }
-        // SAFETY: there is a free place, so the consumer has popped the slot's former value (seen with acquire order in
-        // `free`) and will not touch the slot before `tail` is stored.
+        // SAFETY: a slot is free, so the consumer has popped its former value (seen with acquire order in `free`) and
+        // will not touch it before `tail` is stored.
         unsafe { (*self.shared.slot(self.tail)).write(value) };
         self.tail = self.tail.wrapping_add(1);
         self.shared.tail.0.store(self.tail, Ordering::Release);
@@ -131,7 +131,7 @@ impl<T> Consumer<T> {
         Some(value)
     }
 
-    /// Whether nothing is there at this moment.
+    /// Whether the queue is currently empty.
     pub(super) fn is_empty(&mut self) -> bool {
         if self.head == self.tail_seen {
             self.tail_seen = self.shared.tail.0.load(Ordering::Acquire);
@@ -144,7 +144,7 @@ impl<T> Drop for Shared<T> {
     fn drop(&mut self) {
         let (mut head, tail) = (*self.head.0.get_mut(), *self.tail.0.get_mut());
         while head != tail {
-            // SAFETY: both sides are gone, and the slots from `head` to `tail` hold values nobody has taken.
+            // SAFETY: both sides are gone, and the slots from `head` to `tail` hold values that were never popped.
             unsafe { (*self.slot(head)).assume_init_drop() };
             head = head.wrapping_add(1);
         }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn drops_what_nobody_took() {
+    fn unpopped_values_are_dropped() {
         let value = Arc::new(());
         let (mut producer, mut consumer) = queue(8);
         for _ in 0..6 {
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(Arc::strong_count(&value), 1);
     }
 
-    /// Values with heap memory behind them, through a tiny queue, in order and each exactly once.
+    /// Heap-allocated values pass through a tiny queue in order, each exactly once.
     #[test]
     fn stress_between_two_threads() {
         const COUNT: usize = 200_000;

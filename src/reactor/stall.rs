@@ -1,4 +1,4 @@
-//! The stall watch: whatever was waited for longer than `limits::STALL_REPORT` is logged, with its name.
+//! Stall detection: any wait longer than `limits::STALL_REPORT` is logged with the name of the resource.
 
 use crate::limits;
 use std::fmt::Display;
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 static REPORTED: AtomicU64 = AtomicU64::new(0);
 static LAST_REPORT_NS: AtomicU64 = AtomicU64::new(0);
 
-/// Monotonic nanoseconds since the process first asked, never 0.
+/// Monotonic nanoseconds since the first call. Never 0.
 pub(super) fn now_ns() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     let elapsed = START.get_or_init(Instant::now).elapsed();
     u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX).max(1)
 }
 
-/// Logs a stall if `waited` is over the limit, at most `limits::STALL_REPORTS_PER_SECOND`. `resource` names the queue,
-/// disk operation or turn that was waited for.
+/// Logs a stall if `waited` exceeds the limit, rate-limited to `limits::STALL_REPORTS_PER_SECOND`. `resource` names the
+/// queue, disk operation or loop iteration.
 pub fn report(waited: Duration, resource: &dyn Display) {
     if waited < limits::STALL_REPORT {
         return;
@@ -36,44 +36,44 @@ pub fn report(waited: Duration, resource: &dyn Display) {
     }
 }
 
-/// One thing that is looked at over and over while it is waited for: it is spoken of when it has been waited for too
-/// long, and again each time that has become twice as long.
+/// An ongoing wait that is checked repeatedly. It is logged when it exceeds the limit, and again each time its duration
+/// doubles.
 #[derive(Debug)]
 pub struct Wait {
     limit: Duration,
-    /// How long it had been waited for when it was spoken of last.
-    said: Duration,
+    /// The duration of the wait when it was last logged.
+    logged: Duration,
 }
 
 impl Wait {
-    /// Nothing is waited for yet; more than `limit` is too long.
+    /// Tracks waits that count as stalled after `limit`.
     pub fn new(limit: Duration) -> Wait {
         Wait {
             limit,
-            said: Duration::ZERO,
+            logged: Duration::ZERO,
         }
     }
 
-    /// It has been waited for so long. A shorter time than the last is another wait.
+    /// Updates the duration of the current wait. A shorter duration than before starts a new wait.
     pub fn report(&mut self, waited: Duration, resource: &dyn Display) {
-        if self.is_news(waited) {
+        if self.should_log(waited) {
             report(waited, resource);
         }
     }
 
-    fn is_news(&mut self, waited: Duration) -> bool {
-        if waited < self.said {
-            self.said = Duration::ZERO;
+    fn should_log(&mut self, waited: Duration) -> bool {
+        if waited < self.logged {
+            self.logged = Duration::ZERO;
         }
-        let is_news = waited > self.limit && waited >= 2 * self.said;
-        if is_news {
-            self.said = waited;
+        let should_log = waited > self.limit && waited >= 2 * self.logged;
+        if should_log {
+            self.logged = waited;
         }
-        is_news
+        should_log
     }
 }
 
-/// How many stalls there were since the start, reported or not.
+/// The number of stalls since startup, including those not logged.
 pub fn count() -> u64 {
     REPORTED.load(Ordering::Relaxed)
 }
@@ -83,23 +83,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_wait_is_spoken_of_seldom() {
-        let look = Duration::from_millis(250);
+    fn long_wait_is_logged_with_exponential_backoff() {
+        let interval = Duration::from_millis(250);
         let mut wait = Wait::new(Duration::from_secs(1));
-        let said: Vec<f64> = (0..=2400)
-            .map(|looks| looks * look)
-            .filter(|&waited| wait.is_news(waited))
+        let logged: Vec<f64> = (0..=2400)
+            .map(|checks| checks * interval)
+            .filter(|&waited| wait.should_log(waited))
             .map(|waited| waited.as_secs_f64())
             .collect();
-        assert_eq!(said, [1.25, 2.5, 5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0]);
-        // It is over, and the next one is as new as the first.
-        assert!(!wait.is_news(look));
-        let said = (1..=8).filter(|&looks| wait.is_news(looks * look)).count();
-        assert_eq!(said, 1);
+        assert_eq!(logged, [1.25, 2.5, 5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0]);
+        // The next wait starts from scratch.
+        assert!(!wait.should_log(interval));
+        let logged = (1..=8).filter(|&checks| wait.should_log(checks * interval)).count();
+        assert_eq!(logged, 1);
     }
 
     #[test]
-    fn only_what_is_over_the_limit_counts() {
+    fn wait_at_the_limit_counts_as_a_stall() {
         let before = count();
         report(limits::STALL_REPORT - Duration::from_millis(1), &"a quick disk");
         report(limits::STALL_REPORT, &"a slow disk");

@@ -1,4 +1,4 @@
-//! What is found out before the threads start: whether io_uring can be used, and what stands in the way.
+//! Chooses the I/O driver at startup, and diagnoses why io_uring is unavailable.
 
 use super::ring;
 use crate::limits::{LOG_RING_ENTRIES, SERVE_RING_ENTRIES};
@@ -14,13 +14,13 @@ pub enum Driver {
     Epoll,
 }
 
-/// Why the reactor can't start, or not with io_uring.
+/// Why the reactor cannot start, or cannot use io_uring.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The kernel has no io_uring.
     #[error("this kernel has no io_uring (ENOSYS): run Linux 5.13 or newer, built with CONFIG_IO_URING")]
     Missing,
-    /// The kernel's io_uring lacks what is needed.
+    /// The kernel's io_uring lacks required features.
     #[error("this kernel's io_uring is too old: run Linux 5.13 or newer")]
     TooOld,
     /// Switched off by sysctl.
@@ -30,72 +30,72 @@ pub enum StartError {
         if *setting == 1 { ", or run as a member of the group kernel.io_uring_group" } else { "" }
     )]
     Disabled {
-        /// 1: for the unprivileged, 2: for all.
+        /// 1: disabled for unprivileged processes. 2: disabled for all.
         setting: u32,
     },
     /// Forbidden by a seccomp profile or a security module.
     #[error(
-        "io_uring is forbidden to this process (EPERM, and kernel.io_uring_disabled is 0): containers' default seccomp \
-         profile does that; run with the profile docs/seccomp-ringd.json (docker: --security-opt \
-         seccomp=docs/seccomp-ringd.json, Kubernetes: securityContext.seccompProfile of type Localhost)"
+        "io_uring is forbidden to this process (EPERM, and kernel.io_uring_disabled is 0), probably by a container's \
+        default seccomp profile; use the profile docs/seccomp-ringd.json (docker: --security-opt \
+        seccomp=docs/seccomp-ringd.json, Kubernetes: securityContext.seccompProfile of type Localhost)"
     )]
     Forbidden,
-    /// The rings do not fit into the memory that may be locked.
+    /// The rings exceed the locked memory limit.
     #[error(
-        "io_uring gets no memory for its rings: they need about {needed_kib} KiB, and this user's processes together \
-         may lock {limit_kib} KiB (RLIMIT_MEMLOCK); raise that (systemd: LimitMEMLOCK=, docker: --ulimit memlock=)"
+        "failed to allocate io_uring rings: they need about {needed_kib} KiB, but this user's processes together may \
+        lock {limit_kib} KiB (RLIMIT_MEMLOCK); raise the limit (systemd: LimitMEMLOCK=, docker: --ulimit memlock=)"
     )]
     LockedMemory {
-        /// What all rings take.
+        /// The total size of all rings.
         needed_kib: u64,
-        /// The limit, raised as far as it may be.
+        /// The limit, after raising it to the hard limit.
         limit_kib: u64,
     },
-    /// Refused for another reason.
-    #[error("io_uring can't be set up: {0}")]
+    /// Setup failed for another reason.
+    #[error("failed to set up io_uring: {0}")]
     Setup(io::Error),
-    /// The executor of a serve core could not be made.
-    #[error("a serve core could not start: {0}")]
+    /// The executor of a serve core could not be created.
+    #[error("failed to start a serve core: {0}")]
     Executor(String),
-    /// Anything else the system refused: threads, descriptors, memory.
-    #[error("the reactor could not start: {0}")]
+    /// Another system error, such as a lack of threads, descriptors or memory.
+    #[error("failed to start the reactor: {0}")]
     System(#[from] io::Error),
 }
 
-/// Finds out how the log core and so many serve cores will wait, and raises limits as far as they may be. Without a
-/// wish it is io_uring if that can be had, else epoll, which the log says with the reason. Call before threads start.
-pub fn choose(wish: Option<Driver>, serve_cores: usize) -> Result<Driver, StartError> {
+/// Chooses the driver for the log core and `serve_cores` serve cores, and raises resource limits to their hard limits.
+/// If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads start.
+pub fn choose(requested: Option<Driver>, serve_cores: usize) -> Result<Driver, StartError> {
     raise(libc::RLIMIT_NOFILE)?;
-    if wish == Some(Driver::Epoll) {
+    if requested == Some(Driver::Epoll) {
         return Ok(Driver::Epoll);
     }
     // Some kernels count rings as locked memory.
     raise(libc::RLIMIT_MEMLOCK)?;
     match try_rings(serve_cores) {
         Ok(()) => Ok(Driver::IoUring),
-        Err(error) if wish.is_none() => {
-            tracing::warn!("epoll and threads are used instead of io_uring, which is faster: {error}");
+        Err(error) if requested.is_none() => {
+            tracing::warn!("io_uring is unavailable; falling back to epoll and threads, which is slower: {error}");
             Ok(Driver::Epoll)
         }
         Err(error) => Err(error),
     }
 }
 
-/// Makes the rings that all cores will have, at the same time.
+/// Checks that the rings of all cores can exist at the same time.
 fn try_rings(serve_cores: usize) -> Result<(), StartError> {
     let sizes = || std::iter::once(LOG_RING_ENTRIES).chain(std::iter::repeat_n(SERVE_RING_ENTRIES, serve_cores));
     let rings: io::Result<Vec<_>> = sizes().map(ring::build).collect();
     match rings {
-        Ok(rings) if rings.iter().all(ring::has_what_is_used) => Ok(()),
+        Ok(rings) if rings.iter().all(ring::has_required_features) => Ok(()),
         Ok(_) => Err(StartError::TooOld),
         Err(error) => Err(explain(error, sizes().map(ring::bytes).sum())),
     }
 }
 
-/// Says that `core` goes on without the ring of `entries` that it could not have.
-pub(super) fn tell_fallback(core: &str, entries: u32, error: io::Error) {
+/// Logs that `core` falls back to epoll because its ring of `entries` could not be created.
+pub(super) fn log_fallback(core: &str, entries: u32, error: io::Error) {
     let reason = explain(error, ring::bytes(entries));
-    tracing::warn!("the {core} core uses epoll and threads instead of io_uring, which is faster: {reason}");
+    tracing::warn!("the {core} core is falling back to epoll and threads, which is slower: {reason}");
 }
 
 /// The cause of a failed io_uring_setup for rings that take `needed` bytes.
@@ -126,7 +126,7 @@ fn explain_refusal(error: io::Error, disabled: Option<&str>) -> StartError {
     }
 }
 
-/// How many descriptors the process may have now; it can be changed while it runs.
+/// The current descriptor limit, which may change while the process runs.
 pub(super) fn descriptors_max() -> u64 {
     limit_of(libc::RLIMIT_NOFILE).map_or(u64::MAX, |limit| limit.rlim_cur)
 }
@@ -164,13 +164,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn epoll_is_always_to_be_had() {
+    fn epoll_is_always_available() {
         assert_eq!(choose(Some(Driver::Epoll), 1).unwrap(), Driver::Epoll);
         choose(None, 1).unwrap();
     }
 
     #[test]
-    fn each_refusal_says_what_to_do() {
+    fn setup_errors_include_a_remedy() {
         let text = |errno, disabled| explain_refusal(io::Error::from_raw_os_error(errno), disabled).to_string();
         assert!(text(libc::ENOSYS, None).contains("5.13"));
         let disabled = text(libc::EPERM, Some("1\n"));
@@ -185,6 +185,6 @@ mod tests {
         );
         assert!(text(libc::EPERM, Some("0\n")).contains("docs/seccomp-ringd.json"));
         assert!(text(libc::EPERM, None).contains("docs/seccomp-ringd.json"));
-        assert!(text(libc::EMFILE, None).contains("can't be set up: Too many open files"));
+        assert!(text(libc::EMFILE, None).contains("failed to set up io_uring: Too many open files"));
     }
 }

@@ -12,23 +12,23 @@
 /// The completions of one submission.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Attempt {
-    /// Completions that the ring still owes: two for a write with a linked sync.
-    owed: u8,
+    /// Completions still outstanding: two for a write with a linked sync.
+    outstanding: u8,
     /// The result of the read, write or fallocate, if there is one.
     transfer: Option<i32>,
     /// The result of the fdatasync, if there is one.
     sync: Option<i32>,
     is_linked: bool,
-    /// The kernel may have taken write and sync in separate system calls, which breaks their link.
+    /// The kernel may have consumed the write and the sync in separate system calls, which breaks their link.
     may_be_unlinked: bool,
 }
 
 /// What to do after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// So many bytes were moved. If they are all that were asked for, they are also synced as asked.
+    /// This many bytes were transferred. If that is the full length, any requested sync has succeeded too.
     Moved(usize),
-    /// Submit it again; the errno counts if that happens too often.
+    /// Resubmit. The errno is reported if the retries run out.
     Retry(i32),
     /// The kernel did not run it, or its sync.
     Cancelled,
@@ -41,25 +41,25 @@ pub(super) enum Next {
 impl Attempt {
     pub(super) fn new(entries: usize) -> Attempt {
         Attempt {
-            owed: entries as u8,
+            outstanding: entries as u8,
             is_linked: entries > 1,
             ..Attempt::default()
         }
     }
 
-    /// The kernel took only a part of the submission queue.
+    /// Records that the kernel consumed only part of the submission queue.
     pub(super) fn note_partial_submission(&mut self) {
         self.may_be_unlinked = self.is_linked;
     }
 
-    /// Records a completion; returns whether it was the last one owed.
-    pub(super) fn note(&mut self, of_sync: bool, result: i32) -> bool {
-        *(if of_sync { &mut self.sync } else { &mut self.transfer }) = Some(result);
-        self.owed -= 1;
-        self.owed == 0
+    /// Records a completion. Returns whether it was the last outstanding one.
+    pub(super) fn note(&mut self, is_sync: bool, result: i32) -> bool {
+        *(if is_sync { &mut self.sync } else { &mut self.transfer }) = Some(result);
+        self.outstanding -= 1;
+        self.outstanding == 0
     }
 
-    /// `length` is the number of bytes that the attempt was to move.
+    /// `length` is the number of bytes that the attempt should have transferred.
     pub(super) fn next(&self, length: usize) -> Next {
         let sync_errno = self.sync.filter(|result| *result < 0).map(|result| -result);
         if let Some(errno) = sync_errno.filter(|errno| !matches!(*errno, libc::ECANCELED | libc::EINTR)) {

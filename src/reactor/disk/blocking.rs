@@ -1,4 +1,4 @@
-//! Runs one disk operation with blocking system calls, on whatever thread calls it.
+//! Runs one disk operation with blocking system calls on the calling thread.
 
 use super::DiskOptions;
 use super::files::{self, OpenFile};
@@ -12,21 +12,21 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// An operation on its way to a thread, with the file it is about.
+/// An operation for a worker thread, with its resolved file.
 pub(super) struct Job {
     pub(super) operation: Operation,
     pub(super) file: Option<Arc<OpenFile>>,
 }
 
-/// What came of a job.
+/// The result of a job.
 pub(super) enum Finished {
-    /// The operation is over.
+    /// The operation has completed.
     Outcome(Outcome),
-    /// A file to be entered into the table.
+    /// A newly opened file and its length, to be added to the file table.
     Opened(OpenFile, u64),
 }
 
-/// Runs `job` to its end.
+/// Runs `job` to completion.
 pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<Finished> {
     let Job { operation, file } = job;
     let open = || match &file {
@@ -67,21 +67,21 @@ pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<Finished> {
     Ok(Finished::Outcome(Outcome::Done))
 }
 
-/// The mode bits of fallocate that give a range's blocks back.
+/// The fallocate mode that deallocates a range.
 pub(super) const PUNCH_HOLE: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
 
-/// How a transfer goes on after `moved` more bytes, `done` before them.
+/// The state of a transfer after a possibly short read or write.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::reactor) enum Progress {
-    /// All there is was moved: this many bytes.
+    /// The transfer is complete, with this many bytes.
     Complete(usize),
-    /// Go on from here.
+    /// Continue at this offset in the buffer.
     Continue(usize),
-    /// A write that moves nothing.
+    /// A write made no progress.
     Stuck,
 }
 
-/// A read ends at the end of the file, which with O_DIRECT shows as a count that is no multiple of the alignment.
+/// A read is complete at end of file, which with O_DIRECT shows as an unaligned byte count.
 pub(in crate::reactor) fn after_read(done: usize, moved: usize, length: usize) -> Progress {
     let done = done + moved;
     assert!(done <= length, "read {done} bytes into {length}");
@@ -91,7 +91,7 @@ pub(in crate::reactor) fn after_read(done: usize, moved: usize, length: usize) -
     Progress::Continue(done)
 }
 
-/// A short write goes on at the last aligned offset, writing a part of a block again.
+/// A short write resumes at the last aligned offset, rewriting part of a block.
 pub(super) fn after_write(done: usize, moved: usize, length: usize) -> Progress {
     let reached = done + moved;
     assert!(reached <= length, "wrote {reached} bytes of {length}");
@@ -104,12 +104,12 @@ pub(super) fn after_write(done: usize, moved: usize, length: usize) -> Progress 
     Progress::Continue(reached - reached % ALIGNMENT)
 }
 
-/// The error of a write that made no progress though the system reported none.
+/// The error for a write that returned zero.
 pub(super) fn write_is_stuck() -> io::Error {
-    io::Error::new(io::ErrorKind::WriteZero, "the system wrote nothing and gave no reason")
+    io::Error::new(io::ErrorKind::WriteZero, "write made no progress")
 }
 
-/// Fills `buffer` from `offset` on, and says how many bytes there were: fewer only at the end of the file.
+/// Fills `buffer` from `offset` and returns the number of bytes read, which is short only at end of file.
 pub(in crate::reactor) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut done = 0;
     for _ in 0..DISK_CONTINUATIONS {
@@ -123,7 +123,7 @@ pub(in crate::reactor) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> i
             Progress::Stuck => unreachable!("a read that moves nothing is at the end of the file"),
         }
     }
-    Err(io::Error::other("the read came in too many pieces"))
+    Err(io::Error::other("too many short reads"))
 }
 
 fn write(open: &OpenFile, offset: u64, buffer: &[u8], durable: bool) -> io::Result<()> {
@@ -181,7 +181,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
 fn list(path: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(path)? {
-        // A name that is no UTF-8 is none of ours; it is listed with replacement characters and matches nothing.
+        // A non-UTF-8 name is not one of ringd's files. With replacement characters it matches nothing.
         names.push(entry?.file_name().to_string_lossy().into_owned());
     }
     names.sort();
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_go_on_to_the_end_of_the_file() {
+    fn short_reads_continue_until_end_of_file() {
         assert_eq!(after_read(0, 8192, 8192), Progress::Complete(8192));
         assert_eq!(after_read(0, 4096, 8192), Progress::Continue(4096));
         assert_eq!(after_read(4096, 0, 8192), Progress::Complete(4096));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn short_writes_go_on_at_a_block() {
+    fn short_writes_resume_at_a_block_boundary() {
         assert_eq!(after_write(0, 8192, 8192), Progress::Complete(8192));
         assert_eq!(after_write(0, 4608, 8192), Progress::Continue(4096));
         assert_eq!(after_write(4096, 512, 8192), Progress::Continue(4096));

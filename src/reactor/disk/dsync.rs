@@ -1,5 +1,5 @@
-//! Whether a write with RWF_DSYNC is durable when it returns. The kernel leaves that to each file system, and takes the
-//! flag from all.
+//! Determines whether a write with RWF_DSYNC is durable when it returns. The kernel accepts the flag for all file
+//! systems, but leaves the implementation to each.
 
 use std::fs::File;
 use std::io;
@@ -7,10 +7,10 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Those whose every way to write ends in the kernel's `generic_write_sync`, with O_DIRECT or without, and tmpfs, which
-/// has nothing to lose. Not FUSE and virtiofs, which leave the flag to a server that may ignore it; not btrfs, which
-/// forgot it for direct writes through io_uring before Linux 6.1; not overlayfs, which is what its upper layer is; and
-/// none that asks a server: 9p, CIFS, NFS, Ceph.
+/// File systems whose write paths all end in the kernel's `generic_write_sync`, with or without O_DIRECT, and tmpfs,
+/// which has nothing to lose. Excluded: FUSE and virtiofs, whose server may ignore the flag; btrfs, which ignored it
+/// for direct io_uring writes before Linux 6.1; overlayfs, which depends on its upper layer; and the network file
+/// systems 9p, CIFS, NFS and Ceph.
 const HONOURING: [libc::c_long; 4] = [
     libc::EXT4_SUPER_MAGIC, // ext2 and ext3 as well
     libc::XFS_SUPER_MAGIC,
@@ -18,13 +18,13 @@ const HONOURING: [libc::c_long; 4] = [
     libc::TMPFS_MAGIC,
 ];
 
-/// Whether the file system of `file` is known to honour the flag. If not, a durable write is followed by an fdatasync,
-/// and the log says so once.
+/// Whether the file system of `file` is known to honor the flag. If not, each durable write is followed by an
+/// fdatasync, and this is logged once.
 pub(super) fn is_honoured(file: &File, path: &Path) -> io::Result<bool> {
     let kind = file_system(file)?;
     let honoured = HONOURING.contains(&kind);
-    static SAID: AtomicBool = AtomicBool::new(false);
-    if !honoured && !SAID.swap(true, Ordering::Relaxed) {
+    static LOGGED: AtomicBool = AtomicBool::new(false);
+    if !honoured && !LOGGED.swap(true, Ordering::Relaxed) {
         tracing::info!(
             path = %path.display(),
             "file-system" = format!("{kind:#x}"),
@@ -34,13 +34,13 @@ pub(super) fn is_honoured(file: &File, path: &Path) -> io::Result<bool> {
     Ok(honoured)
 }
 
-/// Its magic number.
+/// The magic number of the file system that contains `file`.
 fn file_system(file: &File) -> io::Result<libc::c_long> {
     let mut found = std::mem::MaybeUninit::<libc::statfs>::uninit();
     loop {
-        // SAFETY: the descriptor is open, and `found` has room for what the call writes.
+        // SAFETY: the descriptor is open, and `found` is large enough for the result.
         if unsafe { libc::fstatfs(file.as_raw_fd(), found.as_mut_ptr()) } == 0 {
-            // SAFETY: the call has succeeded, and so has written all of it.
+            // SAFETY: the call succeeded, so it has initialized `found`.
             return Ok(unsafe { found.assume_init() }.f_type);
         }
         let error = io::Error::last_os_error();

@@ -1,4 +1,4 @@
-//! Open files of a disk: opening with O_DIRECT or without, and the table of `FileId`s.
+//! Opens files, with O_DIRECT where possible, and maps `FileId`s to open files.
 
 use super::dsync;
 use crate::io::disk::{FileId, OpenMode, Operation};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A file that is open, with the path it was opened by.
+/// An open file and the path that it was opened with.
 #[derive(Debug)]
 pub(in crate::reactor) struct OpenFile {
     pub(in crate::reactor) file: File,
@@ -21,15 +21,15 @@ pub(in crate::reactor) struct OpenFile {
 }
 
 impl OpenFile {
-    /// What the file is called now, for errors: segments of the log are renamed while they are open. Where the kernel
-    /// does not tell (no `/proc`), the path it was opened by.
+    /// The file's current path, for errors: WAL segments are renamed while open. Without `/proc`, falls back to the
+    /// path that it was opened with.
     pub(in crate::reactor) fn name(&self) -> PathBuf {
         let link = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         std::fs::read_link(link).unwrap_or_else(|_| self.path.clone())
     }
 }
 
-/// Opens `path`, with O_DIRECT if `direct` and the file system takes it. Returns the length with it.
+/// Opens `path`, with O_DIRECT if `direct` is set and the file system supports it. Also returns the file's length.
 pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io::Result<(OpenFile, u64)> {
     let mut options = OpenOptions::new();
     options.read(true).mode(0o600);
@@ -42,7 +42,7 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
         match options.clone().custom_flags(libc::O_DIRECT).open(path) {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
                 warn_of_buffering(path);
-                // Linux creates the file before it finds that O_DIRECT is not to be had.
+                // Linux creates the file before it finds that O_DIRECT is unsupported.
                 if mode == OpenMode::CreateNew {
                     options.create_new(false).create(true);
                 }
@@ -67,7 +67,7 @@ fn warn_of_buffering(path: &Path) {
     if !WARNED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             path = %path.display(),
-            "the file system refuses O_DIRECT: files are read and written through the page cache"
+            "the file system does not support O_DIRECT; falling back to buffered I/O"
         );
     }
 }
@@ -84,7 +84,7 @@ impl FileTable {
         FileId(u32::try_from(index).expect("descriptors are fewer than 2^32"))
     }
 
-    /// The file an operation is about, if it names one. A closed id is a caller's bug.
+    /// The file that an operation targets, if any. Panics on a closed ID, which is a bug in the caller.
     pub(in crate::reactor) fn resolve(&self, operation: &Operation) -> Option<Arc<OpenFile>> {
         let id = operation.file()?;
         let file = self.files.get(id.0 as usize);

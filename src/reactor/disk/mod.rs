@@ -1,9 +1,9 @@
 //! The real disks behind `io::disk::Disk`: [`RingDisk`] on an io_uring ring, [`ThreadDisk`] on blocking threads.
 //!
-//! Both open files with O_DIRECT and fall back to the page cache, with one warning, where the file system refuses it. A
-//! durable write is one with RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that (`dsync`).
-//! A failed operation is reported once and never retried; only interrupted and short transfers are continued, and
-//! what the kernel cancelled without running it goes to a helper thread (`attempt`).
+//! Both open files with O_DIRECT, and fall back to buffered I/O with one warning where it is unsupported. A durable
+//! write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag (`dsync`). A failed
+//! operation is reported once and never retried. Only interrupted and short transfers are continued, and operations
+//! that the kernel cancelled without running them go to a helper thread (`attempt`).
 
 mod attempt;
 mod blocking;
@@ -19,12 +19,12 @@ pub(super) use files::{OpenFile, open};
 pub use ring_disk::{RingDisk, WriteMethod};
 pub use thread_disk::ThreadDisk;
 
-/// What both disks are told at the start.
+/// Options common to both disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
     /// `--unsafe-no-fsync`: nothing is synced and durable writes are plain ones. For tests only.
     pub no_fsync: bool,
-    /// Open with O_DIRECT where the file system can. Off only in tests of the fallback.
+    /// Use O_DIRECT where supported. Disabled only in tests of the fallback.
     pub direct: bool,
 }
 

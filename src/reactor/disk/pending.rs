@@ -1,4 +1,4 @@
-//! What a disk remembers about an operation in flight: who asked, what for, since when.
+//! The bookkeeping for an in-flight disk operation: its token, target and start time.
 
 use super::blocking::Finished;
 use super::files::{FileTable, OpenFile};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The file or path an operation is about.
+/// The file or path that an operation targets.
 pub(super) enum Subject {
     File(Arc<OpenFile>),
     Path(PathBuf),
@@ -30,7 +30,7 @@ pub(super) struct Pending {
     pub(super) token: u64,
     pub(super) name: &'static str,
     pub(super) subject: Subject,
-    /// The file that is forgotten when the operation has completed.
+    /// For a close: the ID to remove from the file table on completion.
     closes: Option<FileId>,
     pub(super) since: Instant,
 }
@@ -64,7 +64,7 @@ impl Pending {
         }
     }
 
-    /// What came of it on a helper thread; the files of the disk learn of one that was opened or closed.
+    /// Converts a helper thread's result to a completion, and updates the file table after an open or close.
     pub(super) fn complete(&self, result: io::Result<Finished>, files: &mut FileTable) -> Completion {
         self.report_stall();
         if let Some(id) = self.closes {
@@ -84,7 +84,7 @@ impl Pending {
         }
     }
 
-    /// Tells the stall watch if the operation took too long.
+    /// Logs a stall if the operation took too long.
     pub(super) fn report_stall(&self) {
         stall::report(self.since.elapsed(), self);
     }

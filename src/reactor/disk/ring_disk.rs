@@ -1,8 +1,8 @@
-//! A disk on an io_uring ring of the thread that owns it.
+//! A disk backed by an io_uring ring of the owning thread.
 //!
-//! Reads, writes, syncs and space go through the ring; names (open, close, rename, list, …), which are rare, go to
-//! helper threads that ring the owner's bell. The bell's eventfd is polled by the ring, so one wait serves disk
-//! completions, helpers, mailboxes and a time-out.
+//! Reads, writes, syncs and fallocate go through the ring. The rare metadata operations (open, close, rename, list, …)
+//! run on helper threads that ring the owner's doorbell. The ring polls the doorbell's eventfd, so a single wait covers
+//! disk completions, helpers, mailboxes and a timeout.
 
 use super::DiskOptions;
 use super::attempt::{Attempt, Next};
@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How a durable write reaches the medium.
+/// How a write is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMethod {
     /// One write with RWF_DSYNC on the ring; as `LinkedSync` where the file system may ignore that.
@@ -38,20 +38,20 @@ pub enum WriteMethod {
 /// `user_data` of the bell's poll. Other values are a key in `in_flight` times two, plus one for a sync.
 const BELL: u64 = u64::MAX;
 
-/// The disk. It stays on the thread that made it.
+/// The io_uring disk. Bound to the thread that created it.
 pub struct RingDisk {
     ring: IoUring,
     bell: Doorbell,
     bell_armed: bool,
     options: DiskOptions,
     method: WriteMethod,
-    /// The kernel has cancelled an operation for lack of a worker thread. It takes its time to give up, so from then
-    /// on only reads go through the ring.
+    /// The kernel has cancelled an operation for lack of a worker thread. Such cancellations are slow, so from then on
+    /// only reads go through the ring.
     lacks_workers: bool,
     files: FileTable,
     workers: Workers,
     in_flight: Slab<InFlight>,
-    /// Keys that wait for room in the submission queue.
+    /// Keys of operations that wait for space in the submission queue.
     backlog: VecDeque<usize>,
     ready: VecDeque<Completion>,
     _on_one_thread: PhantomData<Rc<()>>,
@@ -59,7 +59,7 @@ pub struct RingDisk {
 
 struct InFlight {
     pending: Pending,
-    /// What the ring works on; `None` while a helper does.
+    /// The operation on the ring, or `None` while a helper thread runs it.
     transfer: Option<Transfer>,
     attempt: Attempt,
     continuations: u32,
@@ -92,7 +92,7 @@ enum Kind {
 }
 
 impl RingDisk {
-    /// A disk whose waits also end when `bell` rings, the bell of the calling thread.
+    /// Creates a disk whose waits also end when `bell`, the calling thread's doorbell, rings.
     pub fn new(options: DiskOptions, method: WriteMethod, bell: &Doorbell) -> io::Result<RingDisk> {
         let ring = ring::build(LOG_RING_ENTRIES)?;
         ring::confine_kernel_workers(&ring);
@@ -112,15 +112,15 @@ impl RingDisk {
         })
     }
 
-    /// Has the kernel's workers stay where the calling thread may run now.
+    /// Pins the kernel's io-wq workers to the calling thread's current CPUs.
     pub fn confine_kernel_workers(&self) {
         ring::confine_kernel_workers(&self.ring);
     }
 
-    /// Sleeps until an operation completes, the bell rings or `until` has passed; not at all if something has completed
-    /// or `has_work` says so. Hands everything queued to the kernel in the same system call.
+    /// Submits queued operations and, in the same system call, sleeps until one completes, the doorbell rings or
+    /// `until` has passed. Does not sleep if a completion is ready or `has_work` returns true.
     pub fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
-        // In this order: a completion may queue a continuation or end the bell's poll, and both must be submitted.
+        // Order matters: a completion may queue a continuation or end the doorbell's poll, and both must be submitted.
         self.reap();
         self.fill_submission_queue();
         self.bell.about_to_sleep();
@@ -136,7 +136,7 @@ impl RingDisk {
         self.collect_helpers();
     }
 
-    /// What has been in flight the longest, and since when.
+    /// The description and start time of the oldest in-flight operation.
     pub fn oldest(&self) -> Option<(String, Instant)> {
         let oldest = self
             .in_flight
@@ -166,7 +166,7 @@ impl RingDisk {
         }
     }
 
-    /// Moves queued operations into the submission queue while there is room.
+    /// Moves queued operations into the submission queue until it is full.
     fn fill_submission_queue(&mut self) {
         if !self.bell_armed {
             let poll = opcode::PollAdd::new(types::Fd(self.bell.as_raw_fd()), libc::POLLIN as u32).multi(true);
@@ -175,8 +175,8 @@ impl RingDisk {
         }
         while let Some(&key) = self.backlog.front() {
             let entries = self.entries_of(key);
-            // SAFETY: buffers and descriptors named in the entries are owned by `in_flight[key]`, which is removed only
-            // when the ring has completed everything it owes for it; `drop` waits for that.
+            // SAFETY: the buffers and descriptors in the entries are owned by `in_flight[key]`, which is removed only
+            // after all its completions have arrived; `drop` waits for that.
             if unsafe { self.ring.submission().push_multiple(&entries) }.is_err() {
                 return;
             }
@@ -185,7 +185,7 @@ impl RingDisk {
         }
     }
 
-    /// The submission entries for what is left of an operation: one, or two linked ones.
+    /// The submission entries for the remainder of an operation: one, or two linked ones.
     fn entries_of(&mut self, key: usize) -> Vec<squeue::Entry> {
         let (method, syncs) = (self.method, !self.options.no_fsync);
         let Some(Transfer { file, kind, .. }) = &mut self.in_flight[key].transfer else {
@@ -224,7 +224,7 @@ impl RingDisk {
         }
     }
 
-    /// Takes completions off the ring.
+    /// Processes the completion queue.
     fn reap(&mut self) {
         loop {
             let Some(entry) = self.ring.completion().next() else {
@@ -234,14 +234,14 @@ impl RingDisk {
                 self.bell_armed &= cqueue::more(entry.flags());
                 continue;
             }
-            let (key, of_sync) = ((entry.user_data() / 2) as usize, entry.user_data() % 2 == 1);
-            if self.in_flight[key].attempt.note(of_sync, entry.result()) {
+            let (key, is_sync) = ((entry.user_data() / 2) as usize, entry.user_data() % 2 == 1);
+            if self.in_flight[key].attempt.note(is_sync, entry.result()) {
                 self.settle(key);
             }
         }
     }
 
-    /// Everything owed has come: goes on with the rest of a transfer, or completes the operation.
+    /// After the last completion of an attempt: continues the transfer, or completes the operation.
     fn settle(&mut self, key: usize) {
         let entry = &mut self.in_flight[key];
         entry.continuations += 1;
@@ -286,7 +286,7 @@ impl RingDisk {
         }
     }
 
-    /// Has a helper thread run the whole operation. Writing the same bytes again is harmless.
+    /// Reruns the whole operation on a helper thread. Writing the same bytes again is harmless.
     fn send_to_helper(&mut self, key: usize) {
         let Some(Transfer { id, file, kind }) = self.in_flight[key].transfer.take() else {
             unreachable!("only transfers complete on the ring")
@@ -316,7 +316,7 @@ impl RingDisk {
 }
 
 fn length_of(part: &[u8]) -> u32 {
-    // The system moves at most 2 GiB at once; the rest is a continuation.
+    // The kernel transfers at most 2 GiB at once; the rest is a continuation.
     u32::try_from(part.len()).unwrap_or(1 << 30)
 }
 
@@ -379,13 +379,13 @@ fn kind_of(operation: Operation) -> Kind {
             offset,
             length,
         },
-        other => unreachable!("{other:?} is a helper's"),
+        other => unreachable!("{other:?} runs on a helper thread"),
     }
 }
 
 impl Disk for RingDisk {
-    /// As the trait says. A durable write, which somebody waits for, is handed to the kernel at once; the rest goes
-    /// with the next `poll`, `wait` or `park`.
+    /// A durable write is latency-critical and is submitted to the kernel immediately. Other operations are submitted
+    /// by the next `poll`, `wait` or `park`.
     fn submit(&mut self, token: u64, operation: Operation) {
         let file = self.files.resolve(&operation);
         let pending = Pending::new(token, &operation, file.clone());
@@ -401,7 +401,7 @@ impl Disk for RingDisk {
             return self.workers.send(key, Job { operation, file });
         }
         let (Some(id), Some(file)) = (operation.file(), file) else {
-            unreachable!("operations of the ring are about a file")
+            unreachable!("ring operations have a file")
         };
         entry.transfer = Some(Transfer {
             id,
@@ -437,7 +437,7 @@ impl Disk for RingDisk {
 }
 
 impl Drop for RingDisk {
-    /// Waits for everything in flight: the kernel owns those buffers until it has answered.
+    /// Waits for all in-flight operations: the kernel owns their buffers until they complete.
     fn drop(&mut self) {
         while !self.in_flight.is_empty() {
             self.park(None, || false);

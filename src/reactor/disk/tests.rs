@@ -1,4 +1,4 @@
-//! Every operation on real files, the same for each disk.
+//! Runs every operation on real files, with each disk implementation.
 
 use super::{DiskOptions, RingDisk, ThreadDisk, WriteMethod};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -48,7 +48,7 @@ fn write(disk: &mut dyn Disk, file: FileId, offset: u64, buffer: AlignedBuffer, 
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn written_data_is_read_back() {
     on_each_disk(|disk, directory| {
         let path = directory.join("file");
         let (file, length) = disk.open(&path, OpenMode::CreateNew).unwrap();
@@ -81,7 +81,7 @@ fn a_file_that_ends_within_a_block_is_read_to_its_end() {
 }
 
 #[test]
-fn space_is_reserved_given_back_and_cut() {
+fn allocate_punch_hole_and_truncate() {
     on_each_disk(|disk, directory| {
         let path = directory.join("space");
         let (file, _) = disk.open(&path, OpenMode::CreateNew).unwrap();
@@ -110,7 +110,7 @@ fn space_is_reserved_given_back_and_cut() {
 }
 
 #[test]
-fn names_come_and_go() {
+fn create_list_rename_and_remove() {
     on_each_disk(|disk, directory| {
         let inner = directory.join("member");
         for _ in 0..2 {
@@ -162,9 +162,9 @@ fn errors_name_operation_and_path() {
     });
 }
 
-/// Segments of the log, and their directory, are renamed while they are open.
+/// WAL segments and their directory are renamed while open.
 #[test]
-fn errors_name_a_renamed_file_as_it_is_called_now() {
+fn errors_use_the_current_name_of_a_renamed_file() {
     on_each_disk(|disk, directory| {
         let [made, member] = ["member.tmp", "member"].map(|name| directory.join(name));
         disk.call(Operation::CreateDirectory { path: made.clone() }).unwrap();
@@ -178,7 +178,7 @@ fn errors_name_a_renamed_file_as_it_is_called_now() {
     });
 }
 
-/// More operations than the ring has entries, in flight together; each token comes back once with its own bytes.
+/// More in-flight operations than the ring has entries. Each token completes once, with its own bytes.
 #[test]
 fn many_operations_in_flight() {
     const COUNT: u64 = 700;
@@ -250,7 +250,7 @@ fn dropping_a_ring_disk_waits_for_its_writes() {
 }
 
 #[test]
-fn parking_ends_by_bell_time_and_completion() {
+fn park_returns_on_doorbell_timeout_and_completion() {
     let directory = tempfile::tempdir().unwrap();
     let bell = Doorbell::new("test").unwrap();
     let mut disk = RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &bell).unwrap();
@@ -267,7 +267,7 @@ fn parking_ends_by_bell_time_and_completion() {
         }
     });
     for _ in 0..3 {
-        // Two rings that nobody waited for between are one: the next comes when this one was heard.
+        // Rings coalesce, so request the next one only after the last was observed.
         parking.send(()).unwrap();
         disk.park(Some(Duration::from_secs(60)), || false);
     }

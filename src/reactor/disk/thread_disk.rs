@@ -1,5 +1,5 @@
-//! A disk of blocking system calls on a few threads: `pwritev2(RWF_DSYNC)` for durable writes, and an fdatasync where
-//! the file system may ignore that. Needs no io_uring.
+//! A disk that runs blocking system calls on a few threads, without io_uring. Durable writes use `pwritev2(RWF_DSYNC)`,
+//! plus an fdatasync where the file system may ignore that flag.
 
 use super::DiskOptions;
 use super::blocking::{Finished, Job};
@@ -14,20 +14,20 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The disk. Whoever sleeps for its completions sleeps on its bell.
+/// The threaded disk. Completions ring the owner's doorbell.
 pub struct ThreadDisk {
     files: FileTable,
     workers: Workers,
-    /// Reads have threads of their own: a start has many in flight.
+    /// Reads have their own threads, because startup has many in flight.
     readers: Readers,
     in_flight: Slab<Pending>,
-    /// Results that were taken from the threads and not yet from here.
+    /// Completions collected from the threads but not yet returned to the caller.
     ready: VecDeque<Completion>,
     bell: Doorbell,
 }
 
 impl ThreadDisk {
-    /// A disk whose completions ring `bell`, the bell of the thread that owns it.
+    /// Creates a disk whose completions ring `bell`, the owning thread's doorbell.
     pub fn new(options: DiskOptions, bell: &Doorbell) -> io::Result<ThreadDisk> {
         Ok(ThreadDisk {
             files: FileTable::default(),
@@ -39,8 +39,8 @@ impl ThreadDisk {
         })
     }
 
-    /// Sleeps until an operation completes, the bell rings or `until` has passed; not at all if something has completed
-    /// or `has_work` says so.
+    /// Sleeps until an operation completes, the doorbell rings or `until` has passed. Does not sleep if a completion is
+    /// ready or `has_work` returns true.
     pub fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.collect();
         if !self.ready.is_empty() {
@@ -53,7 +53,7 @@ impl ThreadDisk {
         });
     }
 
-    /// What has been in flight the longest, and since when.
+    /// The description and start time of the oldest in-flight operation.
     pub fn oldest(&self) -> Option<(String, Instant)> {
         let oldest = self
             .in_flight

@@ -1,5 +1,5 @@
-//! A few threads that run blocking disk operations, one queue each, so that a durable write of the log never waits
-//! behind another file's sync.
+//! Worker threads for blocking disk operations. Each has its own queue, so that a durable WAL write never waits behind
+//! another file's sync.
 
 use super::DiskOptions;
 use super::blocking::{self, Finished, Job};
@@ -12,11 +12,11 @@ use std::thread;
 /// Which thread runs an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lane {
-    /// Durable writes: what acknowledgements wait for.
+    /// Durable writes, which client acknowledgements wait for.
     Durable,
     /// Plain reads and writes.
     Plain,
-    /// Syncs and everything about names and space, which may take long.
+    /// Syncs, and metadata and allocation operations, which may be slow.
     Slow,
 }
 
@@ -30,10 +30,10 @@ fn lane_of(operation: &Operation) -> Lane {
     }
 }
 
-/// A finished job with the key it was sent with.
+/// The result of a job, with its key.
 pub(super) type Report = (usize, io::Result<Finished>);
 
-/// The threads. They end when this is dropped, after what they had begun.
+/// The worker threads. Dropping this waits for their queued jobs.
 pub(super) struct Workers {
     queues: [Option<mpsc::Sender<(usize, Job)>>; LANES.len()],
     threads: Vec<thread::JoinHandle<()>>,
@@ -71,7 +71,7 @@ impl Workers {
     pub(super) fn send(&self, key: usize, job: Job) {
         let queue = &self.queues[lane_of(&job.operation) as usize];
         let sent = queue.as_ref().is_some_and(|queue| queue.send((key, job)).is_ok());
-        assert!(sent, "a disk thread has ended");
+        assert!(sent, "a disk thread has exited");
     }
 
     pub(super) fn next_report(&self) -> Option<Report> {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const PTR: u16 = 12;
 const SRV: u16 = 33;
 const INTERNET: u16 = 1;
-/// Bits of the second 16 of a message.
+/// Bits of the header's flags field.
 const RESPONSE: u16 = 0x8000;
 const TRUNCATED: u16 = 0x0200;
 const RECURSION_DESIRED: u16 = 0x0100;
@@ -23,37 +23,37 @@ const CODE: u16 = 0x000f;
 /// Bytes before the question.
 const HEADER: usize = 12;
 
-/// The target of an SRV record, or of a PTR record, whose numbers are 0.
+/// An SRV record. Also holds the target of a PTR record, with all numbers 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SrvRecord {
     priority: u16,
     weight: u16,
     /// The port.
     pub port: u16,
-    /// The host, without a dot at its end.
+    /// The target host, without a trailing dot.
     pub host: String,
 }
 
-/// Asks name servers.
+/// A stub resolver.
 pub struct Resolver {
     servers: Vec<SocketAddr>,
-    /// Domains that short names may lie in, and how many dots a name has that is looked for as it stands first.
+    /// The search domains, and `ndots`: a name with at least that many dots is first tried as an absolute name.
     search: Vec<String>,
     dots: usize,
-    /// How long one server may take, and how often all are tried.
+    /// The timeout per server, and the number of rounds over all servers.
     timeout: Duration,
     attempts: u32,
-    /// Whether UDP is not to be used.
+    /// Whether to use only TCP (`use-vc`).
     is_tcp_only: bool,
 }
 
 impl Resolver {
-    /// Those of the system; that of this machine where none are named.
+    /// The resolver configured in `/etc/resolv.conf`. Defaults to the name server on localhost.
     pub fn of_system() -> Resolver {
         Resolver::of(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
 
-    /// As resolv.conf(5) has it.
+    /// Parses resolv.conf(5).
     fn of(configuration: &str) -> Resolver {
         let mut resolver = Resolver::with(Vec::new());
         for line in configuration.lines() {
@@ -63,7 +63,7 @@ impl Resolver {
                     let server = words.next().and_then(|server| literal_address(server, 53)?.ok());
                     resolver.servers.extend(server);
                 }
-                // The last one counts.
+                // The last one wins.
                 Some("search" | "domain") => resolver.search = words.map(str::to_string).collect(),
                 Some("options") => words.for_each(|option| resolver.set_option(option)),
                 _ => {}
@@ -99,26 +99,26 @@ impl Resolver {
         }
     }
 
-    /// The names in all PTR records of an address. None is an error.
+    /// The names in all PTR records of an address. Fails if there are none.
     pub(super) fn names_of(&self, address: IpAddr) -> Result<Vec<String>, String> {
         let found = self.records(&reverse_name(address), PTR)?;
         Ok(found.into_iter().map(|record| record.host).collect())
     }
 
-    /// Where a service is, the places that go first at the beginning. None is an error.
-    pub fn places(&self, name: &str) -> Result<Vec<Place>, String> {
+    /// The SRV records of a name, ordered by priority and weight. Fails if there are none.
+    pub fn srv_records(&self, name: &str) -> Result<Vec<SrvRecord>, String> {
         let found = self.names(name).into_iter().map(|name| self.records(&name, SRV));
         let mut problem = String::new();
-        for places in found {
-            match places {
-                Ok(places) => return Ok(places),
+        for records in found {
+            match records {
+                Ok(records) => return Ok(records),
                 Err(error) => problem = error,
             }
         }
         Err(problem)
     }
 
-    /// What a name may mean, one after the other.
+    /// The candidates for a name after applying the search domains, in order.
     fn names(&self, name: &str) -> Vec<String> {
         if name.ends_with('.') {
             return vec![name.to_string()];
@@ -129,15 +129,15 @@ impl Resolver {
         names
     }
 
-    fn records(&self, name: &str, kind: u16) -> Result<Vec<Place>, String> {
+    fn records(&self, name: &str, kind: u16) -> Result<Vec<SrvRecord>, String> {
         let mut last = String::new();
         for _ in 0..self.attempts {
             for server in &self.servers {
-                match self.ask(*server, name, kind) {
-                    Ok(Answer::Places(places)) if !places.is_empty() => return Ok(places),
-                    Ok(Answer::Places(_) | Answer::Code(3)) => return Err(format!("lookup {name}: no such host")),
-                    Ok(Answer::Code(code)) => last = format!("lookup {name} on {server}: it answers with error {code}"),
-                    Ok(Answer::Truncated) => last = format!("lookup {name} on {server}: its answer is cut"),
+                match self.query(*server, name, kind) {
+                    Ok(Answer::Records(records)) if !records.is_empty() => return Ok(records),
+                    Ok(Answer::Records(_) | Answer::Code(3)) => return Err(format!("lookup {name}: no such host")),
+                    Ok(Answer::Code(code)) => last = format!("lookup {name} on {server}: server returned RCODE {code}"),
+                    Ok(Answer::Truncated) => last = format!("lookup {name} on {server}: truncated response"),
                     Err(error) => last = format!("lookup {name} on {server}: {error}"),
                 }
             }
@@ -145,7 +145,7 @@ impl Resolver {
         Err(last)
     }
 
-    fn ask(&self, server: SocketAddr, name: &str, kind: u16) -> io::Result<Answer> {
+    fn query(&self, server: SocketAddr, name: &str, kind: u16) -> io::Result<Answer> {
         let id = rand::random();
         let question = question(id, name, kind).ok_or_else(|| io::Error::other("not a valid DNS name"))?;
         if !self.is_tcp_only {
@@ -169,10 +169,10 @@ fn reverse_name(address: IpAddr) -> String {
     }
 }
 
-/// What a message says.
+/// A parsed DNS response.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
-    Places(Vec<Place>),
+    Records(Vec<SrvRecord>),
     Truncated,
     Code(u16),
 }
@@ -201,7 +201,7 @@ fn over_udp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Resul
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             received => received?,
         };
-        // What is not the answer to this question is somebody else's.
+        // Ignore datagrams that do not match the question.
         if let Some(answer) = read(&buffer[..length], question) {
             return Ok(answer);
         }
@@ -217,7 +217,7 @@ fn over_tcp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Resul
     fill(&mut socket, &mut length, deadline)?;
     let mut message = vec![0; usize::from(u16::from_be_bytes(length))];
     fill(&mut socket, &mut message, deadline)?;
-    read(&message, question).ok_or_else(|| io::Error::other("its answer can't be read"))
+    read(&message, question).ok_or_else(|| io::Error::other("malformed DNS response"))
 }
 
 fn fill(socket: &mut Socket, mut buffer: &mut [u8], deadline: Instant) -> io::Result<()> {
@@ -250,7 +250,7 @@ fn question(id: u16, name: &str, kind: u16) -> Option<Vec<u8>> {
     (out.len() < 300).then_some(out)
 }
 
-/// Reads an answer; `None` if it is none to this question.
+/// Parses a response. Returns `None` if it is malformed or does not match the question.
 fn read(message: &[u8], question: &[u8]) -> Option<Answer> {
     let number = |at: usize| Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]));
     let flags = number(2)?;
@@ -269,19 +269,19 @@ fn read(message: &[u8], question: &[u8]) -> Option<Answer> {
         return None;
     }
     let wanted = number(at - 4)?;
-    let mut places = Vec::new();
+    let mut records = Vec::new();
     for _ in 0..number(6)? {
         at = name(message, at)?.1;
         let (kind, data) = (number(at)?, at + 10);
         if kind == wanted && kind == PTR {
-            places.push(Place {
+            records.push(SrvRecord {
                 priority: 0,
                 weight: 0,
                 port: 0,
                 host: name(message, data)?.0,
             });
         } else if kind == wanted {
-            places.push(Place {
+            records.push(SrvRecord {
                 priority: number(data)?,
                 weight: number(data + 2)?,
                 port: number(data + 4)?,
@@ -290,25 +290,25 @@ fn read(message: &[u8], question: &[u8]) -> Option<Answer> {
         }
         at = data + usize::from(number(at + 8)?);
     }
-    places.sort_by_key(|place| (place.priority, u16::MAX - place.weight));
-    Some(Answer::Places(places))
+    records.sort_by_key(|record| (record.priority, u16::MAX - record.weight));
+    Some(Answer::Records(records))
 }
 
-/// The name at a place, and where what follows it begins.
+/// Parses the possibly compressed name at offset `at`. Returns it and the offset after it.
 fn name(message: &[u8], mut at: usize) -> Option<(String, usize)> {
     let mut labels: Vec<String> = Vec::new();
-    let mut behind = None;
+    let mut end = None;
     for _ in 0..DNS_JUMPS_MAX {
         let length = *message.get(at)?;
         match length {
-            0 => return Some((labels.join("."), behind.unwrap_or(at + 1))),
+            0 => return Some((labels.join("."), end.unwrap_or(at + 1))),
             1..64 => {
                 let label = message.get(at + 1..at + 1 + usize::from(length))?;
                 labels.push(String::from_utf8_lossy(label).into_owned());
                 at += 1 + usize::from(length);
             }
             192.. => {
-                behind.get_or_insert(at + 2);
+                end.get_or_insert(at + 2);
                 at = usize::from(length & 63) << 8 | usize::from(*message.get(at + 1)?);
             }
             _ => return None,
@@ -321,14 +321,14 @@ fn name(message: &[u8], mut at: usize) -> Option<(String, usize)> {
 pub(crate) mod tests {
     use super::*;
 
-    /// An answer that names these places of `name`, each as priority, weight, port and host.
-    fn answer(question: &[u8], places: &[(u16, u16, u16, &str)], flags: u16) -> Vec<u8> {
+    /// A response with these SRV records, each given as priority, weight, port and host.
+    fn answer(question: &[u8], records: &[(u16, u16, u16, &str)], flags: u16) -> Vec<u8> {
         let mut out = question[..2].to_vec();
-        for number in [RESPONSE | flags, 1, places.len() as u16, 0, 0] {
+        for number in [RESPONSE | flags, 1, records.len() as u16, 0, 0] {
             out.extend_from_slice(&number.to_be_bytes());
         }
         out.extend_from_slice(&question[HEADER..]);
-        for (priority, weight, port, host) in places {
+        for (priority, weight, port, host) in records {
             // The name is the question's.
             out.extend_from_slice(&[192, HEADER as u8]);
             for number in [SRV, INTERNET, 0, 0] {
@@ -350,22 +350,22 @@ pub(crate) mod tests {
     }
 
     /// Priority, weight, port and host.
-    type Known = (u16, u16, u16, &'static str);
+    type TestRecord = (u16, u16, u16, &'static str);
 
-    /// A name server that knows these names; of all else there is none.
-    pub fn serve(known: Vec<(&'static str, Vec<Known>)>) -> SocketAddr {
+    /// Starts a name server that knows these names and returns NXDOMAIN for all others.
+    pub fn serve(known: Vec<(&'static str, Vec<TestRecord>)>) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         std::thread::spawn(move || {
             let mut buffer = [0; 512];
             while let Ok((length, from)) = socket.recv_from(&mut buffer) {
-                let asked = name(&buffer[..length], HEADER).unwrap().0;
-                let found = known.iter().find(|(name, _)| *name == asked);
+                let queried = name(&buffer[..length], HEADER).unwrap().0;
+                let found = known.iter().find(|(name, _)| *name == queried);
                 let out = match found {
-                    Some((_, places)) => answer(&buffer[..length], places, 0),
+                    Some((_, records)) => answer(&buffer[..length], records, 0),
                     None => answer(&buffer[..length], &[], 3),
                 };
-                // One that is not ours goes before.
+                // Send an unrelated datagram first.
                 socket.send_to(&[0; 12], from).unwrap();
                 socket.send_to(&out, from).unwrap();
             }
@@ -374,24 +374,24 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn places_come_in_their_order() {
-        let places = vec![(2, 0, 1, "c.example"), (1, 1, 2, "b.example"), (1, 9, 3, "a.example")];
-        let server = serve(vec![("_etcd-server._tcp.example", places)]);
+    fn srv_records_are_ordered_by_priority_and_weight() {
+        let records = vec![(2, 0, 1, "c.example"), (1, 1, 2, "b.example"), (1, 9, 3, "a.example")];
+        let server = serve(vec![("_etcd-server._tcp.example", records)]);
         let resolver = Resolver::with(vec![server]);
-        let found = resolver.places("_etcd-server._tcp.example").unwrap();
-        let hosts: Vec<_> = found.iter().map(|place| (&*place.host, place.port)).collect();
+        let found = resolver.srv_records("_etcd-server._tcp.example").unwrap();
+        let hosts: Vec<_> = found.iter().map(|record| (&*record.host, record.port)).collect();
         assert_eq!(hosts, [("a.example", 3), ("b.example", 2), ("c.example", 1)]);
         assert!(
             resolver
-                .places("_other._tcp.example")
+                .srv_records("_other._tcp.example")
                 .unwrap_err()
                 .contains("no such host")
         );
-        assert!(resolver.places("a..b").is_err());
+        assert!(resolver.srv_records("a..b").is_err());
     }
 
     #[test]
-    fn a_long_answer_is_asked_for_by_tcp() {
+    fn truncated_response_is_retried_over_tcp() {
         // A port that is free for both.
         let (socket, listener) = std::iter::repeat_with(|| UdpSocket::bind("127.0.0.1:0").unwrap())
             .find_map(|socket| {
@@ -413,12 +413,12 @@ pub(crate) mod tests {
             stream.write_all(&(out.len() as u16).to_be_bytes()).unwrap();
             stream.write_all(&out).unwrap();
         });
-        let found = Resolver::with(vec![address]).places("x.example").unwrap();
+        let found = Resolver::with(vec![address]).srv_records("x.example").unwrap();
         assert_eq!(found[0].port, 7);
     }
 
     #[test]
-    fn servers_are_those_of_the_system() {
+    fn name_servers_are_read_from_resolv_conf() {
         let of = |text| Resolver::of(text).servers;
         let expected: Vec<SocketAddr> = vec!["10.0.0.1:53".parse().unwrap(), "[::1]:53".parse().unwrap()];
         assert_eq!(
@@ -429,7 +429,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn short_names_are_looked_for_in_the_systems_domains() {
+    fn short_names_use_the_search_domains() {
         let pod =
             Resolver::of("search old\nsearch default.svc.cluster.local cluster.local\noptions timeout:1 ndots:5\n");
         let name = "_etcd-server._tcp.etcd";
@@ -448,12 +448,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn damaged_answers_end() {
+    fn malformed_responses_are_rejected() {
         let question = question(7, "a.example", SRV).unwrap();
         let whole = answer(&question, &[(0, 0, 7, "b.example")], 0);
-        assert!(matches!(read(&whole, &question), Some(Answer::Places(_))));
+        assert!(matches!(read(&whole, &question), Some(Answer::Records(_))));
         for length in 0..whole.len() {
-            assert!(!matches!(read(&whole[..length], &question), Some(Answer::Places(places)) if !places.is_empty()));
+            assert!(
+                !matches!(read(&whole[..length], &question), Some(Answer::Records(records)) if !records.is_empty())
+            );
         }
         let mut looping = whole.clone();
         // The answer's name points at itself.

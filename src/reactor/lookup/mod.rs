@@ -19,14 +19,14 @@ use std::thread::{self, Thread};
 use std::time::Instant;
 
 /// The names in peer URLs and flags.
-static DIALLED: Pool<String, Vec<SocketAddr>> = Pool::new(|host| forward(host));
+static DIAL_NAMES: Pool<String, Vec<SocketAddr>> = Pool::new(|host| forward(host));
 /// The names in certificates. They have a pool of their own, so that incoming connections cannot starve dials.
-static CERTIFIED: Pool<String, Vec<SocketAddr>> = Pool::new(|host| forward(host));
+static CERTIFICATE_NAMES: Pool<String, Vec<SocketAddr>> = Pool::new(|host| forward(host));
 static REVERSE: Pool<IpAddr, Vec<String>> = Pool::new(|address| reverse(*address));
 
 /// Starts the lookup of a host at once. The result is in the order in which to dial, and not empty.
 pub fn addresses(host: String, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> {
-    let literal = literal_addresses(&host, port).ok_or_else(|| DIALLED.start(host));
+    let literal = literal_addresses(&host, port).ok_or_else(|| DIAL_NAMES.start(host));
     async move {
         let mut found = match literal {
             Ok(literal) => literal.map_err(io::Error::other)?,
@@ -37,9 +37,9 @@ pub fn addresses(host: String, port: u16) -> impl Future<Output = io::Result<Vec
     }
 }
 
-/// The socket addresses to dial for a place, at least one.
-pub async fn socket_addresses(place: &NetAddress) -> io::Result<Vec<SockAddr>> {
-    match place {
+/// The socket addresses to dial for `target`. Never empty.
+pub async fn socket_addresses(target: &NetAddress) -> io::Result<Vec<SockAddr>> {
+    match target {
         NetAddress::Unix(path) => Ok(vec![SockAddr::unix(path)?]),
         NetAddress::Tcp { host, port } => Ok(addresses(host.clone(), *port)
             .await?
@@ -51,7 +51,7 @@ pub async fn socket_addresses(place: &NetAddress) -> io::Result<Vec<SockAddr>> {
 
 /// Whether a name in a certificate resolves to `address`.
 pub async fn resolves_to(name: &str, address: IpAddr) -> io::Result<bool> {
-    let found = CERTIFIED.start(name.to_string()).await?;
+    let found = CERTIFICATE_NAMES.start(name.to_string()).await?;
     Ok(found.iter().any(|found| found.ip().to_canonical() == address))
 }
 
@@ -129,7 +129,7 @@ fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     ranked.into_values().take(DIAL_ADDRESSES_MAX).collect()
 }
 
-/// Blocks for as long as name servers take.
+/// Forward lookup. Blocks until the name servers respond or time out.
 fn forward(host: &str) -> io::Result<Vec<SocketAddr>> {
     let listed = HostsFile::of_system().addresses(host);
     if !listed.is_empty() && hosts_file::precedes_dns() {
@@ -144,8 +144,8 @@ fn forward(host: &str) -> io::Result<Vec<SocketAddr>> {
     Err(io::Error::other(format!("lookup {host}: {problem}")))
 }
 
-/// Blocks for as long as name servers take. The C library returns one name only, so it is the last resort: it knows
-/// the other sources of nsswitch.conf.
+/// Reverse lookup. Blocks until the name servers respond or time out. The C library returns only one name, so it is the
+/// last resort, for the other sources in nsswitch.conf.
 fn reverse(address: IpAddr) -> io::Result<Vec<String>> {
     let listed = HostsFile::of_system().names(address);
     if !listed.is_empty() && hosts_file::precedes_dns() {

@@ -1,9 +1,10 @@
 //! Runs blocking lookups, each on a thread of its own.
 //!
-//! `getaddrinfo` has no timeout and cannot be cancelled: a caller that times out leaves the thread behind. So callers
-//! of one key share lookups, and a name whose servers are silent holds a few threads and delays no other name. A lookup
-//! that has been silent for a while gets a second one beside it, since the servers may have recovered. The first answer
-//! goes to all who wait, so a resolver that is slower than their timeout still serves a caller that retries.
+//! `getaddrinfo` has no timeout and cannot be cancelled: a caller that times out leaves the thread running. Callers
+//! with the same key therefore share lookups, so that a name with unresponsive servers occupies only a few threads and
+//! delays no other name. A lookup that has been pending for a while gets a second, concurrent attempt, since the
+//! servers may have recovered. The first result goes to all waiters, so a resolver that is slower than their timeout
+//! still serves a caller that retries.
 //!
 //! The locks are taken once per new connection to a name, never for a request on an open one.
 
@@ -34,7 +35,7 @@ struct Slot<V> {
     waker: Option<Waker>,
 }
 
-/// The result of a lookup, once it is there. May be dropped at any time.
+/// A future for the result of a lookup. May be dropped at any time.
 pub(super) struct Lookup<V>(Arc<Mutex<Slot<V>>>);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -135,7 +136,7 @@ mod tests {
     });
 
     #[test]
-    fn silent_lookups_are_shared_and_bounded_and_delay_no_other() {
+    fn hung_lookups_are_shared_bounded_and_delay_no_others() {
         let deadline = Instant::now() + Duration::from_secs(60);
         let silence = SILENT.write().unwrap();
         let shared: Vec<_> = (0..2 * LOOKUP_THREADS_MAX).map(|_| POOL.start(1)).collect();

@@ -1,8 +1,8 @@
-//! Which of the tasks that work aside has the next slice.
+//! Schedules the time slices of background tasks.
 //!
-//! A few go on in turn, and others begin as those end. If all went on together, too many of them would end too late,
-//! each with a part of its work done. While so many wait that the last would wait long, the newest begins first: who
-//! asked for it still waits. Now and then the oldest does.
+//! A limited number of tasks run round-robin, and new ones start as those finish. If all ran together, under overload
+//! most would finish after their deadlines. When the backlog is long, the newest task starts first (LIFO), because its
+//! client is most likely still waiting. Occasionally the oldest starts instead.
 
 use crate::limits::overload::{
     BACKGROUND_FIFO_PERIOD, BACKGROUND_LIFO_THRESHOLD, BACKGROUND_START_INTERVAL, BACKGROUND_STARTED_MAX,
@@ -10,46 +10,49 @@ use crate::limits::overload::{
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// The tasks aside that are due, by their keys.
+/// The keys of the runnable background tasks.
 #[derive(Default)]
 pub(super) struct BackgroundQueue {
-    begun: VecDeque<usize>,
+    started: VecDeque<usize>,
     new: VecDeque<usize>,
-    /// When one began last.
-    began: Option<Instant>,
-    /// Whether that was the last slice.
-    has_just_begun: bool,
-    beginnings: u32,
+    /// When a task last started.
+    last_start: Option<Instant>,
+    /// Whether the last slice started a new task.
+    has_just_started: bool,
+    starts: u32,
 }
 
 impl BackgroundQueue {
-    /// Adds a task that is due.
-    pub fn push(&mut self, key: usize, has_begun: bool) {
-        match has_begun {
-            true => self.begun.push_back(key),
+    /// Adds a runnable task.
+    pub fn push(&mut self, key: usize, has_started: bool) {
+        match has_started {
+            true => self.started.push_back(key),
             false => self.new.push_back(key),
         }
     }
 
-    /// How many are due.
+    /// The number of runnable tasks.
     pub fn len(&self) -> usize {
-        self.begun.len() + self.new.len()
+        self.started.len() + self.new.len()
     }
 
-    /// Takes the next out.
+    /// Removes and returns the task that runs next.
     pub fn pop(&mut self, now: Instant) -> Option<usize> {
-        // Long ones do not keep the others waiting until they end.
-        let has_paused = || self.began.is_none_or(|began| now >= began + BACKGROUND_START_INTERVAL);
-        let may_begin = self.begun.len() < BACKGROUND_STARTED_MAX || has_paused();
-        let is_turn = !self.has_just_begun || self.begun.is_empty();
-        self.has_just_begun = may_begin && is_turn && !self.new.is_empty();
-        if !self.has_just_begun {
-            return self.begun.pop_front().or_else(|| self.new.pop_front());
+        // Long tasks must not keep new ones from starting indefinitely.
+        let is_start_overdue = || {
+            self.last_start
+                .is_none_or(|last_start| now >= last_start + BACKGROUND_START_INTERVAL)
+        };
+        let may_start = self.started.len() < BACKGROUND_STARTED_MAX || is_start_overdue();
+        let is_turn = !self.has_just_started || self.started.is_empty();
+        self.has_just_started = may_start && is_turn && !self.new.is_empty();
+        if !self.has_just_started {
+            return self.started.pop_front().or_else(|| self.new.pop_front());
         }
-        self.began = Some(now);
-        self.beginnings = self.beginnings.wrapping_add(1);
+        self.last_start = Some(now);
+        self.starts = self.starts.wrapping_add(1);
         let is_oldest_due =
-            self.new.len() <= BACKGROUND_LIFO_THRESHOLD || self.beginnings.is_multiple_of(BACKGROUND_FIFO_PERIOD);
+            self.new.len() <= BACKGROUND_LIFO_THRESHOLD || self.starts.is_multiple_of(BACKGROUND_FIFO_PERIOD);
         match is_oldest_due {
             true => self.new.pop_front(),
             false => self.new.pop_back(),
@@ -65,24 +68,24 @@ mod tests {
     const SLICE: Duration = Duration::from_micros(50);
     const SLICES: usize = 10;
 
-    /// Tasks of ten slices come at a multiple of the rate at which they can be done; how many of a thousand that can be
-    /// done end within `patience`.
-    fn ended_in_time(times: usize, patience: Duration) -> usize {
-        let (began, mut background) = (Instant::now(), BackgroundQueue::default());
-        // When each came, and the slices that it has left.
+    /// Ten-slice tasks arrive at `times` the rate that can be served. Returns how many of the thousand that can be
+    /// served finish within `deadline`.
+    fn finished_in_time(times: usize, deadline: Duration) -> usize {
+        let (start, mut background) = (Instant::now(), BackgroundQueue::default());
+        // Each task's arrival time and remaining slices.
         let mut tasks: Vec<(Instant, usize)> = Vec::new();
         let mut in_time = 0;
         for slice in 0..1000 * SLICES {
-            let now = began + SLICE * slice as u32;
+            let now = start + SLICE * slice as u32;
             while tasks.len() * SLICES < slice * times {
                 background.push(tasks.len(), false);
                 tasks.push((now, SLICES));
             }
             let Some(key) = background.pop(now) else { continue };
-            let (came, left) = &mut tasks[key];
+            let (arrived, left) = &mut tasks[key];
             *left -= 1;
             match *left {
-                0 => in_time += usize::from(now - *came <= patience),
+                0 => in_time += usize::from(now - *arrived <= deadline),
                 _ => background.push(key, true),
             }
         }
@@ -90,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn five_times_too_many_do_not_keep_each_other_from_ending() {
-        let patience = Duration::from_millis(100);
-        let ended = ended_in_time(5, patience);
-        assert!(ended > 800, "{ended} of 1000 ended within {patience:?}");
+    fn goodput_stays_high_under_fivefold_overload() {
+        let deadline = Duration::from_millis(100);
+        let ended = finished_in_time(5, deadline);
+        assert!(ended > 800, "{ended} of 1000 finished within {deadline:?}");
     }
 
     #[test]
-    fn a_long_one_and_short_ones_go_on_beside_each_other() {
+    fn long_and_short_tasks_interleave() {
         let (now, mut background) = (Instant::now(), BackgroundQueue::default());
         background.push(0, true);
         for key in 1..10 {
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn long_ones_do_not_keep_others_from_beginning() {
+    fn long_tasks_do_not_starve_new_ones() {
         let (now, mut background) = (Instant::now(), BackgroundQueue::default());
         (0..2 * BACKGROUND_STARTED_MAX).for_each(|key| background.push(key, true));
         background.push(99, false);

@@ -7,14 +7,14 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// The waiting side of a bell on a serve core. One per bell.
+/// Lets a task on a serve core wait for a doorbell. Use one per doorbell.
 pub struct BellWaiter {
     bell: Doorbell,
     _on_one_core: PhantomData<Rc<()>>,
 }
 
 impl BellWaiter {
-    /// The calling core owns `bell`: mailboxes to it are made with it.
+    /// Registers `bell` with the calling core, which must own it.
     pub fn new(bell: &Doorbell) -> BellWaiter {
         executor::with(|core| core.operations.listen(bell));
         BellWaiter {
@@ -29,7 +29,7 @@ impl BellWaiter {
             if self.bell.was_rung() || has_work() {
                 return Poll::Ready(());
             }
-            executor::with(|core| core.look_again(context.waker()));
+            executor::with(|core| core.wake_next_poll(context.waker()));
             Poll::Pending
         })
         .await;

@@ -1,5 +1,5 @@
-//! The threads on which a serve core has calls made that block or compute: one for short calls, one for long ones, one
-//! for handshakes, one for what computes longer than these.
+//! The helper threads on which a serve core runs blocking or CPU-heavy calls: one each for short calls, long calls, TLS
+//! handshakes and password hashing.
 
 use std::cell::{Cell, OnceCell};
 use std::io;
@@ -8,52 +8,51 @@ use std::thread;
 
 type Call = Box<dyn FnOnce() + Send>;
 
-/// Four threads for each core, each started with its first call; they end with the core, after the calls given to
-/// them.
+/// Four threads per core, each spawned on first use. They exit with the core, after running their queued calls.
 pub(super) struct Pool {
     /// For short calls.
-    pub short: Caller,
+    pub short: Worker,
     /// For calls that may take minutes.
-    pub long: Caller,
-    /// For handshakes of TLS, which compute for as long as many requests take.
-    pub handshakes: Caller,
-    /// For hashes of passwords, which compute for a tenth of a second.
-    pub heavy: Caller,
+    pub long: Worker,
+    /// For TLS handshakes, each of which costs as much CPU as many requests.
+    pub handshakes: Worker,
+    /// For password hashing, which takes about 100 ms of CPU.
+    pub heavy: Worker,
 }
 
-/// One of them.
-pub(super) struct Caller {
+/// One helper thread and its queue.
+pub(super) struct Worker {
     name: String,
     calls: OnceCell<mpsc::Sender<Call>>,
     has_warned: Cell<bool>,
 }
 
 impl Pool {
-    /// For the core called `core`.
+    /// Creates the pool for the core named `core`.
     pub fn new(core: &str) -> Pool {
         Pool {
-            short: Caller::new(format!("{core}-blocking")),
-            long: Caller::new(format!("{core}-long")),
-            handshakes: Caller::new(format!("{core}-tls")),
-            heavy: Caller::new(format!("{core}-heavy")),
+            short: Worker::new(format!("{core}-blocking")),
+            long: Worker::new(format!("{core}-long")),
+            handshakes: Worker::new(format!("{core}-tls")),
+            heavy: Worker::new(format!("{core}-heavy")),
         }
     }
 }
 
-impl Caller {
-    fn new(name: String) -> Caller {
-        Caller {
+impl Worker {
+    fn new(name: String) -> Worker {
+        Worker {
             name,
             calls: OnceCell::new(),
             has_warned: Cell::new(false),
         }
     }
 
-    /// Makes a call after those that were given before. At a thread limit the core makes it itself: a stall is better
-    /// than the end of the member.
+    /// Queues a call, in FIFO order. If the thread cannot be spawned, runs the call on the core: a stall is better than
+    /// exiting.
     pub fn call(&self, call: Call) {
         match self.thread() {
-            Ok(calls) => assert!(calls.send(call).is_ok(), "{} has ended: a call panicked", self.name),
+            Ok(calls) => assert!(calls.send(call).is_ok(), "{} has exited: a call panicked", self.name),
             Err(error) => {
                 if !self.has_warned.replace(true) {
                     tracing::warn!(thread = self.name, %error, "failed to spawn a thread; blocking the serve core");

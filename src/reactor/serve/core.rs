@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 /// Where and under which name a serve core runs.
 #[derive(Clone, Debug, Default)]
 pub struct CoreOptions {
-    /// The thread's name, at most 15 bytes are visible outside.
+    /// The thread's name. The OS shows at most 15 bytes.
     pub name: String,
-    /// The CPUs the thread, its helpers and its kernel workers may use; `None` leaves them as they are.
+    /// The CPUs for the thread, its helpers and its kernel workers. `None` keeps the current affinity.
     pub cpus: Option<CpuSet>,
-    /// How it waits for sockets and files.
+    /// The I/O driver.
     pub driver: Driver,
 }
 
@@ -30,8 +30,8 @@ pub struct ServeCore {
 }
 
 impl ServeCore {
-    /// Starts the thread and its executor and runs `main` as its first task; the core ends when that task does. Returns
-    /// when the executor runs, with an error when it could not be made.
+    /// Spawns the thread and runs `main` as its first task. The core exits when that task does. Returns once the
+    /// executor is running, or with an error if it could not be created.
     pub fn start<M, F>(options: CoreOptions, main: M) -> Result<ServeCore, StartError>
     where
         M: FnOnce() -> F + Send + 'static,
@@ -45,7 +45,7 @@ impl ServeCore {
         match outcome.recv() {
             Ok(Ok(activity)) => Ok(ServeCore { name, activity, thread }),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(StartError::Executor("its thread ended while it started".to_string())),
+            Err(_) => Err(StartError::Executor("its thread exited during startup".to_string())),
         }
     }
 
@@ -59,23 +59,23 @@ impl ServeCore {
         self.activity.clock
     }
 
-    /// The thread's name, and what it does.
+    /// The thread's name and activity counters.
     pub fn activity(&self) -> (String, Activity) {
         (self.name.clone(), self.activity.clone())
     }
 
-    /// Waits at most `bound` for the core to end. Whether it did.
+    /// Waits at most `bound` for the core to exit. Returns whether it exited cleanly.
     pub fn join(self, bound: Duration) -> bool {
         let until = Instant::now() + bound;
         while !self.thread.is_finished() {
             if Instant::now() >= until {
-                tracing::error!(core = self.name, "the core did not end in time");
+                tracing::error!(core = self.name, "timed out waiting for a serve core to exit");
                 return false;
             }
             thread::sleep(Duration::from_millis(1));
         }
         if self.thread.join().is_err() {
-            tracing::error!(core = self.name, "the core panicked");
+            tracing::error!(core = self.name, "a serve core panicked");
             return false;
         }
         true
@@ -104,12 +104,12 @@ where
     });
 }
 
-/// Sleeps for a while again and again; waking up late means that a task, or the machine, held the core.
+/// Detects stalls: if a periodic timer fires late, a task or the OS has blocked the core.
 async fn watch_for_stalls(name: String) {
     loop {
         let began = Instant::now();
         super::sleep(limits::SERVE_HEARTBEAT).await;
         let late = began.elapsed().saturating_sub(limits::SERVE_HEARTBEAT);
-        stall::report(late, &format_args!("a turn of {name} to end"));
+        stall::report(late, &format_args!("an event loop iteration of {name}"));
     }
 }

@@ -1,16 +1,16 @@
-//! Waiting for one of two things.
+//! Waits for the first of two futures.
 
 use std::future::Future;
 use std::pin::pin;
 use std::task::Poll;
 
-/// What came first.
+/// The output of the future that completed first.
 pub enum Either<A, B> {
     Left(A),
     Right(B),
 }
 
-/// The one that comes first; the left one when both are there. The other is dropped.
+/// Returns the output of the first future to complete, preferring the left one, and drops the other.
 pub async fn either<A, B>(left: impl Future<Output = A>, right: impl Future<Output = B>) -> Either<A, B> {
     let (mut left, mut right) = (pin!(left), pin!(right));
     std::future::poll_fn(|context| {

@@ -1,8 +1,8 @@
-//! The executor of a serve core: tasks, timers, and what they wait for, on one thread.
+//! The single-threaded executor of a serve core: tasks, timers and I/O.
 //!
-//! A turn runs what is due, then enters the kernel once for everything that this has asked for. Only when nothing is
-//! due the thread sleeps, in the same system call. While it is awake nobody has to wake it: tasks that wait for a
-//! mailbox look into it in every turn, and its bell is armed for the time of a sleep alone.
+//! Each loop iteration ("turn") runs the runnable tasks, then enters the kernel once for all the I/O that they
+//! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no
+//! wakeups: tasks that wait for a mailbox poll it in every iteration, and doorbells are armed only during a sleep.
 
 use super::blocking::Pool;
 use super::operations::Operations;
@@ -29,20 +29,20 @@ pub(super) struct Executor {
     pub operations: Operations,
     pub pool: Pool,
     pub activity: Activity,
-    /// Tasks that look into their mailbox again in each turn.
-    looking: RefCell<Vec<Waker>>,
-    /// Tasks that go on in the next turn.
+    /// Tasks that poll their mailbox in every iteration.
+    mailbox_waiters: RefCell<Vec<Waker>>,
+    /// Tasks that resume in the next iteration.
     deferred: RefCell<Vec<Waker>>,
-    /// Time that work aside may take although others wait.
+    /// Time that background tasks may use even though foreground tasks are waiting.
     credit: Cell<Duration>,
 }
 
-/// Gives `act` the calling core's executor.
+/// Calls `act` with the current core's executor.
 pub(super) fn with<R>(act: impl FnOnce(&Executor) -> R) -> R {
     try_with(act).expect("the calling thread is a serve core")
 }
 
-/// As `with`; `None` if the calling thread is no serve core, or ends.
+/// Like `with`, but returns `None` if the calling thread is not a serve core or is exiting.
 pub(super) fn try_with<R>(act: impl FnOnce(&Executor) -> R) -> Option<R> {
     let executor = |slot: &RefCell<Option<Executor>>| slot.borrow().as_ref().map(act);
     EXECUTOR.try_with(executor).ok().flatten()
@@ -59,13 +59,13 @@ impl Executor {
             operations,
             pool: Pool::new(name),
             activity: Activity::of_this_thread(),
-            looking: RefCell::default(),
+            mailbox_waiters: RefCell::default(),
             deferred: RefCell::default(),
             credit: Cell::default(),
         })
     }
 
-    /// Runs `main` and whatever it spawns until `main` has ended; the other tasks are dropped then.
+    /// Runs `main` and the tasks that it spawns until `main` completes, then drops the remaining tasks.
     pub fn run(self, main: impl Future<Output = ()> + 'static) {
         let ended = Rc::new(Cell::new(false));
         let end = ended.clone();
@@ -78,33 +78,33 @@ impl Executor {
             while !ended.get() {
                 core.turn();
             }
-            // Tasks give up what they wait for when they are dropped, so the rest has to be there still.
+            // Dropping a task cancels its operations and timers, so the executor must still exist.
             core.tasks.clear();
         });
         drop(EXECUTOR.take());
     }
 
-    /// Has a task look into its mailbox again when the next turn begins, and before the core sleeps.
-    pub fn look_again(&self, task: &Waker) {
-        self.looking.borrow_mut().push(task.clone());
+    /// Wakes a task to poll its mailbox at the start of the next iteration, and before the core sleeps.
+    pub fn wake_next_poll(&self, task: &Waker) {
+        self.mailbox_waiters.borrow_mut().push(task.clone());
     }
 
-    /// Has a task go on in the next turn, which comes without a sleep.
+    /// Wakes a task in the next iteration, which then starts without a sleep.
     pub fn defer(&self, task: &Waker) {
         self.deferred.borrow_mut().push(task.clone());
     }
 
     fn turn(&self) {
         self.activity.turns.add(1);
-        self.look();
+        self.poll_mailboxes();
         self.deferred.borrow_mut().drain(..).for_each(Waker::wake);
         self.run_due();
         let arms = self.is_idle();
         let mut sleep = None;
         if arms {
             self.operations.about_to_sleep();
-            // What came before the bells were armed is found now, what comes later rings.
-            self.look();
+            // Find messages sent before the doorbells were armed. Later ones ring.
+            self.poll_mailboxes();
             self.run_due();
             sleep = self.is_idle().then(|| self.timers.next(Instant::now()));
         }
@@ -115,8 +115,8 @@ impl Executor {
         self.timers.fire(Instant::now());
     }
 
-    fn look(&self) {
-        self.looking.borrow_mut().drain(..).for_each(Waker::wake);
+    fn poll_mailboxes(&self) {
+        self.mailbox_waiters.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
     fn is_idle(&self) -> bool {
@@ -126,7 +126,7 @@ impl Executor {
             && self.deferred.borrow().is_empty()
     }
 
-    /// Runs the tasks that are due, those that they wake, and one slice of work aside if it is its turn.
+    /// Runs the runnable foreground tasks, those that they wake, and at most one background slice.
     fn run_due(&self) {
         let background_waits = self.tasks.due(Queue::Background) > 0;
         let began = background_waits.then(Instant::now);
@@ -142,8 +142,8 @@ impl Executor {
         }
     }
 
-    /// Runs a slice of work aside if nothing else is due, or if it had less than its share of the time since the turn
-    /// `began`, and before.
+    /// Runs one background slice if nothing else is runnable, or if background tasks have unused credit. They earn
+    /// credit in proportion to the foreground time since `began`.
     fn run_background(&self, began: Instant) {
         let share = began.elapsed() * SERVE_BACKGROUND_SHARES / 1000;
         let credit = (self.credit.get() + share).min(CREDIT_MAX);
@@ -160,5 +160,5 @@ impl Executor {
     }
 }
 
-/// Of what work aside did not use of its share no more than this is kept for later.
+/// The maximum unused credit that background tasks can accumulate.
 const CREDIT_MAX: Duration = Duration::from_millis(1);

@@ -1,4 +1,4 @@
-//! Positional reads of a file from a serve core, without a copy and without blocking it.
+//! Positional file reads from a serve core, without copying or blocking.
 
 use super::notify::Notify;
 use super::waits;
@@ -15,12 +15,12 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// An open file for readers on any serve core. It stays what it is when another takes its name.
+/// An open file that any serve core can read. Remains valid when another file replaces its path.
 #[derive(Clone, Debug)]
 pub struct PageFile(Arc<OpenFile>);
 
 impl PageFile {
-    /// Opens `path` for reading, with O_DIRECT where the file system can, and returns its length with it. Blocks.
+    /// Opens `path` for reading, with O_DIRECT where supported, and also returns its length. Blocks.
     pub fn open(path: &Path) -> Result<(PageFile, u64), DiskError> {
         let (file, length) = open(path, OpenMode::ReadOnly, true).map_err(|source| DiskError {
             operation: "open",
@@ -37,27 +37,27 @@ pub struct PageFileReader {
     file: Arc<OpenFile>,
 }
 
-/// Room for [`PAGE_READS_IN_FLIGHT`] reads on one core.
+/// A per-core semaphore with [`PAGE_READS_IN_FLIGHT`] permits.
 #[derive(Default)]
-struct Places {
+struct Semaphore {
     taken: Cell<usize>,
-    /// Reads that wait for one, the oldest first.
+    /// Reads that wait for a permit, oldest first.
     queue: RefCell<VecDeque<Weak<Waiter>>>,
 }
 
-/// A read that waits. It is handed a place, which goes on to the next if the read is given up.
+/// A waiting read. If it is cancelled after receiving a permit, the permit passes to the next waiter.
 #[derive(Default)]
 struct Waiter {
-    place: Cell<Option<Place>>,
-    handed: Notify,
+    permit: Cell<Option<Permit>>,
+    granted: Notify,
 }
 
 thread_local! {
-    static PLACES: Rc<Places> = Rc::default();
+    static READ_PERMITS: Rc<Semaphore> = Rc::default();
 }
 
 impl PageFileReader {
-    /// As [`PageFile::open`], without blocking the core.
+    /// Like [`PageFile::open`], without blocking the core.
     pub async fn open(path: &Path) -> Result<(PageFileReader, u64), DiskError> {
         let path = path.to_path_buf();
         let (file, length) = waits::run_blocking(move || PageFile::open(&path)).await?;
@@ -74,11 +74,11 @@ impl PageFileReader {
         &self.file.path
     }
 
-    /// Reads `length` bytes from `offset`, both multiples of 4096, and how many of them were there: fewer only at the
-    /// end of the file. The core goes on meanwhile.
+    /// Reads `length` bytes at `offset`, both multiples of 4096. Also returns the number of bytes read, which is short
+    /// only at end of file.
     pub async fn read(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
         let began = Instant::now();
-        let _place = Place::take().await;
+        let _permit = Permit::acquire().await;
         let mut buffer = AlignedBuffer::zeroed(length);
         let mut done = 0;
         for _ in 0..DISK_CONTINUATIONS {
@@ -87,7 +87,7 @@ impl PageFileReader {
             let moved = match usize::try_from(result) {
                 Ok(moved) => moved,
                 Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => continue,
-                // The kernel could not create a worker thread, so neither can we: the core has to read itself.
+                // The kernel could not create a worker thread, so neither can we. Read on the core itself.
                 Err(_) if -result == libc::ECANCELED => {
                     let read = read_at(&self.file.file, offset + done as u64, &mut buffer[done..]);
                     read.map_err(|error| self.failed(error))?
@@ -103,7 +103,7 @@ impl PageFileReader {
                 Progress::Stuck => break,
             }
         }
-        Err(self.failed(io::Error::other("the read came in too many pieces")))
+        Err(self.failed(io::Error::other("too many short reads")))
     }
 
     fn failed(&self, source: io::Error) -> DiskError {
@@ -115,33 +115,33 @@ impl PageFileReader {
     }
 }
 
-/// A place that was taken.
-struct Place(Rc<Places>);
+/// A permit for one in-flight read, released on drop.
+struct Permit(Rc<Semaphore>);
 
-impl Place {
-    async fn take() -> Place {
-        let places = PLACES.with(Rc::clone);
-        if places.taken.get() < PAGE_READS_IN_FLIGHT {
-            places.taken.set(places.taken.get() + 1);
-            return Place(places);
+impl Permit {
+    async fn acquire() -> Permit {
+        let semaphore = READ_PERMITS.with(Rc::clone);
+        if semaphore.taken.get() < PAGE_READS_IN_FLIGHT {
+            semaphore.taken.set(semaphore.taken.get() + 1);
+            return Permit(semaphore);
         }
         let waiter = Rc::<Waiter>::default();
-        places.queue.borrow_mut().push_back(Rc::downgrade(&waiter));
-        waiter.handed.notified().await;
-        waiter.place.take().expect("a waiter is woken with its place")
+        semaphore.queue.borrow_mut().push_back(Rc::downgrade(&waiter));
+        waiter.granted.notified().await;
+        waiter.permit.take().expect("a waiter is woken with its permit")
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let places = &self.0;
-        let mut queue = std::iter::from_fn(|| places.queue.borrow_mut().pop_front());
+        let semaphore = &self.0;
+        let mut queue = std::iter::from_fn(|| semaphore.queue.borrow_mut().pop_front());
         match queue.find_map(|waiter| waiter.upgrade()) {
             Some(next) => {
-                next.place.set(Some(Place(places.clone())));
-                next.handed.notify();
+                next.permit.set(Some(Permit(semaphore.clone())));
+                next.granted.notify();
             }
-            None => places.taken.set(places.taken.get() - 1),
+            None => semaphore.taken.set(semaphore.taken.get() - 1),
         }
     }
 }
@@ -152,11 +152,11 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn places_go_to_the_oldest_that_still_waits_and_none_is_lost() {
-        let all_free = || std::iter::from_fn(|| Place::take().now_or_never()).collect::<Vec<_>>();
+    fn permits_are_granted_in_order_and_survive_cancellation() {
+        let all_free = || std::iter::from_fn(|| Permit::acquire().now_or_never()).collect::<Vec<_>>();
         let mut taken = all_free();
         let [gone, woken, mut older, mut newer] = [(); 4].map(|()| {
-            let mut waiting = Box::pin(Place::take());
+            let mut waiting = Box::pin(Permit::acquire());
             assert!(waiting.as_mut().now_or_never().is_none());
             waiting
         });

@@ -1,5 +1,6 @@
-//! Handshakes of TLS on connected sockets, and the end of those whose certificates were revoked.
-//! What handshakes compute takes as long as many requests, so it happens aside.
+//! TLS handshakes on connected sockets, and CRL checks of open connections.
+//!
+//! A handshake costs as much CPU as many requests, so its computation runs on a helper thread.
 
 use super::peer_address;
 use super::session::Session;
@@ -13,27 +14,27 @@ use std::io::{self, ErrorKind};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-/// What a part of a handshake comes to: what is to be sent, what of the input is left, and whether all went well.
-struct Part {
+/// The result of one handshake step: the bytes to send, the unconsumed input, and any error.
+struct Step {
     output: Vec<u8>,
-    left: Bytes,
+    remaining: Bytes,
     result: Result<(), rustls::Error>,
 }
 
-/// Secures a connection that was accepted.
+/// Performs the server side of a TLS handshake.
 pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<Stream> {
-    // Nothing is done for who says nothing.
+    // Do no TLS work until the client has sent something.
     let (hello, is_masked) = receive_hello(&stream).await?;
     let accept = acceptor.clone();
     let connection = run_handshake(move || accept.accept(is_masked)).await;
     let connection = connection.map_err(io::Error::other)?;
-    let stream = greet(stream, connection.into(), hello, is_masked).await?;
+    let stream = handshake(stream, connection.into(), hello, is_masked).await?;
     if let Some(address) = stream.peer_address().filter(|_| acceptor.checks_address)
-        && let Some(shown) = stream.certificates().first().cloned()
+        && let Some(presented) = stream.certificates().first().cloned()
     {
-        peer_address::verify(&shown, address.ip()).await?;
+        peer_address::verify(&presented, address.ip()).await?;
     }
-    // The handshake has used the CRL of its beginning, and the check of open connections may be over by now.
+    // The handshake used the CRL from when it began, and the check of open connections may already have run.
     if acceptor.security.can_revoke() {
         let (security, chain) = (acceptor.security.clone(), stream.certificates());
         if run_handshake(move || security.revocations().have(&chain)).await {
@@ -61,11 +62,11 @@ async fn receive_some(stream: &Stream) -> io::Result<Bytes> {
     }
 }
 
-/// Secures a connection to `host`.
+/// Performs the client side of a TLS handshake with `host`.
 pub async fn connect_tls(stream: Stream, host: &str, security: &Arc<Security>) -> io::Result<Stream> {
     let (security, host) = (security.clone(), host.to_string());
     let connection = run_handshake(move || security.connect(&host, &[])).await;
-    greet(
+    handshake(
         stream,
         connection.map_err(io::Error::other)?.into(),
         Bytes::new(),
@@ -74,41 +75,41 @@ pub async fn connect_tls(stream: Stream, host: &str, security: &Arc<Security>) -
     .await
 }
 
-/// Has `end` look at the owner's connections whenever there are other revocations than before, for as long as there is
-/// the owner.
-pub async fn watch_revocations<T>(owner: Weak<T>, security: Arc<Security>, end: impl Fn(Rc<T>, &Revocations)) {
+/// Calls `on_change` whenever the CRL is reloaded, so that `owner` can close revoked connections. Runs until `owner` is
+/// dropped.
+pub async fn watch_revocations<T>(owner: Weak<T>, security: Arc<Security>, on_change: impl Fn(Rc<T>, &Revocations)) {
     let mut known = Arc::default();
     loop {
         super::sleep(CRL_CHECK_INTERVAL).await;
-        let asked = security.clone();
-        let revocations = run_blocking(move || asked.revocations()).await;
+        let shared = security.clone();
+        let revocations = run_blocking(move || shared.revocations()).await;
         let Some(owner) = owner.upgrade() else { return };
         if !Arc::ptr_eq(&known, &revocations) {
-            end(owner, &revocations);
+            on_change(owner, &revocations);
             known = revocations;
         }
     }
 }
 
-async fn greet(
+async fn handshake(
     stream: Stream,
     mut connection: Connection,
     mut input: Bytes,
     mut is_masked: bool,
 ) -> io::Result<Stream> {
     loop {
-        let (back, part) = run_handshake(move || {
-            let part = advance(&mut connection, input);
-            (connection, part)
+        let (back, step) = run_handshake(move || {
+            let step = advance(&mut connection, input);
+            (connection, step)
         })
         .await;
         connection = back;
-        // Also when it has failed: the other side is told why.
-        let written = stream.write_all(&part.output).await;
-        part.result.map_err(|error| handshake_error(&error))?;
+        // Write even after a failure, to send the alert.
+        let written = stream.write_all(&step.output).await;
+        step.result.map_err(|error| handshake_error(&error))?;
         written?;
         if !connection.is_handshaking() {
-            return Ok(stream.secured(Session::new(connection, part.left)));
+            return Ok(stream.with_tls(Session::new(connection, step.remaining)));
         }
         input = match std::mem::take(&mut is_masked) {
             // After a HelloRetryRequest the second flight is a ClientHello again.
@@ -118,14 +119,14 @@ async fn greet(
     }
 }
 
-/// Goes on with what came. What is behind the handshake stays encrypted.
-fn advance(connection: &mut Connection, mut left: Bytes) -> Part {
+/// Feeds received bytes to the handshake. Bytes after the handshake stay encrypted.
+fn advance(connection: &mut Connection, mut remaining: Bytes) -> Step {
     let mut result = Ok(());
-    while result.is_ok() && connection.is_handshaking() && !left.is_empty() {
-        let mut input = &left[..];
+    while result.is_ok() && connection.is_handshaking() && !remaining.is_empty() {
+        let mut input = &remaining[..];
         let taken = connection.read_tls(&mut input);
-        let used = left.len() - input.len();
-        left.advance(used);
+        let used = remaining.len() - input.len();
+        remaining.advance(used);
         result = match taken {
             Ok(_) => connection.process_new_packets().map(drop),
             Err(error) => Err(rustls::Error::General(error.to_string())),
@@ -133,5 +134,9 @@ fn advance(connection: &mut Connection, mut left: Bytes) -> Part {
     }
     let mut output = Vec::new();
     while connection.wants_write() && connection.write_tls(&mut output).is_ok() {}
-    Part { output, left, result }
+    Step {
+        output,
+        remaining,
+        result,
+    }
 }

@@ -1,8 +1,8 @@
-//! The reactor of a serve core: an executor of tasks on one thread, with sockets, timers, files and a thread for calls
-//! that block.
+//! The reactor of a serve core: a single-threaded task executor with sockets, timers, files and helper threads for
+//! blocking calls.
 //!
-//! Other modules see only what is public here, so that another executor can take its place. Everything except
-//! [`ServeCore`] works only on a thread that [`ServeCore::start`] made, and stays on it.
+//! Other modules see only this public interface, so the executor can be replaced. Everything except [`ServeCore`] works
+//! only on a thread started by [`ServeCore::start`], and must stay on it.
 
 mod background;
 mod bell;
@@ -40,20 +40,20 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-/// Adds a task to the calling core. It is scheduled behind what is runnable, never run at once, and runs to its end
-/// whether or not anybody waits for it; it is dropped when the core ends.
+/// Spawns a detached task on the calling core. It is queued after the runnable tasks, never run inline, and runs until
+/// it completes or the core exits.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
     executor::with(|core| core.tasks.spawn(core.tasks.current(), task));
 }
 
-/// Adds a task that works long, in slices with [`yield_now`] between them. However many of these there are, the other
-/// tasks of the core get at least their share of its time ([`crate::limits::SERVE_BACKGROUND_SHARES`]), and wait no longer
-/// than a slice or two for it. Whatever such a task spawns works aside too.
+/// Spawns a long-running background task, which must call [`yield_now`] between slices. However many there are,
+/// foreground tasks get their share of the core (see [`crate::limits::SERVE_BACKGROUND_SHARES`]) and wait for at most a
+/// slice or two. Tasks spawned by a background task also run in the background.
 pub fn spawn_background(task: impl Future<Output = ()> + 'static) {
     executor::with(|core| core.tasks.spawn(Queue::Background, task));
 }
 
-/// Waits for `duration`, at least.
+/// Waits for at least `duration`.
 pub async fn sleep(duration: Duration) {
     Sleep::new(duration).await;
 }
@@ -71,7 +71,7 @@ pub async fn yield_now() {
     .await;
 }
 
-/// Goes on once the core has looked at its sockets and files, behind the tasks that these wake.
+/// Resumes after the core has polled for I/O, and after the tasks that this woke.
 pub async fn next_turn() {
     let began = executor::with(|core| core.activity.turns.get());
     poll_fn(|context| {
@@ -86,7 +86,7 @@ pub async fn next_turn() {
     .await;
 }
 
-/// `future`, or `None` if it took longer than `duration`. What it had begun is dropped.
+/// Runs `future` for at most `duration`. On timeout, drops it and returns `None`.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let (mut future, mut end) = (pin!(future), pin!(Sleep::new(duration)));
     poll_fn(|context| match future.as_mut().poll(context) {
@@ -96,17 +96,17 @@ pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> 
     .await
 }
 
-/// What all the futures come to, in their order. For a few of them: each wake-up polls all that are not done.
+/// Awaits all futures and returns their outputs in order. Only for a few futures: each wakeup polls all pending ones.
 pub async fn join<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut pending: Vec<_> = futures.map(|future| Some(Box::pin(future))).collect();
     let mut done: Vec<Option<F::Output>> = pending.iter().map(|_| None).collect();
     poll_fn(|context| {
-        for (place, output) in pending.iter_mut().zip(&mut done) {
-            if let Some(future) = place
+        for (slot, output) in pending.iter_mut().zip(&mut done) {
+            if let Some(future) = slot
                 && let Poll::Ready(ready) = future.as_mut().poll(context)
             {
                 *output = Some(ready);
-                *place = None;
+                *slot = None;
             }
         }
         match pending.iter().all(Option::is_none) {

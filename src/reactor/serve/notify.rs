@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// One permit and one waiter: `notify` leaves the permit, `notified` waits for it and takes it. Several calls before it
-/// is taken count as one.
+/// A single permit for a single waiter. `notify` stores the permit, and `notified` waits for it and consumes it.
+/// Notifications coalesce.
 #[derive(Debug, Default)]
 pub struct Notify {
     permit: Cell<bool>,
@@ -13,12 +13,12 @@ pub struct Notify {
 }
 
 impl Notify {
-    /// Without a permit.
+    /// Creates a `Notify` without a permit.
     pub fn new() -> Notify {
         Notify::default()
     }
 
-    /// Leaves the permit and schedules the waiter.
+    /// Stores the permit and wakes the waiter.
     pub fn notify(&self) {
         self.permit.set(true);
         if let Some(waiter) = self.waiter.take() {
@@ -26,7 +26,7 @@ impl Notify {
         }
     }
 
-    /// Waits for the permit and takes it. One task at a time: a second one would take the first one's place.
+    /// Waits for the permit and consumes it. Only one task may wait: a second would replace the first one's waker.
     pub async fn notified(&self) {
         poll_fn(|context| {
             if self.permit.take() {

@@ -1,10 +1,10 @@
-//! What the tasks of a serve core have asked of the kernel and wait for.
+//! The in-flight I/O operations of a serve core's tasks.
 //!
-//! All of it goes to the core's driver, which answers in [`Operations::enter`], once for each turn of the core. What an
-//! operation works on belongs to its entry here, or to a thread, until it is over, also when nobody waits for it any
-//! more.
+//! All operations go to the core's driver, which reports completions in [`Operations::enter`], once per loop iteration.
+//! An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if it was
+//! cancelled.
 
-use super::driver::{Done, Driver, GivenUp, Work};
+use super::driver::{Cancellation, Done, Driver, Work};
 use crate::reactor::{Doorbell, start};
 use slab::Slab;
 use std::cell::RefCell;
@@ -12,7 +12,7 @@ use std::io;
 use std::task::Waker;
 use std::time::Duration;
 
-/// The driver and what is in flight.
+/// The driver and its in-flight operations.
 pub(super) struct Operations {
     driver: RefCell<Driver>,
     in_flight: RefCell<Slab<InFlight>>,
@@ -22,11 +22,11 @@ struct InFlight {
     work: Work,
     waiter: Option<Waker>,
     result: Option<i32>,
-    is_given_up: bool,
+    is_cancelled: bool,
 }
 
 impl Operations {
-    /// For the calling thread, named `core`, which owns `bell`.
+    /// Creates the driver for the calling thread, named `core`, which owns `bell`.
     pub fn new(kind: start::Driver, core: &str, bell: &Doorbell) -> io::Result<Operations> {
         let mut driver = Driver::new(kind, core, bell)?;
         driver.listen(bell)?;
@@ -36,27 +36,27 @@ impl Operations {
         })
     }
 
-    /// Has `bell` end the core's sleep from now on, as long as there is a core.
+    /// Registers `bell` to wake the core, for the rest of the core's lifetime.
     pub fn listen(&self, bell: &Doorbell) {
         if let Err(error) = self.driver.borrow_mut().listen(bell) {
-            panic!("a core can't listen to a bell: {error}");
+            panic!("failed to register a doorbell: {error}");
         }
     }
 
-    /// Arms the bells: who has something for this core rings from now on.
+    /// Arms the doorbells, so that senders wake this core from now on.
     pub fn about_to_sleep(&self) {
         while !self.driver.borrow_mut().about_to_sleep() {
             self.enter(None);
         }
     }
 
-    /// Disarms the bells.
+    /// Disarms the doorbells.
     pub fn awake(&self) {
         self.driver.borrow().awake();
     }
 
-    /// Hands over to the kernel what has gathered and takes its answers. With a bound, which may be `None` for none,
-    /// sleeps until there is one.
+    /// Submits queued operations and processes completions. If `sleep` is `Some`, waits for a completion, with the
+    /// inner value as an optional timeout.
     pub fn enter(&self, sleep: Option<Option<Duration>>) {
         let mut in_flight = self.in_flight.borrow_mut();
         self.driver.borrow_mut().enter(sleep, |done| {
@@ -68,21 +68,21 @@ impl Operations {
             }
             if let Some(waiter) = entry.waiter.take() {
                 waiter.wake();
-            } else if entry.is_given_up {
+            } else if entry.is_cancelled {
                 in_flight.remove(key);
             }
         });
     }
 
-    /// Begins an operation, which has to be given up at its end. Returns its key.
+    /// Submits an operation and returns its key. The caller must eventually pass the key to `cancel`, even on success.
     pub fn begin(&self, work: Work) -> usize {
         let key = self.in_flight.borrow_mut().insert(InFlight {
             work,
             waiter: None,
             result: None,
-            is_given_up: false,
+            is_cancelled: false,
         });
-        // SAFETY: the entry keeps the work until the driver says that it is over.
+        // SAFETY: the entry owns the work until the driver reports its completion.
         while !unsafe {
             self.driver
                 .borrow_mut()
@@ -93,31 +93,31 @@ impl Operations {
         key
     }
 
-    /// What an operation came to, and its work, once; `None` if it is not over, and then `waiter` is woken.
+    /// Takes an operation's result and work. If it is still in flight, registers `waiter` and returns `None`.
     pub fn outcome(&self, key: usize, waiter: &Waker) -> Option<(i32, Work)> {
         let entry = &mut self.in_flight.borrow_mut()[key];
         if entry.result.is_none() {
             entry.waiter = Some(waiter.clone());
         }
         let result = entry.result?;
-        Some((result, std::mem::replace(&mut entry.work, Work::Elsewhere)))
+        Some((result, std::mem::replace(&mut entry.work, Work::Moved)))
     }
 
-    /// Nobody waits for `key` any more: its entry goes now, or when the operation is over.
-    pub fn give_up(&self, key: usize) {
+    /// Cancels the operation if it is in flight. Its entry is removed now or on completion.
+    pub fn cancel(&self, key: usize) {
         loop {
             let mut in_flight = self.in_flight.borrow_mut();
-            // It may have ended while the driver made room.
+            // It may have completed while the submission queue was drained.
             let Some(entry) = in_flight.get_mut(key) else { return };
-            let given_up = match entry.result {
-                Some(_) => GivenUp::AtOnce,
-                None => self.driver.borrow_mut().give_up(key, &entry.work),
+            let outcome = match entry.result {
+                Some(_) => Cancellation::Done,
+                None => self.driver.borrow_mut().cancel(key, &entry.work),
             };
-            (entry.waiter, entry.is_given_up) = (None, true);
-            match given_up {
-                GivenUp::AtOnce => return drop(in_flight.remove(key)),
-                GivenUp::Later => return,
-                GivenUp::NoRoom => {}
+            (entry.waiter, entry.is_cancelled) = (None, true);
+            match outcome {
+                Cancellation::Done => return drop(in_flight.remove(key)),
+                Cancellation::Pending => return,
+                Cancellation::QueueFull => {}
             }
             drop(in_flight);
             self.enter(None);
@@ -126,11 +126,11 @@ impl Operations {
 }
 
 impl Drop for Operations {
-    /// Waits for the kernel if it works on buffers that go with this: it owns them until it has answered.
+    /// Waits for in-flight operations if the kernel owns their buffers.
     fn drop(&mut self) {
-        let waiting = |(key, entry): (usize, &InFlight)| (!entry.is_given_up).then_some(key);
-        let given_up: Vec<usize> = self.in_flight.borrow().iter().filter_map(waiting).collect();
-        given_up.into_iter().for_each(|key| self.give_up(key));
+        let waiting = |(key, entry): (usize, &InFlight)| (!entry.is_cancelled).then_some(key);
+        let keys: Vec<usize> = self.in_flight.borrow().iter().filter_map(waiting).collect();
+        keys.into_iter().for_each(|key| self.cancel(key));
         while self.driver.borrow().borrows_buffers() && !self.in_flight.borrow().is_empty() {
             self.enter(Some(None));
         }

@@ -1,4 +1,4 @@
-//! Staggered attempts, of which the first success counts.
+//! Races staggered attempts and returns the first success.
 
 use super::waits::Sleep;
 use std::future::poll_fn;

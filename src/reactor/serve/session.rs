@@ -1,4 +1,4 @@
-//! TLS on a connected socket: what was decrypted and not read, what was encrypted and not sent.
+//! A TLS session on a connected socket, with its buffered plaintext and ciphertext.
 
 use super::sockets::{receive_from, send_to};
 use crate::limits::tls::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
@@ -10,23 +10,23 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::os::fd::OwnedFd;
 
 thread_local! {
-    /// What the core's sockets receive into before it is decrypted.
-    static SEALED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    /// The core's receive buffer for ciphertext.
+    static CIPHERTEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The session of a connection that has shaken hands.
+/// The state of a connection after its TLS handshake.
 pub(super) struct Session {
     connection: Connection,
-    /// What came with the end of the handshake and is not decrypted yet. `None` once it was read, and what was
-    /// decrypted.
+    /// Ciphertext received with the end of the handshake. `None` once it, and any plaintext buffered by the handshake,
+    /// has been read.
     early: Option<Bytes>,
-    /// How much of what the writer comes with next is encrypted already.
-    sealed: usize,
-    /// The other side sends nothing more.
-    has_ended: bool,
+    /// How many bytes of the next write have already been encrypted.
+    encrypted: usize,
+    /// The peer has closed its side.
+    is_eof: bool,
 }
 
-/// A socket that takes what it can at once.
+/// A non-blocking writer for a socket.
 struct Socket<'a>(&'a OwnedFd);
 
 impl Write for Socket<'_> {
@@ -44,71 +44,71 @@ impl Write for Socket<'_> {
 }
 
 impl Session {
-    /// Of a connection, with what came behind its handshake.
+    /// Wraps a connection, with the bytes that were received after its handshake.
     pub fn new(mut connection: Connection, early: Bytes) -> Session {
         connection.set_buffer_limit(Some(CIPHERTEXT_BYTES_MAX));
         Session {
             connection,
             early: Some(early),
-            sealed: 0,
-            has_ended: false,
+            encrypted: 0,
+            is_eof: false,
         }
     }
 
-    /// What the other side has shown.
+    /// The peer's certificate chain.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         self.connection.peer_certificates().unwrap_or_default()
     }
 
-    /// Whether there may be something to read that no socket will tell of.
+    /// Whether there may be buffered data, which polling the socket would not report.
     pub fn has_early(&self) -> bool {
         self.early.is_some()
     }
 
-    /// Decrypts what the socket has into `buffer`, which is longer than a record: how much that is, 0 when the other
-    /// side has ended its own, or `WouldBlock` if there is nothing yet.
+    /// Receives and decrypts into `buffer`, which must be larger than a TLS record. Returns the plaintext length, 0 at
+    /// end of stream, or `WouldBlock`.
     pub fn read(&mut self, socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
-        let room = buffer.len() - RECORD_BYTES_MAX;
+        let capacity = buffer.len() - RECORD_BYTES_MAX;
         if let Some(mut early) = self.early.take() {
-            let part = early.split_to(early.len().min(room));
+            let part = early.split_to(early.len().min(capacity));
             self.early = (!early.is_empty()).then_some(early);
-            return self.open(&part, buffer);
+            return self.decrypt(&part, buffer);
         }
-        SEALED.with_borrow_mut(|sealed| {
-            sealed.resize(room.max(sealed.len()), 0);
-            match receive_from(socket, &mut sealed[..room])? {
+        CIPHERTEXT.with_borrow_mut(|ciphertext| {
+            ciphertext.resize(capacity.max(ciphertext.len()), 0);
+            match receive_from(socket, &mut ciphertext[..capacity])? {
                 0 => Ok(0),
                 received => {
-                    let opened = self.open(&sealed[..received], buffer);
-                    // An alert, or a new key, that can't leave now goes with what is written next.
+                    let decrypted = self.decrypt(&ciphertext[..received], buffer);
+                    // An alert or key update that cannot be sent now goes out with the next write.
                     let _ = self.flush(socket);
-                    opened
+                    decrypted
                 }
             }
         })
     }
 
-    fn open(&mut self, mut sealed: &[u8], buffer: &mut [u8]) -> io::Result<usize> {
-        let mut length = self.take_opened(buffer);
-        while !sealed.is_empty() {
-            self.connection.read_tls(&mut sealed)?;
+    fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut [u8]) -> io::Result<usize> {
+        let mut length = self.read_plaintext(buffer);
+        while !ciphertext.is_empty() {
+            self.connection.read_tls(&mut ciphertext)?;
             let processed = self.connection.process_new_packets();
             processed.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
-            length += self.take_opened(&mut buffer[length..]);
+            length += self.read_plaintext(&mut buffer[length..]);
         }
         match length {
-            0 if !self.has_ended => Err(ErrorKind::WouldBlock.into()),
+            0 if !self.is_eof => Err(ErrorKind::WouldBlock.into()),
             length => Ok(length),
         }
     }
 
-    /// Moves what is decrypted into `buffer`, which has room for it.
-    fn take_opened(&mut self, buffer: &mut [u8]) -> usize {
+    /// Moves the buffered plaintext into `buffer`, which must be large enough.
+    fn read_plaintext(&mut self, buffer: &mut [u8]) -> usize {
         let mut length = 0;
         loop {
             match self.connection.reader().read(&mut buffer[length..]) {
                 Ok(0) => {
-                    self.has_ended = true;
+                    self.is_eof = true;
                     return length;
                 }
                 Ok(read) => length += read,
@@ -117,20 +117,20 @@ impl Session {
         }
     }
 
-    /// Encrypts and sends as much of `bytes` as the socket takes. What it has not taken is to come again: it may be
-    /// encrypted in part already.
+    /// Encrypts and sends as much of `bytes` as the socket accepts. The caller must pass the remainder to the next
+    /// call, because part of it may already be encrypted.
     pub fn write(&mut self, socket: &OwnedFd, bytes: &[u8]) -> io::Result<usize> {
-        let mut taken = 0;
+        let mut written = 0;
         loop {
             match self.flush(socket) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock && taken > 0 => return Ok(taken),
+                Err(error) if error.kind() == ErrorKind::WouldBlock && written > 0 => return Ok(written),
                 flushed => flushed?,
             }
-            taken += std::mem::take(&mut self.sealed);
-            if taken >= bytes.len() {
-                return Ok(taken);
+            written += std::mem::take(&mut self.encrypted);
+            if written >= bytes.len() {
+                return Ok(written);
             }
-            self.sealed = self.connection.writer().write(&bytes[taken..])?;
+            self.encrypted = self.connection.writer().write(&bytes[written..])?;
         }
     }
 
@@ -141,7 +141,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the other side that nothing more comes, if the socket takes it.
+    /// Sends `close_notify`, on a best-effort basis.
     pub fn close(&mut self, socket: &OwnedFd) {
         self.connection.send_close_notify();
         let _ = self.flush(socket);

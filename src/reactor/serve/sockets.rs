@@ -1,25 +1,25 @@
-//! Receiving and sending without waiting.
+//! Non-blocking receive and send calls.
 
 use crate::limits;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Fills `buffer` with what a socket has now; 0 when the peer has ended its side.
+/// Receives the available bytes into `buffer`. Returns 0 at end of stream.
 pub(super) fn receive_from(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
     let (start, length) = (buffer.as_mut_ptr().cast(), buffer.len());
     // SAFETY: the pointer and the length describe `buffer`, which outlives the call.
-    again(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })
+    retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })
 }
 
-/// The next byte of a socket, which stays there; `None` when the peer has ended its side.
+/// Peeks at the next byte. Returns `None` at end of stream.
 pub(super) fn peek_from(socket: &OwnedFd) -> io::Result<Option<u8>> {
     let (mut byte, flags) = (0u8, libc::MSG_DONTWAIT | libc::MSG_PEEK);
     // SAFETY: the pointer is to one byte, which outlives the call.
-    let length = again(|| unsafe { libc::recv(socket.as_raw_fd(), (&raw mut byte).cast(), 1, flags) })?;
+    let length = retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), (&raw mut byte).cast(), 1, flags) })?;
     Ok((length == 1).then_some(byte))
 }
 
-/// Sends as much of `parts` as a socket takes at once, in one system call.
+/// Sends as much of `parts` as the socket accepts in one system call.
 pub(super) fn send_to(socket: &OwnedFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
     // SAFETY: msghdr is plain data for which zeros are a valid value.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
@@ -27,11 +27,11 @@ pub(super) fn send_to(socket: &OwnedFd, parts: &[IoSlice<'_>]) -> io::Result<usi
     message.msg_iovlen = parts.len().min(limits::WRITE_PARTS) as _;
     let (socket, flags) = (socket.as_raw_fd(), libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
     // SAFETY: IoSlice has the layout of iovec, and `parts` outlives the call, which only reads.
-    again(|| unsafe { libc::sendmsg(socket, &message, flags) })
+    retry_interrupted(|| unsafe { libc::sendmsg(socket, &message, flags) })
 }
 
-/// The outcome of a system call, made again when a signal came between.
-fn again(mut call: impl FnMut() -> isize) -> io::Result<usize> {
+/// Retries a system call on EINTR.
+fn retry_interrupted(mut call: impl FnMut() -> isize) -> io::Result<usize> {
     loop {
         match usize::try_from(call()).map_err(|_| io::Error::last_os_error()) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

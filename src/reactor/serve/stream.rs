@@ -1,4 +1,4 @@
-//! A connected socket on a serve core, with TLS on it or without: one task reads, one writes.
+//! A connected socket on a serve core, with or without TLS. One task may read while another writes.
 
 use super::race::first_ok;
 use super::session::Session;
@@ -20,8 +20,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 thread_local! {
-    /// What the core's sockets receive into: received bytes are split off, so that a connection that is silent holds no
-    /// buffer. All of its length is initialised.
+    /// The core's shared receive buffer. Received bytes are split off, so an idle connection holds no buffer. Its whole
+    /// length is initialized.
     static RECEIVE: RefCell<BytesMut> = RefCell::new(BytesMut::new());
 }
 
@@ -43,15 +43,15 @@ impl Stream {
         }
     }
 
-    /// The same connection after a handshake.
-    pub(super) fn secured(self, session: Session) -> Stream {
+    /// Attaches the TLS session after a handshake.
+    pub(super) fn with_tls(self, session: Session) -> Stream {
         Stream {
             session: Some(Rc::new(RefCell::new(session))),
             ..self
         }
     }
 
-    /// The certificates that the other side has shown, its own first.
+    /// The peer's certificate chain, leaf first.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let session = self
             .session
@@ -60,10 +60,10 @@ impl Stream {
         session.unwrap_or_default()
     }
 
-    /// Connects to the first address of `place` that accepts, waiting at most `bound` once the addresses are known. An
-    /// address that stays silent does not hold up the next one.
-    pub async fn connect(place: &NetAddress, bound: Duration) -> io::Result<Stream> {
-        let addresses = timeout(limits::client::LOOKUP_TIMEOUT, lookup::socket_addresses(place)).await;
+    /// Connects to the first address of `target` that accepts, waiting at most `bound` after name resolution. An
+    /// unresponsive address does not delay the next one.
+    pub async fn connect(target: &NetAddress, bound: Duration) -> io::Result<Stream> {
+        let addresses = timeout(limits::client::LOOKUP_TIMEOUT, lookup::socket_addresses(target)).await;
         let addresses = addresses.ok_or_else(lookup::timed_out)??;
         let attempts = addresses.iter().map(Stream::connect_to);
         let connected = first_ok(attempts, stagger(bound, addresses.len()), addresses.len());
@@ -85,13 +85,12 @@ impl Stream {
         SockRef::from(&*self.socket).peer_addr().ok()?.as_socket()
     }
 
-    /// Where the peer reached this process; `None` as for `peer_address`.
+    /// The local address; `None` as for `peer_address`.
     pub fn local_address(&self) -> Option<SocketAddr> {
         SockRef::from(&*self.socket).local_addr().ok()?.as_socket()
     }
 
-    /// Waits for bytes and returns what is there, at most `limits::RECEIVE_BYTES`; empty when the peer has ended its
-    /// side.
+    /// Waits for data and returns at most `limits::RECEIVE_BYTES`. Returns no bytes at end of stream.
     pub async fn receive(&self) -> io::Result<Bytes> {
         loop {
             let has_early = self
@@ -108,7 +107,7 @@ impl Stream {
         }
     }
 
-    /// Waits for the next byte on the socket and leaves it there; `None` when the peer has ended its side.
+    /// Waits for the next byte on the socket without consuming it. Returns `None` at end of stream.
     pub async fn peek(&self) -> io::Result<Option<u8>> {
         loop {
             ready(&self.socket, libc::POLLIN).await?;
@@ -120,8 +119,8 @@ impl Stream {
     }
 
     fn take_received(&self, buffer: &mut BytesMut) -> io::Result<Bytes> {
-        let beyond = self.session.as_ref().map_or(0, |_| RECORD_BYTES_MAX);
-        if buffer.len() < limits::RECEIVE_BYTES_MIN + beyond {
+        let tls_margin = self.session.as_ref().map_or(0, |_| RECORD_BYTES_MAX);
+        if buffer.len() < limits::RECEIVE_BYTES_MIN + tls_margin {
             buffer.clear();
             buffer.reserve(limits::RECEIVE_BYTES);
             buffer.resize(limits::RECEIVE_BYTES, 0);
@@ -133,8 +132,8 @@ impl Stream {
         Ok(buffer.split_to(length).freeze())
     }
 
-    /// Sends as much of `bytes` as the socket takes at once. `WouldBlock` when it takes nothing. What it did not take
-    /// is to be sent next.
+    /// Sends as much of `bytes` as the socket accepts now, or fails with `WouldBlock`. The next write must start with
+    /// the unsent remainder.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.session {
             None => send_to(&self.socket, &[IoSlice::new(bytes)]),
@@ -142,7 +141,7 @@ impl Stream {
         }
     }
 
-    /// Waits until the socket takes some of `bytes` and says how many.
+    /// Waits until the socket accepts some of `bytes`, and returns how many.
     pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             match self.try_write(bytes) {
@@ -169,7 +168,7 @@ impl Stream {
         Rc::ptr_eq(&self.socket, &other.socket)
     }
 
-    /// Ends one side or both: pending reads see the end of the stream.
+    /// Shuts down one or both directions. Pending reads see the end of the stream.
     pub fn shutdown(&self, side: Shutdown) {
         if let Some(session) = self.session.as_ref().filter(|_| side != Shutdown::Read) {
             session.borrow_mut().close(&self.socket);

@@ -1,8 +1,8 @@
-//! The tasks of a serve core, and which of them are due.
+//! The tasks of a serve core and their run queues.
 //!
-//! A task is polled only when it is due: it was just spawned, or its waker was used since it was polled last. Wakers
-//! may be used on any thread. On their own core they put the task into its queue; elsewhere they send its key home and
-//! ring.
+//! A task is polled only when it is runnable ("due"): newly spawned, or woken since its last poll. Wakers work on any
+//! thread. On the task's own core they enqueue it directly; elsewhere they send its key to that core and ring its
+//! doorbell.
 
 use super::background::BackgroundQueue;
 use crate::reactor::Doorbell;
@@ -18,16 +18,16 @@ use std::task::{Context, Wake, Waker};
 use std::time::Instant;
 
 thread_local! {
-    /// The tasks of the calling thread, if it is a core, for those who wake them there.
-    static HERE: OnceCell<Rc<Tasks>> = const { OnceCell::new() };
+    /// The calling thread's tasks, if it is a serve core. Used for local wakeups.
+    static LOCAL_TASKS: OnceCell<Rc<Tasks>> = const { OnceCell::new() };
 }
 
-/// In which queue a task waits.
+/// The run queue of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Queue {
-    /// Short work that somebody waits for.
+    /// Short, latency-sensitive work.
     Foreground,
-    /// Long work in slices.
+    /// Long-running work that yields between slices.
     Background,
 }
 
@@ -36,39 +36,39 @@ pub(super) struct Tasks {
     all: RefCell<Slab<Task>>,
     foreground: RefCell<VecDeque<usize>>,
     background: RefCell<BackgroundQueue>,
-    /// The queue of the task that runs: what it spawns waits there, too.
+    /// The queue of the running task, which the tasks that it spawns inherit.
     current: Cell<Queue>,
     woken_elsewhere: mpsc::Receiver<usize>,
-    home: Arc<Home>,
+    remote: Arc<RemoteWakeups>,
 }
 
 struct Task {
     queue: Queue,
-    has_begun: bool,
+    has_started: bool,
     /// `None` while the task is polled.
     work: Option<Work>,
 }
 
 struct Work {
     future: Pin<Box<dyn Future<Output = ()>>>,
-    is_due: Arc<Due>,
+    is_due: Arc<WakeState>,
     waker: Waker,
 }
 
-/// Where wakers on other threads turn to.
-struct Home {
+/// The channel for wakeups from other threads.
+struct RemoteWakeups {
     woken: mpsc::Sender<usize>,
     bell: Doorbell,
 }
 
-/// What a task's wakers share. A task that is over stays due for ever, so that late wakers do nothing.
-struct Due {
+/// The state shared by a task's wakers. A finished task stays due forever, so that late wakeups do nothing.
+struct WakeState {
     key: usize,
     is_due: AtomicBool,
-    home: Arc<Home>,
+    remote: Arc<RemoteWakeups>,
 }
 
-impl Wake for Due {
+impl Wake for WakeState {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -77,20 +77,20 @@ impl Wake for Due {
         if self.is_due.swap(true, Ordering::AcqRel) {
             return;
         }
-        let is_home = HERE.try_with(|here| {
-            let tasks = here.get().filter(|tasks| Arc::ptr_eq(&tasks.home, &self.home));
+        let is_local = LOCAL_TASKS.try_with(|local| {
+            let tasks = local.get().filter(|tasks| Arc::ptr_eq(&tasks.remote, &self.remote));
             tasks.inspect(|tasks| tasks.enqueue(self.key)).is_some()
         });
-        if is_home != Ok(true) {
-            // The core may have ended.
-            let _ = self.home.woken.send(self.key);
-            self.home.bell.ring();
+        if is_local != Ok(true) {
+            // The core may have exited.
+            let _ = self.remote.woken.send(self.key);
+            self.remote.bell.ring();
         }
     }
 }
 
 impl Tasks {
-    /// Those of the calling core: none yet. `bell` wakes it.
+    /// Creates the calling core's empty task set. `bell` wakes the core.
     pub fn new(bell: Doorbell) -> Rc<Tasks> {
         let (woken, woken_elsewhere) = mpsc::channel();
         let tasks = Rc::new(Tasks {
@@ -99,10 +99,10 @@ impl Tasks {
             background: RefCell::default(),
             current: Cell::new(Queue::Foreground),
             woken_elsewhere,
-            home: Arc::new(Home { woken, bell }),
+            remote: Arc::new(RemoteWakeups { woken, bell }),
         });
-        let is_first = HERE.with(|here| here.set(tasks.clone()).is_ok());
-        assert!(is_first, "a thread is one core and no other");
+        let is_first = LOCAL_TASKS.with(|local| local.set(tasks.clone()).is_ok());
+        assert!(is_first, "a thread runs only one executor");
         tasks
     }
 
@@ -111,31 +111,31 @@ impl Tasks {
         self.current.get()
     }
 
-    /// Adds a task, which is due, to `queue`.
+    /// Adds a runnable task to `queue`.
     pub fn spawn(&self, queue: Queue, future: impl Future<Output = ()> + 'static) {
         let mut all = self.all.borrow_mut();
-        let place = all.vacant_entry();
-        let key = place.key();
-        let is_due = Arc::new(Due {
+        let slot = all.vacant_entry();
+        let key = slot.key();
+        let is_due = Arc::new(WakeState {
             key,
             is_due: AtomicBool::new(true),
-            home: self.home.clone(),
+            remote: self.remote.clone(),
         });
         let work = Work {
             future: Box::pin(future),
             waker: Waker::from(is_due.clone()),
             is_due,
         };
-        place.insert(Task {
+        slot.insert(Task {
             queue,
-            has_begun: false,
+            has_started: false,
             work: Some(work),
         });
         drop(all);
         self.enqueue(key);
     }
 
-    /// Tasks of `queue` that are due.
+    /// The number of runnable tasks in `queue`.
     pub fn due(&self, queue: Queue) -> usize {
         match queue {
             Queue::Foreground => self.foreground.borrow().len(),
@@ -143,20 +143,20 @@ impl Tasks {
         }
     }
 
-    /// Takes note of tasks that other threads have woken.
+    /// Enqueues the tasks that other threads have woken.
     pub fn collect(&self) {
         while let Ok(key) = self.woken_elsewhere.try_recv() {
             self.enqueue(key);
         }
     }
 
-    /// Polls the prompt task that has been due the longest.
+    /// Polls the foreground task that has been runnable the longest.
     pub fn run_next(&self) {
         let next = self.foreground.borrow_mut().pop_front();
         next.into_iter().for_each(|key| self.run(Queue::Foreground, key));
     }
 
-    /// Polls one of those aside.
+    /// Polls one background task.
     pub fn run_background(&self, now: Instant) {
         let next = self.background.borrow_mut().pop(now);
         next.into_iter().for_each(|key| self.run(Queue::Background, key));
@@ -164,22 +164,22 @@ impl Tasks {
 
     fn run(&self, queue: Queue, key: usize) {
         let begin = |task: &mut Task| {
-            task.has_begun = true;
+            task.has_started = true;
             task.work.take()
         };
-        // One that another thread woke in its last moment is gone by now.
+        // A task that another thread woke just before it finished is gone by now.
         let Some(mut work) = self.all.borrow_mut().get_mut(key).and_then(begin) else {
             return;
         };
         self.current.set(queue);
-        // Sees what those wrote who woke it before.
+        // Synchronizes with earlier wakers, to see their writes.
         work.is_due.is_due.swap(false, Ordering::AcqRel);
-        let is_over = work
+        let is_finished = work
             .future
             .as_mut()
             .poll(&mut Context::from_waker(&work.waker))
             .is_ready();
-        if is_over {
+        if is_finished {
             work.is_due.is_due.store(true, Ordering::Release);
             self.all.borrow_mut().remove(key);
             // Dropped here, after the borrow: it may wake and spawn others.
@@ -190,7 +190,7 @@ impl Tasks {
         self.current.set(Queue::Foreground);
     }
 
-    /// Drops all tasks, and those that they spawn meanwhile.
+    /// Drops all tasks, including those spawned while dropping.
     pub fn clear(&self) {
         loop {
             let all = std::mem::take(&mut *self.all.borrow_mut());
@@ -206,7 +206,7 @@ impl Tasks {
         let Some(task) = all.get(key) else { return };
         match task.queue {
             Queue::Foreground => self.foreground.borrow_mut().push_back(key),
-            Queue::Background => self.background.borrow_mut().push(key, task.has_begun),
+            Queue::Background => self.background.borrow_mut().push(key, task.has_started),
         }
     }
 }

@@ -26,7 +26,7 @@ fn options(driver: Driver, name: &str) -> CoreOptions {
     }
 }
 
-/// Makes tests of functions that take a driver: one with each.
+/// Generates one test per driver for each function.
 macro_rules! with_each_driver {
     ($($test:ident),+ $(,)?) => {
         mod on_io_uring {
@@ -40,31 +40,33 @@ macro_rules! with_each_driver {
 
 mod sockets;
 mod tls;
-use sockets::{a_reader_and_a_writer_wait_for_one_socket, thousands_of_sockets_come_and_go, told, until};
-use tls::{what_comes_with_a_handshake_is_read, what_is_secured_arrives_whole};
+use sockets::{
+    a_reader_and_a_writer_wait_for_one_socket, spawn_with_result, thousands_of_sockets_with_cancelled_waits, until,
+};
+use tls::{data_sent_with_the_handshake_is_received, tls_transfers_all_data_in_both_directions};
 
 with_each_driver!(
     a_reader_and_a_writer_wait_for_one_socket,
-    thousands_of_sockets_come_and_go,
-    what_is_secured_arrives_whole,
-    what_comes_with_a_handshake_is_read,
+    thousands_of_sockets_with_cancelled_waits,
+    tls_transfers_all_data_in_both_directions,
+    data_sent_with_the_handshake_is_received,
     tasks_are_scheduled_not_run_at_once,
-    the_next_turn_comes_behind_sockets_and_without_a_sleep,
-    what_waits_at_the_end_is_dropped,
+    next_turn_polls_sockets_without_sleeping,
+    pending_tasks_are_dropped_when_the_core_exits,
     more_waits_than_the_ring_has_entries,
     blocking_calls_keep_their_order,
-    work_aside_does_not_hold_up_the_rest,
-    timers_blocking_calls_and_time_outs,
+    background_tasks_do_not_starve_foreground_tasks,
+    timers_blocking_calls_and_timeouts,
     a_notification_is_kept_for_its_waiter,
-    a_core_is_pinned_where_it_was_told,
+    core_is_pinned_to_the_requested_cpus,
     mailboxes_wake_a_core_and_are_woken,
     connections_are_spread_over_cores_and_echoed,
     a_stream_reads_and_writes_at_the_same_time,
     page_files_are_read_by_position_and_many_at_once,
-    reads_without_pause_never_hold_the_core_up,
+    continuous_reads_do_not_livelock_the_core,
 );
 
-/// Runs `test` as a core's main task and returns what it made.
+/// Runs `test` as a core's main task and returns its output.
 fn on_core<T, F>(driver: Driver, test: impl FnOnce() -> F + Send + 'static) -> T
 where
     T: Send + 'static,
@@ -94,11 +96,11 @@ fn tasks_are_scheduled_not_run_at_once(driver: Driver) {
     assert_eq!(order, [99, 0, 1, 2]);
 }
 
-/// Counts those of its kind that are there.
+/// Counts live instances through the `Arc`'s strong count.
 struct Counted(#[expect(dead_code)] Arc<()>);
 
-/// Whatever a task waits for when its core ends is given up: its file read, its socket, its timer, its blocking call.
-fn what_waits_at_the_end_is_dropped(driver: Driver) {
+/// When a core exits, its tasks' pending file reads, socket waits, timers and blocking calls are cancelled.
+fn pending_tasks_are_dropped_when_the_core_exits(driver: Driver) {
     let counted = Arc::new(());
     let count = counted.clone();
     let directory = tempfile::tempdir().unwrap();
@@ -131,7 +133,7 @@ fn what_waits_at_the_end_is_dropped(driver: Driver) {
     assert_eq!(Arc::strong_count(&counted), 1);
 }
 
-/// More waits at once than the ring has entries, each given up; and the socket works on.
+/// Cancels more concurrent waits than the ring has entries. The socket must remain usable.
 fn more_waits_than_the_ring_has_entries(driver: Driver) {
     const WAITS: usize = 3 * crate::limits::SERVE_RING_ENTRIES as usize;
     on_core(driver, || async {
@@ -144,7 +146,7 @@ fn more_waits_than_the_ring_has_entries(driver: Driver) {
     });
 }
 
-/// Calls that block end in their order, each on the other thread, and one core's wakers are used there.
+/// Blocking calls run in order on the helper thread, which wakes the core's tasks.
 fn blocking_calls_keep_their_order(driver: Driver) {
     let order = on_core(driver, || async {
         let order = Arc::new(Mutex::new(Vec::new()));
@@ -158,11 +160,11 @@ fn blocking_calls_keep_their_order(driver: Driver) {
     assert_eq!(order, (0..100).collect::<Vec<_>>());
 }
 
-/// However many tasks work aside, the others wait for a slice or two of theirs.
-fn work_aside_does_not_hold_up_the_rest(driver: Driver) {
+/// However many background tasks there are, foreground tasks wait for only a slice or two.
+fn background_tasks_do_not_starve_foreground_tasks(driver: Driver) {
     const TASKS: usize = 2000;
     const SLICE: Duration = Duration::from_micros(500);
-    // Slices are counted, not timed: how long one takes is up to the machine.
+    // Count slices instead of timing them, because their duration depends on the machine.
     let most = on_core(driver, || async {
         let slices = Rc::new(std::cell::Cell::new(0));
         for _ in 0..TASKS {
@@ -184,14 +186,14 @@ fn work_aside_does_not_hold_up_the_rest(driver: Driver) {
         }
         most
     });
-    // Two slices take as long as each sleep; all of them one after the other would be two thousand.
+    // Each sleep lasts two slices. Running all tasks once would take two thousand.
     assert!(
         (1..TASKS / 20).contains(&most),
         "{most} slices before a timer that was due after two"
     );
 }
 
-fn timers_blocking_calls_and_time_outs(driver: Driver) {
+fn timers_blocking_calls_and_timeouts(driver: Driver) {
     on_core(driver, || async {
         let began = Instant::now();
         sleep(Duration::from_millis(20)).await;
@@ -221,7 +223,7 @@ fn a_notification_is_kept_for_its_waiter(driver: Driver) {
     });
 }
 
-fn a_core_is_pinned_where_it_was_told(driver: Driver) {
+fn core_is_pinned_to_the_requested_cpus(driver: Driver) {
     let last = *CpuSet::of_this_thread().unwrap().cpus().last().unwrap();
     let (sender, receiver) = mpsc::channel();
     let pinned = CoreOptions {
@@ -347,7 +349,7 @@ fn connections_are_spread_over_cores_and_echoed(driver: Driver) {
     assert!(TcpStream::connect(address).is_err());
 }
 
-/// A peer that reads nothing makes `try_write` refuse and `write` wait, while the other direction goes on.
+/// If the peer does not read, `try_write` fails and `write` waits, while receiving still works.
 fn a_stream_reads_and_writes_at_the_same_time(driver: Driver) {
     on_core(driver, || async {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -364,7 +366,7 @@ fn a_stream_reads_and_writes_at_the_same_time(driver: Driver) {
             }
         }
         assert!(sent > 0);
-        // The kernel may go on moving bytes to the peer's side for a while, and make room by that.
+        // The kernel may keep moving bytes to the peer for a while, which frees send buffer space.
         while let Some(written) = timeout(Duration::from_millis(20), stream.write(&chunk)).await {
             sent += written.unwrap();
         }
@@ -413,7 +415,7 @@ fn page_files_are_read_by_position_and_many_at_once(driver: Driver) {
         }
         let (_, length) = file.read((PAGES * ALIGNMENT) as u64, 4 * ALIGNMENT).await.unwrap();
         assert_eq!(length, 100);
-        // Dropped half-way: the buffer stays the kernel's until it has answered, and later reads go on.
+        // Cancelled in flight: the kernel keeps the buffer until completion, and later reads still work.
         for _ in 0..50 {
             let _ = timeout(Duration::ZERO, file.read(0, 16 * ALIGNMENT)).await;
         }
@@ -421,9 +423,9 @@ fn page_files_are_read_by_position_and_many_at_once(driver: Driver) {
     });
 }
 
-/// The kernel may go on saying that completions are due when there are none: reads that end on another CPU made a
-/// core ask for them for ever.
-fn reads_without_pause_never_hold_the_core_up(driver: Driver) {
+/// Regression test: the kernel may keep flagging pending completion work when there is none. Reads that completed on
+/// another CPU made a core poll for it forever.
+fn continuous_reads_do_not_livelock_the_core(driver: Driver) {
     const PAGES: usize = 4096;
     const READERS: usize = 128;
     const READS: usize = 400;
@@ -454,14 +456,14 @@ fn reads_without_pause_never_hold_the_core_up(driver: Driver) {
     });
 }
 
-fn the_next_turn_comes_behind_sockets_and_without_a_sleep(driver: Driver) {
+fn next_turn_polls_sockets_without_sleeping(driver: Driver) {
     let received = on_core(driver, || async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
         let (stream, received) = (Stream::from_socket(ours.into()), Rc::new(RefCell::new(None)));
         let kept = received.clone();
         spawn(async move { drop(kept.replace(stream.receive().await.ok())) });
-        // With a sleep until the core's next timer in each, these would take minutes.
+        // If each iteration slept until the next timer, this would take minutes.
         for _ in 0..1000 {
             next_turn().await;
         }

@@ -1,6 +1,6 @@
-//! What the tasks of a serve core wait for: a time, a socket, a file, a call that blocks.
+//! The futures that serve core tasks wait on: timers, socket readiness, file reads and blocking calls.
 
-use super::blocking::{Caller, Pool};
+use super::blocking::{Pool, Worker};
 use super::driver::Work;
 use super::executor;
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -15,14 +15,14 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// A wait for a time.
+/// A timer future.
 pub(super) struct Sleep {
     until: Instant,
     number: Option<u64>,
 }
 
 impl Sleep {
-    /// Over after `duration`; one that is too long to be told is never over.
+    /// Completes after `duration`, or effectively never if the deadline would overflow.
     pub fn new(duration: Duration) -> Sleep {
         let now = Instant::now();
         let until = now.checked_add(duration).unwrap_or(now + FOREVER);
@@ -48,12 +48,12 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            executor::try_with(|core| core.timers.give_up(self.until, number));
+            executor::try_with(|core| core.timers.cancel(self.until, number));
         }
     }
 }
 
-/// Something that was begun; dropped before its end it is given up.
+/// An in-flight I/O operation. Dropping it cancels the operation.
 struct Operation {
     key: usize,
 }
@@ -78,13 +78,13 @@ impl Future for Operation {
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        // Without a core there is nothing left to give up: the end of its operations did it.
-        executor::try_with(|core| core.operations.give_up(self.key));
+        // If the executor is gone, it has already cancelled all operations.
+        executor::try_with(|core| core.operations.cancel(self.key));
     }
 }
 
-/// Waits until `socket` is ready for one of `events` (`POLLIN`, `POLLOUT`), or broken: the next call on it tells. Fails
-/// when the system can't watch the socket.
+/// Waits until `socket` is ready for one of `events` (`POLLIN`, `POLLOUT`) or has an error, which the next call on it
+/// returns. Fails if the socket cannot be polled.
 pub(super) async fn ready(socket: &Rc<OwnedFd>, events: libc::c_short) -> io::Result<()> {
     let socket = socket.clone();
     match Operation::begin(Work::Ready { socket, events }).await {
@@ -93,8 +93,8 @@ pub(super) async fn ready(socket: &Rc<OwnedFd>, events: libc::c_short) -> io::Re
     }
 }
 
-/// Reads `file` from `offset` + `done` on into what is behind the first `done` bytes of `buffer`. Gives the buffer
-/// back, with the number of bytes read or the negative errno.
+/// Reads `file` at `offset + done` into `buffer[done..]`. Returns the buffer, and the number of bytes read or a
+/// negative errno.
 pub(super) async fn read(file: Arc<OpenFile>, offset: u64, buffer: AlignedBuffer, done: usize) -> (AlignedBuffer, i32) {
     assert!(
         offset.is_multiple_of(ALIGNMENT as u64),
@@ -108,51 +108,52 @@ pub(super) async fn read(file: Arc<OpenFile>, offset: u64, buffer: AlignedBuffer
     };
     match Operation::begin(Work::Read(read)).await {
         (result, Work::Read(read)) => (read.buffer, result),
-        _ => unreachable!("an operation gives back what it was given"),
+        _ => unreachable!("a read returns its work"),
     }
 }
 
-/// Wakes its task when it is dropped, also by a call that panics.
-struct Wakes(Waker);
+/// Wakes a task on drop, even if the call panics.
+struct WakeOnDrop(Waker);
 
-impl Drop for Wakes {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.wake_by_ref();
     }
 }
 
-/// Runs a function that blocks on the core's thread for that, after those that were given before, and waits for it
-/// without blocking the core.
+/// Runs a blocking function on the core's helper thread, in FIFO order, without blocking the core.
 pub async fn run_blocking<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     run(function, |pool| &pool.short).await
 }
 
-/// As [`run_blocking`] for a function that may take minutes: short calls do not wait for it.
+/// Like [`run_blocking`], for a function that may take minutes. Does not delay short calls.
 pub async fn run_long<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     run(function, |pool| &pool.long).await
 }
 
-/// As [`run_blocking`] for a function that computes for a tenth of a second.
+/// Like [`run_blocking`], for a function that uses about 100 ms of CPU.
 pub async fn run_heavy<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     run(function, |pool| &pool.heavy).await
 }
 
-/// Runs a part of a handshake on the core's thread for these, unless nobody waits for it any more when its turn comes.
+/// Runs a handshake step on the core's TLS thread. Skips it if the caller is gone by then.
 pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     let waiting = Arc::new(());
     let waits = Arc::downgrade(&waiting);
     let part = move || (waits.strong_count() > 0).then(function);
-    run(part, |pool| &pool.handshakes).await.expect("it is waited for")
+    run(part, |pool| &pool.handshakes)
+        .await
+        .expect("the caller is still waiting")
 }
 
-async fn run<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static, choose: fn(&Pool) -> &Caller) -> T {
+async fn run<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static, choose: fn(&Pool) -> &Worker) -> T {
     let (sender, outcome) = mpsc::channel();
     let mut call = Some((function, sender));
     poll_fn(|context| {
         if let Some((function, sender)) = call.take() {
-            let wakes = Wakes(context.waker().clone());
+            let wakes = WakeOnDrop(context.waker().clone());
             let call = move || {
-                // Last, so that the outcome, or that there is none, is known when the task is woken.
+                // Dropped last, so that the result is sent, or the channel closed, before the task wakes.
                 let _wakes = wakes;
                 let sender = sender;
                 let _ = sender.send(function());

@@ -1,10 +1,10 @@
-//! Operations without io_uring: sockets are waited for by epoll, files are read by threads.
+//! The driver for systems without io_uring: epoll for sockets, and threads for file reads.
 //!
-//! A socket is in the epoll set for what its waiters want, and only once (EPOLLONESHOT): who waits arms it again. So
-//! nothing has to be undone when a wait is given up, and the kernel forgets a socket when it is closed. Its number may
-//! then be another's, so what is known of a number counts only while somebody waits, which keeps the socket open.
+//! Sockets are registered with EPOLLONESHOT for the events that their waiters want, and each wait rearms them. A
+//! cancelled wait thus needs no system call, and the kernel removes a socket when it is closed. Its descriptor may then
+//! be reused, so the state of a descriptor is valid only while it has a waiter, which keeps the socket open.
 
-use super::{Done, GivenUp, Work};
+use super::{Cancellation, Done, Work};
 use crate::limits::SERVE_EVENTS;
 use crate::reactor::Doorbell;
 use crate::reactor::readers::{Readers, Report};
@@ -12,21 +12,21 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// The data of the bells' events; those of a socket have its number.
+/// The event data of doorbells. A socket's event data is its descriptor.
 const BELL: u64 = u64::MAX;
-/// What ends every wait, asked for or not.
+/// Events that complete every wait, whether requested or not.
 const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
-/// The epoll set of a core, and its reading threads.
+/// A core's epoll instance and reader threads.
 pub(in crate::reactor::serve) struct Epoll {
     set: OwnedFd,
-    /// Room for what one call tells.
+    /// The buffer for `epoll_wait`.
     events: Vec<libc::epoll_event>,
-    /// Who waits, by the sockets' numbers.
+    /// The waiters, indexed by descriptor.
     sockets: Vec<Waits>,
     readers: Readers,
     bells: Vec<Doorbell>,
-    /// Waits that the kernel refused, with the errno.
+    /// Waits that `epoll_ctl` rejected, with the errno.
     refused: Vec<(usize, i32)>,
 }
 
@@ -34,7 +34,7 @@ pub(in crate::reactor::serve) struct Epoll {
 #[derive(Default)]
 struct Waits {
     waiting: Vec<Wait>,
-    /// The events that the kernel looks for, while somebody waits.
+    /// The events registered with the kernel. Valid only while there are waiters.
     armed: u32,
 }
 
@@ -44,7 +44,7 @@ struct Wait {
 }
 
 impl Epoll {
-    /// For the calling thread, named `core`, which owns `bell`.
+    /// Creates the driver for the calling thread, named `core`, which owns `bell`.
     pub fn new(core: &str, bell: &Doorbell) -> io::Result<Epoll> {
         // SAFETY: no pointers are involved.
         let set = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
@@ -62,7 +62,7 @@ impl Epoll {
         })
     }
 
-    /// Nobody reads the bell's eventfd: each signal is an edge.
+    /// Registers a doorbell. Its eventfd is edge-triggered and never read.
     pub fn listen(&mut self, bell: &Doorbell) -> io::Result<()> {
         let events = (libc::EPOLLIN | libc::EPOLLET) as u32;
         control(&self.set, libc::EPOLL_CTL_ADD, bell.as_raw_fd(), events, BELL)?;
@@ -83,9 +83,9 @@ impl Epoll {
         if let Work::Ready { socket, events } = work {
             return self.wait_for(socket.as_raw_fd(), key, *events as u32);
         }
-        match std::mem::replace(work, Work::Elsewhere) {
+        match std::mem::replace(work, Work::Moved) {
             Work::Read(read) => self.readers.begin(key, read),
-            _ => unreachable!("only what is there is begun"),
+            _ => unreachable!("submitted work is present"),
         }
     }
 
@@ -104,7 +104,7 @@ impl Epoll {
         }
     }
 
-    /// Has the kernel look for what the waiters of `socket` want.
+    /// Registers the events that the waiters of `socket` want.
     fn arm(&mut self, socket: RawFd) {
         let waits = &mut self.sockets[socket as usize];
         waits.armed = waits.waiting.iter().fold(0, |events, wait| events | wait.events);
@@ -122,8 +122,8 @@ impl Epoll {
         }
     }
 
-    pub fn give_up(&mut self, key: usize, work: &Work) -> GivenUp {
-        let is_over = match work {
+    pub fn cancel(&mut self, key: usize, work: &Work) -> Cancellation {
+        let is_done = match work {
             Work::Ready { socket, .. } => {
                 let waiting = &mut self.sockets[socket.as_raw_fd() as usize].waiting;
                 let position = waiting.iter().position(|wait| wait.key == key);
@@ -131,37 +131,37 @@ impl Epoll {
             }
             _ => self.readers.cancel(key),
         };
-        match is_over {
-            true => GivenUp::AtOnce,
-            false => GivenUp::Later,
+        match is_done {
+            true => Cancellation::Done,
+            false => Cancellation::Pending,
         }
     }
 
     pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(Done)) {
-        // The bells are armed by now: a read that ends after this look rings.
-        let has_news = self.tell_others(&mut done);
+        // The doorbells are armed by now, so a read that completes after this check wakes the core.
+        let has_completions = self.complete_others(&mut done);
         let timeout = match sleep {
-            Some(bound) if !has_news => bound.map_or(-1, milliseconds),
+            Some(bound) if !has_completions => bound.map_or(-1, milliseconds),
             _ => 0,
         };
-        self.look(timeout);
+        self.poll_events(timeout);
         for index in 0..self.events.len() {
             let libc::epoll_event { events, u64: data } = self.events[index];
             if data != BELL {
-                self.tell_waiters(data as RawFd, events, &mut done);
+                self.complete_waits(data as RawFd, events, &mut done);
             }
         }
-        self.tell_others(&mut done);
+        self.complete_others(&mut done);
     }
 
-    /// Asks the kernel what has happened, waiting for so many milliseconds if nothing has; -1 is for ever.
-    fn look(&mut self, timeout: i32) {
+    /// Calls `epoll_wait` with a timeout in milliseconds; -1 waits indefinitely.
+    fn poll_events(&mut self, timeout: i32) {
         self.events.clear();
-        let (start, room) = (self.events.as_mut_ptr(), self.events.capacity() as i32);
-        // SAFETY: the pointer and the length describe the vector's room.
-        let count = unsafe { libc::epoll_wait(self.set.as_raw_fd(), start, room, timeout) };
+        let (start, capacity) = (self.events.as_mut_ptr(), self.events.capacity() as i32);
+        // SAFETY: the pointer and the length describe the vector's capacity.
+        let count = unsafe { libc::epoll_wait(self.set.as_raw_fd(), start, capacity, timeout) };
         match usize::try_from(count) {
-            // SAFETY: the call has written as many events.
+            // SAFETY: the call has initialized that many events.
             Ok(count) => unsafe { self.events.set_len(count) },
             Err(_) => {
                 let error = io::Error::last_os_error();
@@ -170,29 +170,29 @@ impl Epoll {
         }
     }
 
-    /// Ends the waits for `socket` that wanted one of `events`. For the others it is armed again.
-    fn tell_waiters(&mut self, socket: RawFd, events: u32, done: &mut impl FnMut(Done)) {
+    /// Completes the waits on `socket` that match `events`, and rearms it for the others.
+    fn complete_waits(&mut self, socket: RawFd, events: u32, done: &mut impl FnMut(Done)) {
         let waits = &mut self.sockets[socket as usize];
         waits.armed = 0;
         waits.waiting.retain(|wait| {
-            let is_over = events & (wait.events | BROKEN) != 0;
-            if is_over {
+            let is_done = events & (wait.events | BROKEN) != 0;
+            if is_done {
                 done(Done {
                     key: wait.key,
                     result: (events & (wait.events | BROKEN)) as i32,
                     returned: None,
                 });
             }
-            !is_over
+            !is_done
         });
         if !waits.waiting.is_empty() {
             self.arm(socket);
         }
     }
 
-    /// Ends reads that are over and waits that were refused. Whether there were any.
-    fn tell_others(&mut self, done: &mut impl FnMut(Done)) -> bool {
-        let mut has_news = !self.refused.is_empty();
+    /// Completes finished reads and rejected waits. Returns whether there were any.
+    fn complete_others(&mut self, done: &mut impl FnMut(Done)) -> bool {
+        let mut has_completions = !self.refused.is_empty();
         for (key, errno) in self.refused.drain(..) {
             done(Done {
                 key,
@@ -201,7 +201,7 @@ impl Epoll {
             });
         }
         while let Some(Report { key, read, result }) = self.readers.next_report() {
-            has_news = true;
+            has_completions = true;
             done(Done {
                 key,
                 result: match result {
@@ -211,11 +211,11 @@ impl Epoll {
                 returned: Some(Work::Read(read)),
             });
         }
-        has_news
+        has_completions
     }
 }
 
-/// In full milliseconds, and never too early.
+/// Rounds up to whole milliseconds, so that timers never fire early.
 fn milliseconds(bound: Duration) -> i32 {
     i32::try_from(bound.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
 }

@@ -1,4 +1,4 @@
-//! How a serve core's operations are carried out: by an io_uring ring, or by epoll and threads where there is none.
+//! The I/O driver of a serve core: io_uring, or epoll and threads where io_uring is unavailable.
 
 mod epoll;
 mod ring;
@@ -13,55 +13,55 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// An operation, with what it needs until it is over.
+/// An operation and the resources that it needs until it completes.
 pub(super) enum Work {
-    /// Waits until the socket is ready for one of the events, or broken.
+    /// Waits until the socket is ready for one of the events, or has an error.
     Ready { socket: Rc<OwnedFd>, events: libc::c_short },
-    /// Reads a file, once: there may be more to read.
+    /// One read of a file, which may be short.
     Read(FileRead),
-    /// A thread has it, or who asked for it has it back.
-    Elsewhere,
+    /// The work was moved to a reader thread or returned to its caller.
+    Moved,
 }
 
-/// An operation that is over.
+/// A completed operation.
 pub(super) struct Done {
     pub key: usize,
-    /// As system calls answer: what is negative is an errno.
+    /// The system call's result, or a negative errno.
     pub result: i32,
-    /// The work, if it was elsewhere.
+    /// The work, if a reader thread had it.
     pub returned: Option<Work>,
 }
 
-/// What came of giving an operation up.
+/// The result of cancelling an operation.
 #[derive(PartialEq, Eq)]
-pub(super) enum GivenUp {
-    /// It is over, and nothing is said of it any more.
-    AtOnce,
-    /// It ends as others do, soon.
-    Later,
-    /// The driver has no room to take this: enter first.
-    NoRoom,
+pub(super) enum Cancellation {
+    /// The operation is cancelled, and no completion follows.
+    Done,
+    /// A completion follows soon.
+    Pending,
+    /// The submission queue is full. Call `enter` and retry.
+    QueueFull,
 }
 
-/// Carries out the operations of one core.
+/// Runs the I/O operations of one core.
 pub(super) enum Driver {
     Ring(Ring),
     Epoll(Epoll),
 }
 
 impl Driver {
-    /// A driver of the kind asked for, for the calling thread, named `core`. Where a ring can't be made epoll does it.
+    /// Creates a driver for the calling thread, named `core`. Falls back to epoll if a ring cannot be created.
     pub fn new(kind: start::Driver, core: &str, bell: &Doorbell) -> io::Result<Driver> {
         if kind == start::Driver::IoUring {
             match Ring::new() {
                 Ok(ring) => return Ok(Driver::Ring(ring)),
-                Err(error) => start::tell_fallback(core, SERVE_RING_ENTRIES, error),
+                Err(error) => start::log_fallback(core, SERVE_RING_ENTRIES, error),
             }
         }
         Epoll::new(core, bell).map(Driver::Epoll)
     }
 
-    /// Has `bell` end the core's sleep from now on.
+    /// Registers `bell` to wake the core from now on.
     pub fn listen(&mut self, bell: &Doorbell) -> io::Result<()> {
         match self {
             Driver::Ring(ring) => ring.listen(bell),
@@ -70,8 +70,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Arms the bells: who rings from now on ends the next sleep. `false` if there was no room for it: to be called
-    /// again after [`Driver::enter`].
+    /// Arms the doorbells, so that a ring ends the next sleep. Returns `false` if the submission queue is full; retry
+    /// after [`Driver::enter`].
     pub fn about_to_sleep(&mut self) -> bool {
         match self {
             Driver::Ring(ring) => ring.about_to_sleep(),
@@ -79,7 +79,7 @@ impl Driver {
         }
     }
 
-    /// Disarms the bells.
+    /// Disarms the doorbells.
     pub fn awake(&self) {
         match self {
             Driver::Ring(ring) => ring.awake(),
@@ -87,13 +87,13 @@ impl Driver {
         }
     }
 
-    /// Begins an operation; `false` if there was no room: to be called again after [`Driver::enter`].
+    /// Submits an operation. Returns `false` if the submission queue is full; retry after [`Driver::enter`].
     ///
     /// # Safety
-    /// `work` has to be kept, though it may be moved, until the operation is over.
+    /// `work` must stay alive until the operation completes. It may be moved.
     pub unsafe fn begin(&mut self, key: usize, work: &mut Work) -> bool {
         match self {
-            // SAFETY: by the caller's promise.
+            // SAFETY: guaranteed by the caller.
             Driver::Ring(ring) => unsafe { ring.begin(key, work) },
             Driver::Epoll(epoll) => {
                 epoll.begin(key, work);
@@ -102,16 +102,16 @@ impl Driver {
         }
     }
 
-    /// Gives up an operation that is not over.
-    pub fn give_up(&mut self, key: usize, work: &Work) -> GivenUp {
+    /// Cancels an in-flight operation.
+    pub fn cancel(&mut self, key: usize, work: &Work) -> Cancellation {
         match self {
-            Driver::Ring(ring) => ring.give_up(key),
-            Driver::Epoll(epoll) => epoll.give_up(key, work),
+            Driver::Ring(ring) => ring.cancel(key),
+            Driver::Epoll(epoll) => epoll.cancel(key, work),
         }
     }
 
-    /// Hands over what has gathered and tells `done` what is over. With a bound, which may be `None` for none, sleeps
-    /// until there is something.
+    /// Submits queued operations and calls `done` for each completion. If `sleep` is `Some`, waits for a completion,
+    /// with the inner value as an optional timeout.
     pub fn enter(&mut self, sleep: Option<Option<Duration>>, done: impl FnMut(Done)) {
         match self {
             Driver::Ring(ring) => ring.enter(sleep, done),
@@ -119,7 +119,7 @@ impl Driver {
         }
     }
 
-    /// Whether the kernel works on the operations' own buffers, which have to stay until it has answered.
+    /// Whether the kernel uses the operations' buffers directly, so that they must outlive the operations.
     pub fn borrows_buffers(&self) -> bool {
         matches!(self, Driver::Ring(_))
     }

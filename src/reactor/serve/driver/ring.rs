@@ -1,7 +1,7 @@
-//! Operations on an io_uring ring: all of a turn go to the kernel in one system call, which is also where the core
+//! The io_uring driver. All operations of a loop iteration are submitted in one system call, in which the core also
 //! sleeps.
 
-use super::{Done, GivenUp, Work};
+use super::{Cancellation, Done, Work};
 use crate::limits::SERVE_RING_ENTRIES;
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -9,17 +9,17 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-/// `user_data` of what nobody waits for.
+/// `user_data` of entries whose completion is ignored.
 const IGNORED: u64 = u64::MAX;
-/// Set in the `user_data` of the bells' polls, beside the bell's number.
+/// Set in the `user_data` of a doorbell poll, together with the doorbell's index.
 const BELL: u64 = 1 << 62;
 
 /// The ring of a core.
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
     bells: Vec<Bell>,
-    /// A bell's poll has completed since the bells were armed. Entering to make room in a full submission queue can
-    /// consume that completion, and nothing else would end the sleep that follows.
+    /// A doorbell poll has completed since the doorbells were armed. Entering the kernel to drain a full submission
+    /// queue can consume that completion, and nothing else would end the following sleep.
     was_rung: bool,
 }
 
@@ -67,7 +67,7 @@ impl Ring {
     }
 
     /// # Safety
-    /// `work` has to be kept until the operation is over. Its buffer's bytes do not move with it.
+    /// `work` must stay alive until the operation completes. It may be moved, since its buffer is on the heap.
     pub unsafe fn begin(&mut self, key: usize, work: &mut Work) -> bool {
         let entry = match work {
             Work::Ready { socket, events } => {
@@ -79,18 +79,18 @@ impl Ring {
                 let operation = opcode::Read::new(types::Fd(read.file.file.as_raw_fd()), rest.as_mut_ptr(), length);
                 operation.offset(read.offset + read.done as u64).build()
             }
-            Work::Elsewhere => unreachable!("only what is there is begun"),
+            Work::Moved => unreachable!("submitted work is present"),
         };
-        // SAFETY: socket, file and buffer belong to `work`, which is kept by the caller's promise.
+        // SAFETY: socket, file and buffer belong to `work`, which the caller keeps alive.
         unsafe { push(&mut self.ring, &entry.user_data(key as u64)) }
     }
 
-    pub fn give_up(&mut self, key: usize) -> GivenUp {
+    pub fn cancel(&mut self, key: usize) -> Cancellation {
         let cancel = opcode::AsyncCancel::new(key as u64).build().user_data(IGNORED);
         // SAFETY: the entry holds no pointers.
         match unsafe { push(&mut self.ring, &cancel) } {
-            true => GivenUp::Later,
-            false => GivenUp::NoRoom,
+            true => Cancellation::Pending,
+            false => Cancellation::QueueFull,
         }
     }
 
@@ -121,8 +121,8 @@ impl Ring {
 /// Queues an entry for the kernel; `false` if the queue is full.
 ///
 /// # Safety
-/// What `entry` points to has to stay until the kernel has answered.
+/// The memory that `entry` points to must stay valid until its completion.
 unsafe fn push(ring: &mut IoUring, entry: &squeue::Entry) -> bool {
-    // SAFETY: by the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { ring.submission().push(entry) }.is_ok()
 }

@@ -1,4 +1,4 @@
-//! Who waits for which socket: several for one, thousands at once, and numbers that are used again.
+//! Socket readiness: several waiters on one socket, thousands of sockets, and descriptor reuse.
 
 use super::*;
 use crate::reactor::start;
@@ -8,13 +8,13 @@ fn pair() -> (Stream, UnixStream) {
     (Stream::from_socket(socket.into()), peer)
 }
 
-/// Spawns a task; the receiver has what it came to.
-pub(super) fn told<T: 'static>(task: impl Future<Output = T> + 'static) -> Rc<RefCell<Option<T>>> {
+/// Spawns a task and returns the slot that receives its output.
+pub(super) fn spawn_with_result<T: 'static>(task: impl Future<Output = T> + 'static) -> Rc<RefCell<Option<T>>> {
     let result = Rc::new(RefCell::new(None));
-    let told = result.clone();
+    let slot = result.clone();
     spawn(async move {
         let output = task.await;
-        told.replace(Some(output));
+        slot.replace(Some(output));
     });
     result
 }
@@ -22,13 +22,13 @@ pub(super) fn told<T: 'static>(task: impl Future<Output = T> + 'static) -> Rc<Re
 pub(super) async fn until<T>(result: &RefCell<Option<T>>) -> T {
     let until = Instant::now() + BOUND;
     while result.borrow().is_none() {
-        assert!(Instant::now() < until, "a wait that does not end");
+        assert!(Instant::now() < until, "timed out waiting for the task");
         sleep(Duration::from_millis(1)).await;
     }
     result.take().unwrap()
 }
 
-/// Either of two that wait for one socket is woken by its own event, and the other waits on.
+/// A reader and a writer on one socket are each woken only by their own event.
 pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: Driver) {
     on_core(driver, || async {
         let chunk = vec![1u8; 64 * 1024];
@@ -36,8 +36,8 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: Driver) {
             let (stream, mut peer) = pair();
             while stream.try_write(&chunk).is_ok() {}
             let (reader, writer) = (stream.clone(), stream.clone());
-            let read = told(async move { reader.receive().await.unwrap() });
-            let written = told(async move { writer.write(b"x").await.unwrap() });
+            let read = spawn_with_result(async move { reader.receive().await.unwrap() });
+            let written = spawn_with_result(async move { writer.write(b"x").await.unwrap() });
             sleep(Duration::from_millis(5)).await;
             assert!(read.borrow().is_none() && written.borrow().is_none());
             let drain = |peer: &mut UnixStream| {
@@ -63,8 +63,8 @@ pub(super) fn a_reader_and_a_writer_wait_for_one_socket(driver: Driver) {
     });
 }
 
-/// Thousands wait at once, some give up first, and the next ones get the numbers of those before.
-pub(super) fn thousands_of_sockets_come_and_go(driver: Driver) {
+/// Thousands of concurrent waits, some cancelled, with descriptors reused between rounds.
+pub(super) fn thousands_of_sockets_with_cancelled_waits(driver: Driver) {
     const ROUNDS: usize = 4;
     start::choose(Some(Driver::Epoll), 1).unwrap();
     let sockets = (start::descriptors_max() / 4).min(3000) as usize;
@@ -73,11 +73,11 @@ pub(super) fn thousands_of_sockets_come_and_go(driver: Driver) {
             let mut waiting = Vec::new();
             for number in 0..sockets {
                 let (stream, peer) = pair();
-                let gives_up = number % 3 == round % 3;
-                let received = told(async move {
-                    if gives_up {
+                let cancels = number % 3 == round % 3;
+                let received = spawn_with_result(async move {
+                    if cancels {
                         assert!(timeout(Duration::ZERO, stream.receive()).await.is_none());
-                        // One in three of these is closed while the kernel still looks for its events.
+                        // A third of these are closed while still registered with the kernel.
                         if number % 9 < 3 {
                             return None;
                         }

@@ -4,7 +4,7 @@ use super::*;
 use crate::config::{Config, parse};
 use crate::tls::{Acceptor, Security};
 
-/// A member's own certificate, which its peers take as it is.
+/// A self-signed certificate, which peers accept without verification.
 fn security() -> (tempfile::TempDir, Arc<Security>) {
     let directory = tempfile::tempdir().unwrap();
     let flags = [
@@ -28,13 +28,13 @@ fn acceptor(security: &Arc<Security>) -> Arc<Acceptor> {
     })
 }
 
-/// A client of TLS 1.3 may speak along with the end of its handshake, and then wait for the answer.
-pub(super) fn what_comes_with_a_handshake_is_read(driver: Driver) {
+/// A TLS 1.3 client may send data together with its Finished message, and then wait for the response.
+pub(super) fn data_sent_with_the_handshake_is_received(driver: Driver) {
     on_core(driver, || async {
         let (_directory, security) = security();
         let acceptor = acceptor(&security);
         let (mut client, server) = UnixStream::pair().unwrap();
-        let said = told(async move {
+        let received = spawn_with_result(async move {
             let stream = accept_tls(Stream::from_socket(server.into()), &acceptor).await.unwrap();
             stream.receive().await.unwrap()
         });
@@ -54,18 +54,18 @@ pub(super) fn what_comes_with_a_handshake_is_read(driver: Driver) {
             client
         };
         let _client = run_blocking(speak).await;
-        assert_eq!(until(&said).await, b"hello"[..]);
+        assert_eq!(until(&received).await, b"hello"[..]);
     });
 }
 
-/// Both sides send at once more than any buffer holds, in pieces of all lengths; all of it arrives, then the end.
-pub(super) fn what_is_secured_arrives_whole(driver: Driver) {
+/// Both sides concurrently send more than any buffer holds, in writes of varying size. All data arrives, then EOF.
+pub(super) fn tls_transfers_all_data_in_both_directions(driver: Driver) {
     on_core(driver, || async {
         let (_directory, security) = security();
         let acceptor = acceptor(&security);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (ours, theirs) = (Stream::from_socket(ours.into()), Stream::from_socket(theirs.into()));
-        let accepted = told(async move { accept_tls(theirs, &acceptor).await.unwrap() });
+        let accepted = spawn_with_result(async move { accept_tls(theirs, &acceptor).await.unwrap() });
         let ours = connect_tls(ours, "127.0.0.1", &security).await.unwrap();
         assert_eq!(ours.certificates().len(), 1);
         let theirs = until(&accepted).await;
@@ -76,15 +76,15 @@ pub(super) fn what_is_secured_arrives_whole(driver: Driver) {
             spawn(async move {
                 let mut rest = &sent[..];
                 for length in (1..).map(|number| number * 7919 % 200_000) {
-                    let (part, behind) = rest.split_at(length.min(rest.len()));
+                    let (part, remainder) = rest.split_at(length.min(rest.len()));
                     from.write_all(part).await.unwrap();
-                    rest = behind;
+                    rest = remainder;
                     if rest.is_empty() {
                         return from.shutdown(Shutdown::Write);
                     }
                 }
             });
-            told(async move {
+            spawn_with_result(async move {
                 let mut received = Vec::new();
                 loop {
                     let part = to.receive().await.unwrap();
