@@ -5,7 +5,8 @@ use std::ops::{Deref, DerefMut};
 /// Alignment of address, offset and length that every device ringd supports accepts for O_DIRECT.
 pub const ALIGNMENT: usize = 4096;
 
-/// Whether all bytes are zero. As a comparison it is fast in builds for tests, too, which look at whole segments.
+/// Whether all bytes are zero. Uses slice comparison, which stays fast in debug builds, where tests scan whole
+/// segments.
 pub fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; ALIGNMENT] = [0; ALIGNMENT];
     bytes.chunks(ALIGNMENT).all(|piece| *piece == ZEROS[..piece.len()])
@@ -13,7 +14,7 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 
 /// A zeroed, owned, 4096-byte aligned buffer whose length is a multiple of 4096.
 pub struct AlignedBuffer {
-    /// Over-allocated by one alignment and never grown, so that the aligned part stays where it is.
+    /// Over-allocated by one alignment and never grown, so that the aligned part never moves.
     bytes: Vec<u8>,
     start: usize,
     length: usize,
@@ -29,13 +30,13 @@ impl AlignedBuffer {
         AlignedBuffer { bytes, start, length }
     }
 
-    /// Bytes this buffer can have without a new allocation.
+    /// The maximum length without reallocating.
     pub fn capacity(&self) -> usize {
         (self.bytes.len() - self.start) / ALIGNMENT * ALIGNMENT
     }
 
-    /// The same buffer with a length of `length` rounded up to the alignment, which its capacity allows. What the
-    /// bytes are is left open.
+    /// Resizes the buffer to `length`, rounded up to the alignment, which must fit its capacity. The contents are
+    /// unspecified.
     pub fn with_length(mut self, length: usize) -> AlignedBuffer {
         let length = length.next_multiple_of(ALIGNMENT);
         assert!(length <= self.capacity());

@@ -1,11 +1,12 @@
-//! What to do about damaged data, for the errors of every module that finds some.
+//! The recovery advice that corruption errors include.
 
-/// The way out, which differs: a member of a cluster that comes back with older data has forgotten what it acknowledged
-/// and voted for, and entries that it was counted for can be lost with it.
-pub const REMEDY: &str = "a single member is restored from a backup; one of a cluster must not be: remove it (`etcdctl \
-                          member remove`), add it again (`etcdctl member add`) and start it with an empty directory";
+/// How to recover from corrupt data. A cluster member must not be restored from a backup: it would forget its votes and
+/// the entries that it acknowledged, and committed entries could be lost.
+pub const REMEDY: &str = "restore a single member from a backup; never restore a member of a cluster: remove it \
+(`etcdctl member remove`), add it again (`etcdctl member add`) and start it with an empty \
+directory";
 
-/// As [`REMEDY`], when only the WAL is damaged and the page file may be intact.
+/// Like [`REMEDY`], for when only the WAL is corrupt and the page file may be intact.
 pub const WAL_REMEDY: &str = "restore a single member from a backup, or from its last checkpoint (`ringctl snapshot \
                               restore DATA-DIR/member/snap/db.ringd --data-dir NEW-DIR`); never restore a member of a \
                               cluster: remove it (`etcdctl member remove`), add it again (`etcdctl member add`) and \

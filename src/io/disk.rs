@@ -1,4 +1,4 @@
-//! The disk as seen by `wal` and `pages`: operations submitted, completions polled.
+//! The asynchronous disk interface of `wal` and `pages`: submit operations, poll completions.
 //!
 //! Ordering: operations of one `Disk` may complete in any order; a caller that needs B after A submits B when A has
 //! completed. Durability: a write is durable when it completed with `durable: true`, or when a later `Sync` of the same
@@ -39,7 +39,7 @@ pub enum Operation {
         buffer: AlignedBuffer,
     },
     /// Writes the whole of `buffer` at `offset` (short writes are continued by the implementation); completes with
-    /// `Outcome::Written`. With `durable` the data and the metadata needed to read it back are on the medium first.
+    /// `Outcome::Written`. With `durable`, the data and the metadata needed to read it back are synced first.
     Write {
         file: FileId,
         offset: u64,
@@ -50,7 +50,7 @@ pub enum Operation {
     Sync { file: FileId },
     /// Reserves blocks for `length` bytes from `offset`, growing the file when it is shorter.
     Allocate { file: FileId, offset: u64, length: u64 },
-    /// Gives the blocks of a range back; it reads as zeros afterwards, the file's length stays.
+    /// Deallocates a range, which then reads as zeros. The file's length is unchanged.
     PunchHole { file: FileId, offset: u64, length: u64 },
     /// Sets the file's length.
     Truncate { file: FileId, length: u64 },
@@ -67,7 +67,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Its name, as errors and rules for faults have it.
+    /// The operation's name in errors and fault injection rules.
     pub fn name(&self) -> &'static str {
         match self {
             Operation::Open { .. } => "open",
@@ -86,7 +86,7 @@ impl Operation {
         }
     }
 
-    /// The open file it is about, if it is not about a name.
+    /// The open file that the operation targets, if any.
     pub fn file(&self) -> Option<FileId> {
         match self {
             Operation::Close { file }
@@ -100,7 +100,7 @@ impl Operation {
         }
     }
 
-    /// The name it is about, if it is not about an open file.
+    /// The path that the operation targets, if it does not target an open file.
     pub fn path(&self) -> Option<&Path> {
         match self {
             Operation::Rename { from: path, .. }
@@ -114,34 +114,34 @@ impl Operation {
     }
 }
 
-/// What a successful operation brings back.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Nothing besides having succeeded.
+    /// Success, without data.
     Done,
     /// The file and its length in bytes.
     Opened { file: FileId, length: u64 },
-    /// The buffer handed in and how many of its bytes were filled.
+    /// The caller's buffer and the number of bytes read.
     Read { buffer: AlignedBuffer, length: usize },
-    /// The buffer handed in, for reuse.
+    /// The caller's buffer, for reuse.
     Written { buffer: AlignedBuffer },
     /// Names of a directory's entries.
     Listed { names: Vec<String> },
 }
 
-/// A failed operation: what was tried, on which path, and the system's answer.
+/// A failed operation, with its path and the OS error.
 #[derive(Debug)]
 pub struct DiskError {
     /// The operation's name, e.g. `write`.
     pub operation: &'static str,
-    /// The file or directory it was meant for.
+    /// The file or directory.
     pub path: PathBuf,
     /// The system's error, with errno.
     pub source: std::io::Error,
 }
 
 impl DiskError {
-    /// Whether the medium is full (ENOSPC or EDQUOT), the one failure that is survived.
+    /// Whether the disk is full (ENOSPC or EDQUOT), the only write failure that is not fatal.
     pub fn is_no_space(&self) -> bool {
         matches!(self.source.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
     }
@@ -164,27 +164,27 @@ impl std::error::Error for DiskError {
     }
 }
 
-/// The end of one operation.
+/// A completed operation.
 #[derive(Debug)]
 pub struct Completion {
     /// The token the operation was submitted with.
     pub token: u64,
-    /// What came of it.
+    /// The operation's result.
     pub result: Result<Outcome, DiskError>,
 }
 
 /// A disk. Not shared between threads; each thread that needs one has its own.
 pub trait Disk {
-    /// Takes an operation. Never blocks; what can't be handed to the kernel at once is queued.
+    /// Submits an operation. Never blocks: what the kernel cannot accept yet is queued.
     fn submit(&mut self, token: u64, operation: Operation);
 
-    /// Moves what has completed to the end of `completions`. Never blocks.
+    /// Appends the completed operations to `completions`. Never blocks.
     fn poll(&mut self, completions: &mut Vec<Completion>);
 
-    /// As `poll`, but when nothing has completed and something is in flight, waits until something has.
+    /// Like `poll`, but blocks until at least one operation completes, if any is in flight.
     fn wait(&mut self, completions: &mut Vec<Completion>);
 
-    /// Runs one operation to its end, for boot and recovery. Must not be used while others are in flight.
+    /// Runs one operation synchronously, for startup and recovery. No other operation may be in flight.
     fn call(&mut self, operation: Operation) -> Result<Outcome, DiskError> {
         let mut completions = Vec::with_capacity(1);
         self.submit(u64::MAX, operation);
@@ -204,16 +204,16 @@ pub trait Disk {
             mode,
         })? {
             Outcome::Opened { file, length } => Ok((file, length)),
-            other => unreachable!("open answered {other:?}"),
+            other => unreachable!("open returned {other:?}"),
         }
     }
 
-    /// `call(Read)`: up to `length` bytes (a multiple of 4096) from `offset`; the count says how many were there.
+    /// `call(Read)`: reads up to `length` bytes (a multiple of 4096) at `offset`, and returns the number read.
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
         self.read_into(file, offset, AlignedBuffer::zeroed(length))
     }
 
-    /// As `read`, into a buffer that comes back: memory that was used before costs less than new one.
+    /// Like `read`, but reuses `buffer`, which is cheaper than allocating.
     fn read_into(
         &mut self,
         file: FileId,
@@ -222,12 +222,12 @@ pub trait Disk {
     ) -> Result<(AlignedBuffer, usize), DiskError> {
         match self.call(Operation::Read { file, offset, buffer })? {
             Outcome::Read { buffer, length } => Ok((buffer, length)),
-            other => unreachable!("read answered {other:?}"),
+            other => unreachable!("read returned {other:?}"),
         }
     }
 
-    /// Makes a file with these contents, or replaces it: written under the name `temporary`, synced, then renamed.
-    /// The name is durable after a `SyncDirectory`, which is the caller's.
+    /// Atomically creates or replaces a file: writes it as `temporary`, syncs it and renames it. The caller must sync
+    /// the directory to make the name durable.
     fn write_atomically(&mut self, path: &Path, temporary: &Path, buffer: AlignedBuffer) -> Result<(), DiskError> {
         let leftover = temporary.to_path_buf();
         match self.call(Operation::Remove { path: leftover }) {
@@ -260,7 +260,7 @@ pub trait Disk {
             path: path.to_path_buf(),
         })? {
             Outcome::Listed { names } => Ok(names),
-            other => unreachable!("list answered {other:?}"),
+            other => unreachable!("list returned {other:?}"),
         }
     }
 }

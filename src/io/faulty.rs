@@ -1,13 +1,13 @@
-//! A disk for simulation: a volatile cache, delays and faults, all decided by a seed.
+//! A simulated disk with a volatile cache, delays and fault injection, all determined by a seed.
 //!
 //! * **Time** is virtual, in microseconds. An operation is due between `delay_us.start` and `delay_us.end` after it was
 //!   submitted; it takes effect and completes when it is polled at or after that. Operations that are due together
 //!   complete in random order. [`Disk::wait`] moves the clock to the next due operation; a simulation that has a clock
 //!   of its own moves it with [`FaultyDisk::set_now`] and asks for [`FaultyDisk::next_due`].
-//! * **Loss.** [`FaultyDisk::power_cut`] leaves what `medium` says a power cut leaves; [`FaultyDisk::kill`] ends the
-//!   process only: what was written is still there, but what was not synced can still be lost by a later power cut.
-//!   Operations in flight happen wholly, in part or not at all, and never complete. To look at many outcomes of one
-//!   moment, clone the disk: [`FaultyDisk::after_power_cut`].
+//! * **Loss.** [`FaultyDisk::power_cut`] loses unsynced data as described in `medium`. [`FaultyDisk::kill`] only kills
+//!   the process: written data remains, but unsynced data can still be lost by a later power cut. In-flight operations
+//!   take effect fully, partly or not at all, and never complete. [`FaultyDisk::after_power_cut`] works on a clone, to
+//!   explore many outcomes of one crash point.
 //! * **Faults** are rules ([`Fault`]) and a capacity ([`FaultyDisk::set_capacity`]). A write that fails may have
 //!   written part of its bytes. After a failed sync the bytes it covered are gone for good, although reads still show
 //!   them and the next sync succeeds, as on Linux.
@@ -29,9 +29,9 @@ pub const EVENTS_MAX: usize = 1 << 16;
 pub struct Fault {
     /// The operation's name as in `DiskError::operation`; empty for any.
     pub operation: &'static str,
-    /// Part of the path; empty for any.
+    /// A substring of the path; empty matches any.
     pub path: String,
-    /// How many matching operations succeed first.
+    /// How many matching operations succeed before the first failure.
     pub skip: u64,
     /// How many fail after that.
     pub times: u64,
@@ -48,7 +48,7 @@ pub struct Event {
     pub operation: &'static str,
     /// The file or directory.
     pub path: PathBuf,
-    /// Where, for operations on a range.
+    /// The offset, for operations on a range.
     pub offset: u64,
     /// How many bytes, or the new length.
     pub length: u64,
@@ -65,11 +65,11 @@ struct InFlight {
     due_us: u64,
     /// Random order among operations that are due together.
     order: u64,
-    /// Changes the medium had seen at submission: what a sync is sure to cover.
+    /// The medium's change count at submission: a sync is guaranteed to cover these changes.
     covered: u64,
 }
 
-/// The disk. Clone it to keep a state.
+/// The simulated disk. Clone it to take a snapshot.
 #[derive(Clone)]
 pub struct FaultyDisk {
     volume: Volume,
@@ -87,7 +87,7 @@ pub struct FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// An empty disk with a root directory, without faults, without delays, without limit.
+    /// An empty disk with a root directory, and no faults, delays or capacity limit.
     pub fn new(seed: u64) -> FaultyDisk {
         FaultyDisk {
             volume: Volume::new(),
@@ -105,7 +105,7 @@ impl FaultyDisk {
         }
     }
 
-    /// How long operations take from now on; the end is not included.
+    /// Sets the latency range of future operations.
     pub fn set_delay_us(&mut self, delay_us: Range<u64>) {
         assert!(!delay_us.is_empty());
         self.delay_us = delay_us;
@@ -131,28 +131,28 @@ impl FaultyDisk {
         self.in_flight.len()
     }
 
-    /// Adds a rule. The first rule that matches an operation decides about it.
+    /// Adds a fault rule. The first matching rule applies.
     pub fn add_fault(&mut self, fault: Fault) {
         self.faults.push(fault);
     }
 
-    /// Takes all rules away.
+    /// Removes all fault rules.
     pub fn clear_faults(&mut self) {
         self.faults.clear();
     }
 
-    /// Bytes that can be allocated in all; `None` is without end.
+    /// Sets the total capacity in bytes. `None` is unlimited.
     pub fn set_capacity(&mut self, capacity: Option<u64>) {
         self.volume.capacity = capacity;
     }
 
-    /// For canaries: syncs and durable writes succeed without making anything durable.
+    /// For tests of the checkers: syncs and durable writes succeed without making anything durable.
     pub fn set_syncs_lie(&mut self, lie: bool) {
         self.syncs_lie = lie;
     }
 
-    /// For canaries: syncs of files succeed without making anything durable, so that a durable write behind one can be
-    /// on the medium before what was written ahead of it.
+    /// For tests of the checkers: file syncs succeed without making anything durable, so a later durable write can
+    /// reach the medium before earlier writes.
     pub fn set_barriers_lie(&mut self, lie: bool) {
         self.barriers_lie = lie;
     }
@@ -162,13 +162,13 @@ impl FaultyDisk {
         &self.volume
     }
 
-    /// What would survive the worst power cut of the file at `path`, which is looked up among the names readers see.
+    /// The contents of the file now at `path` that would survive the worst-case power cut.
     pub fn durable_contents(&self, path: &Path) -> Option<&Contents> {
         self.medium.durable(self.volume.resolve(path).ok()?)
     }
 
-    /// Changes a file behind everyone's back, cache and medium, e.g. to let a bit rot. What was not synced is durable
-    /// afterwards.
+    /// Modifies a file directly, in the cache and on the medium, for example to simulate bit rot. All unsynced data
+    /// becomes durable.
     pub fn tamper(&mut self, path: &Path, change: impl FnOnce(&mut Contents)) {
         let Ok(contents) = self
             .volume
@@ -196,15 +196,15 @@ impl FaultyDisk {
         &self.violations
     }
 
-    /// The disk as it is found after a power cut now.
+    /// A copy of the disk after a power cut at this moment.
     pub fn after_power_cut(&self, seed: u64) -> FaultyDisk {
         let mut disk = self.clone();
         disk.power_cut(seed);
         disk
     }
 
-    /// A power cut: unsynced sectors and names are kept or lost as the seed decides, nothing is open, nothing in
-    /// flight. Faults, capacity, delays and records stay.
+    /// Simulates a power cut: the seed decides which unsynced sectors and directory entries survive. All files are
+    /// closed and nothing is in flight. Faults, capacity, delays and recorded events are kept.
     pub fn power_cut(&mut self, seed: u64) {
         self.random = Random::new(seed);
         self.abandon_in_flight();
@@ -214,7 +214,7 @@ impl FaultyDisk {
         self.failed.clear();
     }
 
-    /// The end of the process, not of the machine: what was written stays in the cache, nothing is open.
+    /// Simulates killing the process: written data stays in the cache, and all files are closed.
     pub fn kill(&mut self, seed: u64) {
         self.random = Random::new(seed);
         self.abandon_in_flight();
@@ -222,7 +222,7 @@ impl FaultyDisk {
         self.failed.clear();
     }
 
-    /// Operations in flight happen or not, in random order; none is durable by itself.
+    /// Applies a random subset of the in-flight operations in random order, none of them durably.
     fn abandon_in_flight(&mut self) {
         let mut in_flight = std::mem::take(&mut self.in_flight);
         for operation in &mut in_flight {
@@ -236,7 +236,7 @@ impl FaultyDisk {
                 _ => {}
             }
             if self.random.coin() {
-                // A failed operation changes nothing; the process that would have been told is gone.
+                // A failed operation changes nothing, and the process that would see the error is gone.
                 let _ = self.perform(operation, 0);
             }
         }
@@ -313,7 +313,7 @@ impl FaultyDisk {
         }
     }
 
-    /// The error a rule wants for an operation.
+    /// The errno that a fault rule injects for an operation, if any.
     fn injected(&mut self, event: &Event) -> Option<i32> {
         let path = event.path.to_string_lossy();
         let matches = |fault: &&mut Fault| {
@@ -330,7 +330,7 @@ impl FaultyDisk {
         Some(fault.errno)
     }
 
-    /// What a failing operation does all the same.
+    /// Applies the partial effects of a failing operation.
     fn perform_failing(&mut self, operation: Operation, covered: u64) {
         match operation {
             Operation::Write {
@@ -365,13 +365,13 @@ impl FaultyDisk {
         }
     }
 
-    /// Lets an operation take effect, in the cache and where it belongs on the medium.
+    /// Applies an operation to the cache and records its effect on the medium.
     fn perform(&mut self, operation: Operation, covered: u64) -> Result<Outcome, DiskError> {
-        let note = self.note(&operation);
+        let effect = self.effect(&operation);
         let outcome = self.volume.run(operation)?;
-        match note {
-            Note::Nothing => {}
-            Note::Create {
+        match effect {
+            Effect::Nothing => {}
+            Effect::Create {
                 parent,
                 name,
                 directory,
@@ -381,26 +381,26 @@ impl FaultyDisk {
                 self.medium.create(inode, directory);
                 self.medium.change_name(parent, NameChange::Insert { name, inode });
             }
-            Note::Name { parent, change } => self.medium.change_name(parent, change),
-            Note::Change { inode, change, durable } => {
+            Effect::Name { parent, change } => self.medium.change_name(parent, change),
+            Effect::Change { inode, change, durable } => {
                 self.medium.change(inode, change, durable && !self.syncs_lie);
             }
-            Note::Sync { inode } if !self.syncs_lie && !self.barriers_lie => self.medium.sync(inode, covered),
-            Note::SyncDirectory { inode } if !self.syncs_lie => {
+            Effect::Sync { inode } if !self.syncs_lie && !self.barriers_lie => self.medium.sync(inode, covered),
+            Effect::SyncDirectory { inode } if !self.syncs_lie => {
                 self.medium.sync_directory(inode, covered);
                 let volume = &self.volume;
                 self.medium.forget(|inode| volume.inodes().contains_key(&inode));
             }
-            Note::Sync { .. } | Note::SyncDirectory { .. } => {}
+            Effect::Sync { .. } | Effect::SyncDirectory { .. } => {}
         }
         Ok(outcome)
     }
 
-    /// What an operation means to the medium if it succeeds.
-    fn note(&self, operation: &Operation) -> Note {
+    /// The effect that an operation has on the medium if it succeeds.
+    fn effect(&self, operation: &Operation) -> Effect {
         let change = |file: FileId, change: Change, durable: bool| match self.volume.inode_of(file) {
-            Some(inode) => Note::Change { inode, change, durable },
-            None => Note::Nothing,
+            Some(inode) => Effect::Change { inode, change, durable },
+            None => Effect::Nothing,
         };
         match operation {
             Operation::Write {
@@ -419,39 +419,39 @@ impl FaultyDisk {
             }
             Operation::Truncate { file, length } => change(*file, Change::Truncate { length: *length }, false),
             Operation::Sync { file } => match self.volume.inode_of(*file) {
-                Some(inode) => Note::Sync { inode },
-                None => Note::Nothing,
+                Some(inode) => Effect::Sync { inode },
+                None => Effect::Nothing,
             },
             Operation::SyncDirectory { path } => match self.volume.resolve(path) {
-                Ok(inode) => Note::SyncDirectory { inode },
-                Err(_) => Note::Nothing,
+                Ok(inode) => Effect::SyncDirectory { inode },
+                Err(_) => Effect::Nothing,
             },
             Operation::Open { path, mode } if *mode == super::disk::OpenMode::CreateNew => self.creates(path, false),
             Operation::CreateDirectory { path } if self.volume.resolve(path).is_err() => self.creates(path, true),
             Operation::Remove { path } => match self.volume.parent(path) {
-                Ok((parent, name)) => Note::Name {
+                Ok((parent, name)) => Effect::Name {
                     parent,
                     change: NameChange::Remove { name },
                 },
-                Err(_) => Note::Nothing,
+                Err(_) => Effect::Nothing,
             },
             Operation::Rename { from, to } => self.renames(from, to),
-            _ => Note::Nothing,
+            _ => Effect::Nothing,
         }
     }
 
-    fn creates(&self, path: &Path, directory: bool) -> Note {
+    fn creates(&self, path: &Path, directory: bool) -> Effect {
         match self.volume.parent(path) {
-            Ok((parent, name)) => Note::Create {
+            Ok((parent, name)) => Effect::Create {
                 parent,
                 name,
                 directory,
             },
-            Err(_) => Note::Nothing,
+            Err(_) => Effect::Nothing,
         }
     }
 
-    fn renames(&self, from: &Path, to: &Path) -> Note {
+    fn renames(&self, from: &Path, to: &Path) -> Effect {
         match (
             self.volume.parent(from),
             self.volume.parent(to),
@@ -459,15 +459,15 @@ impl FaultyDisk {
         ) {
             (Ok((parent, from)), Ok((_, to)), Ok(inode)) => {
                 let change = NameChange::Rename { from, to, inode };
-                Note::Name { parent, change }
+                Effect::Name { parent, change }
             }
-            _ => Note::Nothing,
+            _ => Effect::Nothing,
         }
     }
 }
 
-/// What an operation means to the medium.
-enum Note {
+/// The effect of an operation on the medium.
+enum Effect {
     Nothing,
     Create {
         parent: InodeId,

@@ -1,17 +1,17 @@
-//! What a power cut leaves: the medium behind a volatile cache.
+//! Models what survives a power cut: the storage medium behind a volatile cache.
 //!
-//! The medium holds what is durable and, apart from it and in order, every change that is not. A sync folds the changes
-//! it covers into what is durable. At a power cut each sector (512 bytes) of each unsynced change is kept or lost:
-//! all, none, a prefix of the changes with the last one torn, whole changes at random, or sectors at random; so
-//! unsynced writes are dropped, torn and reordered. A sector itself is never a mixture of old and new bytes. Names that
-//! were created, renamed or removed since their directory was synced are kept or lost likewise, a rename as a whole.
+//! The medium holds the durable state and an ordered list of pending changes. A sync folds the changes that it covers
+//! into the durable state. At a power cut, each 512-byte sector of each pending change is kept or lost, in one of these
+//! patterns: all, none, a prefix of the changes with the last one torn, random whole changes, or random sectors.
+//! Unsynced writes are thus dropped, torn and reordered, but a sector is never a mix of old and new bytes. Directory
+//! entries created, renamed or removed since the last directory sync are kept or lost likewise. A rename is atomic.
 
 use super::buffer::is_zero;
 use super::volume::{Contents, Inode, InodeId, ROOT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes that reach the medium together or not at all.
+/// The unit of atomic writes.
 pub const SECTOR: usize = 512;
 
 /// A small seeded generator (splitmix64): the same seed gives the same run on every machine and version.
@@ -39,7 +39,7 @@ impl Random {
         self.bits() % bound
     }
 
-    /// True once in two.
+    /// True with probability one half.
     pub fn coin(&mut self) -> bool {
         self.bits() & 1 == 1
     }
@@ -50,11 +50,11 @@ impl Random {
 pub enum Change {
     /// Bytes written.
     Write { offset: u64, bytes: Arc<[u8]> },
-    /// Zeros written: the same, without the memory.
+    /// A write of zeros, stored without its bytes.
     Zeros { offset: u64, length: u64 },
     /// Blocks reserved, the file grown.
     Allocate { offset: u64, length: u64 },
-    /// Blocks given back.
+    /// Blocks deallocated.
     Punch { offset: u64, length: u64 },
     /// A new length.
     Truncate { length: u64 },
@@ -80,7 +80,7 @@ impl Change {
         }
     }
 
-    /// Applies the sectors of a write that `keep` says are kept; other changes are kept whole or not at all.
+    /// Applies the sectors of a write for which `keep` returns true. Other changes are applied whole or not at all.
     fn apply_kept(&self, contents: &mut Contents, keep: &mut dyn FnMut(u64) -> bool) {
         match self {
             Change::Write { offset, bytes } => {
@@ -135,7 +135,7 @@ impl NameChange {
 #[derive(Clone, Debug)]
 struct Pending<C> {
     number: u64,
-    /// Durable by itself, but behind changes that are not and that it must not be folded before.
+    /// Durable on its own, but must not be folded before the earlier pending changes.
     durable: bool,
     change: C,
 }
@@ -176,7 +176,7 @@ impl Medium {
         }
     }
 
-    /// A medium on which everything given is durable.
+    /// A medium on which `inodes` are durable.
     pub fn holding(inodes: &BTreeMap<InodeId, Inode>) -> Medium {
         let mut medium = Medium::new();
         for (inode, what) in inodes {
@@ -206,7 +206,7 @@ impl Medium {
         medium
     }
 
-    /// How many changes there have been: what a sync submitted now will cover.
+    /// The number of changes so far, which a sync submitted now will cover.
     pub fn now(&self) -> u64 {
         self.changes
     }
@@ -250,7 +250,7 @@ impl Medium {
         fold(&mut file.pending, covered, |change| change.apply(&mut file.durable));
     }
 
-    /// A sync that failed: of the changes it covered some sectors arrived, and no later sync will bring the others.
+    /// Models a failed sync: random sectors of the covered changes become durable, and no later sync writes the rest.
     pub fn sync_failed(&mut self, inode: InodeId, covered: u64, random: &mut Random) {
         let file = self.files.entry(inode).or_default();
         fold(&mut file.pending, covered, |change| {
@@ -279,12 +279,12 @@ impl Medium {
         self.files.retain(|inode, _| named.contains(inode) || in_use(*inode));
     }
 
-    /// What is durable of a file, for assertions.
+    /// The durable contents of a file, for assertions.
     pub fn durable(&self, inode: InodeId) -> Option<&Contents> {
         self.files.get(&inode).map(|file| &file.durable)
     }
 
-    /// What is found after a power cut now, decided by `random`.
+    /// The state after a power cut at this moment, as decided by `random`.
     pub fn power_cut(&self, random: &mut Random) -> BTreeMap<InodeId, Inode> {
         let mut inodes = BTreeMap::new();
         for (inode, file) in &self.files {

@@ -1,9 +1,9 @@
-//! A disk in memory that never fails, never loses anything and completes operations in the order they came.
+//! An in-memory disk that never fails or loses data, and completes operations in submission order.
 
 use super::disk::{Completion, Disk, Operation};
 use super::volume::Volume;
 
-/// The disk. Clone it to keep a state.
+/// The in-memory disk. Clone it to take a snapshot.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     volume: Volume,
@@ -16,12 +16,12 @@ impl MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// The files as they are.
+    /// The current files.
     pub fn volume(&self) -> &Volume {
         &self.volume
     }
 
-    /// The files, to be changed behind the disk's back.
+    /// The files, for direct modification.
     pub fn volume_mut(&mut self) -> &mut Volume {
         &mut self.volume
     }

@@ -1,8 +1,8 @@
-//! The seam between ringd's state machines and the machine: disk, clock and network as small traits.
+//! The disk interface that separates ringd's storage state machines from the OS.
 //!
-//! `wal` and `pages` are driven through [`disk::Disk`]: an operation is submitted with a token, a completion with the
-//! same token comes back later. Nothing here blocks unless its name says so, nothing here knows what is stored. The
-//! real implementations live in `reactor`; `memory` and `faulty` serve tests and the simulator.
+//! `wal` and `pages` are driven through [`disk::Disk`]: an operation is submitted with a token, and a completion with
+//! the same token arrives later. Nothing here blocks unless documented, and nothing knows what is stored. The real
+//! implementations are in `reactor`; `memory` and `faulty` are for tests and the simulator.
 
 pub mod buffer;
 pub mod corruption;

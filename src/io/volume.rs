@@ -1,8 +1,8 @@
-//! A file system in memory: directories, sparse files and open handles; the common ground of the two test disks.
+//! An in-memory file system with directories, sparse files and open handles, shared by the two test disks.
 //!
-//! Everything here takes effect at once and nothing is ever lost: durability is `medium`'s subject, timing and faults
-//! are `faulty`'s. Contents are kept in blocks of 4096 bytes that are shared between clones, and blocks of zeros cost
-//! no memory, so that a clone of a whole volume per crash point is cheap.
+//! Operations take effect immediately and nothing is lost: `medium` models durability, and `faulty` timing and faults.
+//! Contents are stored in 4096-byte blocks that clones share, and zero blocks use no memory, so cloning a whole volume
+//! per crash point is cheap.
 
 use super::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use super::disk::{DiskError, FileId, OpenMode, Operation, Outcome};
@@ -27,7 +27,7 @@ enum Block {
     Bytes(Arc<[u8; ALIGNMENT]>),
 }
 
-/// What a file holds: a length and the blocks that are allocated; a hole reads as zeros.
+/// A file's length and allocated blocks. Holes read as zeros.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     length: u64,
@@ -45,7 +45,7 @@ impl Contents {
         self.blocks.len() as u64 * BLOCK
     }
 
-    /// Fills `into` from `offset`, zeros where there is nothing; returns how many bytes lie before the end of the file.
+    /// Fills `into` from `offset`, with zeros for holes. Returns the number of bytes before the end of the file.
     pub fn read(&self, offset: u64, into: &mut [u8]) -> usize {
         into.fill(0);
         let length = (self.length.saturating_sub(offset)).min(into.len() as u64) as usize;
@@ -101,7 +101,7 @@ impl Contents {
         (end - start - self.blocks.range(start..end).count() as u64) * BLOCK
     }
 
-    /// Gives back whole blocks inside a range and zeroes the parts of blocks at its ends.
+    /// Deallocates the whole blocks inside a range, and zeroes the partial blocks at its ends.
     pub fn punch(&mut self, offset: u64, length: u64) {
         let end = (offset + length).min(self.length);
         let mut position = offset;
@@ -117,7 +117,7 @@ impl Contents {
         }
     }
 
-    /// Sets the length; what is cut off is gone, what is added reads as zeros.
+    /// Sets the length. An extension reads as zeros.
     pub fn truncate(&mut self, length: u64) {
         if length < self.length {
             let tail = length.next_multiple_of(BLOCK).min(self.length) - length;
@@ -137,8 +137,8 @@ impl Contents {
     }
 }
 
-/// Cuts `offset..offset + length` at block boundaries: calls with the block, the offset within it, and the piece's
-/// range.
+/// Splits `offset..offset + length` at block boundaries. Calls `visit` with each piece's block, its offset in the
+/// block, and its range.
 fn for_each_piece(offset: u64, length: usize, mut visit: impl FnMut(u64, usize, std::ops::Range<usize>)) {
     let mut done = 0;
     while done < length {
@@ -174,7 +174,7 @@ pub struct Volume {
     handles: BTreeMap<FileId, Handle>,
     next_inode: InodeId,
     next_file: u32,
-    /// Bytes that may be allocated in all; `None` is without end.
+    /// The total capacity in bytes. `None` is unlimited.
     pub capacity: Option<u64>,
 }
 
@@ -210,7 +210,7 @@ impl Volume {
         volume
     }
 
-    /// Closes everything, as the end of a process does.
+    /// Closes all files, as process exit does.
     pub fn close_all(&mut self) {
         self.handles.clear();
         self.drop_unreachable();
@@ -272,7 +272,7 @@ impl Volume {
         }
     }
 
-    /// A file's contents, to change them behind every disk's back.
+    /// A file's contents, for direct modification.
     pub fn contents_mut(&mut self, inode: InodeId) -> io::Result<&mut Contents> {
         match self.inodes.get_mut(&inode) {
             Some(Inode::File(contents)) => Ok(contents),
@@ -291,7 +291,7 @@ impl Volume {
         self.handles.get(&file).map(|handle| handle.inode)
     }
 
-    /// The path an operation is about, for errors and records.
+    /// The path that an operation targets, for errors and recorded events.
     pub fn path_of(&self, operation: &Operation) -> PathBuf {
         let handle = operation.file().and_then(|file| self.handles.get(&file));
         let path = operation.path().or(handle.map(|handle| handle.path.as_path()));
@@ -391,7 +391,7 @@ impl Volume {
         self.contents_mut(inode)
     }
 
-    /// The contents to be changed, when there is room for the blocks the range still needs.
+    /// The file's contents for writing. Fails with ENOSPC if the range's missing blocks do not fit.
     fn reserve(&mut self, file: FileId, offset: u64, length: u64) -> io::Result<&mut Contents> {
         let needed = self.writable(file)?.missing(offset, length);
         if needed > 0
@@ -448,7 +448,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Forgets inodes that no name leads to and nobody holds open.
+    /// Drops inodes that are neither linked nor open.
     fn drop_unreachable(&mut self) {
         let mut reachable: std::collections::BTreeSet<InodeId> =
             self.handles.values().map(|handle| handle.inode).collect();

@@ -1,22 +1,22 @@
-//! A second user of the same disk, as a thread of the same process is that uses it beside the main loop.
+//! A second handle to a simulated disk, which models a helper thread that uses it concurrently with the main loop.
 //!
-//! Its operations take no time: they take effect when they are polled. What the main loop has in flight is not touched.
-//! The machine can be told to die after some of them: from then on nothing happens any more, and whoever drives the
-//! simulation sees it and ends the member.
+//! Its operations take no time: they take effect when polled, and do not disturb the main loop's in-flight operations.
+//! The machine can be set to crash after a number of operations. All later ones fail, and the simulation driver notices
+//! and stops the member.
 
 use super::{Completion, Disk, FaultyDisk, InFlight, Operation, errno, file_of};
 use crate::io::disk::DiskError;
 
-/// The second user. Made anew whenever it has something to do.
+/// A helper thread's handle to the disk. Created for each use.
 pub struct HelperDisk<'a> {
     disk: &'a mut FaultyDisk,
-    /// Operations until the machine dies.
+    /// Operations left until the machine crashes.
     left: u64,
     in_flight: Vec<InFlight>,
 }
 
 impl FaultyDisk {
-    /// A second user, on a machine that dies behind `left` of its operations.
+    /// A helper handle on a machine that crashes at operation number `left`.
     pub fn helper(&mut self, left: u64) -> HelperDisk<'_> {
         HelperDisk {
             disk: self,
@@ -25,8 +25,8 @@ impl FaultyDisk {
         }
     }
 
-    /// Lets everything in flight happen and closes all files, as a member does that ends in order and is started again
-    /// by the same process.
+    /// Completes all in-flight operations and closes all files, as when a log core stops cleanly and restarts in the
+    /// same process.
     pub fn close_cleanly(&mut self) {
         let mut completions = Vec::new();
         while self.in_flight() > 0 {
@@ -38,7 +38,7 @@ impl FaultyDisk {
 }
 
 impl HelperDisk<'_> {
-    /// Whether the machine is dead.
+    /// Whether the machine has crashed.
     pub fn is_dead(&self) -> bool {
         self.left == 0
     }

@@ -40,7 +40,7 @@ fn outcomes(disk: &FaultyDisk) -> BTreeSet<Vec<u8>> {
 }
 
 #[test]
-fn what_was_synced_survives_and_what_was_not_is_torn_by_sector() {
+fn synced_data_survives_and_unsynced_data_tears_by_sector() {
     let (mut disk, file) = with_file();
     assert_eq!(outcomes(&disk), BTreeSet::from([vec![1; 4096]]));
 
@@ -133,7 +133,7 @@ fn operations_in_flight_may_happen_and_never_complete() {
 }
 
 #[test]
-fn faults_hit_what_they_name_and_a_failed_sync_loses_its_bytes_for_good() {
+fn injected_sync_failure_loses_data_permanently() {
     let (mut disk, file) = with_file();
     let errno = libc::EIO;
     disk.add_fault(Fault {
@@ -149,7 +149,7 @@ fn faults_hit_what_they_name_and_a_failed_sync_loses_its_bytes_for_good() {
     assert_eq!(error.to_string(), "sync /f: Input/output error (os error 5)");
     assert!(disk.violations().is_empty());
     disk.call(Operation::Sync { file }).unwrap();
-    assert_eq!(disk.violations().len(), 1, "the sync was tried again");
+    assert_eq!(disk.violations().len(), 1, "the sync was retried");
     assert_ne!(outcomes(&disk), BTreeSet::from([vec![2; 4096]]));
     assert_eq!(disk.read(file, 0, 4096).unwrap().0[0], 2, "the cache still shows it");
 }
@@ -196,7 +196,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn a_disk_whose_syncs_lie_loses_what_it_promised() {
+fn lying_syncs_lose_data() {
     let (mut disk, file) = with_file();
     disk.set_syncs_lie(true);
     disk.call(write(file, 2, true)).unwrap();
@@ -205,7 +205,7 @@ fn a_disk_whose_syncs_lie_loses_what_it_promised() {
 }
 
 #[test]
-fn a_second_user_works_beside_what_is_in_flight_until_the_machine_dies() {
+fn helper_disk_runs_concurrently_until_the_crash() {
     let (mut disk, file) = with_file();
     disk.set_delay_us(1_000..1_001);
     disk.submit(1, write(file, 2, true));

@@ -24,7 +24,7 @@ fn change() -> impl Strategy<Value = Change> {
 
 proptest! {
     #[test]
-    fn contents_are_those_of_a_plain_vector(changes in prop::collection::vec(change(), 1..20)) {
+    fn contents_match_a_vec_model(changes in prop::collection::vec(change(), 1..20)) {
         let (mut contents, mut model) = (Contents::default(), Vec::<u8>::new());
         for change in changes {
             match change {
@@ -60,7 +60,7 @@ proptest! {
 }
 
 #[test]
-fn punching_gives_space_back_and_a_full_volume_refuses() {
+fn punching_frees_space_and_a_full_volume_returns_enospc() {
     let mut volume = Volume::new();
     volume.capacity = Some(4 * BLOCK);
     let Ok(Outcome::Opened { file, .. }) = volume.run(Operation::Open {
