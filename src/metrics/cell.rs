@@ -2,22 +2,22 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A counter or a gauge. With more than one writing thread additions get lost; nothing else goes wrong.
+/// A counter or gauge with a single writer. Concurrent writers would lose updates, but cause no other harm.
 #[derive(Debug, Default)]
 pub struct Cell(AtomicU64);
 
 impl Cell {
-    /// Adds to it: a load and a store, as cheap as of a plain number.
+    /// Adds `amount` with a plain load and store, without an atomic read-modify-write.
     pub fn add(&self, amount: u64) {
         self.set(self.get().wrapping_add(amount));
     }
 
-    /// Subtracts from it; not below 0.
+    /// Subtracts `amount`, saturating at 0.
     pub fn subtract(&self, amount: u64) {
         self.set(self.get().saturating_sub(amount));
     }
 
-    /// Makes it this number.
+    /// Sets the value.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }

@@ -1,15 +1,15 @@
-//! Requests by the API version that their client says it speaks.
+//! Request counts by the API version that clients declare.
 
 use super::cell::Cell;
 use crate::limits::METRICS_CLIENT_VERSIONS;
 use std::sync::OnceLock;
 
-/// The version of a client that says none, and of those for which there is no room.
+/// The label for clients that declare no version, and for versions beyond the table's capacity.
 pub const UNKNOWN: &str = "unknown";
-/// A longer version is [`UNKNOWN`], and so is one with blanks or controls.
+/// Longer versions count as [`UNKNOWN`], as do those with whitespace or control characters.
 const VERSION_BYTES: usize = 32;
 
-/// Requests of one core. A version is whatever a client says, so there is room for a few only.
+/// The request counts of one core. Clients control the version string, so the number of labels is bounded.
 #[derive(Debug, Default)]
 pub struct ClientVersions {
     unknown: [Cell; 2],
@@ -23,7 +23,7 @@ struct Version {
 }
 
 impl ClientVersions {
-    /// Counts a request of a client that says it speaks `version`.
+    /// Counts a request from a client that declares `version`.
     pub fn count(&self, version: Option<&[u8]>, is_stream: bool) {
         let requests = version.and_then(|version| self.find(version)).unwrap_or(&self.unknown);
         requests[usize::from(is_stream)].add(1);
@@ -53,7 +53,7 @@ impl ClientVersions {
         None
     }
 
-    /// Every version with its requests that were not streams, and those that were.
+    /// Every version with its unary and stream request counts.
     pub fn iter(&self) -> impl Iterator<Item = (&str, [u64; 2])> {
         let known = self.known.iter().map_while(OnceLock::get);
         let known = known.map(|version| (&*version.name, &version.requests));
@@ -67,17 +67,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_for_a_few_versions() {
+    fn number_of_tracked_versions_is_bounded() {
         let clients = ClientVersions::default();
         clients.count(Some(b"3.5"), false);
         clients.count(Some(b"3.5"), true);
         clients.count(Some(b"3.5"), true);
         clients.count(Some(b"3.7"), false);
-        let unseen = ["3\t5", "3\u{85}5", "3\u{2028}5"].map(|version| Some(version.as_bytes()));
+        let unprintable = ["3\t5", "3\u{85}5", "3\u{2028}5"].map(|version| Some(version.as_bytes()));
         for version in [None, Some(&b"unknown"[..]), Some(b"\xff"), Some(&[b'3'; 33])] {
             clients.count(version, false);
         }
-        unseen.into_iter().for_each(|version| clients.count(version, false));
+        unprintable
+            .into_iter()
+            .for_each(|version| clients.count(version, false));
         let found: Vec<_> = clients.iter().collect();
         assert_eq!(found, [("unknown", [7, 0]), ("3.5", [1, 2]), ("3.7", [1, 0])]);
         for number in 0..100 {

@@ -1,4 +1,4 @@
-//! Histograms with fixed bounds, as Prometheus wants them.
+//! Prometheus-style histograms with fixed bucket bounds.
 
 use super::cell::Cell;
 use std::time::Duration;
@@ -14,10 +14,10 @@ pub const fn exponential<const N: usize>(start: f64, factor: f64) -> [f64; N] {
     bounds
 }
 
-/// How often a value was at most each bound, and what is needed beside that.
+/// A snapshot of a histogram.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Buckets {
-    /// A bound and how many values were at most that; growing.
+    /// Each upper bound, in ascending order, with the number of values at or below it.
     pub cumulative: Vec<(f64, u64)>,
     /// How many values there were.
     pub count: u64,
@@ -25,7 +25,7 @@ pub struct Buckets {
     pub sum: f64,
 }
 
-/// A histogram of one thread's own.
+/// A histogram owned by one thread.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Histogram {
     bounds: &'static [f64],
@@ -34,7 +34,7 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// An empty one. The bounds grow.
+    /// An empty histogram. The bounds must be ascending.
     pub fn new(bounds: &'static [f64]) -> Histogram {
         debug_assert!(bounds.is_sorted());
         Histogram {
@@ -50,12 +50,12 @@ impl Histogram {
         self.sum += value;
     }
 
-    /// Counts a time, in seconds.
+    /// Records a duration, in seconds.
     pub fn observe_time(&mut self, time: Duration) {
         self.observe(time.as_secs_f64());
     }
 
-    /// What it holds.
+    /// A snapshot of the counts.
     pub fn buckets(&self) -> Buckets {
         let mut count = 0;
         let cumulative = self.bounds.iter().zip(&self.counts).map(|(bound, own)| {
@@ -71,7 +71,7 @@ impl Histogram {
     }
 }
 
-/// A histogram of times with one writing thread, which any thread may read.
+/// A histogram of durations that one thread writes and any thread may read.
 #[derive(Debug)]
 pub struct SharedHistogram {
     /// In seconds.
@@ -81,7 +81,7 @@ pub struct SharedHistogram {
 }
 
 impl SharedHistogram {
-    /// An empty one. The bounds grow.
+    /// An empty histogram. The bounds must be ascending.
     pub fn new(bounds: &'static [f64]) -> SharedHistogram {
         debug_assert!(bounds.is_sorted());
         SharedHistogram {
@@ -91,7 +91,7 @@ impl SharedHistogram {
         }
     }
 
-    /// Counts a time as often as said.
+    /// Records a duration `count` times.
     pub fn observe(&self, time: Duration, count: u64) {
         let bucket = self.bounds.partition_point(|bound| *bound < time.as_secs_f64());
         self.counts[bucket].add(count);
@@ -99,7 +99,7 @@ impl SharedHistogram {
         self.sum_ns.add(ns.saturating_mul(count));
     }
 
-    /// What several of them hold together. They have the same bounds.
+    /// The sum of several histograms with the same bounds.
     pub fn sum<'a>(cores: impl Iterator<Item = &'a SharedHistogram>) -> Option<Buckets> {
         let mut sum: Option<Buckets> = None;
         for core in cores {
@@ -124,7 +124,7 @@ impl SharedHistogram {
 }
 
 impl Buckets {
-    /// None of the values there could be.
+    /// A snapshot without observations.
     pub fn empty(bounds: &[f64]) -> Buckets {
         Buckets {
             cumulative: bounds.iter().map(|bound| (*bound, 0)).collect(),

@@ -1,7 +1,7 @@
-//! Latencies of requests: fine buckets from microseconds on, counted by one thread and read by others.
+//! Request latency histograms with microsecond resolution, written by one thread and read by others.
 //!
-//! Four buckets per power of two, so that a quantile is known to a quarter of its value. The unit is 1/512 ms, which
-//! makes every bound of etcd's histograms (1 ms, 2 ms, 4 ms, …) one of these, so that those are sums of these.
+//! There are four buckets per power of two, so a quantile is accurate to 25%. The unit is 1/512 ms, which makes every
+//! bound of etcd's histograms (1 ms, 2 ms, 4 ms, …) a bound here too, so etcd's buckets can be derived exactly.
 
 use super::cell::Cell;
 use super::histogram::Buckets;
@@ -15,12 +15,12 @@ const FINE_BITS: u32 = 2;
 const FINE: usize = 1 << FINE_BITS;
 /// Powers of two above the first `FINE` units: up to 16.384 s.
 const OCTAVES: usize = 21;
-/// Longer times, in units, are told by powers of two only: 8 ms.
+/// Above this many units (8 ms), only power-of-two bounds are exported.
 const FINE_UP_TO: u64 = 8 * UNITS_PER_MS;
 /// Buckets with a bound.
 const BOUNDED: usize = FINE + OCTAVES * FINE;
 
-/// The bucket of a time of `units`, counted up to the next whole one.
+/// The bucket for a duration of `units`, which the caller has rounded up.
 fn bucket_of(units: u64) -> usize {
     let below = units.saturating_sub(1);
     if below < FINE as u64 {
@@ -31,7 +31,7 @@ fn bucket_of(units: u64) -> usize {
     ((shift as usize + 1) * FINE + fine).min(BOUNDED)
 }
 
-/// The largest time, in units, that a bucket counts.
+/// A bucket's inclusive upper bound, in units.
 fn bound_of(bucket: usize) -> u64 {
     if bucket < FINE {
         return bucket as u64 + 1;
@@ -40,7 +40,7 @@ fn bound_of(bucket: usize) -> u64 {
     ((FINE + fine + 1) as u64) << shift
 }
 
-/// A histogram of times with one writing thread.
+/// A latency histogram with a single writer.
 #[derive(Debug)]
 pub struct Latency {
     counts: Box<[Cell]>,
@@ -57,7 +57,7 @@ impl Default for Latency {
 }
 
 impl Latency {
-    /// Counts a time.
+    /// Records a duration.
     pub fn observe(&self, time: Duration) {
         let ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let units = u64::try_from((u128::from(ns) * u128::from(UNITS_PER_MS)).div_ceil(1_000_000)).unwrap_or(u64::MAX);
@@ -91,14 +91,13 @@ impl LatencySum {
         self.sum_ns = self.sum_ns.wrapping_add(latency.sum_ns.get());
     }
 
-    /// How many times were counted.
+    /// The number of observations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// With fine bounds, in seconds: all up to 8 ms, above that one for each power of two. Bounds below the shortest
-    /// time are left out. What is left out counts nothing, so sums over histograms that begin at different bounds are
-    /// right.
+    /// The fine buckets, in seconds: all up to 8 ms, then one per power of two. Bounds below the smallest observation
+    /// are omitted. They would be zero, so sums over histograms that start at different bounds stay correct.
     pub fn fine(&self) -> Buckets {
         let mut buckets = self.buckets(|units| units <= FINE_UP_TO || units.is_power_of_two());
         buckets.cumulative.retain(|(_, count)| *count > 0);
@@ -110,12 +109,12 @@ impl LatencySum {
         self.buckets(|units| units.is_power_of_two() && (UNITS_PER_MS..=UNITS_PER_MS << 13).contains(&units))
     }
 
-    fn buckets(&self, shown: impl Fn(u64) -> bool) -> Buckets {
+    fn buckets(&self, is_exported: impl Fn(u64) -> bool) -> Buckets {
         let (mut cumulative, mut count) = (Vec::new(), 0);
         for bucket in 0..BOUNDED {
             count += self.counts[bucket];
             let units = bound_of(bucket);
-            if shown(units) {
+            if is_exported(units) {
                 cumulative.push((units as f64 / (UNITS_PER_MS * 1000) as f64, count));
             }
         }

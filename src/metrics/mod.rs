@@ -1,9 +1,9 @@
-//! The metrics registry: what cores count, and Prometheus' text format.
+//! The metrics registry and the Prometheus text format.
 //!
-//! Promises: counting takes no lock and no atomic read-modify-write. A cell has one writing thread; anyone may read it,
-//! and sees a recent value. What the log core counts it keeps for itself, in plain [`Histogram`]s and numbers that
-//! travel in its answers; what serve cores count is in a [`Registry`] that all of them can read, so that any core
-//! answers a scrape. Knows no series: names and meanings are `api`'s.
+//! Counting needs no lock and no atomic read-modify-write. A cell has one writing thread; any thread may read it and
+//! sees a recent value. The log core keeps its metrics in plain [`Histogram`]s and numbers, which it returns in
+//! replies. The serve cores keep theirs in a shared [`Registry`], so that any core can serve a scrape. Metric names and
+//! descriptions are defined in `api`.
 
 mod cell;
 mod clients;

@@ -1,11 +1,11 @@
-//! What the system tells of this process.
+//! Process metrics from `/proc`.
 
 use std::fs;
 
-/// Clock ticks in a second, in which Linux tells CPU time to every process.
+/// `USER_HZ`, the unit in which Linux reports CPU time.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A reading of `/proc/self`. What could not be read is 0.
+/// A snapshot of `/proc/self`. Values that could not be read are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
     /// CPU time used, in seconds.
@@ -14,35 +14,35 @@ pub struct Process {
     pub resident_bytes: u64,
     /// Address space.
     pub virtual_bytes: u64,
-    /// Most address space allowed; infinite without a limit.
+    /// The address space limit; infinite if there is none.
     pub virtual_max_bytes: f64,
     /// Open file descriptors.
     pub descriptors: u64,
-    /// Most file descriptors allowed.
+    /// The file descriptor limit.
     pub descriptors_max: f64,
     /// When the process started, in seconds since 1970.
     pub started_s: f64,
     /// Bytes received over IP by everything in the process's network namespace.
     pub network_received_bytes: u64,
-    /// Bytes sent over IP by the same.
+    /// Bytes sent over IP by everything in that namespace.
     pub network_sent_bytes: u64,
 }
 
 impl Process {
-    /// Reads it: a few small files, and where the kernel is older than 6.2 a directory entry for every descriptor.
+    /// Reads a few small files. Before Linux 6.2, also lists one directory entry per descriptor.
     pub fn read() -> Process {
         let file = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         let (stat, status, limits) = (file("stat"), file("status"), file("limits"));
-        // The program's name may hold anything; what counts comes behind its last parenthesis, from field 3 on.
+        // The command name may contain anything. Field 3 starts after its last closing parenthesis.
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse().ok()).unwrap_or(0.0);
         let boot = fs::read_to_string("/proc/stat").unwrap_or_default();
-        let boot_s = number_behind(&boot, "btime").unwrap_or(0);
+        let boot_s = number_after(&boot, "btime").unwrap_or(0);
         let network = file("net/netstat");
         Process {
             cpu_s: (field(14) + field(15)) / TICKS_PER_SECOND,
-            resident_bytes: number_behind(&status, "VmRSS:").unwrap_or(0) << 10,
-            virtual_bytes: number_behind(&status, "VmSize:").unwrap_or(0) << 10,
+            resident_bytes: number_after(&status, "VmRSS:").unwrap_or(0) << 10,
+            virtual_bytes: number_after(&status, "VmSize:").unwrap_or(0) << 10,
             virtual_max_bytes: limit(&limits, "Max address space"),
             descriptors: descriptors(),
             descriptors_max: limit(&limits, "Max open files"),
@@ -53,12 +53,12 @@ impl Process {
     }
 }
 
-fn number_behind(text: &str, name: &str) -> Option<u64> {
+fn number_after(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// A number of the section on IP: a line of names, then one of numbers.
+/// A counter of the `IpExt` section, which has a line of names and a line of values.
 fn network_number(netstat: &str, name: &str) -> u64 {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (Some(names), Some(numbers)) = (lines.next(), lines.next()) else {
@@ -104,13 +104,13 @@ mod tests {
             "{before:?} at {now}"
         );
         let files: Vec<_> = (0..40).map(|_| fs::File::open("/dev/null").unwrap()).collect();
-        // Time counts in ticks, and a busy machine lets a thread wait for its own.
+        // CPU time advances in ticks, and on a busy machine this thread may wait long for one.
         let began = std::time::Instant::now();
         let mut after = Process::read();
         while after.cpu_s <= before.cpu_s && began.elapsed().as_secs() < 60 {
             after = Process::read();
         }
-        // Other tests of this process open and close some of theirs meanwhile.
+        // Concurrent tests open and close descriptors too.
         assert!(after.descriptors >= before.descriptors + 20, "{before:?} {after:?}");
         drop(files);
         assert!(after.cpu_s > before.cpu_s);

@@ -1,4 +1,4 @@
-//! What serve cores count: each its own, all readable by all.
+//! The serve cores' metrics. Each core writes its own, and all can read all.
 
 use super::cell::Cell;
 use super::clients::ClientVersions;
@@ -26,22 +26,22 @@ pub const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Of one method.
+/// The metrics of one gRPC method.
 #[derive(Debug, Default)]
 pub struct MethodMetrics {
-    /// Calls begun.
+    /// Calls started.
     pub started: Cell,
     /// Messages received.
     pub received: Cell,
     /// Messages sent.
     pub sent: Cell,
-    /// Calls ended, by status code.
+    /// Calls completed, by status code.
     pub handled: [Cell; CODES.len()],
-    /// From a request's receipt to its answer, of calls that succeeded.
+    /// Latency from request to response, for successful calls.
     pub succeeded: Latency,
-    /// The same of the others.
+    /// The same for failed calls.
     pub failed: Latency,
-    /// Times of all calls; only where metrics are to be extensive.
+    /// Handling time of all calls. Only with `--metrics=extensive`.
     pub handling: Option<SharedHistogram>,
 }
 
@@ -57,23 +57,23 @@ impl MethodMetrics {
     }
 }
 
-/// etcd's bounds for how long it sends on watch streams: 1 ms to 8.192 s.
+/// etcd's bounds for watch send durations: 1 ms to 8.192 s.
 static SEND_BOUNDS: [f64; 14] = exponential(0.001, 2.0);
 /// etcd's bounds for hashes: 10 ms to 164 s.
 static HASH_BOUNDS: [f64; 15] = exponential(0.01, 2.0);
 /// etcd's bounds for ranges: 100 µs to 52 s.
 static RANGE_BOUNDS: [f64; 20] = exponential(0.0001, 2.0);
 
-/// Times of watch messages.
+/// Send durations of watch responses.
 #[derive(Debug)]
 pub struct WatchSends {
-    /// Of messages with events.
+    /// Responses with events.
     pub events: SharedHistogram,
-    /// The same, divided by the events of the message.
+    /// The same, divided by the number of events in the response.
     pub per_event: SharedHistogram,
-    /// Of answers to requests, and of cancellations.
+    /// Responses to create and cancel requests, and cancellations.
     pub control: SharedHistogram,
-    /// Of progress notifications.
+    /// Progress notifications.
     pub progress: SharedHistogram,
 }
 
@@ -92,17 +92,17 @@ impl Default for WatchSends {
 /// A share of the memory budget, in bytes.
 #[derive(Debug, Default)]
 pub struct Share {
-    /// What is used.
+    /// Bytes in use.
     pub used: Cell,
-    /// What may be.
+    /// The limit.
     pub limit: Cell,
 }
 
-/// Of one core. On cache lines of its own.
+/// The metrics of one core, aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct CoreMetrics {
-    /// By the number of the method.
+    /// Indexed by method number.
     pub methods: Box<[MethodMetrics]>,
     /// Bytes of gRPC messages received.
     pub received_bytes: Cell,
@@ -114,63 +114,63 @@ pub struct CoreMetrics {
     pub read_txns: Cell,
     /// Leases renewed without the log core.
     pub leases_renewed: Cell,
-    /// Times of ranges that failed, and of those that succeeded.
+    /// Durations of failed and of successful ranges.
     pub range_times: [SharedHistogram; 2],
-    /// Writes that came to nothing without being refused.
+    /// Proposals that failed, excluding rejected ones.
     pub proposals_failed: Cell,
-    /// Requests that took longer than is expected.
+    /// Requests that exceeded `--warning-apply-duration`.
     pub slow: Cell,
-    /// Times of `HashKV`.
+    /// Durations of `HashKV`.
     pub hash_kv_times: SharedHistogram,
-    /// Times of `Hash`.
+    /// Durations of `Hash`.
     pub hash_times: SharedHistogram,
-    /// Reads in slices that are under way.
+    /// Long reads in progress.
     pub long_reads: Cell,
-    /// Requests by the version of their clients.
+    /// Requests by client API version.
     pub clients: ClientVersions,
-    /// Watch streams open.
+    /// Open watch streams.
     pub watch_streams: Cell,
-    /// Watches there are.
+    /// Active watches.
     pub watches: Cell,
-    /// Watches that lag behind.
+    /// Unsynced (slow) watches.
     pub slow_watches: Cell,
     /// Events sent to watches.
     pub events: Cell,
     /// Events that wait to be sent.
     pub pending_events: Cell,
-    /// Times of watch messages.
+    /// Send durations of watch responses.
     pub watch_sends: WatchSends,
-    /// Answers that wait for their callers.
+    /// Memory of unsent responses.
     pub answers: Share,
-    /// Requests that are not whole.
+    /// Memory of partially received requests.
     pub requests: Share,
-    /// The page cache.
+    /// Memory of the page cache.
     pub page_cache: Share,
-    /// Pages that were found there.
+    /// Page cache hits.
     pub page_hits: Cell,
-    /// Pages that were not.
+    /// Page cache misses.
     pub page_misses: Cell,
-    /// `/health` answered true.
+    /// Successful `/health` checks.
     pub healthy: Cell,
-    /// `/health` answered false.
+    /// Failed `/health` checks.
     pub unhealthy: Cell,
-    /// Times `/metrics` was answered.
+    /// Scrapes of `/metrics`.
     pub scrapes: Cell,
-    /// Results of checks by the number of the check: failed, succeeded.
+    /// Failure and success counts, indexed by health check.
     pub checks: Box<[[Cell; 2]]>,
     /// The last result of each check, 1 for success; `NEVER` for none yet.
     last_checks: Box<[Cell]>,
 }
 
 impl Share {
-    /// Makes it these numbers.
+    /// Sets the usage and the limit.
     pub fn set(&self, used: usize, limit: usize) {
         self.used.set(used as u64);
         self.limit.set(limit as u64);
     }
 }
 
-/// Result of a check that was never made.
+/// Marks a check that has never run.
 const NEVER: u64 = 2;
 
 impl CoreMetrics {
@@ -218,7 +218,7 @@ impl CoreMetrics {
         self.last_checks[check].set(u64::from(passed));
     }
 
-    /// The last result of a health check on this core; `None` when it was never made.
+    /// The last result of a health check on this core, or `None` if it has never run.
     pub fn last_check(&self, check: usize) -> Option<bool> {
         match self.last_checks[check].get() {
             NEVER => None,
@@ -227,14 +227,14 @@ impl CoreMetrics {
     }
 }
 
-/// All cores'.
+/// The metrics of all serve cores.
 #[derive(Debug)]
 pub struct Registry {
     cores: Box<[CoreMetrics]>,
 }
 
 impl Registry {
-    /// For so many cores, methods and health checks; `extensive` as etcd's `--metrics=extensive`.
+    /// Creates a registry for these numbers of cores, methods and health checks. `extensive` is `--metrics=extensive`.
     pub fn new(cores: usize, methods: usize, checks: usize, extensive: bool) -> Registry {
         Registry {
             cores: (0..cores)
@@ -243,7 +243,7 @@ impl Registry {
         }
     }
 
-    /// A core's, which that core alone writes.
+    /// The metrics of one core, which only that core may write.
     ///
     /// # Panics
     /// If there is no such core.
@@ -251,7 +251,7 @@ impl Registry {
         &self.cores[number]
     }
 
-    /// All of them.
+    /// The metrics of every core.
     pub fn cores(&self) -> impl Iterator<Item = &CoreMetrics> {
         self.cores.iter()
     }

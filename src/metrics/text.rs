@@ -3,10 +3,10 @@
 use super::histogram::Buckets;
 use std::fmt::Write;
 
-/// What a family of series is.
+/// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
+    /// Only increases.
     Counter,
     /// Any number.
     Gauge,
@@ -14,17 +14,17 @@ pub enum Kind {
     Histogram,
 }
 
-/// A page of series in the making.
+/// A builder for the text of a `/metrics` response.
 #[derive(Debug, Default)]
 pub struct Text {
     page: String,
     name: &'static str,
-    /// The family's head, until it has a series.
+    /// The current family's HELP and TYPE lines, held back until its first series.
     head: String,
 }
 
 impl Text {
-    /// Begins a family; the series that follow are of it. Without any it is left out.
+    /// Starts a metric family, to which the following series belong. A family without series is omitted.
     pub fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
         let kind = match kind {
             Kind::Counter => "counter",
@@ -35,8 +35,8 @@ impl Text {
         self.name = name;
     }
 
-    /// A series of the family. Label values are printed with their quotes and backslashes escaped, and without
-    /// controls, whoever named them.
+    /// Adds a series to the current family. Label values may be untrusted: quotes and backslashes are escaped, and
+    /// control characters replaced.
     pub fn series(&mut self, labels: &[(&str, &str)], value: f64) {
         self.line("", labels, None, value);
     }
@@ -84,20 +84,20 @@ impl Text {
                 '\\' => self.page.push_str(r"\\"),
                 '"' => self.page.push_str("\\\""),
                 '\n' => self.page.push_str(r"\n"),
-                // The format has no way to escape these, and readers that take them for the end of a line.
+                // The format cannot escape these, and some parsers treat them as line breaks.
                 c if c.is_control() => self.page.push(char::REPLACEMENT_CHARACTER),
                 c => self.page.push(c),
             }
         }
     }
 
-    /// The page.
+    /// Returns the text.
     pub fn finish(self) -> String {
         self.page
     }
 }
 
-/// A number as Go prints it (`%g` with as many digits as are needed), since people compare pages as text.
+/// Formats a number like Go's `%g` with the shortest precision, so that the output can be diffed against etcd's.
 fn number(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_string();
