@@ -74,7 +74,7 @@ pub fn choose(requested: Option<Driver>, serve_cores: usize) -> Result<Driver, S
     match try_rings(serve_cores) {
         Ok(()) => Ok(Driver::IoUring),
         Err(error) if requested.is_none() => {
-            tracing::warn!("io_uring is unavailable; falling back to epoll and threads, which is slower: {error}");
+            tracing::warn!("using epoll and threads instead of io_uring, at lower performance: {error}");
             Ok(Driver::Epoll)
         }
         Err(error) => Err(error),
@@ -95,7 +95,7 @@ fn try_rings(serve_cores: usize) -> Result<(), StartError> {
 /// Logs that `core` falls back to epoll because its ring of `entries` could not be created.
 pub(super) fn log_fallback(core: &str, entries: u32, error: io::Error) {
     let reason = explain(error, ring::bytes(entries));
-    tracing::warn!("the {core} core is falling back to epoll and threads, which is slower: {reason}");
+    tracing::warn!("the {core} core uses epoll and threads instead of io_uring, at lower performance: {reason}");
 }
 
 /// The cause of a failed io_uring_setup for rings that take `needed` bytes.

@@ -303,7 +303,10 @@ fn a_file_system_without_direct_io_is_used_with_one_warning() {
         let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         put(&channel, "key", b"value").await.expect("a put");
-        let warnings = server.log().matches("the file system refuses O_DIRECT").count();
+        let warnings = server
+            .log()
+            .matches("the file system does not support O_DIRECT")
+            .count();
         assert_eq!(warnings, 1, "{}", server.log());
         server.kill();
         server.restart();

@@ -210,7 +210,7 @@ fn a_directory_open_to_others_is_warned_of() {
     fs::set_permissions(&directory, Permissions::from_mode(0o755)).expect("it is ours");
     server.spawn().expect("it starts");
     server.wait_until_healthy().expect("it serves");
-    assert!(server.log().contains("others on this machine may enter the directory"));
+    assert!(server.log().contains("directory is accessible to other users"));
     for path in contents(&directory).into_keys() {
         let mode = fs::metadata(&path).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o077, 0, "{}", path.display());

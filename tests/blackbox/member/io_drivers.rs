@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// What the log says when io_uring is not to be had.
-const SAID: &str = "epoll and threads are used instead of io_uring";
+const SAID: &str = "using epoll and threads instead of io_uring";
 /// Has a server choose, whatever the environment says.
 const CHOOSE: &str = "--io-driver=auto";
 /// Clients that write at the same time.

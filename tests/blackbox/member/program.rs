@@ -83,7 +83,9 @@ fn the_start_tells_cores_and_memory() {
         &["--log-level=info", "--cores=1", "--memory-budget=64MiB"],
     );
     let log = server.log();
-    let line = log.lines().find(|line| line.contains("cores and memory to use"));
+    let line = log
+        .lines()
+        .find(|line| line.contains("assigned CPUs and memory budget"));
     let told: serde_json::Value = serde_json::from_str(line.expect("the line")).expect("JSON");
     assert_eq!((&told["level"], &told["cores"]), (&"info".into(), &1.into()));
     assert_eq!(

@@ -147,7 +147,7 @@ fn etcds_sample_file() {
     assert!(place.path("default.etcd/member").is_dir());
     let log = running.log();
     assert!(
-        log.contains("a config file is read alone, so these have no effect: --data-dir, ETCD_CORES"),
+        log.contains("ignoring these flags and environment variables: --data-dir, ETCD_CORES"),
         "{log}"
     );
     assert!(log.contains("proxy (line "), "{log}");
@@ -214,7 +214,7 @@ fn bitnamis_variables() {
     assert!(is_healthy(&client));
     let log = running.log();
     assert!(
-        log.contains("variables that name no flag: ETCD_ROOT_PASSWORD, ETCD_SERVICE_PORT"),
+        log.contains("unrecognized environment variables: ETCD_ROOT_PASSWORD, ETCD_SERVICE_PORT"),
         "{log}"
     );
     assert!(!log.contains("secret"), "{log}");

@@ -139,7 +139,7 @@ fn a_collector_that_is_away_costs_spans_alone() {
     };
     put_all();
     let deadline = Instant::now() + PATIENCE;
-    while !server.log().contains("spans were dropped") {
+    while !server.log().contains("dropped tracing spans") {
         assert!(Instant::now() < deadline, "no line in the log:\n{}", server.log());
         thread::sleep(Duration::from_millis(20));
     }
@@ -149,5 +149,5 @@ fn a_collector_that_is_away_costs_spans_alone() {
     let traces: BTreeSet<_> = spans.iter().map(|span| &span.trace_id).collect();
     assert_eq!(traces.len(), spans.len());
     assert!(spans.iter().all(|span| span.parent_span_id.is_empty()));
-    assert_eq!(server.log().matches("spans were dropped").count(), 1);
+    assert_eq!(server.log().matches("dropped tracing spans").count(), 1);
 }

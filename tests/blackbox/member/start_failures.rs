@@ -76,7 +76,7 @@ fn what_makes_no_sense_is_named() {
         let host = format!("{name}=http://example.com:1");
         refused(&[&host]).expect(2, &[name, "expected IP in URL for binding (http://example.com:1)"]);
     }
-    refused(&["--io-driver=aio"]).expect(2, &["--io-driver: \"aio\" is none of auto, io_uring, epoll"]);
+    refused(&["--io-driver=aio"]).expect(2, &["--io-driver: \"aio\" is not one of auto, io_uring, epoll"]);
     refused(&["--auto-compaction-mode=size"]).expect(2, &["--auto-compaction-mode", "periodic, revision"]);
 }
 
@@ -142,7 +142,7 @@ fn a_directory_in_use_is_left_alone() {
         Ended::of(command)
     };
     let data = server.data_directory();
-    let locked = "it is locked: another ringd is running on it";
+    let locked = "directory is locked by another ringd process";
     let ended = second(data.parent().expect("a parent"), "--wal-dir=");
     ended.expect(1, &[&format!("--data-dir: {}", data.display()), locked]);
     let other = tempfile::tempdir().expect("a directory");
@@ -152,9 +152,9 @@ fn a_directory_in_use_is_left_alone() {
 #[test]
 fn a_cluster_that_is_not_there_cannot_be_joined() {
     let existing = "--initial-cluster-state=existing";
-    refused(&[existing]).expect(1, &[existing, "names no other member to ask"]);
+    refused(&[existing]).expect(1, &[existing, "lists no other member"]);
     let members = "--initial-cluster=default=http://localhost:2380,other=http://127.0.0.1:1";
-    refused(&[existing, members]).expect(1, &[existing, "no member answered", "http://127.0.0.1:1: "]);
+    refused(&[existing, members]).expect(1, &[existing, "cannot fetch cluster info", "http://127.0.0.1:1: "]);
 }
 
 #[test]
@@ -168,6 +168,11 @@ fn a_directory_that_cannot_be_made_is_named() {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("data"), "a file").expect("a file");
     let ended = Ended::of(ringd(directory.path()));
-    ended.expect(1, &["--data-dir: ", "it can't be made"]);
-    assert_eq!(ended.output.matches("it can't be made").count(), 1, "{}", ended.output);
+    ended.expect(1, &["--data-dir: ", "failed to create directory"]);
+    assert_eq!(
+        ended.output.matches("failed to create directory").count(),
+        1,
+        "{}",
+        ended.output
+    );
 }
