@@ -325,7 +325,7 @@ pub const CHECKPOINT_RETRY: std::time::Duration = std::time::Duration::from_mill
 pub const CHECKPOINT_RETRY_DOUBLINGS: u32 = 4;
 /// Retry delay for a compaction that failed to read a page.
 pub const COMPACTION_RETRY: std::time::Duration = std::time::Duration::from_secs(10);
-/// While out of space, checkpoints run at this interval even if there is little to write.
+/// While the disk is full, checkpoints run at least this often, even if there is little to write.
 pub const CHECKPOINT_SPACE_RETRY: std::time::Duration = std::time::Duration::from_secs(2);
 /// Within 1/N of the quota, checkpoints are run to reclaim space.
 pub const CHECKPOINT_QUOTA_MARGIN: u64 = 8;

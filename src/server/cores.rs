@@ -110,7 +110,7 @@ fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailbo
     let port = PeerPort {
         events,
         orders: order_sender,
-        kept: Vec::new(),
+        backlog: Vec::new(),
     };
     let seat = PeerMailboxes {
         events: event_sender,

@@ -129,7 +129,7 @@ pub fn from_registry(config: &Config, registry: &Registry, id: u64) -> Result<In
         if let Some(initial_members) = client.initial_members(&own)? {
             let cluster = InitialCluster::parse(&initial_members.join(","), false);
             let cluster = cluster.map_err(|_| "discovery: invalid peer URL".to_string())?;
-            return cluster.with_urls_once().map_err(|error| error.to_string());
+            return cluster.with_unique_urls().map_err(|error| error.to_string());
         }
         std::thread::sleep(DISCOVERY_POLL_INTERVAL);
     }

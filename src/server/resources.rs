@@ -54,11 +54,11 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
             ListenerRole::Peer,
         ),
     ];
-    let mut socket_specs: Vec<SocketSpec<'_>> = Vec::new();
+    let mut specs: Vec<SocketSpec<'_>> = Vec::new();
     for (flag, urls, speaks, offer) in lists {
         for url in urls {
             let (address, uses_tls) = (&url.address, url.uses_tls());
-            let same = socket_specs
+            let same = specs
                 .iter_mut()
                 .find(|other| other.flag == flag && other.address == address);
             match same.filter(|_| offer == ListenerRole::Client) {
@@ -73,7 +73,7 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
                         uses_tls,
                         plaintext: None,
                     };
-                    socket_specs.push(SocketSpec {
+                    specs.push(SocketSpec {
                         flag,
                         address,
                         kind,
@@ -83,7 +83,7 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
             }
         }
     }
-    socket_specs
+    specs
 }
 
 /// Binds all listen addresses.
@@ -129,9 +129,9 @@ pub struct ListenerKind {
 /// The listeners, in the order in which `listen` binds them, followed by a second listener for each socket that serves
 /// both TLS and plaintext. A connection's listener thus always determines whether it is encrypted.
 pub fn listener_kinds(config: &Config) -> Vec<ListenerKind> {
-    let socket_specs = socket_specs(config);
-    let mut kinds: Vec<ListenerKind> = socket_specs.iter().map(|spec| spec.kind).collect();
-    for (number, spec) in socket_specs.iter().enumerate().filter(|(_, spec)| spec.is_mixed) {
+    let specs = socket_specs(config);
+    let mut kinds: Vec<ListenerKind> = specs.iter().map(|spec| spec.kind).collect();
+    for (number, spec) in specs.iter().enumerate().filter(|(_, spec)| spec.is_mixed) {
         kinds[number].plaintext = Some(kinds.len());
         kinds.push(ListenerKind {
             uses_tls: false,
