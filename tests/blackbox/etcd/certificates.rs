@@ -156,7 +156,7 @@ fn security(directory: &Path) -> Arc<Security> {
     let Ok(parse::Request::Start(raw)) = parse::read(flags, []) else {
         panic!("these flags start a member");
     };
-    Security::open(&Config::from_raw(texts).expect("settings").peer_tls).expect("files")
+    Security::open(&Config::from_raw(raw).expect("settings").peer_tls).expect("files")
 }
 
 /// A server that shows a case, if rustls can be one with such a key.
