@@ -39,7 +39,7 @@ fn security() -> io::Result<&'static Arc<Security>> {
     let open = || {
         let settings = TlsSettings {
             insecure_skip_verify: true,
-            connecting: client_certificate(),
+            client_key_pair: client_certificate(),
             ..TlsSettings::plain(Protocol {
                 min_version: TlsVersion::V1_3,
                 max_version: TlsVersion::V1_3,

@@ -435,7 +435,7 @@ mod tests {
         let mut bytes = Vec::new();
         encode_leaf_entry(&mut bytes, &record.id.encode(), &head, None);
         let entry = decode_leaf_entry(&bytes).unwrap();
-        assert_eq!(parse(&entry).unwrap().view(&[]), record.view());
+        assert_eq!(parse(&entry).unwrap().stored_view(&[]), record.view());
         for length in 0..head.len() - 5 {
             let cut = LeafEntry {
                 head: &head[..length],
