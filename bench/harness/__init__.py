@@ -8,10 +8,13 @@ Python's standard library only. Modules, each using only those before it:
   steady     puts at a steady pace at one member, for what a client sees while the leader is gone
   cluster    three servers as one, and what its leader's end costs
   scenarios  the tables: what is run, on whom, and what is aimed at
+  objects    the first table, of Kubernetes-sized objects: workloads, aims, rows
   summary    from results.json to figures: medians, ratios, goals
   tables     the figures as text and as Markdown
   charts     SVG
   report     the HTML page
   runs       the runs themselves, in turn, with their checks
+  certificates  mutual TLS for servers and clients
+  object_runs   the runs of the first table
   compare    the command line of scripts/compare.sh
 """

@@ -5,8 +5,9 @@ the work was really done is checked on every server: revisions, counts, hashes, 
 references are etcd 3.5.1 (from PyPI) and, where Go is installed, etcd 3.7.4 (built from its module).
 
 What comes out, in target/compare/<time>/: report.html, tables.md, results.json, and hdr/ with each run's latencies.
-The default form takes less than twenty minutes: when the builds took much of them, there are fewer rounds and
-shorter runs. Ends with 1 when a check failed; goals that are missed are shown, and are no failure.
+The first table, of Kubernetes-sized objects, takes about nine minutes; `--only objects` prints it alone, as Markdown.
+The rest takes less than twenty: when the builds took much of them, there are fewer rounds and shorter runs.
+Ends with 1 when a check failed; goals that are missed are shown, and are no failure.
 """
 
 import argparse
@@ -19,9 +20,11 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 
-from . import grpc, report, scenarios, tables
+from . import grpc, objects, report, scenarios, tables
 from .machine import ROOT, TARGET, Failure, command_line, disk, machine, memory_bytes, results_folder
+from .object_runs import Extent, ObjectRuns
 from .runs import Comparison, Settings, TemporaryDirectory, probe
 from .server import ONE_CORE
 
@@ -36,7 +39,8 @@ OURS, OURS_ON_EPOLL = "ringd", "ringd on epoll"
 
 
 def parse():
-    epilog = "scenarios: " + ", ".join(each.name for stage in scenarios.STAGES for each in stage.scenarios)
+    epilog = f"{objects.NAME}: " + ", ".join(each.name for each in objects.WORKLOADS)
+    epilog += "\nscenarios: " + ", ".join(each.name for stage in scenarios.STAGES for each in stage.scenarios)
     epilog += f"\n{scenarios.FAILOVER_NAME}: kills of the leader of three members, a part of {scenarios.CLUSTER.name}"
     epilog += "\nsweeps: " + ", ".join(f"{each.name}-sweep" for each in scenarios.SWEEPS)
     parser = argparse.ArgumentParser(
@@ -53,11 +57,11 @@ def parse():
     parser.add_argument(
         "--etcd", action="append", type=pathlib.Path, metavar="PATH", help="a reference; may be repeated"
     )
-    parser.add_argument("--seconds", type=float, help="of each run (2.5; full: 5)")
-    parser.add_argument("--rounds", type=int, help="of each server in turn (2; full: 3)")
+    parser.add_argument("--seconds", type=float, help="of each run (2.5; full: 5; objects: 16)")
+    parser.add_argument("--rounds", type=int, help="of each server in turn (2; objects: 1; full: 3)")
     parser.add_argument("--keys", type=int, help="at most so many keys (1000000)")
     parser.add_argument(
-        "--minutes", type=float, help="for all but sweeps, builds included (19; full: as long as it takes)"
+        "--minutes", type=float, help="for all but objects and sweeps, builds included (19; full: as long as it takes)"
     )
     parser.add_argument("--sweep-minutes", type=float, default=45, help="for each sweep, at most (45)")
     parser.add_argument(
@@ -84,7 +88,7 @@ def parse():
     names = {stage.name for stage in scenarios.STAGES}
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
-    names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME}
+    names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
     for name in arguments.only:
         if name not in names:
             parser.error(f"there is no scenario {name!r}; there are {', '.join(sorted(names))}")
@@ -117,10 +121,15 @@ def build(arguments):
     say(f"building ringd and its load generator ({'debug' if arguments.debug else 'release'})")
     command = ["cargo", "build", "--quiet", "--locked", *([] if arguments.debug else ["--release"])]
     command += ["-p", "ringd", "-p", "ringd-bench", "--bin", "ringd", "--bin", "ringd-bench", "--bin", "disk_latency"]
+    command += ["--bin", "floor"]
     if subprocess.run(command, cwd=ROOT).returncode != 0:
         raise Failure("the build failed; what cargo said is above")
     ringd, loader = arguments.ringd or folder / "ringd", arguments.loader or folder / "ringd-bench"
     return ringd.resolve(), loader.resolve(), folder / "disk_latency"
+
+
+def wants_only_objects(arguments: argparse.Namespace) -> bool:
+    return bool(arguments.only) and set(arguments.only) <= objects.NAMES
 
 
 def references(arguments):
@@ -128,6 +137,8 @@ def references(arguments):
     if arguments.etcd:
         return [path.resolve() for path in arguments.etcd]
     old, new = TARGET / "etcd-3.5.1/etcd", TARGET / "reference/reference"
+    if new.exists() and wants_only_objects(arguments):
+        return [new]
     if subprocess.run([ROOT / "scripts/setup-tests", "etcd-3.5.1"]).returncode != 0:
         raise Failure("etcd 3.5.1 could not be fetched; pass an etcd of yours with --etcd PATH")
     if shutil.which("go") and subprocess.run([ROOT / "scripts/setup-tests", "reference"]).returncode != 0:
@@ -202,6 +213,16 @@ def write(results, output):
     (output / "report.html").write_text(report.page(results))
 
 
+def compare_objects(comparison: Comparison, arguments: argparse.Namespace) -> None:
+    """Runs the first table, whose time does not count against the minutes of the rest."""
+    if workloads := objects.selected(comparison.settings.only):
+        began = time.monotonic()
+        extent = Extent.of(comparison.settings.form, arguments.seconds, arguments.rounds, arguments.keys)
+        ObjectRuns(comparison, extent).run(workloads)
+        comparison.deadline += time.monotonic() - began
+        comparison.progress.began = time.monotonic()
+
+
 def compare(arguments):
     settings = settings_of(arguments)
     work = TARGET / "tmp"
@@ -213,14 +234,15 @@ def compare(arguments):
     with TemporaryDirectory(work) as directory:
         results = about(settings, arguments, directory, latency)
     programs, versions = name_all(ringd, others, work, loader)
-    results["ours"], results["also_ours"] = OURS, [OURS_ON_EPOLL]
+    results["ours"], results["also_ours"] = OURS, [] if wants_only_objects(arguments) else [OURS_ON_EPOLL]
     results["references"] = [name for name in programs if name not in (OURS, OURS_ON_EPOLL)]
     results["servers"] = {name: {"version": version} for name, version in versions.items()}
-    say(f"comparing {', '.join(programs)}; results in {output}")
+    say(f"comparing {', '.join([*results['references'], OURS, *results['also_ours']])}; results in {output}")
     comparison = Comparison(settings, programs, loader, work, output, results)
     usage = subprocess.run([loader], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
     comparison.histograms = "--histogram" in usage
     try:
+        compare_objects(comparison, arguments)
         comparison.run()
     except (Failure, KeyboardInterrupt):
         say(f"not finished; what there is: {output / 'report.html'}")

@@ -17,6 +17,8 @@ KEYS = b"/bench/key/"
 
 # Set for servers that are reached by TLS; the load generator reads it as well.
 TLS = "RINGD_BENCH_TLS"
+# Set for mutual TLS: the files of the CA, and of the certificate and key that members and clients present.
+CA, CERT, KEY = "RINGD_BENCH_CA", "RINGD_BENCH_CERT", "RINGD_BENCH_KEY"
 
 
 class CallFailed(Exception):
@@ -110,6 +112,8 @@ def connect(address, timeout):
     context = ssl.create_default_context()
     # The servers make their certificates themselves.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if CERT in os.environ:
+        context.load_cert_chain(os.environ[CERT], os.environ[KEY])
     context.set_alpn_protocols(["h2"])
     return context.wrap_socket(plain)
 

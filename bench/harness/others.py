@@ -1,6 +1,8 @@
 """Load generators of other people: h2load, and etcd's own `benchmark`. What each saw, in the words of ours."""
 
+import base64
 import os
+import random
 import re
 import subprocess
 import time
@@ -40,7 +42,7 @@ def get_message():
 
 
 def put_message(value_bytes):
-    return grpc.message(f1=KEY, f2=b"v" * value_bytes)
+    return grpc.message(f1=KEY, f2=base64.b64encode(random.Random(0).randbytes(value_bytes))[:value_bytes])
 
 
 def benchmark(server, words, seconds_max=300):

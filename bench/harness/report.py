@@ -4,7 +4,7 @@ import pathlib
 from html import escape
 from math import log10
 
-from . import scenarios, summary, tables
+from . import objects, scenarios, summary, tables
 from .charts import Axis, Line, bars, lines, reach
 from .scenarios import METRICS
 from .tables import number, show
@@ -29,6 +29,7 @@ def page(results):
     """The whole page of a results.json."""
     sections = [
         opening(results),
+        objects_section(results),
         goals(results),
         throughput(results),
         distributions(results),
@@ -127,6 +128,14 @@ def tile_values(results):
         ratio = summary.ratio(found.get(results["ours"], {}), found.get(first, {}), metric)
         if ratio is not None:
             yield summary.reached(ratio), f"{first}’s {text}"
+
+
+def objects_section(results: objects.Json) -> str:
+    table = results.get(objects.NAME)
+    if not table:
+        return ""
+    about = f'<h2>{objects.TITLE}</h2>\n<p class="soft">{escape(objects.method(table))}</p>\n'
+    return about + sheet(results, objects.headings(table), objects.rows(table))
 
 
 def goals(results):

@@ -92,7 +92,8 @@ class Comparison:
     def run(self):
         wanted = [stage for stage in scenarios.STAGES if self.wanted(stage)]
         stages = self.fit(wanted)
-        print(f"about {clock(self.progress.planned)} planned, without sweeps", file=sys.stderr)
+        if stages:
+            print(f"about {clock(self.progress.planned)} planned, without sweeps", file=sys.stderr)
         for stage in stages:
             self.run_stage(stage)
         for stage in wanted:

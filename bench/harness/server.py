@@ -52,18 +52,19 @@ class Server:
             place = Place("default", client, {"default": listen})
         listen = place.peers[place.member]
         self.address = f"127.0.0.1:{place.client}"
+        peer_host = f"{'https' if grpc.CERT in os.environ else 'http'}://127.0.0.1"
         # What a member is known by: a copy of a data directory has to keep it.
-        self.peer = peer or f"http://127.0.0.1:{listen}"
-        urls = {member: f"http://127.0.0.1:{port}" for member, port in place.peers.items()} | {place.member: self.peer}
+        self.peer = peer or f"{peer_host}:{listen}"
+        urls = {member: f"{peer_host}:{port}" for member, port in place.peers.items()} | {place.member: self.peer}
         scheme = "https" if grpc.TLS in os.environ else "http"
         core = self.load_core if ONE_CORE in os.environ else SERVER_CORE
         self.command = [
             "taskset", "-c", core if cores == 1 else f"0-{cores - 1}", *words(program),
             "--name", place.member, "--data-dir", str(self.data), "--log-level", "warn", f"--quota-backend-bytes={QUOTA_BYTES}",
             "--listen-client-urls", f"{scheme}://{self.address}", "--advertise-client-urls", f"{scheme}://{self.address}",
-            "--listen-peer-urls", f"http://127.0.0.1:{listen}",
+            "--listen-peer-urls", f"{peer_host}:{listen}",
             "--initial-advertise-peer-urls", self.peer, "--initial-cluster", ",".join(f"{member}={url}" for member, url in urls.items()),
-            *(["--auto-tls"] if scheme == "https" else []),
+            *tls_flags(),
         ]  # fmt: skip
         self.start()
 
@@ -180,6 +181,14 @@ class Server:
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
+
+
+def tls_flags() -> list[str]:
+    if grpc.CERT not in os.environ:
+        return ["--auto-tls"] if grpc.TLS in os.environ else []
+    files = {"cert-file": grpc.CERT, "key-file": grpc.KEY, "trusted-ca-file": grpc.CA}
+    flags = [*(f"{flag}={os.environ[variable]}" for flag, variable in files.items()), "client-cert-auth"]
+    return [f"--{side}{flag}" for side in ("", "peer-") for flag in flags]
 
 
 def words(program):

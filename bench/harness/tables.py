@@ -3,7 +3,7 @@
 import json
 import re
 
-from . import stages, summary
+from . import objects, stages, summary
 from .machine import ROOT, TARGET, Failure
 from .scenarios import METRICS, OF_SOME, POINTS
 from .summary import asked, reached
@@ -198,7 +198,7 @@ def machine_lines(results):
     return [
         *hardware_lines(results),
         f"{machine['time']}, {commit_of(results)}{build}, {busy}",
-        f"{', '.join(server_names(results))}; {rounds}",
+        ", ".join(server_names(results)) + ("" if objects.is_alone(results) else f"; {rounds}"),
     ]
 
 
@@ -227,12 +227,19 @@ def markdown_table(headings, lines):
     return "\n".join(text)
 
 
+def objects_table(table: objects.Json) -> str:
+    return f"{markdown_table(objects.headings(table), objects.rows(table))}\n\n{objects.method(table)}"
+
+
 def markdown(results):
     parts = ["\n".join(f"* {line}" for line in machine_lines(results))]
-    parts.append("## Goals\n\nRingd's figure over the reference's.\n")
-    parts.append(markdown_table(["work", "figure", "goal", *results["references"]], goal_rows(results)))
-    parts.append("## Figures\n\nMedians of the rounds.\n")
-    parts.append(markdown_table(["work", "server", *HEADINGS], rows(results)))
+    if objects.NAME in results:
+        parts.append(f"## {objects.TITLE}\n\n{objects_table(results[objects.NAME])}")
+    if not objects.is_alone(results):
+        parts.append("## Goals\n\nRingd's figure over the reference's.\n")
+        parts.append(markdown_table(["work", "figure", "goal", *results["references"]], goal_rows(results)))
+        parts.append("## Figures\n\nMedians of the rounds.\n")
+        parts.append(markdown_table(["work", "server", *HEADINGS], rows(results)))
     if more_rows(results):
         parts.append("## What only some have\n")
         parts.append(markdown_table(MORE_HEADINGS, more_rows(results)))
@@ -327,7 +334,8 @@ def machine_part(found):
 def run_row(results):
     settings, checks = results["settings"], results.get("checks", [])
     held = sum(check["holds"] for check in checks)
-    rounds = f"{settings['rounds']} of {settings['seconds']:g} s"
+    extent = results[objects.NAME] if objects.is_alone(results) else settings
+    rounds = f"{extent['rounds']} of {extent['seconds']:g} s"
     busy = f"{results['machine']['load_at_start']:.1f}"
     command = re.sub(r" --\S+ /\S+", "", settings["command"])
     return [f"`{command}`", commit_of(results).removeprefix("commit "), rounds, busy, f"{held} of {len(checks)}" if checks else "–"]
@@ -361,6 +369,8 @@ def figures_part(found):
     for results in found["growth"]:
         tables.append((OWN_TABLES["scripts/growth"], GROWTH_HEADINGS, growth_rows(results)))
     parts = [f"### {title}\n\n{markdown_table(headings, lines)}" for title, headings, lines in tables if lines]
+    if table := objects.merged(compared(found)):
+        parts.insert(0, f"### {objects.TITLE}\n\n{objects_table(table)}")
     parts += [f"### {OWN_TABLES['scripts/stages']}\n\n{stages.table(results['found'])}" for results in found["stages"]]
     parts += [f"### {OWN_TABLES['scripts/executors']}\n\n{executors_table(results)}" for results in found["executors"]]
     return "\n\n".join(parts)
@@ -568,7 +578,11 @@ def text_table(headings, lines):
 
 
 def terminal(results):
-    parts = ["\n".join(machine_lines(results)), text_table(["work", "server", *HEADINGS], rows(results))]
+    parts = ["\n".join(machine_lines(results))]
+    if objects.NAME in results:
+        parts.append(objects_table(results[objects.NAME]))
+    if not objects.is_alone(results):
+        parts.append(text_table(["work", "server", *HEADINGS], rows(results)))
     if results["loaded"]:
         parts.append(text_table(["server", *STORED_HEADINGS], stored_rows(results)))
     if failover_rows(results):
