@@ -59,7 +59,7 @@ fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Erro
         });
         let symbols = messages.chain(enums).chain(services);
         let symbols: Vec<String> = symbols.map(|symbol| format!("{package}.{symbol}")).collect();
-        let (name, needs) = (file.name(), &file.dependency);
+        let (name, imports) = (file.name(), &file.dependency);
         let descriptor = FileDescriptorProto {
             source_code_info: None,
             ..file.clone()
@@ -67,7 +67,7 @@ fn described_files(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Erro
         let descriptor = descriptor.encode_to_vec();
         writeln!(
             out,
-            "File {{ name: {name:?}, needs: &{needs:?}, symbols: &{symbols:?}, descriptor: &{descriptor:?} }},"
+            "File {{ name: {name:?}, imports: &{imports:?}, symbols: &{symbols:?}, descriptor: &{descriptor:?} }},"
         )?;
     }
     writeln!(out, "];")?;
@@ -119,20 +119,20 @@ fn message_table(
     );
     let mut declared: Vec<_> = message.field.iter().collect();
     declared.sort_by_key(|field| field.number());
-    let (mut fields, mut forms) = (String::new(), String::new());
+    let (mut fields, mut infos) = (String::new(), String::new());
     for field in declared {
         let number = field.number();
         assert_ne!(number, UNUSED_FIELD, "{name} has field {UNUSED_FIELD}");
         let kind = field.r#type().as_str_name();
         let wire_type = wire_type(kind);
         let is_list = field.label().as_str_name() == "LABEL_REPEATED";
-        let packs = wire_type != 2 && is_list;
+        let packable = wire_type != 2 && is_list;
         let child = known
             .get(field.type_name())
             .map_or("None".into(), |name| format!("Some(&{})", constant(name)));
         write!(
             fields,
-            "Field {{ number: {number}, wire_type: {wire_type}, packs: {packs}, child: {child} }},"
+            "Field {{ number: {number}, wire_type: {wire_type}, packable: {packable}, child: {child} }},"
         )?;
         let kind = match kind {
             "TYPE_ENUM" => format!("Enum({})", constant(field.type_name())),
@@ -144,19 +144,19 @@ fn message_table(
         });
         let (name, json_name) = (field.name(), field.json_name());
         write!(
-            forms,
-            "Form {{ name: {name:?}, json_name: {json_name:?}, kind: Kind::{kind}, is_list: {is_list}, oneof: {oneof:?} }},"
+            infos,
+            "FieldInfo {{ name: {name:?}, json_name: {json_name:?}, kind: Kind::{kind}, is_list: {is_list}, oneof: {oneof:?} }},"
         )?;
     }
     let table = constant(name);
     writeln!(
         out,
-        "static {table}: Schema = Schema {{ fields: &[{fields}], forms: &[{forms}] }};"
+        "static {table}: Schema = Schema {{ fields: &[{fields}], infos: &[{infos}] }};"
     )?;
     let path = rust_path(name);
     writeln!(
         out,
-        "impl Described for {path} {{ const SCHEMA: &'static Schema = &{table}; }}"
+        "impl HasSchema for {path} {{ const SCHEMA: &'static Schema = &{table}; }}"
     )?;
     Ok(())
 }

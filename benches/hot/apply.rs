@@ -52,13 +52,13 @@ impl Member {
             index: self.index,
             term: 1,
             request,
-            answer: true,
+            wants_response: true,
             now: Duration::ZERO,
         };
         let Progress::Done(outcome) = self.state.apply(&entry, &self.fetched, BUDGET) else {
             panic!("entry {} is not done in one call", self.index);
         };
-        assert!(black_box(&outcome).answer.is_ok());
+        assert!(black_box(&outcome).result.is_ok());
         outcome.revision
     }
 

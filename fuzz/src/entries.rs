@@ -7,7 +7,7 @@ use prost::Message;
 use ringd::peers::transport;
 use ringd::proto::json;
 use ringd::proto::plain::{self, Plain};
-use ringd::proto::schema::Described;
+use ringd::proto::schema::HasSchema;
 use ringd::proto::{etcdserverpb as pb, health};
 use ringd::state::backend;
 use ringd::state::depth;
@@ -138,13 +138,13 @@ fn requests(input: &[u8]) {
 }
 
 /// What was decoded must come back from its own encoding.
-fn again<M: Described + Message + Default + PartialEq + Debug>(bytes: Bytes) {
+fn again<M: HasSchema + Message + Default + PartialEq + Debug>(bytes: Bytes) {
     if let Ok(request) = depth::decode::<M>(bytes) {
         assert_eq!(depth::decode(request.encode_to_vec().into()), Ok(request));
     }
 }
 
-fn checked<M: Described + Message + Plain + PartialEq + Debug>(bytes: Bytes, check: fn(&M) -> Result<(), StateError>) {
+fn checked<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: Bytes, check: fn(&M) -> Result<(), StateError>) {
     plain_is_prosts::<M>(&bytes);
     if let Ok(request) = depth::decode::<M>(bytes) {
         let _ = check(&request);
@@ -153,7 +153,7 @@ fn checked<M: Described + Message + Plain + PartialEq + Debug>(bytes: Bytes, che
 }
 
 /// The one pass decodes nothing in another way than the long one.
-fn plain_is_prosts<M: Described + Message + Plain + PartialEq + Debug>(bytes: &Bytes) {
+fn plain_is_prosts<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: &Bytes) {
     if let Some(request) = plain::decode::<M>(bytes) {
         assert_eq!(depth::decode(bytes.clone()), Ok(request));
     }

@@ -7,7 +7,7 @@ use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::{Row, names};
 use ringd::state::hash::KvHasher;
-use ringd::state::range::Readable;
+use ringd::state::range::ReadableRevisions;
 use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
 }
 
 /// The index of the file's history, which says what counts below the compact revision.
-fn index(database: &mut Database) -> Result<(Tree, Readable), Box<dyn Error>> {
+fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn Error>> {
     let mut compacted = -1;
     database.for_each(names::META, &mut |key, value| {
         if let Some(Row::ScheduledCompaction(main) | Row::FinishedCompaction(main)) =
@@ -84,7 +84,7 @@ fn index(database: &mut Database) -> Result<(Tree, Readable), Box<dyn Error>> {
     })?;
     batch.sort();
     keys.restore(&batch, compacted, &mut removed)?;
-    let readable = Readable {
+    let readable = ReadableRevisions {
         revision: last.max(compacted).max(1),
         compact_revision: compacted,
     };

@@ -9,7 +9,7 @@ use clap::ArgAction;
 use ringd::config::cluster::InitialCluster;
 use ringd::config::{ConfigError, values};
 use ringd::log_core::boot::backup::{Backup, restore};
-use ringd::state::members::{Member, founders};
+use ringd::state::members::{Member, initial_members};
 use std::error::Error;
 use std::ffi::OsString;
 use std::io;
@@ -113,7 +113,7 @@ fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
     let cluster = InitialCluster::parse(&arguments.initial_cluster, false)?;
     cluster.check(&arguments.name, &urls)?;
     ringd::reactor::lookup::retry_unresolved(|resolve| cluster.check_addresses(&arguments.name, &urls, resolve))?;
-    let founders = founders(&cluster.members, &arguments.initial_cluster_token);
+    let founders = initial_members(&cluster.members, &arguments.initial_cluster_token);
     let own = founders.iter().find(|founder| founder.name == arguments.name);
     let id = own.expect("the check found it").id;
     Ok((founders, id))

@@ -316,8 +316,8 @@ impl<K: KeyReader> RangeResolver<'_, K> {
 
     fn range(&mut self, request: &RangeRequest, outcome: RangeOutcome) -> RangeRows {
         let run = match outcome {
-            RangeOutcome::Found(run) => *run,
-            RangeOutcome::Later { revision, at_main } => {
+            RangeOutcome::Evaluated(run) => *run,
+            RangeOutcome::Deferred { revision, at_main } => {
                 let mut run = RangeRun::resolved(request, revision, at_main);
                 while !run.step(self.keys) {}
                 run

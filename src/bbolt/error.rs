@@ -30,7 +30,7 @@ pub enum ReadError {
     },
     /// The file ends before its last page.
     #[error("{file} is cut: it has {length} bytes and needs {needed}; copy or send it again")]
-    Cut {
+    Truncated {
         /// The file.
         file: Arc<str>,
         /// Its length.
@@ -40,7 +40,7 @@ pub enum ReadError {
     },
     /// A page that can't be right.
     #[error("{file} is damaged in page {page}, at offset {offset}: {reason}; take another copy")]
-    Damaged {
+    Corrupt {
         /// The file.
         file: Arc<str>,
         /// The page.

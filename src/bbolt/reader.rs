@@ -43,8 +43,8 @@ impl Shape {
         })
     }
 
-    pub fn damaged(&self, page: u64, offset: u64, reason: &'static str) -> ReadError {
-        ReadError::Damaged {
+    pub fn corrupt(&self, page: u64, offset: u64, reason: &'static str) -> ReadError {
+        ReadError::Corrupt {
             file: self.name.clone(),
             page,
             offset,
@@ -86,7 +86,7 @@ impl File {
         };
         let (length, needed) = (source.length(), shape.offset(meta.pages));
         if length < needed {
-            return Err(ReadError::Cut {
+            return Err(ReadError::Truncated {
                 file: shape.name,
                 length,
                 needed,

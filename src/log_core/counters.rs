@@ -3,7 +3,7 @@
 use crate::consensus::group_commit::{GroupCommits, disk_times};
 use crate::metrics::{Histogram, exponential};
 use crate::proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};
-use crate::state::outcome::{Answer, OperationOutcome, Outcome, TxnOutcome};
+use crate::state::outcome::{ApplyResponse, OperationOutcome, Outcome, TxnOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -154,27 +154,30 @@ impl Counters {
 
     /// Counts an entry that was applied.
     pub fn applied(&mut self, request: &InternalRaftRequest, outcome: &Outcome) {
-        let Ok(answer) = &outcome.answer else { return };
+        let Ok(answer) = &outcome.result else { return };
         let mut counts = EntryCounts::default();
         match answer {
-            Answer::Put(_) => request.put.iter().for_each(|put| counts.put(put)),
-            Answer::Delete(_) => {
+            ApplyResponse::Put(_) => request.put.iter().for_each(|put| counts.put(put)),
+            ApplyResponse::Delete(_) => {
                 counts.deletes = 1;
                 counts.ranges = u64::from(request.delete_range.as_ref().is_some_and(|delete| delete.prev_kv));
             }
-            Answer::Txn(outcome) => request.txn.iter().for_each(|txn| counts.txn(txn, outcome)),
-            Answer::Range(_) => counts.ranges = 1,
-            Answer::LeaseGrant { ttl_s, .. } => {
+            ApplyResponse::Txn(outcome) => request.txn.iter().for_each(|txn| counts.txn(txn, outcome)),
+            ApplyResponse::Range(_) => counts.ranges = 1,
+            ApplyResponse::LeaseGrant { ttl_s, .. } => {
                 self.leases_granted += 1;
                 self.lease_ttls.observe(*ttl_s as f64);
             }
-            Answer::LeaseRevoke { deleted, .. } => {
+            ApplyResponse::LeaseRevoke { deleted, .. } => {
                 self.leases_revoked += 1;
                 counts.deletes = *deleted as u64;
             }
             // etcd reads the revision for its answer.
-            Answer::Compaction => counts.ranges = 1,
-            Answer::LeaseCheckpoint | Answer::Alarm(_) | Answer::Cluster | Answer::Access(_) => {}
+            ApplyResponse::Compaction => counts.ranges = 1,
+            ApplyResponse::LeaseCheckpoint
+            | ApplyResponse::Alarm(_)
+            | ApplyResponse::Cluster
+            | ApplyResponse::Access(_) => {}
         }
         self.puts += counts.puts;
         self.put_bytes += counts.put_bytes;
@@ -209,10 +212,10 @@ mod tests {
         previous: None,
     };
 
-    fn outcome(answer: Answer) -> Outcome {
+    fn outcome(answer: ApplyResponse) -> Outcome {
         Outcome {
             revision: 2,
-            answer: Ok(answer),
+            result: Ok(answer),
         }
     }
 
@@ -233,11 +236,11 @@ mod tests {
             put: Some(put(false)),
             ..Default::default()
         };
-        counters.applied(&entry, &outcome(Answer::Put(PUT)));
+        counters.applied(&entry, &outcome(ApplyResponse::Put(PUT)));
         assert_eq!(numbers(&counters), [1, 8, 0, 0, 0]);
         let failed = Outcome {
             revision: 2,
-            answer: Err(StateError::NoSpace),
+            result: Err(StateError::NoSpace),
         };
         counters.applied(&entry, &failed);
         assert_eq!(numbers(&counters), [1, 8, 0, 0, 0]);
@@ -245,7 +248,7 @@ mod tests {
             put: Some(put(true)),
             ..Default::default()
         };
-        counters.applied(&entry, &outcome(Answer::Put(PUT)));
+        counters.applied(&entry, &outcome(ApplyResponse::Put(PUT)));
         assert_eq!(numbers(&counters), [2, 16, 0, 1, 1]);
     }
 
@@ -289,11 +292,11 @@ mod tests {
             ..Default::default()
         };
         let mut counters = Counters::default();
-        counters.applied(&entry, &outcome(Answer::Txn(taken)));
+        counters.applied(&entry, &outcome(ApplyResponse::Txn(taken)));
         assert_eq!(numbers(&counters), [1, 8, 1, 3, 2]);
         let mut revoked = Counters::default();
-        revoked.applied(&entry, &outcome(Answer::LeaseGrant { id: 1, ttl_s: 60 }));
-        revoked.applied(&entry, &outcome(Answer::LeaseRevoke { id: 1, deleted: 2 }));
+        revoked.applied(&entry, &outcome(ApplyResponse::LeaseGrant { id: 1, ttl_s: 60 }));
+        revoked.applied(&entry, &outcome(ApplyResponse::LeaseRevoke { id: 1, deleted: 2 }));
         assert_eq!((revoked.leases_granted, revoked.leases_revoked), (1, 1));
         assert_eq!(numbers(&revoked), [0, 0, 2, 0, 1]);
         assert_eq!(revoked.lease_ttls.buckets().sum, 60.0);

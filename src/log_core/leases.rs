@@ -38,7 +38,7 @@ impl Leases {
         let (ttl_s, renewer) = match lessor.renew(id, now) {
             Renewal::Renewed { ttl_s } => {
                 counters.leases_renewed += 1;
-                (Some(ttl_s), lessor.lend(id))
+                (Some(ttl_s), lessor.delegate(id))
             }
             Renewal::NotFound => (Some(0), None),
             Renewal::NotPrimary => (None, None),

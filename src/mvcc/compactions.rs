@@ -28,14 +28,14 @@ pub struct KvHash {
 
 /// The last compactions and their hashes. The log core writes the former, one serve core the latter.
 #[derive(Debug, Default)]
-pub struct Compactions {
+pub struct CompactionHistory {
     applied: Recent<2>,
     hashed: Recent<3>,
 }
 
-impl Compactions {
+impl CompactionHistory {
     /// A compaction was applied, and is published next.
-    pub fn note(&self, compaction: Compaction) {
+    pub fn record_applied(&self, compaction: Compaction) {
         self.applied.push([compaction.previous, compaction.revision]);
     }
 
@@ -53,7 +53,7 @@ impl Compactions {
     }
 
     /// Keeps what a compaction hashed. Their revisions only grow.
-    pub fn keep(&self, hash: KvHash) {
+    pub fn record_hash(&self, hash: KvHash) {
         self.hashed
             .push([i64::from(hash.hash), hash.compact_revision, hash.revision]);
     }
@@ -123,11 +123,11 @@ mod tests {
 
     #[test]
     fn compactions_come_in_their_order() {
-        let compactions = Compactions::default();
+        let compactions = CompactionHistory::default();
         assert_eq!(compactions.after(-1), None);
         for revision in 1..=5 {
             let previous = revision - 1;
-            compactions.note(Compaction { previous, revision });
+            compactions.record_applied(Compaction { previous, revision });
         }
         let after = |revision| compactions.after(revision).map(|next| (next.previous, next.revision));
         assert_eq!([after(-1), after(3), after(5)], [Some((0, 1)), Some((3, 4)), None]);
@@ -135,9 +135,9 @@ mod tests {
 
     #[test]
     fn the_last_hashes_are_kept() {
-        let compactions = Compactions::default();
+        let compactions = CompactionHistory::default();
         for revision in 1..=32 {
-            compactions.keep(KvHash {
+            compactions.record_hash(KvHash {
                 hash: u32::MAX - revision as u32,
                 compact_revision: revision - 1,
                 revision,

@@ -8,7 +8,7 @@
 //! there knows of it before it arrives, so the log core gives it a [`Hold`], which keeps what it will read until it is
 //! dropped (rule 13).
 
-use super::compactions::Compactions;
+use super::compactions::CompactionHistory;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 #[derive(Clone, Debug)]
 pub struct Readers {
     lowest: Arc<[AtomicI64]>,
-    compactions: Arc<Compactions>,
+    compactions: Arc<CompactionHistory>,
 }
 
 impl Readers {
@@ -29,7 +29,7 @@ impl Readers {
     }
 
     /// What was compacted, and what it hashed.
-    pub fn compactions(&self) -> &Compactions {
+    pub fn compactions(&self) -> &CompactionHistory {
         &self.compactions
     }
 
@@ -77,7 +77,7 @@ pub struct Holds {
 
 impl Holds {
     /// A hold on what a read at `at_main` sees.
-    pub fn give(&mut self, at_main: i64) -> Hold {
+    pub fn acquire(&mut self, at_main: i64) -> Hold {
         self.forget_dropped();
         let count = Arc::new(());
         self.given.push((at_main, count.clone()));
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn a_hold_lasts_until_its_last_clone() {
         let mut holds = Holds::default();
-        let (low, high) = (holds.give(5), holds.give(9));
+        let (low, high) = (holds.acquire(5), holds.acquire(9));
         let clone = low.clone();
         assert_eq!(holds.lowest(), 5);
         drop(low);

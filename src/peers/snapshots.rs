@@ -15,7 +15,7 @@ use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
 use crate::reactor::Doorbell;
 use crate::reactor::disk::{DiskOptions, ThreadDisk};
 use crate::reactor::serve::{self, Notify, PageFileReader};
-use crate::state::backend::{Export, ExportError, Exported};
+use crate::state::backend::{Export, ExportError, ExportProgress};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use std::cell::RefCell;
@@ -58,13 +58,13 @@ impl SnapshotSender {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             match self.export.step(&mut self.cache, SNAPSHOT_STEP_RECORDS) {
-                Ok(Exported::Chunk(chunk)) => {
+                Ok(ExportProgress::Chunk(chunk)) => {
                     self.throttle(chunk.len()).await;
                     return Ok(Some(chunk.into()));
                 }
-                Ok(Exported::End) => return Ok(None),
-                Ok(Exported::Measured(length)) => tracing::info!(bytes = length, "streaming snapshot"),
-                Ok(Exported::Measuring | Exported::Writing) => serve::yield_now().await,
+                Ok(ExportProgress::End) => return Ok(None),
+                Ok(ExportProgress::Measured(length)) => tracing::info!(bytes = length, "streaming snapshot"),
+                Ok(ExportProgress::Measuring | ExportProgress::Writing) => serve::yield_now().await,
                 Err(ExportError::Page(ReadFailure::Missing(address))) => self.load(address).await?,
                 Err(error) => return Err(io::Error::other(error.to_string())),
             }
@@ -93,7 +93,7 @@ impl SnapshotSender {
     /// The pages that the next steps will read, limited so that they do not evict the pages in use.
     fn upcoming_pages(&mut self) -> Vec<PageAddress> {
         let mut bytes = 0;
-        let mut ahead = self.export.ahead(&mut self.cache, SNAPSHOT_READS_AHEAD);
+        let mut ahead = self.export.read_ahead_pages(&mut self.cache, SNAPSHOT_READS_AHEAD);
         ahead.retain(|address| {
             bytes += address.length();
             bytes <= SNAPSHOT_CACHE_BYTES / 4

@@ -6,7 +6,7 @@ pub struct File {
     /// Its name, as others import it.
     pub name: &'static str,
     /// The files that it imports.
-    needs: &'static [&'static str],
+    imports: &'static [&'static str],
     /// Messages, services and methods with their packages.
     symbols: &'static [&'static str],
     /// A `FileDescriptorProto`, encoded.
@@ -31,11 +31,11 @@ pub fn declaring(symbol: &str) -> Option<&'static File> {
 
 impl File {
     /// It and all that it needs, each once.
-    pub fn with_needed(&'static self) -> Vec<&'static File> {
+    pub fn with_imports(&'static self) -> Vec<&'static File> {
         let mut files = vec![self];
         let mut next = 0;
         while let Some(file) = files.get(next) {
-            let needed = file.needs.iter().filter_map(|name| by_name(name));
+            let needed = file.imports.iter().filter_map(|name| by_name(name));
             let new: Vec<_> = needed
                 .filter(|needed| !files.iter().any(|file| file.name == needed.name))
                 .collect();

@@ -178,7 +178,7 @@ impl Plain for InternalRaftRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::schema::{Described, Kind, Schema};
+    use crate::proto::schema::{HasSchema, Kind, Schema};
     use crate::proto::wire::put_varint;
     use prost::Message;
     use rand::rngs::StdRng;
@@ -191,12 +191,12 @@ mod tests {
     fn drawn(rng: &mut StdRng, schema: &'static Schema, depth: usize) -> Vec<u8> {
         let mut out = Vec::new();
         for _ in 0..rng.random_range(0..4usize).min(depth) {
-            let early = schema.forms().take(if rng.random() { 6 } else { usize::MAX });
-            let header = schema.forms().filter(|(field, _)| field.number() == 100);
-            let Some((field, form)) = early.chain(header).choose(rng) else {
+            let early = schema.fields().take(if rng.random() { 6 } else { usize::MAX });
+            let header = schema.fields().filter(|(field, _)| field.number() == 100);
+            let Some((field, info)) = early.chain(header).choose(rng) else {
                 break;
             };
-            let content = match (field.child(), form.kind) {
+            let content = match (field.child(), info.kind) {
                 (Some(child), _) => drawn(rng, child, depth - 1),
                 (None, Kind::Bytes | Kind::String) => vec![rng.random_range(0..160); rng.random_range(0..3)],
                 _ => {
@@ -212,7 +212,7 @@ mod tests {
         out
     }
 
-    fn agrees_with_prost<M: Plain + Message + Described + PartialEq + Debug>() {
+    fn agrees_with_prost<M: Plain + Message + HasSchema + PartialEq + Debug>() {
         let (mut rng, mut plain) = (StdRng::seed_from_u64(1), BTreeSet::new());
         for round in 0..20_000 {
             let mut bytes = drawn(&mut rng, M::SCHEMA, 5);

@@ -7,7 +7,7 @@ pub struct Schema {
     /// In the order of their numbers.
     fields: &'static [Field],
     /// Of each field; apart, for scans need nothing of them.
-    forms: &'static [Form],
+    infos: &'static [FieldInfo],
 }
 
 /// A field of a message.
@@ -16,13 +16,13 @@ pub struct Field {
     number: u32,
     wire_type: u8,
     /// A repeated number may come as one string of numbers too.
-    packs: bool,
+    packable: bool,
     child: Option<&'static Schema>,
 }
 
 /// What a field is to those who write messages as text.
 #[derive(Debug)]
-pub struct Form {
+pub struct FieldInfo {
     /// As declared.
     pub name: &'static str,
     /// In JSON's spelling.
@@ -52,7 +52,7 @@ pub enum Kind {
 }
 
 /// A message whose fields are known.
-pub trait Described {
+pub trait HasSchema {
     /// Its fields.
     const SCHEMA: &'static Schema;
 }
@@ -70,8 +70,8 @@ impl Schema {
     }
 
     /// Every field with its form.
-    pub fn forms(&self) -> impl Iterator<Item = (&'static Field, &'static Form)> {
-        self.fields.iter().zip(self.forms)
+    pub fn fields(&self) -> impl Iterator<Item = (&'static Field, &'static FieldInfo)> {
+        self.fields.iter().zip(self.infos)
     }
 
     /// Whether this is that schema.
@@ -83,7 +83,7 @@ impl Schema {
 impl Field {
     /// Whether a value of this wire type can be the field's.
     pub fn takes(&self, wire_type: u8) -> bool {
-        wire_type == self.wire_type || (self.packs && wire_type == 2)
+        wire_type == self.wire_type || (self.packable && wire_type == 2)
     }
 
     /// Its number.

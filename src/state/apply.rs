@@ -9,16 +9,16 @@ use crate::proto::etcdserverpb::{
     TxnRequest,
 };
 use crate::state::State;
-use crate::state::compare::Comparing;
+use crate::state::authz;
+use crate::state::compare::RangeCompares;
 use crate::state::error::StateError;
-use crate::state::outcome::{Answer, Outcome, RangeOutcome};
-use crate::state::permit;
+use crate::state::outcome::{ApplyResponse, Outcome, RangeOutcome};
+use crate::state::placeholder::Placeholders;
 use crate::state::plan::{Planner, needed_by_put, needed_by_txn};
 use crate::state::quota;
 use crate::state::read::Records;
 use crate::state::run::txn::{Deciding, TxnRun};
 use crate::state::run::{Deletion, Running, Work, Writing};
-use crate::state::stand_in::StandIns;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct Entry<'e> {
     /// What it asks for; checked by `validate` before it was proposed.
     pub request: &'e InternalRaftRequest,
     /// Whether a client of this member waits for the answer. Without one, what only the answer needs is left out.
-    pub answer: bool,
+    pub wants_response: bool,
     /// The time, for the leases of a leader.
     pub now: Duration,
 }
@@ -46,7 +46,7 @@ pub enum Progress {
     /// The budget is used up: call [`State::resume`] before anything else that applies, publishes or checkpoints.
     More,
     /// Nothing was done: these records are needed.
-    Needs(Vec<Revision>),
+    NeedsRecords(Vec<Revision>),
 }
 
 /// The window's records and the caller's.
@@ -70,7 +70,7 @@ impl<R: Records> Records for Known<'_, R> {
 
 impl State {
     /// The records outside of the window that decide about the request if it is applied next.
-    pub fn needs(&self, request: &InternalRaftRequest) -> Vec<Revision> {
+    pub fn required_records(&self, request: &InternalRaftRequest) -> Vec<Revision> {
         let mut needed = match (&request.put, &request.txn) {
             (Some(put), _) => needed_by_put(put, self.keys()).into_iter().collect(),
             (None, Some(txn)) => needed_by_txn(txn, self.keys(), self.revision),
@@ -84,11 +84,11 @@ impl State {
     }
 
     /// What may stand in for those of them whose values are only compared.
-    pub fn stand_ins(&self, request: &InternalRaftRequest) -> StandIns {
-        StandIns::new(request, self.keys())
+    pub fn placeholders(&self, request: &InternalRaftRequest) -> Placeholders {
+        Placeholders::new(request, self.keys())
     }
 
-    /// Applies an entry. `fetched` has what [`State::needs`] names. `budget` bounds the work of this call: about a
+    /// Applies an entry. `fetched` has what [`State::required_records`] names. `budget` bounds the work of this call: about a
     /// microsecond each, at least one record.
     ///
     /// # Panics
@@ -97,13 +97,13 @@ impl State {
         self.assert_follows(entry.index, entry.term);
         let begun = self.begin(entry, fetched);
         if let Err(StateError::MissingRecord(_)) = begun {
-            return Progress::Needs(self.needs(entry.request));
+            return Progress::NeedsRecords(self.required_records(entry.request));
         }
         (self.applied_index, self.applied_term) = (entry.index, entry.term);
         match begun {
             Ok(Begun::Answered(answer)) => self.done(Ok(answer)),
             Ok(Begun::Work(work)) => self.go_on(
-                Box::new(Running::new(work, Writing::new(self.revision, entry.answer))),
+                Box::new(Running::new(work, Writing::new(self.revision, entry.wants_response))),
                 budget,
             ),
             Err(error) => self.done(Err(error)),
@@ -129,10 +129,10 @@ impl State {
         }
     }
 
-    fn done(&self, answer: Result<Answer, StateError>) -> Progress {
+    fn done(&self, result: Result<ApplyResponse, StateError>) -> Progress {
         Progress::Done(Outcome {
             revision: self.revision,
-            answer,
+            result,
         })
     }
 
@@ -143,7 +143,7 @@ impl State {
             return begun;
         }
         if let Some(answer) = self.accounts.apply(request, self.applied_index, entry.now) {
-            return Ok(Begun::Answered(Answer::Access(answer?)));
+            return Ok(Begun::Answered(ApplyResponse::Access(answer?)));
         }
         self.check_alarms(request)?;
         self.check_permission(request)?;
@@ -151,7 +151,7 @@ impl State {
             return self.begin_range(range);
         }
         if let Some(put) = &request.put {
-            return self.apply_put(put, fetched, entry.answer);
+            return self.apply_put(put, fetched, entry.wants_response);
         }
         if let Some(delete) = &request.delete_range {
             return Ok(self.begin_delete(delete));
@@ -177,7 +177,7 @@ impl State {
             request.downgrade_version_test.as_ref()?;
             Ok(())
         };
-        Some(result.map(|()| Begun::Answered(Answer::Cluster)))
+        Some(result.map(|()| Begun::Answered(ApplyResponse::Cluster)))
     }
 
     /// What a raised alarm forbids. CORRUPT goes before NOSPACE.
@@ -204,16 +204,16 @@ impl State {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
         };
-        permit::check_entry(permissions.proposer(request), request, &self.lessor)
+        authz::check_entry(permissions.proposer(request), request, &self.lessor)
     }
 
     fn begin_range(&self, range: &RangeRequest) -> Result<Begun, StateError> {
         let at_main = self.readable().resolve(range.revision)?;
-        let later = RangeOutcome::Later {
+        let later = RangeOutcome::Deferred {
             revision: self.revision,
             at_main,
         };
-        Ok(Begun::Answered(Answer::Range(later)))
+        Ok(Begun::Answered(ApplyResponse::Range(later)))
     }
 
     fn apply_put(&mut self, put: &PutRequest, fetched: &impl Records, answer: bool) -> Result<Begun, StateError> {
@@ -222,7 +222,7 @@ impl State {
             window: &window,
             fetched,
         };
-        let kept = self.planner(&known, &Comparing::default(), |planner| planner.check_put(put))?;
+        let kept = self.planner(&known, &RangeCompares::default(), |planner| planner.check_put(put))?;
         Ok(Begun::Answered(self.run_one_put(put, kept.as_ref(), answer)))
     }
 
@@ -236,7 +236,7 @@ impl State {
             window: &window,
             fetched,
         };
-        let comparing = Comparing::new(txn);
+        let comparing = RangeCompares::new(txn);
         if comparing.is_done() {
             let steps = self.planner(&known, &comparing, |planner| planner.plan(txn))?;
             return Ok(Begun::Work(Work::Txn(TxnRun::execute(steps))));
@@ -258,7 +258,7 @@ impl State {
     pub(crate) fn planner<R: Records, T>(
         &self,
         records: &R,
-        comparing: &Comparing,
+        comparing: &RangeCompares,
         decide: impl FnOnce(Planner<'_, Tree, R>) -> T,
     ) -> T {
         let lease_exists = |id| self.lessor.contains(id);
@@ -273,14 +273,14 @@ impl State {
 
     fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<Begun, StateError> {
         self.compaction.schedule(request.revision, self.revision)?;
-        Ok(Begun::Answered(Answer::Compaction))
+        Ok(Begun::Answered(ApplyResponse::Compaction))
     }
 
     fn begin_lease_or_alarm(&mut self, entry: &Entry<'_>) -> Result<Begun, StateError> {
         let request = entry.request;
         if let Some(LeaseGrantRequest { id, ttl }) = request.lease_grant {
             let ttl_s = self.lessor.grant(id, ttl, entry.now)?;
-            return Ok(Begun::Answered(Answer::LeaseGrant { id, ttl_s }));
+            return Ok(Begun::Answered(ApplyResponse::LeaseGrant { id, ttl_s }));
         }
         if let Some(revoke) = &request.lease_revoke {
             let keys = self.lessor.take_keys(revoke.id).ok_or(StateError::LeaseNotFound)?;
@@ -294,16 +294,16 @@ impl State {
                 self.lessor
                     .checkpoint(checkpoint.id, checkpoint.remaining_ttl, entry.now);
             }
-            return Ok(Begun::Answered(Answer::LeaseCheckpoint));
+            return Ok(Begun::Answered(ApplyResponse::LeaseCheckpoint));
         }
         if let Some(alarm) = &request.alarm {
-            return Ok(Begun::Answered(Answer::Alarm(self.alarms.apply(alarm))));
+            return Ok(Begun::Answered(ApplyResponse::Alarm(self.alarms.apply(alarm))));
         }
         Err(StateError::EmptyRequest { index: entry.index })
     }
 }
 
 enum Begun {
-    Answered(Answer),
+    Answered(ApplyResponse),
     Work(Work),
 }

@@ -1,7 +1,7 @@
 //! The compares of a transaction: whether they hold of the state before it.
 //!
 //! A compare of one key is a look-up. One of an interval may have to look at every key of the store, so those are
-//! decided beforehand in slices ([`Comparing`]).
+//! decided beforehand in slices ([`RangeCompares`]).
 
 use crate::limits::{APPLY_SLICE_COST, INDEX_SLICE_ENTRIES};
 use crate::mvcc::index::{KeyMeta, KeyReader};
@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 /// The compares of a transaction that look at intervals, nested ones and those of both branches included, being decided
 /// one slice after the other, all at the same revision.
 #[derive(Clone, Debug, Default)]
-pub struct Comparing {
+pub struct RangeCompares {
     /// To do, the next one last.
     waiting: Vec<Interval>,
     /// By address: a compare stays where it is in its request.
@@ -42,10 +42,10 @@ struct Interval {
     seen: usize,
 }
 
-impl Comparing {
+impl RangeCompares {
     /// Collects them. `request` must live until the transaction was planned.
-    pub fn new(request: &TxnRequest) -> Comparing {
-        let mut comparing = Comparing::default();
+    pub fn new(request: &TxnRequest) -> RangeCompares {
+        let mut comparing = RangeCompares::default();
         comparing.collect(request);
         comparing
     }
@@ -145,7 +145,7 @@ fn slice_cost(compare: &Compare, seen: usize, is_last: bool) -> usize {
     }
 }
 
-/// Whether the compare is one of those that [`Comparing`] decides.
+/// Whether the compare is one of those that [`RangeCompares`] decides.
 pub(crate) fn is_sliced(compare: &Compare) -> bool {
     !compare.range_end.is_empty()
 }

@@ -13,7 +13,7 @@
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use crate::proto::plain::{self, Plain};
-use crate::proto::schema::{Described, Field, Schema};
+use crate::proto::schema::{Field, HasSchema, Schema};
 use crate::proto::wire::take_varint;
 use crate::state::error::StateError;
 use crate::state::legacy;
@@ -22,7 +22,7 @@ use prost::Message;
 use std::ops::Range;
 
 /// Decodes a message; the bytes fields of the result share `bytes`, unless a field of a wrong type had to be renamed.
-pub fn decode<M: Message + Default + Described>(bytes: Bytes) -> Result<M, StateError> {
+pub fn decode<M: Message + Default + HasSchema>(bytes: Bytes) -> Result<M, StateError> {
     let mut message = M::default();
     merge(bytes, &mut message)?;
     Ok(message)
@@ -30,11 +30,11 @@ pub fn decode<M: Message + Default + Described>(bytes: Bytes) -> Result<M, State
 
 /// As [`decode`], of a message that mostly is plain.
 #[inline]
-pub fn decode_hot<M: Message + Described + Plain>(bytes: &Bytes) -> Result<M, StateError> {
+pub fn decode_hot<M: Message + HasSchema + Plain>(bytes: &Bytes) -> Result<M, StateError> {
     plain::decode(bytes).map_or_else(|| decode(bytes.clone()), Ok)
 }
 
-fn merge<M: Message + Described>(bytes: Bytes, message: &mut M) -> Result<(), StateError> {
+fn merge<M: Message + HasSchema>(bytes: Bytes, message: &mut M) -> Result<(), StateError> {
     let found = scan(M::SCHEMA, &bytes, usize::MAX)?;
     if found.txns > MAX_TXN_LEVELS {
         return Err(StateError::NestedTooDeep { limit: MAX_TXN_LEVELS });

@@ -9,7 +9,7 @@ use crate::mvcc::index::{KeyReader, ResumeKey};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
 use crate::state::error::StateError;
-use crate::state::range::Readable;
+use crate::state::range::ReadableRevisions;
 use crc32c::crc32c_append;
 use std::ops::ControlFlow;
 
@@ -29,7 +29,7 @@ pub struct KvHasher {
 
 impl KvHasher {
     /// Starts at a view; `wanted` is 0 for its newest revision.
-    pub fn new(wanted: i64, readable: Readable) -> Result<KvHasher, StateError> {
+    pub fn new(wanted: i64, readable: ReadableRevisions) -> Result<KvHasher, StateError> {
         if wanted > readable.revision {
             return Err(StateError::FutureRevision);
         }

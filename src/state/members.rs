@@ -34,7 +34,7 @@ pub struct Member {
 }
 
 /// With whom a cluster begins: their peer URLs by name, and its token.
-pub fn founders(peer_urls: &BTreeMap<String, Vec<String>>, token: &str) -> Vec<Member> {
+pub fn initial_members(peer_urls: &BTreeMap<String, Vec<String>>, token: &str) -> Vec<Member> {
     let founder = |(name, urls): (&String, &Vec<String>)| Member {
         id: member_id(urls, token),
         peer_urls: urls.clone(),

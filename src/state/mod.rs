@@ -9,9 +9,9 @@
 //! and `compare` (evaluation on an index), `hash`, `compaction_hash`. `backend` makes etcd's database of a store, and
 //! a store of that.
 
-pub mod ahead;
 pub mod alarm;
 pub mod apply;
+pub mod authz;
 pub mod backend;
 mod changes;
 mod checksum;
@@ -27,13 +27,13 @@ pub mod lease;
 pub mod legacy;
 pub mod members;
 pub mod outcome;
-pub mod permit;
+pub mod placeholder;
 pub mod plan;
+pub mod prefetch;
 pub mod quota;
 pub mod range;
 pub mod read;
 mod run;
-pub mod stand_in;
 pub mod validate;
 pub mod version;
 
@@ -51,7 +51,7 @@ use alarm::Alarms;
 use compaction::Compaction;
 use lease::{Lessor, LessorConfig};
 use members::Members;
-use range::Readable;
+use range::ReadableRevisions;
 use run::Running;
 use std::sync::Arc;
 
@@ -89,8 +89,8 @@ impl State {
     }
 
     /// Looks up the keys of the entries that come next, together.
-    pub fn warm(&mut self, keys: &[&[u8]]) {
-        self.index.warm(keys);
+    pub fn prefetch(&mut self, keys: &[&[u8]]) {
+        self.index.prefetch(keys);
     }
 
     /// The event window's writer, for trimming it.
@@ -104,8 +104,8 @@ impl State {
     }
 
     /// The revisions that can be read.
-    pub fn readable(&self) -> Readable {
-        Readable {
+    pub fn readable(&self) -> ReadableRevisions {
+        ReadableRevisions {
             revision: self.revision,
             compact_revision: self.compaction.compact_revision(),
         }
@@ -162,7 +162,7 @@ impl State {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
         };
-        permit::check_leases(permissions.asker(user, revision), id, writes, &self.lessor)
+        authz::check_leases(permissions.asker(user, revision), id, writes, &self.lessor)
     }
 
     /// Notes that an entry without a request was applied: an empty one of a new leader, or a configuration change.

@@ -15,24 +15,24 @@ pub struct Outcome {
     /// The store's revision after the entry.
     pub revision: i64,
     /// The answer, or why the request had no effect.
-    pub answer: Result<Answer, StateError>,
+    pub result: Result<ApplyResponse, StateError>,
 }
 
 impl Outcome {
-    /// See [`Answer::reads_at`].
+    /// See [`ApplyResponse::reads_at`].
     pub fn reads_at(&self) -> Option<i64> {
-        self.answer.as_ref().ok()?.reads_at()
+        self.result.as_ref().ok()?.reads_at()
     }
 }
 
-impl Answer {
+impl ApplyResponse {
     /// The lowest main revision whose records the response returns; `None` when it returns none.
     pub fn reads_at(&self) -> Option<i64> {
         match self {
-            Answer::Range(range) => range.reads_at(),
-            Answer::Put(put) => put.reads_at(),
-            Answer::Delete(delete) => delete.reads_at(),
-            Answer::Txn(txn) => txn.reads_at(),
+            ApplyResponse::Range(range) => range.reads_at(),
+            ApplyResponse::Put(put) => put.reads_at(),
+            ApplyResponse::Delete(delete) => delete.reads_at(),
+            ApplyResponse::Txn(txn) => txn.reads_at(),
             _ => None,
         }
     }
@@ -66,9 +66,9 @@ impl TxnOutcome {
 impl RangeOutcome {
     fn reads_at(&self) -> Option<i64> {
         match self {
-            RangeOutcome::Later { at_main, .. } => Some(*at_main),
+            RangeOutcome::Deferred { at_main, .. } => Some(*at_main),
             // Later writes of the transaction may have replaced its rows.
-            RangeOutcome::Found(run) => Some(run.at_main() - 1),
+            RangeOutcome::Evaluated(run) => Some(run.at_main() - 1),
             RangeOutcome::Skipped => None,
         }
     }
@@ -76,7 +76,7 @@ impl RangeOutcome {
 
 /// An answer by kind of request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum ApplyResponse {
     /// `Range`, if it went through the log.
     Range(RangeOutcome),
     /// `Put`.
@@ -163,7 +163,7 @@ pub enum OperationOutcome {
 pub enum RangeOutcome {
     /// Run the operation's request on the view that comes with the outcome, as of `at_main` (`RangeRun::resolved`),
     /// even if that view says that the revision was compacted since.
-    Later {
+    Deferred {
         /// The header's revision.
         revision: i64,
         /// The revision to read at.
@@ -171,7 +171,7 @@ pub enum RangeOutcome {
     },
     /// Read between writes of the same transaction, which only apply could: the run has all rows and wants to be
     /// finished.
-    Found(Box<RangeRun>),
+    Evaluated(Box<RangeRun>),
     /// Nobody waits for it here.
     Skipped,
 }

@@ -11,9 +11,9 @@ use crate::proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
 use crate::proto::interval::RangeEnd;
-use crate::state::compare::{self, Comparing};
+use crate::state::compare::{self, RangeCompares};
 use crate::state::error::StateError;
-use crate::state::range::{RangeRun, Readable};
+use crate::state::range::{RangeRun, ReadableRevisions};
 use crate::state::read::{NoRecords, Records, for_each};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -48,11 +48,11 @@ pub(crate) struct Kept {
 /// The state that a plan is made on.
 pub(crate) struct Planner<'a, K, R> {
     pub keys: &'a K,
-    pub readable: Readable,
+    pub readable: ReadableRevisions,
     pub lease_exists: &'a dyn Fn(i64) -> bool,
     pub records: &'a R,
     /// Compares that are decided already.
-    pub comparing: &'a Comparing,
+    pub comparing: &'a RangeCompares,
 }
 
 impl<K: KeyReader, R: Records> Planner<'_, K, R> {
@@ -115,7 +115,7 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         Ok(())
     }
 
-    /// Not the same as [`Readable::resolve`]: a negative revision is compared with the compact revision here.
+    /// Not the same as [`ReadableRevisions::resolve`]: a negative revision is compared with the compact revision here.
     fn check_range(&self, request: &RangeRequest) -> Result<(), StateError> {
         match request.revision {
             0 => Ok(()),
@@ -250,10 +250,10 @@ pub struct ReadTxn {
 pub fn decide_read_only(
     request: &TxnRequest,
     keys: &impl KeyReader,
-    readable: Readable,
+    readable: ReadableRevisions,
     records: &impl Records,
 ) -> Result<ReadTxn, StateError> {
-    let mut comparing = Comparing::new(request);
+    let mut comparing = RangeCompares::new(request);
     while !comparing.step(keys, readable.revision, records) {}
     decide_compared(request, &comparing, keys, readable, records)
 }
@@ -262,9 +262,9 @@ pub fn decide_read_only(
 /// stepped at the view's revision, and is done.
 pub fn decide_compared(
     request: &TxnRequest,
-    comparing: &Comparing,
+    comparing: &RangeCompares,
     keys: &impl KeyReader,
-    readable: Readable,
+    readable: ReadableRevisions,
     records: &impl Records,
 ) -> Result<ReadTxn, StateError> {
     let planner = Planner {

@@ -19,14 +19,14 @@ use std::ops::ControlFlow;
 
 /// The revisions between which the store can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Readable {
+pub struct ReadableRevisions {
     /// The newest revision.
     pub revision: i64,
     /// The compact revision, itself readable; -1 before the first compaction.
     pub compact_revision: i64,
 }
 
-impl Readable {
+impl ReadableRevisions {
     /// The revision that a request for `wanted` reads at; 0 and below mean the newest.
     pub fn resolve(self, wanted: i64) -> Result<i64, StateError> {
         if wanted > self.revision {
@@ -104,12 +104,12 @@ enum Next {
 
 impl RangeRun {
     /// Prepares a range on a store that can be read between the revisions of `readable`.
-    pub fn new(request: &RangeRequest, readable: Readable) -> Result<RangeRun, StateError> {
+    pub fn new(request: &RangeRequest, readable: ReadableRevisions) -> Result<RangeRun, StateError> {
         let at_main = readable.resolve(request.revision)?;
         Ok(RangeRun::resolved(request, readable.revision, at_main))
     }
 
-    /// Prepares a range at a revision that was found readable before, as by `outcome::RangeOutcome::Later`.
+    /// Prepares a range at a revision that was found readable before, as by `outcome::RangeOutcome::Deferred`.
     pub fn resolved(request: &RangeRequest, header_revision: i64, at_main: i64) -> RangeRun {
         let limited = request.limit > 0 && has_default_order(request) && !has_revision_filter(request);
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
@@ -156,7 +156,7 @@ impl RangeRun {
     }
 
     /// The same range from its beginning, which keeps nothing alive of the buffer that the request came in.
-    pub fn afresh(&self) -> RangeRun {
+    pub fn restarted(&self) -> RangeRun {
         let request = RangeRequest {
             key: Bytes::copy_from_slice(&self.request.key),
             range_end: Bytes::copy_from_slice(&self.request.range_end),

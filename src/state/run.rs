@@ -12,7 +12,7 @@ use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use crate::proto::interval::RangeEnd;
 use crate::state::State;
 use crate::state::error::StateError;
-use crate::state::outcome::{Answer, DeleteOutcome, PutOutcome};
+use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
 use crate::state::plan::Kept;
 use crate::state::run::txn::TxnRun;
 use bytes::Bytes;
@@ -106,16 +106,16 @@ impl State {
         &mut self,
         mut running: Box<Running>,
         mut budget: usize,
-    ) -> Result<Result<Answer, StateError>, Box<Running>> {
+    ) -> Result<Result<ApplyResponse, StateError>, Box<Running>> {
         let Running { work, writing } = &mut *running;
         let answer = match work {
             Work::Delete(deletion) => self
                 .run_deletion(writing, deletion, &mut budget)
-                .map(Answer::Delete)
+                .map(ApplyResponse::Delete)
                 .map(Ok),
             Work::Txn(txn) => self
                 .run_txn(writing, txn, &mut budget)
-                .map(|outcome| outcome.map(Answer::Txn)),
+                .map(|outcome| outcome.map(ApplyResponse::Txn)),
             Work::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
         };
         if answer.is_some() {
@@ -125,11 +125,11 @@ impl State {
     }
 
     /// Carries out a put by itself.
-    pub(crate) fn run_one_put(&mut self, request: &PutRequest, kept: Option<&Kept>, answer: bool) -> Answer {
+    pub(crate) fn run_one_put(&mut self, request: &PutRequest, kept: Option<&Kept>, answer: bool) -> ApplyResponse {
         let mut writing = Writing::new(self.revision, answer);
         let outcome = self.run_put(&mut writing, request, kept);
         self.revision = writing.revision();
-        Answer::Put(outcome)
+        ApplyResponse::Put(outcome)
     }
 
     pub(crate) fn run_put(&mut self, writing: &mut Writing, request: &PutRequest, kept: Option<&Kept>) -> PutOutcome {
@@ -230,12 +230,12 @@ impl State {
         id: i64,
         keys: &mut dyn Iterator<Item = Box<[u8]>>,
         budget: usize,
-    ) -> Option<Answer> {
+    ) -> Option<ApplyResponse> {
         for _ in 0..budget {
             let Some(key) = keys.next() else {
                 self.lessor.revoke(id);
                 let deleted = writing.changes as usize;
-                return Some(Answer::LeaseRevoke { id, deleted });
+                return Some(ApplyResponse::LeaseRevoke { id, deleted });
             };
             self.run_delete(writing, &key);
         }

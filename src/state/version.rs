@@ -9,43 +9,43 @@ use std::fmt;
 
 /// Major and minor: what of a version members of a cluster have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Minor {
+pub struct MinorVersion {
     major: u32,
     minor: u32,
 }
 
 /// The version of a cluster in which not every member has said what it is.
-pub const LOWEST: Minor = Minor { major: 3, minor: 0 };
+pub const LOWEST: MinorVersion = MinorVersion { major: 3, minor: 0 };
 /// The oldest version whose stored form has a number; what came before is told as this.
-const FIRST_STORED: Minor = Minor { major: 3, minor: 5 };
+const FIRST_STORED: MinorVersion = MinorVersion { major: 3, minor: 5 };
 
-impl Minor {
+impl MinorVersion {
     /// Of a whole version, `major.minor.patch`, with or without what may follow.
-    pub fn parse(text: &str) -> Option<Minor> {
+    pub fn parse(text: &str) -> Option<MinorVersion> {
         let [major, minor, _] = parse_version(text)?;
-        Some(Minor { major, minor })
+        Some(MinorVersion { major, minor })
     }
 
     /// Of a version as people write it: whole, or without its patch.
-    pub fn parse_short(text: &str) -> Option<Minor> {
-        Minor::parse(text).or_else(|| Minor::parse(&format!("{text}.0")))
+    pub fn parse_short(text: &str) -> Option<MinorVersion> {
+        MinorVersion::parse(text).or_else(|| MinorVersion::parse(&format!("{text}.0")))
     }
 
     /// This member's.
-    pub fn ours() -> Minor {
-        Minor::parse(CLUSTER_VERSION).expect("our version is one")
+    pub fn ours() -> MinorVersion {
+        MinorVersion::parse(CLUSTER_VERSION).expect("our version is one")
     }
 
     /// The one before, if it is of the same major version.
-    pub fn before(self) -> Option<Minor> {
+    pub fn previous(self) -> Option<MinorVersion> {
         let minor = self.minor.checked_sub(1)?;
-        Some(Minor { minor, ..self })
+        Some(MinorVersion { minor, ..self })
     }
 
     /// The one behind.
-    pub fn after(self) -> Minor {
+    pub fn next(self) -> MinorVersion {
         let minor = self.minor + 1;
-        Minor { minor, ..self }
+        MinorVersion { minor, ..self }
     }
 
     /// `major.minor`, as it is told to people.
@@ -54,7 +54,7 @@ impl Minor {
     }
 }
 
-impl fmt::Display for Minor {
+impl fmt::Display for MinorVersion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}.{}.0", self.major, self.minor)
     }
@@ -63,11 +63,11 @@ impl fmt::Display for Minor {
 /// The version that the cluster gets next; `None` where it stays. `current` is the one it has; `members` are the
 /// versions of all members, `None` for one that is not known.
 pub fn decide(
-    current: Option<Minor>,
-    members: &[Option<Minor>],
+    current: Option<MinorVersion>,
+    members: &[Option<MinorVersion>],
     downgrade: Option<&Downgrade>,
-) -> Result<Option<Minor>, String> {
-    let known: Option<Vec<Minor>> = members.iter().copied().collect();
+) -> Result<Option<MinorVersion>, String> {
+    let known: Option<Vec<MinorVersion>> = members.iter().copied().collect();
     let lowest = known.and_then(|known| known.into_iter().min());
     let Some(current) = current else {
         return Ok(Some(lowest.unwrap_or(LOWEST)));
@@ -76,9 +76,9 @@ pub fn decide(
         return Ok(None);
     };
     if let Some(downgrade) = downgrade.filter(|downgrade| downgrade.enabled) {
-        let target = Minor::parse(&downgrade.target_version);
+        let target = MinorVersion::parse(&downgrade.target_version);
         let Some(target) = target.filter(|target| {
-            *target == current || (current.before() == Some(*target) && lowest.before() == Some(*target))
+            *target == current || (current.previous() == Some(*target) && lowest.previous() == Some(*target))
         }) else {
             return Err(format!(
                 "a downgrade to {} is under way, and {current} can't become that with members of {lowest}",
@@ -93,19 +93,19 @@ pub fn decide(
 
 /// The version of the stored form that goes with a cluster's version.
 pub fn storage_version(cluster: Option<&str>) -> String {
-    let cluster = cluster.and_then(Minor::parse).unwrap_or(FIRST_STORED);
+    let cluster = cluster.and_then(MinorVersion::parse).unwrap_or(FIRST_STORED);
     cluster.max(FIRST_STORED).to_string()
 }
 
 /// Why a member of this version can't be in a cluster of that one; `None` if it can.
-pub fn too_new(cluster: &str) -> Option<String> {
-    let cluster = Minor::parse(cluster)?;
-    (cluster > Minor::ours()).then(|| {
+pub fn invalid_downgrade_error(cluster: &str) -> Option<String> {
+    let cluster = MinorVersion::parse(cluster)?;
+    (cluster > MinorVersion::ours()).then(|| {
         format!(
             "invalid downgrade; server version is lower than determined cluster version: the cluster is of {}, and \
              this member of {}",
             cluster.short(),
-            Minor::ours().short()
+            MinorVersion::ours().short()
         )
     })
 }
@@ -113,16 +113,18 @@ pub fn too_new(cluster: &str) -> Option<String> {
 /// Whether a member of this version may join a cluster whose members say these cluster versions; those that did not
 /// answer say nothing. One has to say something, and nobody may say a version out of bounds. In a cluster that is being
 /// downgraded only members of the version it goes to join: so etcd has it.
-pub fn may_join(told: &[String], is_downgrading: bool) -> Result<(), String> {
-    let ours = Minor::ours();
+pub fn check_join(told: &[String], is_downgrading: bool) -> Result<(), String> {
+    let ours = MinorVersion::ours();
     let (least, most) = if is_downgrading {
-        (ours.after(), ours.after())
+        (ours.next(), ours.next())
     } else {
         (LOWEST, ours)
     };
     let mut any = false;
     for text in told {
-        let Some(version) = Minor::parse(text) else { continue };
+        let Some(version) = MinorVersion::parse(text) else {
+            continue;
+        };
         if version < least || version > most {
             return Err(format!(
                 "a member says the cluster's version is {version}, and this one joins clusters from {least} to {most}"
@@ -141,8 +143,8 @@ pub fn may_join(told: &[String], is_downgrading: bool) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn minor(text: &str) -> Minor {
-        Minor::parse_short(text).unwrap()
+    fn minor(text: &str) -> MinorVersion {
+        MinorVersion::parse_short(text).unwrap()
     }
 
     fn downgrade(target: &str) -> Downgrade {
@@ -155,7 +157,10 @@ mod tests {
     #[test]
     fn the_lowest_version_of_all_counts() {
         let decide = |current: Option<&str>, members: &[Option<&str>]| {
-            let members: Vec<_> = members.iter().map(|member| member.and_then(Minor::parse)).collect();
+            let members: Vec<_> = members
+                .iter()
+                .map(|member| member.and_then(MinorVersion::parse))
+                .collect();
             let decided = decide(current.map(minor), &members, None).unwrap();
             decided.map(|version| version.to_string())
         };
@@ -189,19 +194,19 @@ mod tests {
     #[test]
     fn who_joins_knows_the_clusters_version() {
         let told = |texts: &[&str]| texts.iter().map(|text| text.to_string()).collect::<Vec<_>>();
-        assert_eq!(may_join(&told(&["3.6.0", "not_decided"]), false), Ok(()));
-        assert_eq!(may_join(&told(&["3.7.0"]), false), Ok(()));
+        assert_eq!(check_join(&told(&["3.6.0", "not_decided"]), false), Ok(()));
+        assert_eq!(check_join(&told(&["3.7.0"]), false), Ok(()));
         for texts in [&["3.8.0"][..], &["3.6.0", "3.8.0"], &["2.3.0"], &["not_decided"], &[]] {
-            assert!(may_join(&told(texts), false).is_err(), "{texts:?}");
+            assert!(check_join(&told(texts), false).is_err(), "{texts:?}");
         }
-        assert!(may_join(&told(&["3.7.0"]), true).is_err());
-        assert!(may_join(&told(&["3.8.0"]), true).is_ok());
+        assert!(check_join(&told(&["3.7.0"]), true).is_err());
+        assert!(check_join(&told(&["3.8.0"]), true).is_ok());
         assert!(
-            too_new("3.8.0")
+            invalid_downgrade_error("3.8.0")
                 .unwrap()
                 .contains("server version is lower than determined cluster version")
         );
-        assert_eq!(too_new("3.7.0"), None);
+        assert_eq!(invalid_downgrade_error("3.7.0"), None);
     }
 
     #[test]

@@ -10,8 +10,8 @@ use crate::grpc::Status;
 use crate::limits::access::CREDENTIAL_CACHE_ENTRIES;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
-use crate::state::permit;
-use crate::state::range::Readable;
+use crate::state::authz;
+use crate::state::range::ReadableRevisions;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -107,8 +107,8 @@ pub enum ReadTarget<'a> {
 }
 
 /// All that can be read of a view: for other members, and for callers whose permission is that of their method.
-pub fn all_readable(view: &View) -> Readable {
-    Readable {
+pub fn all_readable(view: &View) -> ReadableRevisions {
+    ReadableRevisions {
         revision: view.revision,
         compact_revision: view.compact_revision,
     }
@@ -133,12 +133,12 @@ impl ApiCore {
         caller: Caller,
         view: &View,
         wanted: ReadTarget<'_>,
-    ) -> Result<Readable, Status> {
+    ) -> Result<ReadableRevisions, Status> {
         if let Some(permissions) = &view.permissions {
             let asker = self.asker(caller, permissions).map_err(error::access)?;
             let permitted = match wanted {
-                ReadTarget::Range(range) => permit::check_range(asker, range),
-                ReadTarget::Txn(txn) => permit::check_read_txn(asker, txn),
+                ReadTarget::Range(range) => authz::check_range(asker, range),
+                ReadTarget::Txn(txn) => authz::check_read_txn(asker, txn),
             };
             permitted.map_err(error::access)?;
         }

@@ -26,11 +26,11 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::{Behalf, Connections, LocalClient, Net, Reserved};
 use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
-use crate::proto::schema::Described;
+use crate::proto::schema::HasSchema;
 use crate::reactor::serve::{self, Notify};
 use crate::state::StateError;
 use crate::state::depth::decode;
-use crate::state::outcome::Answer;
+use crate::state::outcome::ApplyResponse;
 use bytes::Bytes;
 use prost::Message;
 use std::cell::Cell;
@@ -221,7 +221,7 @@ pub fn unary<Q, A>(
     answer: impl AsyncFnOnce(&Context, Q) -> Result<A, Status> + 'static,
 ) -> Result<(), Status>
 where
-    Q: Message + Default + Described + 'static,
+    Q: Message + Default + HasSchema + 'static,
     A: Message + 'static,
 {
     let request: Q = decode(message).map_err(|error| error::status(&error))?;
@@ -259,7 +259,7 @@ impl Context {
         &self,
         request: InternalRaftRequest,
         quota_bytes: usize,
-    ) -> Result<(ResponseHeader, Answer), Status> {
+    ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let header = self.connections.with(|core, _| match &request.authenticate {
             // Who logs in is nobody yet, whatever it shows.
             Some(_) => Ok(RequestHeader {
@@ -282,7 +282,7 @@ impl Context {
         header: RequestHeader,
         mut request: InternalRaftRequest,
         quota_bytes: usize,
-    ) -> Result<(ResponseHeader, Answer), Status> {
+    ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let id = header.id;
         request.header = Some(header);
         if request.encoded_len() > self.connections.with(|core, _| core.settings.max_request_bytes) {
@@ -305,7 +305,7 @@ impl Context {
             core.decided(self.caller, CallProgress::Applied { at, applying });
             core.settings.identity.header(outcome.revision, view.term)
         });
-        Ok((header, outcome.answer.map_err(|error| error::status(&error))?))
+        Ok((header, outcome.result.map_err(|error| error::status(&error))?))
     }
 
     /// A header as of the newest view.

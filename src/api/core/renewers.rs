@@ -43,16 +43,16 @@ mod tests {
         let now = Duration::ZERO;
         let mut lessor = Lessor::new(LessorConfig::default());
         lessor.promote(now, now);
-        lessor.set_lends(true);
+        lessor.set_delegating(true);
         let mut renewers = Renewers::default();
         let leases = 2 * API_RENEWERS as i64;
         for id in 1..=leases {
             lessor.grant(id, 60, now).unwrap();
-            renewers.insert(id, lessor.lend(id));
+            renewers.insert(id, lessor.delegate(id));
             assert!(renewers.0.len() <= API_RENEWERS);
         }
         assert_eq!(renewers.renew(leases, now), Some(60));
-        lessor.set_lends(false);
+        lessor.set_delegating(false);
         assert_eq!(renewers.renew(leases, now), None);
         assert!(!renewers.0.contains_key(&leases));
     }

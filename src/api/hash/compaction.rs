@@ -131,7 +131,7 @@ fn compaction_hashed(
                     "compact-revision" = hash.compact_revision,
                     "storing new hash"
                 );
-                core.readers.compactions().keep(hash);
+                core.readers.compactions().record_hash(hash);
                 hasher
             }
             Err(_) => {

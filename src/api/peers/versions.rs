@@ -10,7 +10,7 @@ use crate::net::Connections;
 use crate::peers::transport::PeerRequest;
 use crate::reactor::serve;
 use crate::state::members::{Member, parse_version};
-use crate::state::version::{self, Minor};
+use crate::state::version::{self, MinorVersion};
 use serde::Deserialize;
 use std::time::Instant;
 
@@ -45,11 +45,11 @@ pub async fn monitor(connections: Connections<ApiCore>) {
             let unfit = auth_incompatibilities(&versions);
             unfit.iter().for_each(|problem| tracing::error!("{problem}"));
         }
-        let members: Vec<Option<Minor>> = versions
+        let members: Vec<Option<MinorVersion>> = versions
             .iter()
-            .map(|versions| Minor::parse(versions.as_ref()?))
+            .map(|versions| MinorVersion::parse(versions.as_ref()?))
             .collect();
-        let current = status.cluster_version.as_deref().and_then(Minor::parse);
+        let current = status.cluster_version.as_deref().and_then(MinorVersion::parse);
         match version::decide(current, &members, status.downgrade.as_ref()) {
             Ok(Some(version)) => cx.post(Request::SetClusterVersion {
                 version: version.to_string(),
@@ -112,8 +112,8 @@ async fn fetch(cx: &PeerTaskContext, member: &Member) -> Option<String> {
         let answer = cx.ask(&question).await.ok().filter(|answer| answer.status == 200);
         let versions = answer.and_then(|answer| serde_json::from_slice::<VersionResponse>(&answer.body).ok());
         let versions = versions.map(|versions| versions.etcdserver);
-        if let Some(version) = versions.as_ref().and_then(|versions| Minor::parse(versions)) {
-            if version > Minor::ours() {
+        if let Some(version) = versions.as_ref().and_then(|versions| MinorVersion::parse(versions)) {
+            if version > MinorVersion::ours() {
                 let (version, member) = (version.short(), format!("{:x}", member.id));
                 tracing::warn!(
                     version,

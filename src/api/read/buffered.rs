@@ -22,10 +22,10 @@ use crate::net::Net;
 use crate::pages::{PageAddress, RecordId};
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use crate::reactor::serve;
-use crate::state::compare::Comparing;
-use crate::state::outcome::{Answer, OperationOutcome, RangeOutcome, TxnOutcome};
+use crate::state::compare::RangeCompares;
+use crate::state::outcome::{ApplyResponse, OperationOutcome, RangeOutcome, TxnOutcome};
 use crate::state::plan;
-use crate::state::range::{RangeRows, RangeRun, Readable};
+use crate::state::range::{RangeRows, RangeRun, ReadableRevisions};
 use bytes::Bytes;
 
 /// What is missing to make an answer.
@@ -134,7 +134,7 @@ fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> b
 /// A write whose answer shows records.
 pub(in crate::api) struct AppliedWrite {
     pub payload: WriteRequest,
-    pub answer: Answer,
+    pub answer: ApplyResponse,
 }
 
 /// Shows what a write did: at once when that is little and in the window, else by a task.
@@ -202,8 +202,8 @@ fn respond_to_write_within(
 fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, CacheLookup> {
     let pinned = core.index.pin();
     let rows = match (&write.answer, &write.payload) {
-        (Answer::Delete(delete), _) => delete.previous.len() as u64,
-        (Answer::Txn(txn), WriteRequest::Txn(request)) => rows_at_most(request, txn, &pinned),
+        (ApplyResponse::Delete(delete), _) => delete.previous.len() as u64,
+        (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => rows_at_most(request, txn, &pinned),
         _ => 1,
     };
     if rows > API_SLICE_ROWS as u64 {
@@ -231,8 +231,8 @@ fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyReader) -
         &request.failure
     };
     let rows = |(operation, outcome): (&RequestOp, &OperationOutcome)| match (outcome, &operation.request) {
-        (OperationOutcome::Range(RangeOutcome::Found(run)), _) => run.rows().len() as u64,
-        (OperationOutcome::Range(RangeOutcome::Later { at_main, .. }), Some(Request::RequestRange(range)))
+        (OperationOutcome::Range(RangeOutcome::Evaluated(run)), _) => run.rows().len() as u64,
+        (OperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }), Some(Request::RequestRange(range)))
             if !range.range_end.is_empty() =>
         {
             RangeRun::rows_at_most(range, keys, *at_main)
@@ -247,7 +247,7 @@ fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyReader) -
 async fn encode_read_txn(
     cx: &Context,
     view: View,
-    readable: Readable,
+    readable: ReadableRevisions,
     request: &TxnRequest,
     identity: encode::Identity,
     grant: &mut Grant,
@@ -258,7 +258,7 @@ async fn encode_read_txn(
         records.missing(plan::needed_by_txn(request, &pinned, view.revision))
     };
     cx.fetch(&view, &mut records, missing, grant).await?;
-    let mut comparing = Comparing::new(request);
+    let mut comparing = RangeCompares::new(request);
     while !comparing.is_done() {
         comparing.step(&cx.index.pin(), view.revision, &records);
         serve::yield_now().await;
@@ -284,7 +284,7 @@ async fn encode_read_txn(
 /// The answer to a small transaction, or the page that it lacks; [`CacheLookup::SlowPath`] when it is not so small.
 fn read_small_txn(
     request: &TxnRequest,
-    readable: Readable,
+    readable: ReadableRevisions,
     keys: &Pinned<'_, View>,
     pages: &PageReader,
     identity: encode::Identity,
@@ -303,7 +303,7 @@ fn read_small_txn(
         }
     };
     let missing = records.missing(needed);
-    let mut comparing = Comparing::new(request);
+    let mut comparing = RangeCompares::new(request);
     let compared = records.take_cached(pages, &missing, API_PART_BYTES);
     if !compared.is_hit() {
         return Ok(Err(if_few(compared, 0)));
@@ -375,18 +375,18 @@ fn encode_write(
         true => Ok(()),
     };
     match (&write.answer, &write.payload) {
-        (Answer::Put(put), _) => {
+        (ApplyResponse::Put(put), _) => {
             check(records.missing(put.previous), &|| records.length(put.previous))?;
             let response = encode::put_response(put, header(put.revision), records);
             Ok(encode(&response.expect(complete)))
         }
-        (Answer::Delete(delete), _) => {
+        (ApplyResponse::Delete(delete), _) => {
             let previous = || delete.previous.iter().copied();
             check(records.missing(previous()), &|| records.length(previous()))?;
             let response = encode::delete_response(delete, header(delete.revision), records);
             Ok(encode(&response.expect(complete)))
         }
-        (Answer::Txn(txn), WriteRequest::Txn(request)) => {
+        (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => {
             let mut runs = RangeResolver {
                 keys,
                 records,

@@ -29,7 +29,7 @@ const SORT_MEMORY_FACTOR: usize = 3;
 
 /// Goes on with a range that is long or needs the disk.
 pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeRun) {
-    let (at_main, run) = (run.at_main(), run.afresh());
+    let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
     core.spawn_read(
         net,
@@ -69,7 +69,7 @@ pub(in crate::api) fn range_stream_now(
     let view = core.index.clone().pin().view().clone();
     let readable = core.readable(caller, &view, ReadTarget::Range(request))?;
     let run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
-    let (at_main, run) = (run.at_main(), run.afresh());
+    let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
     let chunk_bytes = core.settings.max_request_bytes / 2;
     core.spawn_read(

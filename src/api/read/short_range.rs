@@ -104,7 +104,7 @@ pub(in crate::api) fn serve_range(
             spawn_short_range(core, net, caller, held, run, Priority::Foreground);
         }
         ShortRange::SlowPath if !found && is_whole() => {
-            spawn_short_range(core, net, caller, held, run.afresh(), Priority::Background);
+            spawn_short_range(core, net, caller, held, run.restarted(), Priority::Background);
         }
         _ => spawn_range(core, net, caller, held, &run),
     }

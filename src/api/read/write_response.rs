@@ -18,7 +18,7 @@ use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
 use crate::proto::wire::{HeaderField, put_varint};
 use crate::reactor::serve;
-use crate::state::outcome::{Answer, DeleteOutcome, OperationOutcome, PutOutcome, RangeOutcome, TxnOutcome};
+use crate::state::outcome::{ApplyResponse, DeleteOutcome, OperationOutcome, PutOutcome, RangeOutcome, TxnOutcome};
 use crate::state::range::{Projection, RangeRun, Row};
 
 /// Tag of `PutResponse.prev_kv`.
@@ -61,13 +61,13 @@ enum Piece {
 
 impl WriteResponse {
     /// The response to a put, a deletion or a transaction. It keeps nothing of the request's values.
-    pub fn new(request: &WriteRequest, answer: Answer, identity: Identity, term: u64) -> WriteResponse {
+    pub fn new(request: &WriteRequest, answer: ApplyResponse, identity: Identity, term: u64) -> WriteResponse {
         let mut response = WriteResponse { pieces: Vec::new() };
         let header = |revision| identity.header(revision, term);
         match (answer, request) {
-            (Answer::Put(put), _) => response.put(&header(put.revision), put),
-            (Answer::Delete(delete), _) => response.delete(&header(delete.revision), delete),
-            (Answer::Txn(txn), WriteRequest::Txn(request)) => response.txn(&header(txn.revision), request, txn),
+            (ApplyResponse::Put(put), _) => response.put(&header(put.revision), put),
+            (ApplyResponse::Delete(delete), _) => response.delete(&header(delete.revision), delete),
+            (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => response.txn(&header(txn.revision), request, txn),
             _ => unreachable!("only these return records"),
         }
         response
@@ -100,8 +100,10 @@ impl WriteResponse {
 
     fn range(&mut self, request: &RangeRequest, outcome: RangeOutcome) {
         let run = match outcome {
-            RangeOutcome::Found(run) => run,
-            RangeOutcome::Later { revision, at_main } => RangeRun::resolved(request, revision, at_main).afresh().into(),
+            RangeOutcome::Evaluated(run) => run,
+            RangeOutcome::Deferred { revision, at_main } => {
+                RangeRun::resolved(request, revision, at_main).restarted().into()
+            }
             RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0).into(),
         };
         self.header(&inner_header(run.header_revision()), 0, 0);

@@ -10,7 +10,7 @@ use crate::limits::pages::KEY_MAX_BYTES;
 use crate::log_core::mailbox::messages::Dropped;
 use crate::proto::etcdserverpb::*;
 use crate::reactor::serve;
-use crate::state::outcome::Answer;
+use crate::state::outcome::ApplyResponse;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ macro_rules! entry {
 /// Puts a request through the log.
 async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, Accounts), Status> {
     match cx.propose(request, 0).await? {
-        (header, Answer::Access(answer)) => Ok((Some(header), answer)),
+        (header, ApplyResponse::Access(answer)) => Ok((Some(header), answer)),
         (_, other) => unreachable!("{other:?} is no answer about users"),
     }
 }

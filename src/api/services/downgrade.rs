@@ -11,21 +11,21 @@ use crate::proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, InternalRaftRequest, downgrade_request::DowngradeAction,
 };
 use crate::proto::membershippb::DowngradeInfoSetRequest;
-use crate::state::version::Minor;
+use crate::state::version::MinorVersion;
 
 /// What is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DowngradeCommand {
     action: DowngradeAction,
     /// The version to go to; `None` where that is not asked.
-    target: Option<Minor>,
+    target: Option<MinorVersion>,
 }
 
 impl DowngradeCommand {
     fn parse(request: &DowngradeRequest) -> Result<DowngradeCommand, Status> {
         let action = DowngradeAction::try_from(request.action);
         let action = action.map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
-        let target = Minor::parse_short(&request.version);
+        let target = MinorVersion::parse_short(&request.version);
         if target.is_none() && action != DowngradeAction::Cancel {
             let text = "etcdserver: wrong downgrade target version format";
             return Err(Status::new(Code::InvalidArgument, text));
@@ -40,11 +40,11 @@ impl DowngradeCommand {
             let (enabled, ver) = (false, String::new());
             return Ok(is_in_progress.then_some(DowngradeInfoSetRequest { enabled, ver }));
         }
-        let Some(current) = status.cluster_version.as_deref().and_then(Minor::parse) else {
+        let Some(current) = status.cluster_version.as_deref().and_then(MinorVersion::parse) else {
             let text = "etcdserver: cluster version not found during downgrade";
             return Err(Status::new(Code::FailedPrecondition, text));
         };
-        if current.before() != self.target {
+        if current.previous() != self.target {
             let text = "etcdserver: invalid downgrade target version";
             return Err(Status::new(Code::InvalidArgument, text));
         }
@@ -65,7 +65,7 @@ pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result
     let command = DowngradeCommand::parse(&request)?;
     cx.read_index().await?;
     let status = cx.query(rpc::Status {}).await?;
-    let version = status.cluster_version.as_deref().and_then(Minor::parse);
+    let version = status.cluster_version.as_deref().and_then(MinorVersion::parse);
     if let Some(change) = command.validate_against(&status)? {
         let request = InternalRaftRequest {
             downgrade_info_set: Some(change),
@@ -75,7 +75,7 @@ pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result
     }
     Ok(DowngradeResponse {
         header: Some(cx.header()),
-        version: version.map(Minor::short).unwrap_or_default(),
+        version: version.map(MinorVersion::short).unwrap_or_default(),
     })
 }
 

@@ -14,7 +14,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::wire::HeaderField;
 use crate::state::depth::{decode_hot, decode_txn};
-use crate::state::outcome::{Answer, PutOutcome};
+use crate::state::outcome::{ApplyResponse, PutOutcome};
 use crate::state::{quota, validate};
 use bytes::Bytes;
 
@@ -102,12 +102,12 @@ pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload
     let Applied {
         outcome, view, hold, ..
     } = applied;
-    let answer = match outcome.answer {
+    let answer = match outcome.result {
         Ok(answer) => answer,
         Err(error) => return core.fail(net, caller, &error::status(&error)),
     };
     let identity = core.settings.identity;
-    if let Answer::Put(PutOutcome {
+    if let ApplyResponse::Put(PutOutcome {
         revision,
         previous: None,
     }) = answer
@@ -115,7 +115,7 @@ pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload
         let response = HeaderField::new(&identity.header(revision, view.term));
         return core.reply(net, caller, response.len(), |out| out.extend_from_slice(&response));
     }
-    if let Answer::Txn(txn) = &answer
+    if let ApplyResponse::Txn(txn) = &answer
         && let Some(response) = OnePutResponse::of(txn, identity, view.term)
     {
         return core.reply(net, caller, response.length(), |out| response.encode(out));

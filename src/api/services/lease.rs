@@ -18,7 +18,7 @@ use crate::proto::etcdserverpb::{
 use crate::reactor::serve;
 use crate::state::depth::decode;
 use crate::state::lease::{Renewer, TimeToLive};
-use crate::state::outcome::Answer;
+use crate::state::outcome::ApplyResponse;
 use crate::state::quota;
 use bytes::Bytes;
 use prost::Message;
@@ -33,7 +33,7 @@ pub(super) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Resul
         ..Default::default()
     };
     match cx.propose(request, quota::LEASE_BYTES).await? {
-        (header, Answer::LeaseGrant { id, ttl_s }) => Ok(LeaseGrantResponse {
+        (header, ApplyResponse::LeaseGrant { id, ttl_s }) => Ok(LeaseGrantResponse {
             header: Some(header),
             id,
             ttl: ttl_s,

@@ -14,7 +14,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use crate::state::depth::decode;
-use crate::state::outcome::Answer;
+use crate::state::outcome::ApplyResponse;
 use crate::state::version::storage_version;
 use bytes::Bytes;
 use prost::Message;
@@ -80,7 +80,7 @@ pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmRe
         ..Default::default()
     };
     match cx.propose(request, 0).await? {
-        (header, Answer::Alarm(alarms)) => Ok(AlarmResponse {
+        (header, ApplyResponse::Alarm(alarms)) => Ok(AlarmResponse {
             header: Some(header),
             alarms: alarms.unwrap_or_default(),
         }),

@@ -72,7 +72,7 @@ fn descriptors(file: Option<&'static File>, name_or_symbol: &str) -> MessageResp
     let Some(file) = file else {
         return not_found(name_or_symbol);
     };
-    let files = file.with_needed().into_iter();
+    let files = file.with_imports().into_iter();
     MessageResponse::FileDescriptorResponse(FileDescriptorResponse {
         file_descriptor_proto: files.map(|file| Bytes::from_static(file.descriptor)).collect(),
     })

@@ -97,7 +97,7 @@ impl Cursor {
             }
             let (id, lower, upper) = level.child(&self.shape, source)?;
             if depth == DEPTH_MAX {
-                return Err(level.page.damaged(&self.shape, 0, "the tree is too deep"));
+                return Err(level.page.corrupt(&self.shape, 0, "the tree is too deep"));
             }
             let page = Page::open(&self.shape, source, id)?;
             self.levels.push(Level::new(page, lower, upper));
@@ -162,7 +162,7 @@ impl Level {
     fn misplaced(&self, shape: &Shape, index: u16) -> ReadError {
         let at = element_position(index);
         self.page
-            .damaged(shape, at, "a key is not between the keys beside and above it")
+            .corrupt(shape, at, "a key is not between the keys beside and above it")
     }
 
     fn branch_element(
@@ -174,7 +174,7 @@ impl Level {
         let at = element_position(index);
         let element = BranchElement::decode(&self.page.element(shape, source, at)?);
         let key_at = at + u64::from(element.position);
-        check_key(element.key_length).map_err(|reason| self.page.damaged(shape, at, reason))?;
+        check_key(element.key_length).map_err(|reason| self.page.corrupt(shape, at, reason))?;
         let key = self
             .page
             .bytes(shape, source, key_at, element.key_length as usize)?
@@ -194,16 +194,16 @@ impl Level {
         self.next += 1;
         let at = element_position(index);
         let element = LeafElement::decode(&self.page.element(shape, source, at)?);
-        let damaged = |page: &Page, reason| Err(page.damaged(shape, at, reason));
+        let corrupt = |page: &Page, reason| Err(page.corrupt(shape, at, reason));
         if let Err(reason) = check_key(element.key_length) {
-            return damaged(&self.page, reason);
+            return corrupt(&self.page, reason);
         }
         let (key_length, value_length) = (element.key_length as usize, element.value_length as usize);
         if value_length > VALUE_BYTES_MAX {
-            return damaged(&self.page, "a value is too long");
+            return corrupt(&self.page, "a value is too long");
         }
         if element.flags & !BUCKET_FLAG != 0 {
-            return damaged(&self.page, "an element is of an unknown kind");
+            return corrupt(&self.page, "an element is of an unknown kind");
         }
         let bytes_at = at + u64::from(element.position);
         let place = self.page.range(shape, source, bytes_at, key_length + value_length)?;
@@ -218,7 +218,7 @@ impl Level {
             0 => Content::Value(value),
             _ => match bucket(shape, &self.page, bytes_at + key_length as u64, value, nesting + 1) {
                 Ok(bucket) => Content::Bucket(bucket),
-                Err(reason) => return damaged(&self.page, reason),
+                Err(reason) => return corrupt(&self.page, reason),
             },
         };
         Ok(Element { key, content })
@@ -280,22 +280,22 @@ struct Page {
 impl Page {
     fn open(shape: &Shape, source: &mut dyn Source, id: u64) -> Result<Page, ReadError> {
         let start = shape.offset(id);
-        let damaged = |reason| Err(shape.damaged(id, start, reason));
+        let corrupt = |reason| Err(shape.corrupt(id, start, reason));
         if !(META_PAGES..shape.pages).contains(&id) {
-            return damaged("a page lies outside of the file");
+            return corrupt("a page lies outside of the file");
         }
         let mut piece = vec![0; shape.page_bytes];
         shape.read(source, start, &mut piece)?;
         let header = piece.first_chunk().and_then(PageHeader::decode);
         let Some(header) = header.filter(|header| matches!(header.kind, PageKind::Branch | PageKind::Leaf)) else {
-            return damaged("it is neither branch nor leaf");
+            return corrupt("it is neither branch nor leaf");
         };
         if header.id != id {
-            return damaged("it has another page's number");
+            return corrupt("it has another page's number");
         }
         let pages = 1 + u64::from(header.overflow);
         if pages > shape.pages - id {
-            return damaged("it reaches beyond the file");
+            return corrupt("it reaches beyond the file");
         }
         let length = pages * shape.page_bytes as u64;
         let rest = match length <= PAGE_READ_BYTES_MAX as u64 {
@@ -323,7 +323,7 @@ impl Page {
     fn inside(shape: &Shape, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
         let header = bytes.first_chunk().and_then(PageHeader::decode);
         let Some(header) = header.filter(|header| header.kind == PageKind::Leaf) else {
-            return Err(shape.damaged(id, start, "a bucket's inline page is no leaf"));
+            return Err(shape.corrupt(id, start, "a bucket's inline page is no leaf"));
         };
         let page = Page {
             id,
@@ -339,17 +339,17 @@ impl Page {
 
     fn checked(self, shape: &Shape) -> Result<Page, ReadError> {
         if self.kind == PageKind::Branch && self.count == 0 {
-            return Err(self.damaged(shape, 0, "it is a branch without children"));
+            return Err(self.corrupt(shape, 0, "it is a branch without children"));
         }
         if element_position(self.count) > self.length {
-            return Err(self.damaged(shape, 0, "it has more elements than room"));
+            return Err(self.corrupt(shape, 0, "it has more elements than room"));
         }
         Ok(self)
     }
 
     /// Damage at a place of this page.
-    fn damaged(&self, shape: &Shape, at: u64, reason: &'static str) -> ReadError {
-        shape.damaged(self.id, self.start + at, reason)
+    fn corrupt(&self, shape: &Shape, at: u64, reason: &'static str) -> ReadError {
+        shape.corrupt(self.id, self.start + at, reason)
     }
 
     fn element(&mut self, shape: &Shape, source: &mut dyn Source, at: u64) -> Result<[u8; ELEMENT], ReadError> {
@@ -371,7 +371,7 @@ impl Page {
         length: usize,
     ) -> Result<std::ops::Range<usize>, ReadError> {
         if at.saturating_add(length as u64) > self.length {
-            return Err(self.damaged(shape, at, "an element reaches beyond its page"));
+            return Err(self.corrupt(shape, at, "an element reaches beyond its page"));
         }
         let is_here = at >= self.piece_at && at + length as u64 <= self.piece_at + self.piece.len() as u64;
         if !is_here {

@@ -13,8 +13,8 @@ use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::checkpoint::Checkpoints;
 use crate::pages::prefetch::TOGETHER;
 use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::ahead::likely_key;
 use crate::state::outcome::Outcome;
+use crate::state::prefetch::likely_key;
 use crate::state::{self, Progress, State};
 use crate::wal::Ticket;
 use prost::Message;
@@ -103,10 +103,10 @@ impl Applier {
 
     /// Begins with a request.
     pub fn begin(&mut self, entry: Decoded, state: &State, checkpoints: &Checkpoints, loader: &mut Loader) {
-        let needed = state.needs(&entry.request);
+        let needed = state.required_records(&entry.request);
         if !needed.is_empty() {
             let root = checkpoints.store().root().clone();
-            loader.start(root, needed, state.stand_ins(&entry.request));
+            loader.start(root, needed, state.placeholders(&entry.request));
         }
         self.current = Some(Current {
             entry,
@@ -136,7 +136,7 @@ impl Applier {
                     index: current.entry.position.index,
                     term: current.entry.position.term,
                     request: &current.entry.request,
-                    answer: current.entry.waiter.is_some(),
+                    wants_response: current.entry.waiter.is_some(),
                     now,
                 };
                 state.apply(&entry, loader.found(), APPLY_SLICE_RECORDS)
@@ -152,9 +152,9 @@ impl Applier {
                 current.stage = Stage::Begun;
                 Ok(None)
             }
-            Progress::Needs(revisions) => {
+            Progress::NeedsRecords(revisions) => {
                 let root = checkpoints.store().root().clone();
-                loader.start(root, revisions, state.stand_ins(&current.entry.request));
+                loader.start(root, revisions, state.placeholders(&current.entry.request));
                 current.stage = Stage::Loading;
                 Ok(None)
             }
@@ -187,6 +187,6 @@ pub fn prefetch_committed_keys(replica: &Replica, state: &mut State) {
         count += 1;
     }
     if count > 1 {
-        state.warm(&keys[..count]);
+        state.prefetch(&keys[..count]);
     }
 }

@@ -10,7 +10,7 @@ use crate::log_core::fatal::LoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::{CacheUse, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, Scanned};
-use crate::state::stand_in::StandIns;
+use crate::state::placeholder::Placeholders;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
@@ -26,7 +26,7 @@ pub struct Loader {
     root: Option<Root>,
     /// Ascending, fetched from the end.
     wanted: Vec<Revision>,
-    stand_ins: StandIns,
+    placeholders: Placeholders,
     found: HashMap<Revision, Bytes>,
     /// By token.
     in_flight: HashMap<u64, PageAddress>,
@@ -59,7 +59,7 @@ impl Loader {
             read_batch_bytes: cache_bytes / 2,
             root: None,
             wanted: Vec::new(),
-            stand_ins: StandIns::default(),
+            placeholders: Placeholders::default(),
             found: HashMap::new(),
             in_flight: HashMap::new(),
             made_progress: true,
@@ -68,10 +68,10 @@ impl Loader {
     }
 
     /// Starts to fetch records from `root`. Of those that have one only the stand-in is kept.
-    pub fn start(&mut self, root: Root, wanted: Vec<Revision>, stand_ins: StandIns) {
+    pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: Placeholders) {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
-        (self.root, self.wanted, self.stand_ins) = (Some(root), wanted, stand_ins);
+        (self.root, self.wanted, self.placeholders) = (Some(root), wanted, placeholders);
         (self.failed, self.made_progress) = (None, true);
         self.found.clear();
     }
@@ -122,8 +122,8 @@ impl Loader {
             match root.record(&mut self.cache, id_of(revision)) {
                 Ok(Some(record)) => {
                     let record = record.view();
-                    let stand_in = self.stand_ins.of(revision, record.value);
-                    let kept = stand_in.unwrap_or_else(|| {
+                    let placeholder = self.placeholders.of(revision, record.value);
+                    let kept = placeholder.unwrap_or_else(|| {
                         kept_bytes += record.value.len() as u64;
                         stored_bytes(&record)
                     });

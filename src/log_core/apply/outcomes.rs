@@ -71,7 +71,7 @@ impl PendingOutcomes {
         let index = state.index().clone();
         let view = Arc::new(index.pin().view().clone());
         let reads_at = outcomes.iter().filter_map(|(_, outcome)| outcome.reads_at()).min();
-        let hold = reads_at.map(|at_main| self.holds.give(at_main));
+        let hold = reads_at.map(|at_main| self.holds.acquire(at_main));
         for (waiter, outcome) in outcomes.drain(..) {
             let reply = Reply::Applied {
                 token: waiter.token,

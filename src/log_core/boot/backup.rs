@@ -54,7 +54,7 @@ pub enum BackupError {
 pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(u64)) -> Result<Imported, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = Import::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
-    import.found_cluster(&backup.initial_members, backup.raise_revision)?;
+    import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
     let imported = loop {
         match import.step(disk)? {
             ImportProgress::More(records) => progress(records),
@@ -76,7 +76,7 @@ impl<'a, D: Disk> Restore<'a, D> {
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
         let mut builder = StoreBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
-        builder.found_cluster(&backup.initial_members, backup.raise_revision)?;
+        builder.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
         Ok(Restore { disk, backup, builder })
     }
 

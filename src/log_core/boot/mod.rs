@@ -172,7 +172,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
         took = ?began.elapsed(),
         "restored the index from the page file"
     );
-    if let Some(problem) = state.members().version().and_then(version::too_new) {
+    if let Some(problem) = state.members().version().and_then(version::invalid_downgrade_error) {
         return Err(Fatal::TooOld(problem).into());
     }
     let applied = applied(store.root(), store.path())?;

@@ -11,7 +11,7 @@ use crate::log_core::mailbox::messages::Dropped;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
 use crate::pages::prefetch::TOGETHER;
-use crate::state::outcome::{Answer, Outcome};
+use crate::state::outcome::{ApplyResponse, Outcome};
 use crate::state::{depth, quota, version};
 use raft::eraftpb::{Entry, EntryType};
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl LogCore {
         let id = request.header.as_ref().map_or(0, |header| header.id);
         let waiter = waiter.or_else(|| self.proposals.take_forwarded(id));
         if let Some(set) = &request.cluster_version_set
-            && let Some(problem) = version::too_new(&set.ver)
+            && let Some(problem) = version::invalid_downgrade_error(&set.ver)
         {
             return Err(Fatal::TooOld(problem));
         }
@@ -156,12 +156,12 @@ impl LogCore {
                 self.renew(waiter, id, now);
             }
         }
-        if let Ok(Answer::LeaseRevoke { id, .. }) = outcome.answer {
+        if let Ok(ApplyResponse::LeaseRevoke { id, .. }) = outcome.result {
             self.leases.revoked(id, &mut self.replies);
         }
         let Some(waiter) = *waiter else { return };
         match request.compaction {
-            Some(compaction) if compaction.physical && outcome.answer.is_ok() => {
+            Some(compaction) if compaction.physical && outcome.result.is_ok() => {
                 self.compaction.reply_when_done(compaction.revision, waiter, outcome);
             }
             _ => self.outcomes.push(waiter, outcome),

@@ -241,7 +241,7 @@ impl LogCore {
         }
         // Where others vote each renewal needs their word (rule 20). None of them leads before this member has
         // voted for it, or heard of it, and its turns begin here.
-        lessor.set_lends(is_established && is_sole_voter);
+        lessor.set_delegating(is_established && is_sole_voter);
     }
 
     /// Proposes what nobody asks for.

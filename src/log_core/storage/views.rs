@@ -35,7 +35,7 @@ impl Views {
     /// Publishes the state as it is, above the page store's `root`.
     pub fn publish(&mut self, state: &mut State, node: &Node, root: Root) {
         for compaction in state.take_compactions() {
-            self.readers.compactions().note(compaction);
+            self.readers.compactions().record_applied(compaction);
         }
         state.publish(node.term(), node.is_sole_voter(), root);
         self.index = state.applied_index();

@@ -220,9 +220,9 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.tree.replace(tree);
     }
 
-    /// See [`Tree::warm`].
-    pub fn warm(&mut self, keys: &[&[u8]]) {
-        self.tree.warm(keys);
+    /// See [`Tree::prefetch`].
+    pub fn prefetch(&mut self, keys: &[&[u8]]) {
+        self.tree.prefetch(keys);
     }
 
     /// See [`Tree::put`].

@@ -5,8 +5,8 @@
 //! node at most once and a boot copies none. What a change makes unreachable from the tree is kept until the next
 //! publication and freed when the readers of the last root are gone.
 
+mod entry_cache;
 mod restore;
-mod warmed;
 
 use super::entry::Entry;
 use super::garbage::{Garbage, free_below};
@@ -16,9 +16,9 @@ use super::read::Root;
 use super::{KeyMeta, KeyReader, Put, ResumeKey};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
+use entry_cache::EntryCache;
 use std::ops::ControlFlow;
 use std::ptr::null_mut;
-use warmed::Warmed;
 
 /// The index of one store in the hands of its writer.
 ///
@@ -31,7 +31,7 @@ pub struct Tree {
     /// Whether anything of the tree was ever published; if not, what is removed is freed at once.
     shared: bool,
     garbage: Vec<Garbage>,
-    warmed: Warmed,
+    entry_cache: EntryCache,
     bytes: usize,
     keys: usize,
     revisions: usize,
@@ -70,7 +70,7 @@ impl Tree {
             batch: 0,
             shared: false,
             garbage: Vec::new(),
-            warmed: Warmed::new(),
+            entry_cache: EntryCache::new(),
             bytes: NODE_COST,
             keys: 0,
             revisions: 0,
@@ -104,16 +104,16 @@ impl Tree {
     }
 
     /// Looks up keys that are about to be changed, together: as many as [`super::Pinned::get_all`] takes.
-    pub fn warm(&mut self, keys: &[&[u8]]) {
+    pub fn prefetch(&mut self, keys: &[&[u8]]) {
         for (key, entry) in keys.iter().zip(self.root().entries(keys)) {
             if let Some(entry) = entry {
-                self.warmed.note(key, entry);
+                self.entry_cache.note(key, entry);
             }
         }
     }
 
     fn entry(&self, key: &[u8]) -> Option<Entry> {
-        self.warmed.get(key).or_else(|| self.root().entry(key))
+        self.entry_cache.get(key).or_else(|| self.root().entry(key))
     }
 
     /// As [`super::Pinned::get`], of the writer's own state.
@@ -492,7 +492,7 @@ impl Tree {
     fn lose_entry(&mut self, entry: Entry) {
         // SAFETY: not freed before it is retired.
         let (key, size) = unsafe { (entry.key(), entry.size()) };
-        self.warmed.forget(key);
+        self.entry_cache.forget(key);
         self.bytes -= cost(size);
         self.retire(Garbage::Entry(entry));
     }

@@ -11,7 +11,7 @@ mod syntax;
 mod write;
 
 pub use read::{all_to_protobuf, to_protobuf};
-pub use write::{Writer, write_text};
+pub use write::{Writer, write_string};
 
 use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -19,7 +19,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 /// Why a text is refused, in Go's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Refused(String);
+pub struct ParseError(String);
 
 /// Bytes as text: what is written, with padding.
 static BASE64: GeneralPurpose = base64(&STANDARD, DecodePaddingMode::RequireCanonical);

@@ -1,16 +1,16 @@
 //! JSON becomes a message's bytes.
 
 use super::syntax::{is_blank, is_number, split_value};
-use super::{BASE64, Refused, UNPADDED, UNPADDED_URL, URL, number};
+use super::{BASE64, ParseError, UNPADDED, UNPADDED_URL, URL, number};
 use crate::limits::{JSON_SHOWN_BYTES, JSON_VALUES};
-use crate::proto::schema::{Field, Form, Kind, Schema};
+use crate::proto::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use std::borrow::Cow;
 
 /// The message that the first value of a text stands for, an empty one where there is none. Unknown fields are ignored,
 /// and so is what follows the value, as in Go.
-pub fn to_protobuf(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, Refused> {
+pub fn to_protobuf(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, ParseError> {
     match split_value(text)? {
         Some((value, _)) => message(schema, value),
         None => Ok(Vec::new()),
@@ -18,11 +18,11 @@ pub fn to_protobuf(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, Refu
 }
 
 /// The messages that all values of a text stand for.
-pub fn all_to_protobuf(schema: &'static Schema, mut text: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
+pub fn all_to_protobuf(schema: &'static Schema, mut text: &[u8]) -> Result<Vec<Vec<u8>>, ParseError> {
     let mut messages = Vec::new();
     while let Some((value, rest)) = split_value(text)? {
         if messages.len() == JSON_VALUES {
-            return Err(Refused(format!("more than {JSON_VALUES} values in one text")));
+            return Err(ParseError(format!("more than {JSON_VALUES} values in one text")));
         }
         messages.push(message(schema, value)?);
         text = rest;
@@ -31,7 +31,7 @@ pub fn all_to_protobuf(schema: &'static Schema, mut text: &[u8]) -> Result<Vec<V
 }
 
 /// The message that a value stands for.
-fn message(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, Refused> {
+fn message(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, ParseError> {
     let mut reader = Reader {
         text,
         at: 0,
@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
         whole
     }
 
-    fn message(&mut self, schema: &'static Schema) -> Result<(), Refused> {
+    fn message(&mut self, schema: &'static Schema) -> Result<(), ParseError> {
         if self.peek() != b'{' {
             return Err(self.unexpected());
         }
@@ -82,9 +82,9 @@ impl<'a> Reader<'a> {
             let name_at = self.at;
             let raw = self.token();
             let name = self.string(name_at, raw)?;
-            let mut forms = schema.forms().enumerate();
-            let found = forms.find(|(_, (_, form))| form.json_name == name || form.name == name);
-            let Some((place, (field, form))) = found else {
+            let mut infos = schema.fields().enumerate();
+            let found = infos.find(|(_, (_, info))| info.json_name == name || info.name == name);
+            let Some((place, (field, info))) = found else {
                 self.skip();
                 continue;
             };
@@ -96,35 +96,35 @@ impl<'a> Reader<'a> {
                 self.token();
                 continue;
             }
-            if let Some((oneof, oneof_name)) = form.oneof {
+            if let Some((oneof, oneof_name)) = info.oneof {
                 if chosen & 1 << oneof != 0 {
                     let text = format!("error parsing {}, oneof {oneof_name} is already set", shown(raw));
                     return Err(self.refused(name_at, &text));
                 }
                 chosen |= 1 << oneof;
             }
-            match form.is_list {
-                true => self.list(field, form)?,
-                false => self.value(field, form)?,
+            match info.is_list {
+                true => self.list(field, info)?,
+                false => self.value(field, info)?,
             }
         }
         self.at += 1;
         Ok(())
     }
 
-    fn list(&mut self, field: &'static Field, form: &Form) -> Result<(), Refused> {
+    fn list(&mut self, field: &'static Field, info: &FieldInfo) -> Result<(), ParseError> {
         if self.peek() != b'[' {
             return Err(self.unexpected());
         }
         self.at += 1;
         while self.peek() != b']' {
-            self.value(field, form)?;
+            self.value(field, info)?;
         }
         self.at += 1;
         Ok(())
     }
 
-    fn value(&mut self, field: &'static Field, form: &Form) -> Result<(), Refused> {
+    fn value(&mut self, field: &'static Field, info: &FieldInfo) -> Result<(), ParseError> {
         if let Some(child) = field.child() {
             encode_key(field.number(), WireType::LengthDelimited, &mut self.out);
             let (place, start, before) = (self.lengths.len(), self.out.len(), self.lengths_bytes);
@@ -139,15 +139,15 @@ impl<'a> Reader<'a> {
         let at = self.at;
         let raw = self.token();
         // Zeros are left out where that says the same.
-        let keeps_zero = form.is_list || form.oneof.is_some();
-        match form.kind {
+        let keeps_zero = info.is_list || info.oneof.is_some();
+        match info.kind {
             Kind::String | Kind::Bytes => {
                 let text = raw.starts_with(b"\"").then(|| self.string(at, raw)).transpose()?;
-                let bytes = match form.kind {
+                let bytes = match info.kind {
                     Kind::String => text.map(|text| Cow::Owned(text.into_owned().into_bytes())),
                     _ => text.and_then(|text| bytes(&text)).map(Cow::<[u8]>::Owned),
                 };
-                let bytes = bytes.ok_or_else(|| self.invalid(at, form, raw))?;
+                let bytes = bytes.ok_or_else(|| self.invalid(at, info, raw))?;
                 if keeps_zero || !bytes.is_empty() {
                     encode_key(field.number(), WireType::LengthDelimited, &mut self.out);
                     encode_varint(bytes.len() as u64, &mut self.out);
@@ -160,14 +160,14 @@ impl<'a> Reader<'a> {
                     encode_varint(number, &mut self.out);
                 }
                 Number::Is(_) | Number::Unknown => {}
-                Number::Invalid => return Err(self.invalid(at, form, raw)),
+                Number::Invalid => return Err(self.invalid(at, info, raw)),
             },
         }
         Ok(())
     }
 
     /// The number that stands for a value in bytes.
-    fn number(&self, kind: Kind, at: usize, raw: &[u8]) -> Result<Number, Refused> {
+    fn number(&self, kind: Kind, at: usize, raw: &[u8]) -> Result<Number, ParseError> {
         let name = match raw {
             b"true" | b"false" => {
                 let is_true = raw == b"true";
@@ -242,7 +242,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The text that a string stands for.
-    fn string(&self, at: usize, raw: &'a [u8]) -> Result<Cow<'a, str>, Refused> {
+    fn string(&self, at: usize, raw: &'a [u8]) -> Result<Cow<'a, str>, ParseError> {
         let inner = &raw[1..raw.len() - 1];
         let Ok(inner) = std::str::from_utf8(inner) else {
             return Err(self.wrong(at, "invalid UTF-8 in string"));
@@ -255,14 +255,14 @@ impl<'a> Reader<'a> {
             .ok_or_else(|| self.wrong(at, &format!("invalid escape code in string {}", shown(raw))))
     }
 
-    fn unexpected(&mut self) -> Refused {
+    fn unexpected(&mut self) -> ParseError {
         let at = self.at;
         let raw = self.token();
         self.wrong(at, &format!("unexpected token {}", shown(raw)))
     }
 
-    fn invalid(&self, at: usize, form: &Form, raw: &[u8]) -> Refused {
-        let kind = match form.kind {
+    fn invalid(&self, at: usize, info: &FieldInfo, raw: &[u8]) -> ParseError {
+        let kind = match info.kind {
             Kind::Bool => "bool",
             Kind::Int32 => "int32",
             Kind::Int64 => "int64",
@@ -273,16 +273,16 @@ impl<'a> Reader<'a> {
             Kind::Message => "message",
             Kind::Enum(_) => "enum",
         };
-        let (name, raw) = (form.json_name, shown(raw));
+        let (name, raw) = (info.json_name, shown(raw));
         self.refused(at, &format!("invalid value for {kind} field {name}: {raw}"))
     }
 
-    fn wrong(&self, at: usize, text: &str) -> Refused {
-        Refused(format!("proto: syntax error {}: {text}", self.position(at)))
+    fn wrong(&self, at: usize, text: &str) -> ParseError {
+        ParseError(format!("proto: syntax error {}: {text}", self.position(at)))
     }
 
-    fn refused(&self, at: usize, text: &str) -> Refused {
-        Refused(format!("proto: {}: {text}", self.position(at)))
+    fn refused(&self, at: usize, text: &str) -> ParseError {
+        ParseError(format!("proto: {}: {text}", self.position(at)))
     }
 
     fn position(&self, at: usize) -> String {

@@ -1,6 +1,6 @@
 //! Whether a text is JSON: one pass without recursion, before anything is made of it.
 
-use super::Refused;
+use super::ParseError;
 use crate::limits::JSON_LEVELS;
 use std::borrow::Cow;
 
@@ -8,7 +8,7 @@ use std::borrow::Cow;
 type Split<'t> = (&'t [u8], &'t [u8]);
 
 /// Cuts the first value off a text. `None` when there are only blanks.
-pub(super) fn split_value(text: &[u8]) -> Result<Option<Split<'_>>, Refused> {
+pub(super) fn split_value(text: &[u8]) -> Result<Option<Split<'_>>, ParseError> {
     let mut scanner = Scanner { text, at: 0 };
     scanner.skip_blanks();
     let start = scanner.at;
@@ -41,7 +41,7 @@ enum Level {
 }
 
 impl Scanner<'_> {
-    fn value(&mut self) -> Result<(), Refused> {
+    fn value(&mut self) -> Result<(), ParseError> {
         let mut levels: Vec<Level> = Vec::new();
         loop {
             self.skip_blanks();
@@ -72,9 +72,9 @@ impl Scanner<'_> {
         }
     }
 
-    fn enter(&mut self, levels: &mut Vec<Level>, level: Level) -> Result<(), Refused> {
+    fn enter(&mut self, levels: &mut Vec<Level>, level: Level) -> Result<(), ParseError> {
         if levels.len() == JSON_LEVELS {
-            return Err(Refused("exceeded max depth".to_string()));
+            return Err(ParseError("exceeded max depth".to_string()));
         }
         levels.push(level);
         self.at += 1;
@@ -83,7 +83,7 @@ impl Scanner<'_> {
     }
 
     /// Goes behind all that ends with a value, up to the next one. Whether there is one.
-    fn leave(&mut self, levels: &mut Vec<Level>) -> Result<bool, Refused> {
+    fn leave(&mut self, levels: &mut Vec<Level>) -> Result<bool, ParseError> {
         while let Some(level) = levels.last() {
             self.skip_blanks();
             match (level, self.peek()?) {
@@ -108,7 +108,7 @@ impl Scanner<'_> {
         Ok(false)
     }
 
-    fn name(&mut self) -> Result<(), Refused> {
+    fn name(&mut self) -> Result<(), ParseError> {
         if self.peek()? != b'"' {
             return Err(self.wrong("looking for beginning of object key string"));
         }
@@ -121,7 +121,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn string(&mut self) -> Result<(), Refused> {
+    fn string(&mut self) -> Result<(), ParseError> {
         self.at += 1;
         loop {
             let rest = self.text[self.at..].iter();
@@ -149,7 +149,7 @@ impl Scanner<'_> {
         }
     }
 
-    fn number(&mut self) -> Result<(), Refused> {
+    fn number(&mut self) -> Result<(), ParseError> {
         if self.peek()? == b'-' {
             self.at += 1;
         }
@@ -172,14 +172,14 @@ impl Scanner<'_> {
     }
 
     /// One digit or more.
-    fn digits(&mut self, place: &str) -> Result<(), Refused> {
+    fn digits(&mut self, place: &str) -> Result<(), ParseError> {
         self.take(|byte| byte.is_ascii_digit(), place)?;
         let rest = self.text[self.at..].iter();
         self.at += rest.take_while(|byte| byte.is_ascii_digit()).count();
         Ok(())
     }
 
-    fn literal(&mut self, literal: &str) -> Result<(), Refused> {
+    fn literal(&mut self, literal: &str) -> Result<(), ParseError> {
         for expected in literal.bytes() {
             let place = || format!("in literal {literal} (expecting '{}')", char::from(expected));
             if self.peek()? != expected {
@@ -190,7 +190,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn take(&mut self, is_fine: impl Fn(u8) -> bool, place: &str) -> Result<(), Refused> {
+    fn take(&mut self, is_fine: impl Fn(u8) -> bool, place: &str) -> Result<(), ParseError> {
         if !is_fine(self.peek()?) {
             return Err(self.wrong(place));
         }
@@ -203,15 +203,15 @@ impl Scanner<'_> {
         self.at += rest.take_while(|byte| is_blank(**byte)).count();
     }
 
-    fn peek(&self) -> Result<u8, Refused> {
+    fn peek(&self) -> Result<u8, ParseError> {
         let byte = self.text.get(self.at).copied();
-        byte.ok_or_else(|| Refused("unexpected EOF".to_string()))
+        byte.ok_or_else(|| ParseError("unexpected EOF".to_string()))
     }
 
     /// The byte that comes next does not belong there.
-    fn wrong(&self, place: &str) -> Refused {
+    fn wrong(&self, place: &str) -> ParseError {
         let shown = self.text.get(self.at).map_or(Cow::Borrowed(""), |byte| quoted(*byte));
-        Refused(format!("invalid character {shown} {place}"))
+        ParseError(format!("invalid character {shown} {place}"))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Against `prost-reflect`, which knows JSON's form of messages by itself, and in etcd's words.
 
-use super::{Writer, all_to_protobuf, to_protobuf, write_text};
+use super::{Writer, all_to_protobuf, to_protobuf, write_string};
 use crate::limits::JSON_VALUES;
 use crate::proto::etcdserverpb as pb;
-use crate::proto::schema::{Described, Schema};
+use crate::proto::schema::{HasSchema, Schema};
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, SerializeOptions, Value,
@@ -18,8 +18,8 @@ fn written(schema: &'static Schema, wire: &[u8], part: usize) -> String {
     out
 }
 
-fn json(message: &(impl Message + Described)) -> String {
-    fn schema<M: Described>(_: &M) -> &'static Schema {
+fn json(message: &(impl Message + HasSchema)) -> String {
+    fn schema<M: HasSchema>(_: &M) -> &'static Schema {
         M::SCHEMA
     }
     written(schema(message), &message.encode_to_vec(), usize::MAX)
@@ -58,11 +58,11 @@ fn answers_are_in_etcds_form() {
     };
     assert_eq!(json(&user), r#"{"roles":["a\"\\\n\u0001é",""]}"#);
     let mut text = String::new();
-    write_text("\u{8}\u{c}\r\t\u{7f}", &mut text);
+    write_string("\u{8}\u{c}\r\t\u{7f}", &mut text);
     assert_eq!(text, "\"\\b\\f\\r\\t\u{7f}\"");
 }
 
-fn read<M: Message + Default + Described>(text: &str) -> Result<M, String> {
+fn read<M: Message + Default + HasSchema>(text: &str) -> Result<M, String> {
     let bytes = to_protobuf(M::SCHEMA, text.as_bytes()).map_err(|error| error.to_string())?;
     Ok(M::decode(&bytes[..]).unwrap())
 }

@@ -1,7 +1,7 @@
 //! A message's bytes become JSON.
 
 use super::BASE64;
-use crate::proto::schema::{Field, Form, Kind, Schema};
+use crate::proto::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
 use std::fmt::Write;
 
@@ -71,13 +71,13 @@ impl Writer {
                 return wire;
             };
             let size = length.saturating_add(wire.len() - content.len());
-            let Some((field, form)) = fields.find(number).filter(|_| size <= *left) else {
+            let Some((field, info)) = fields.find(number).filter(|_| size <= *left) else {
                 return wire;
             };
-            if field.child().is_none() && !matches!(form.kind, Kind::Bytes) {
+            if field.child().is_none() && !matches!(info.kind, Kind::Bytes) {
                 return wire;
             }
-            fields.begin_value(number, form, out);
+            fields.begin_value(number, info, out);
             (wire, *left) = (content, *left - size);
             match field.child() {
                 Some(child) => self.nested.push((Fields::begin(child, out), length)),
@@ -119,33 +119,33 @@ impl Fields {
     fn write<'w>(&mut self, mut wire: &'w [u8], out: &mut String) -> &'w [u8] {
         while let Some((number, value, rest)) = split_field(wire) {
             wire = rest;
-            let Some((field, form)) = self.find(number) else {
+            let Some((field, info)) = self.find(number) else {
                 continue;
             };
-            self.begin_value(number, form, out);
+            self.begin_value(number, info, out);
             match value {
-                Value::Bytes(packed) if !matches!(form.kind, Kind::String | Kind::Bytes | Kind::Message) => {
-                    write_packed(form, packed, out);
+                Value::Bytes(packed) if !matches!(info.kind, Kind::String | Kind::Bytes | Kind::Message) => {
+                    write_packed(info, packed, out);
                 }
-                value => write_value(field, form, &value, out),
+                value => write_value(field, info, &value, out),
             }
         }
         wire
     }
 
-    fn find(&self, number: u32) -> Option<(&'static Field, &'static Form)> {
-        self.schema.forms().find(|(field, _)| field.number() == number)
+    fn find(&self, number: u32) -> Option<(&'static Field, &'static FieldInfo)> {
+        self.schema.fields().find(|(field, _)| field.number() == number)
     }
 
     /// Writes what precedes a value of this field.
-    fn begin_value(&mut self, number: u32, form: &Form, out: &mut String) {
+    fn begin_value(&mut self, number: u32, info: &FieldInfo, out: &mut String) {
         if self.last != Some(number) {
             self.end_list(out);
             if self.last.replace(number).is_some() {
                 out.push(',');
             }
-            let _ = write!(out, "\"{}\":", form.name);
-            if form.is_list {
+            let _ = write!(out, "\"{}\":", info.name);
+            if info.is_list {
                 out.push('[');
                 self.is_in_list = true;
             }
@@ -205,21 +205,21 @@ fn split_varint(wire: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
-fn write_packed(form: &Form, mut packed: &[u8], out: &mut String) {
+fn write_packed(info: &FieldInfo, mut packed: &[u8], out: &mut String) {
     let mut is_first = true;
     while let Some((number, rest)) = split_varint(packed) {
         if !std::mem::take(&mut is_first) {
             out.push(',');
         }
-        write_number(form, number, out);
+        write_number(info, number, out);
         packed = rest;
     }
 }
 
-fn write_value(field: &Field, form: &Form, value: &Value<'_>, out: &mut String) {
-    match (value, form.kind) {
-        (Value::Number(number), _) => write_number(form, *number, out),
-        (Value::Bytes(text), Kind::String) => write_text(&String::from_utf8_lossy(text), out),
+fn write_value(field: &Field, info: &FieldInfo, value: &Value<'_>, out: &mut String) {
+    match (value, info.kind) {
+        (Value::Number(number), _) => write_number(info, *number, out),
+        (Value::Bytes(text), Kind::String) => write_string(&String::from_utf8_lossy(text), out),
         (Value::Bytes(bytes), Kind::Bytes) => write_base64(bytes, out),
         (Value::Bytes(message), _) => {
             let Some(child) = field.child() else {
@@ -233,8 +233,8 @@ fn write_value(field: &Field, form: &Form, value: &Value<'_>, out: &mut String) 
 }
 
 /// What fails here would be the memory, not the writing.
-fn write_number(form: &Form, number: u64, out: &mut String) {
-    let _ = match form.kind {
+fn write_number(info: &FieldInfo, number: u64, out: &mut String) {
+    let _ = match info.kind {
         Kind::Bool => write!(out, "{}", number != 0),
         Kind::Int32 => write!(out, "{}", number as i32),
         Kind::Uint32 => write!(out, "{}", number as u32),
@@ -254,7 +254,7 @@ fn write_base64(bytes: &[u8], out: &mut String) {
 }
 
 /// Writes a string with its quotes.
-pub fn write_text(text: &str, out: &mut String) {
+pub fn write_string(text: &str, out: &mut String) {
     out.push('"');
     for char in text.chars() {
         let escaped = match char {

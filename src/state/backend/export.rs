@@ -40,7 +40,7 @@ pub enum ExportError {
 
 /// What a step of an export came to.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Exported {
+pub enum ExportProgress {
     /// More of the first walk.
     Measuring,
     /// The first walk is over, and this is the file's length in bytes.
@@ -120,12 +120,12 @@ impl Export {
 
     /// Goes on by up to `budget` records or rows. After [`ReadFailure::Missing`] it goes on where it was; after other
     /// errors nothing more comes of it.
-    pub fn step(&mut self, cache: &mut PageCache, budget: usize) -> Result<Exported, ExportError> {
+    pub fn step(&mut self, cache: &mut PageCache, budget: usize) -> Result<ExportProgress, ExportError> {
         if let Pass::Measured(plan) = &self.pass {
             (self.pass, self.walk) = (Pass::Write(Writer::new(plan.clone())), START);
         }
         match self.pass {
-            Pass::Over => return Ok(Exported::End),
+            Pass::Over => return Ok(ExportProgress::End),
             Pass::Failed => return Err(ExportError::Failed),
             _ => {}
         }
@@ -139,32 +139,32 @@ impl Export {
                 let length = plan.length();
                 self.length = Some(length);
                 self.pass = Pass::Measured(plan);
-                Ok(Exported::Measured(length))
+                Ok(ExportProgress::Measured(length))
             }
             Pass::Write(writer) if is_end => {
                 let chunk = writer.finish()?;
                 self.pass = Pass::Over;
-                Ok(Exported::Chunk(chunk))
+                Ok(ExportProgress::Chunk(chunk))
             }
             Pass::Write(mut writer) if writer.ready() >= EXPORT_CHUNK_BYTES => {
                 let chunk = writer.take();
                 self.pass = Pass::Write(writer);
-                Ok(Exported::Chunk(chunk))
+                Ok(ExportProgress::Chunk(chunk))
             }
             pass => {
                 let is_writing = matches!(pass, Pass::Write(_));
                 self.pass = pass;
                 Ok(if is_writing {
-                    Exported::Writing
+                    ExportProgress::Writing
                 } else {
-                    Exported::Measuring
+                    ExportProgress::Measuring
                 })
             }
         }
     }
 
     /// Up to `count` pages that the next steps will read and the cache lacks, to be loaded together.
-    pub fn ahead(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
+    pub fn read_ahead_pages(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
         match &self.walk.rows {
             Some(Rows::Records(scan)) => scan.ahead(&self.root, cache, count, matches!(self.pass, Pass::Write(_))),
             _ => Vec::new(),

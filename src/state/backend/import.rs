@@ -197,9 +197,9 @@ impl Import {
         Ok((file, StoreBuilder::new(disk, database, pages, options)?, buckets))
     }
 
-    /// See [`StoreBuilder::found_cluster`].
-    pub fn found_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
-        self.builder.found_cluster(members, raise)
+    /// See [`StoreBuilder::bootstrap_cluster`].
+    pub fn bootstrap_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
+        self.builder.bootstrap_cluster(members, raise)
     }
 
     /// Takes over a batch. After [`ImportProgress::Done`], and after an error, nothing more is to be done with it.
@@ -270,7 +270,7 @@ impl StoreBuilder {
     /// Makes it the store of a new cluster, before the first pair: with these members, whose changes are the log's
     /// first entries, and without the old ones. If `raise` is above 0 the revision rises by so much, and all before it
     /// counts as compacted. As etcdutl restores a backup.
-    pub fn found_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
+    pub fn bootstrap_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
         let conf_state = ConfState {

@@ -15,6 +15,6 @@ mod row;
 #[cfg(test)]
 mod tests;
 
-pub use export::{Export, ExportError, Exported};
+pub use export::{Export, ExportError, ExportProgress};
 pub use import::{Import, ImportError, ImportProgress, Imported, StoreBuilder};
 pub use row::{ConfState, Row};

@@ -4,11 +4,11 @@
 //! `checkpoint`, `attach` and `detach` are called by `apply` alone and depend on nothing else. When a lease expires is
 //! known by the leader only, between `promote` and `demote`, and never by apply: `expired` names leases that the leader
 //! is to propose revocations for. Time is passed in, as the duration since any fixed moment. While this member decides
-//! alone, serve cores renew leases themselves (`lending`).
+//! alone, serve cores renew leases themselves (`delegation`).
 
 mod attached;
 mod deadlines;
-mod lending;
+mod delegation;
 mod takeover;
 
 use crate::limits::{LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIMER_BUDGET};
@@ -16,9 +16,9 @@ use crate::proto::leasepb;
 use crate::state::error::StateError;
 use attached::Attached;
 use deadlines::Deadlines;
+use delegation::Delegation;
+pub use delegation::Renewer;
 use indexmap::IndexMap;
-use lending::Lending;
-pub use lending::Renewer;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub struct Lessor {
     leases: IndexMap<i64, Lease>,
     primary: bool,
     /// Whether others may renew leases.
-    lends: bool,
+    delegating: bool,
     /// Leases that were there when this member began to lead, until each has an expiry.
     takeover: Option<Takeover>,
     expiries: Deadlines,
@@ -71,7 +71,7 @@ struct Lease {
     /// `None` on members that do not lead. While it is lent, [`Lease::expiry`] knows better.
     expiry: Option<Duration>,
     /// Where others renew it, once one has wanted to.
-    lending: Option<Lending>,
+    delegation: Option<Delegation>,
     /// The time of its valid entry among the expiries.
     wake_at: Option<Duration>,
     /// The time of its valid entry among the checkpoints.
@@ -115,7 +115,7 @@ impl Lease {
             ttl_s,
             remaining_ttl_s,
             expiry: None,
-            lending: None,
+            delegation: None,
             wake_at: None,
             checkpoint_at: None,
             keys: Attached::default(),
@@ -124,12 +124,12 @@ impl Lease {
 
     /// When it expires; `None` on members that do not lead.
     fn expiry(&self) -> Option<Duration> {
-        self.lending.as_ref().and_then(Lending::expiry).or(self.expiry)
+        self.delegation.as_ref().and_then(Delegation::expiry).or(self.expiry)
     }
 
     /// Nobody else renews it any more.
-    fn take_back(&mut self) {
-        self.expiry = self.lending.as_ref().and_then(Lending::take_back).or(self.expiry);
+    fn reclaim(&mut self) {
+        self.expiry = self.delegation.as_ref().and_then(Delegation::reclaim).or(self.expiry);
     }
 
     /// How long it runs from a renewal on.
@@ -247,7 +247,7 @@ impl Lessor {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        lease.take_back();
+        lease.reclaim();
         lease.remaining_ttl_s = remaining_ttl_s;
         self.changed.insert(id);
         if self.primary {
@@ -277,10 +277,10 @@ impl Lessor {
         let Some(lease) = self.leases.get_mut(&id) else {
             return Renewal::NotFound;
         };
-        if let Some(ttl_s) = lease.lending.as_ref().and_then(|lending| lending.renew(now)) {
+        if let Some(ttl_s) = lease.delegation.as_ref().and_then(|delegation| delegation.renew(now)) {
             return Renewal::Renewed { ttl_s };
         }
-        lease.take_back();
+        lease.reclaim();
         if lease.expiry.is_some_and(|expiry| expiry <= now) {
             return Renewal::AwaitRevoke;
         }
@@ -293,21 +293,21 @@ impl Lessor {
     }
 
     /// Lets others renew leases, or ends that.
-    pub fn set_lends(&mut self, lends: bool) {
-        if std::mem::replace(&mut self.lends, lends) && !lends {
-            self.leases.values_mut().for_each(Lease::take_back);
+    pub fn set_delegating(&mut self, delegating: bool) {
+        if std::mem::replace(&mut self.delegating, delegating) && !delegating {
+            self.leases.values_mut().for_each(Lease::reclaim);
         }
     }
 
     /// What the next renewals of a lease can be made with, if others may. What is left of a lease with a checkpoint has
     /// to go through the log.
-    pub fn lend(&mut self, id: i64) -> Option<Renewer> {
-        if !self.lends || self.config.checkpoint_interval.is_some() {
+    pub fn delegate(&mut self, id: i64) -> Option<Renewer> {
+        if !self.delegating || self.config.checkpoint_interval.is_some() {
             return None;
         }
         let lease = self.leases.get_mut(&id).filter(|lease| lease.remaining_ttl_s == 0)?;
-        let lending = lease.lending.get_or_insert_with(|| Lending::new(lease.ttl_s));
-        Some(lending.lend(lease.expiry?))
+        let delegation = lease.delegation.get_or_insert_with(|| Delegation::new(lease.ttl_s));
+        Some(delegation.delegate(lease.expiry?))
     }
 
     /// What is left of a lease; `None` when there is no such lease.
@@ -388,7 +388,7 @@ impl Lessor {
         self.expiries.clear();
         self.checkpoints.clear();
         for lease in self.leases.values_mut() {
-            lease.lending = None;
+            lease.delegation = None;
             (lease.expiry, lease.wake_at, lease.checkpoint_at) = (None, None, None);
         }
     }
@@ -416,7 +416,7 @@ impl Lessor {
                 continue;
             };
             if lease.expiry() <= Some(now) {
-                lease.take_back();
+                lease.reclaim();
             }
             let expiry = lease.expiry().unwrap_or(Duration::MAX);
             let wake_at = if expiry <= now {

@@ -82,9 +82,9 @@ fn expiry_and_renewal() {
 fn what_others_renewed_expires_later_and_what_has_expired_they_do_not_renew() {
     let mut lessor = leader();
     lessor.grant(1, 10, at(0)).unwrap();
-    assert!(lessor.lend(1).is_none(), "others may not renew yet");
-    lessor.set_lends(true);
-    let renewer = lessor.lend(1).unwrap();
+    assert!(lessor.delegate(1).is_none(), "others may not renew yet");
+    lessor.set_delegating(true);
+    let renewer = lessor.delegate(1).unwrap();
     assert_eq!(renewer.renew(at(9)), Some(10));
     assert_eq!(lessor.time_to_live(1, false, at(9)).unwrap().remaining_s, Some(10));
     assert_eq!(lessor.renew(1, at(8)), Renewal::Renewed { ttl_s: 10 });
@@ -100,7 +100,7 @@ fn what_others_renewed_expires_later_and_what_has_expired_they_do_not_renew() {
 #[test]
 fn leases_are_taken_back() {
     let ends: [fn(&mut Lessor); 6] = [
-        |lessor| lessor.set_lends(false),
+        |lessor| lessor.set_delegating(false),
         Lessor::demote,
         |lessor| lessor.promote(at(5), Duration::ZERO),
         |lessor| lessor.checkpoint(1, 7, at(5)),
@@ -110,8 +110,8 @@ fn leases_are_taken_back() {
     for (number, end) in ends.into_iter().enumerate() {
         let mut lessor = leader();
         lessor.grant(1, 10, at(0)).unwrap();
-        lessor.set_lends(true);
-        let renewer = lessor.lend(1).unwrap();
+        lessor.set_delegating(true);
+        let renewer = lessor.delegate(1).unwrap();
         assert_eq!(renewer.renew(at(5)), Some(10));
         end(&mut lessor);
         assert_eq!(renewer.renew(at(5)), None, "end {number}");
@@ -122,9 +122,9 @@ fn leases_are_taken_back() {
         ..LessorConfig::default()
     });
     lessor.promote(at(0), Duration::ZERO);
-    lessor.set_lends(true);
+    lessor.set_delegating(true);
     lessor.grant(1, 10, at(0)).unwrap();
-    assert!(lessor.lend(1).is_none(), "checkpoints go through the log");
+    assert!(lessor.delegate(1).is_none(), "checkpoints go through the log");
 }
 
 #[test]

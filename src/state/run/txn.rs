@@ -5,7 +5,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::window::WindowView;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::state::State;
-use crate::state::compare::Comparing;
+use crate::state::compare::RangeCompares;
 use crate::state::error::StateError;
 use crate::state::outcome::{OperationOutcome, RangeOutcome, TxnOutcome};
 use crate::state::plan::Step;
@@ -20,7 +20,7 @@ pub(crate) enum TxnRun {
     /// Nothing is written yet, and the checks may still refuse it.
     Compare {
         request: Box<TxnRequest>,
-        comparing: Comparing,
+        comparing: RangeCompares,
         records: Deciding,
     },
     /// It cannot fail any more.
@@ -65,7 +65,7 @@ impl TxnRun {
     /// For a transaction whose compares have to be made.
     pub fn compare(request: TxnRequest, records: Deciding) -> TxnRun {
         let request = Box::new(request);
-        let comparing = Comparing::new(&request);
+        let comparing = RangeCompares::new(&request);
         TxnRun::Compare {
             request,
             comparing,
@@ -131,7 +131,7 @@ impl State {
                             return None;
                         }
                     }
-                    OperationOutcome::Range(RangeOutcome::Found(range))
+                    OperationOutcome::Range(RangeOutcome::Evaluated(range))
                 }
                 None if *budget == 0 => return None,
                 None => {
@@ -222,7 +222,7 @@ fn begin_range(writing: &Writing, request: &RangeRequest, writes_follow: bool) -
         revision
     };
     if at_main <= writing.begin || !writes_follow {
-        return Ok(RangeOutcome::Later { revision, at_main });
+        return Ok(RangeOutcome::Deferred { revision, at_main });
     }
     Err(Box::new(RangeRun::resolved(request, revision, at_main)))
 }

@@ -10,12 +10,12 @@ use crate::proto::etcdserverpb::{
     self as pb, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request, response_op::Response,
 };
 use crate::proto::mvccpb::KeyValue;
-use crate::state::compare::Comparing;
+use crate::state::compare::RangeCompares;
 use crate::state::hash::KvHasher;
 use crate::state::lease::LessorConfig;
 use crate::state::outcome::{self, OperationOutcome, RangeOutcome, TxnOutcome};
 use crate::state::plan::{decide_compared, needed_by_txn};
-use crate::state::range::{Projection, RangeRun, Readable};
+use crate::state::range::{Projection, RangeRun, ReadableRevisions};
 use crate::state::tests::model::Answer;
 use crate::state::{CompactionProgress, Entry, Progress, Restore, State, StateError};
 use bytes::Bytes;
@@ -62,30 +62,30 @@ impl Member {
     /// Applies and publishes, fetching records as asked.
     pub fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
         self.index += 1;
-        let needs = self.state.needs(request);
+        let needs = self.state.required_records(request);
         let mut fetched = HashMap::new();
         let entry = Entry {
             index: self.index,
             term: 1,
             request,
-            answer: self.answers,
+            wants_response: self.answers,
             now: self.now,
         };
         if !needs.is_empty() {
             // Records that are only one of several possible needs may be missing without harm; all of them never.
             match self.state.apply(&entry, &fetched, self.budget) {
-                Progress::Needs(missing) => {
+                Progress::NeedsRecords(missing) => {
                     self.saw(1);
                     assert_eq!(missing, needs);
                 }
                 progress => return self.finish(progress),
             }
-            let stand_ins = self.state.stand_ins(request);
+            let placeholders = self.state.placeholders(request);
             fetched.extend(needs.iter().map(|at| {
                 let stored = &self.records[at].1;
                 let value = KeyValueView::decode(stored).expect("a record").value;
-                let stand_in = stand_ins.of(*at, value);
-                (*at, stand_in.unwrap_or_else(|| stored.clone()))
+                let placeholder = placeholders.of(*at, value);
+                (*at, placeholder.unwrap_or_else(|| stored.clone()))
             }));
         }
         let progress = self.state.apply(&entry, &fetched, self.budget);
@@ -110,18 +110,20 @@ impl Member {
                     self.saw(2);
                     progress = self.state.resume(self.budget);
                 }
-                Progress::Needs(needs) => panic!("{needs:?} were handed in"),
+                Progress::NeedsRecords(needs) => panic!("{needs:?} were handed in"),
             }
         }
     }
 
     pub fn apply(&mut self, request: &InternalRaftRequest) -> Result<Answer, StateError> {
         let outcome = self.apply_raw(request);
-        Ok(match outcome.answer? {
-            outcome::Answer::Range(range) => Answer::Range(self.render_range(request.range.as_ref().unwrap(), range)),
-            outcome::Answer::Put(put) => Answer::Put(self.render_put(&put)),
-            outcome::Answer::Delete(delete) => Answer::Delete(self.render_delete(&delete)),
-            outcome::Answer::Txn(txn) => Answer::Txn(self.render_txn(request.txn.as_ref().unwrap(), txn)),
+        Ok(match outcome.result? {
+            outcome::ApplyResponse::Range(range) => {
+                Answer::Range(self.render_range(request.range.as_ref().unwrap(), range))
+            }
+            outcome::ApplyResponse::Put(put) => Answer::Put(self.render_put(&put)),
+            outcome::ApplyResponse::Delete(delete) => Answer::Delete(self.render_delete(&delete)),
+            outcome::ApplyResponse::Txn(txn) => Answer::Txn(self.render_txn(request.txn.as_ref().unwrap(), txn)),
             _ => Answer::Other,
         })
     }
@@ -138,7 +140,7 @@ impl Member {
         let pinned = self.state.index().pin();
         let needed = needed_by_txn(request, &pinned, self.view.revision);
         let fetched: HashMap<_, _> = needed.into_iter().map(|at| (at, self.stored(at))).collect();
-        let mut comparing = Comparing::new(request);
+        let mut comparing = RangeCompares::new(request);
         while !comparing.step(&pinned, self.view.revision, &fetched) {}
         let decided = decide_compared(request, &comparing, &pinned, self.readable(), &fetched)?;
         let ranges = decided
@@ -156,8 +158,8 @@ impl Member {
         })
     }
 
-    pub fn readable(&self) -> Readable {
-        Readable {
+    pub fn readable(&self) -> ReadableRevisions {
+        ReadableRevisions {
             revision: self.view.revision,
             compact_revision: self.view.compact_revision,
         }
@@ -213,7 +215,7 @@ impl Member {
         if !run.is_in_key_order() {
             return;
         }
-        let (mut walk, mut whole) = (run.afresh(), run.clone());
+        let (mut walk, mut whole) = (run.restarted(), run.clone());
         while !whole.step(&self.state.index().pin()) {}
         let mut rows = Vec::new();
         while !{
@@ -229,8 +231,8 @@ impl Member {
 
     fn render_range(&self, request: &RangeRequest, range: RangeOutcome) -> pb::RangeResponse {
         match range {
-            RangeOutcome::Later { revision, at_main } => self.run(RangeRun::resolved(request, revision, at_main)),
-            RangeOutcome::Found(run) => {
+            RangeOutcome::Deferred { revision, at_main } => self.run(RangeRun::resolved(request, revision, at_main)),
+            RangeOutcome::Evaluated(run) => {
                 self.saw(0);
                 self.run(*run)
             }

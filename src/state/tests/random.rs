@@ -396,8 +396,8 @@ fn equal_entries_make_equal_members() {
             let request = pair.generator.request();
             let _ = pair.model.apply(&request);
             let (ours, theirs) = (pair.member.apply_raw(&request), other.apply_raw(&request));
-            assert_eq!(ours.answer.is_ok(), theirs.answer.is_ok());
-            assert_eq!(ours.answer.err(), theirs.answer.err());
+            assert_eq!(ours.result.is_ok(), theirs.result.is_ok());
+            assert_eq!(ours.result.err(), theirs.result.err());
         }
         let all = |member: &Member| {
             let scan = member.view.window.scan(Revision::ZERO);

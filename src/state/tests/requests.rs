@@ -95,22 +95,22 @@ impl Member {
         .map(|_| ())
     }
 
-    pub fn grant(&mut self, id: i64, ttl: i64) -> Result<outcome::Answer, StateError> {
+    pub fn grant(&mut self, id: i64, ttl: i64) -> Result<outcome::ApplyResponse, StateError> {
         let grant = pb::LeaseGrantRequest { id, ttl };
         self.apply_raw(&InternalRaftRequest {
             lease_grant: Some(grant),
             ..Default::default()
         })
-        .answer
+        .result
     }
 
-    pub fn revoke(&mut self, id: i64) -> Result<outcome::Answer, StateError> {
+    pub fn revoke(&mut self, id: i64) -> Result<outcome::ApplyResponse, StateError> {
         let revoke = pb::LeaseRevokeRequest { id };
         self.apply_raw(&InternalRaftRequest {
             lease_revoke: Some(revoke),
             ..Default::default()
         })
-        .answer
+        .result
     }
 
     pub fn alarm(&mut self, action: i32, member_id: u64, alarm: i32) -> Option<Vec<AlarmMember>> {
@@ -124,9 +124,9 @@ impl Member {
                 alarm: Some(alarm),
                 ..Default::default()
             })
-            .answer
+            .result
         {
-            Ok(outcome::Answer::Alarm(alarms)) => alarms,
+            Ok(outcome::ApplyResponse::Alarm(alarms)) => alarms,
             answer => panic!("{answer:?}"),
         }
     }

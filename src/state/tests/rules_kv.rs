@@ -467,7 +467,7 @@ fn large_deletions_yield() {
         index: member.index + 1,
         term: 1,
         request: &request,
-        answer: true,
+        wants_response: true,
         now: Duration::ZERO,
     };
     let mut progress = member.state.apply(&entry, &NoRecords, 1500);
@@ -481,11 +481,11 @@ fn large_deletions_yield() {
                 turns += 1;
             }
             Progress::Done(outcome) => break outcome,
-            Progress::Needs(_) => panic!(),
+            Progress::NeedsRecords(_) => panic!(),
         }
     };
     assert!(turns >= 4);
-    let Ok(outcome::Answer::Delete(deleted)) = done.answer else {
+    let Ok(outcome::ApplyResponse::Delete(deleted)) = done.answer else {
         panic!()
     };
     assert_eq!((deleted.deleted, deleted.revision, done.revision), (5000, 5002, 5002));
@@ -504,20 +504,23 @@ fn values_that_decide_are_asked_for() {
         }),
         ..Default::default()
     };
-    assert_eq!(member.state.needs(&request), [Revision::new(2, 0)]);
+    assert_eq!(member.state.required_records(&request), [Revision::new(2, 0)]);
     let entry = Entry {
         index: member.index + 1,
         term: 1,
         request: &request,
-        answer: true,
+        wants_response: true,
         now: Duration::ZERO,
     };
     let progress = member.state.apply(&entry, &NoRecords, 100);
-    assert_eq!(progress, Progress::Needs(vec![Revision::new(2, 0)]));
+    assert_eq!(progress, Progress::NeedsRecords(vec![Revision::new(2, 0)]));
     assert_eq!(member.state.applied_index(), member.index, "nothing happened");
     assert!(member.apply(&request).is_ok());
     assert_eq!(member.value("a").unwrap(), "1");
-    assert!(member.state.needs(&request).is_empty(), "the window has it now");
+    assert!(
+        member.state.required_records(&request).is_empty(),
+        "the window has it now"
+    );
 }
 
 /// Compares of many keys, and ranges that only apply can read, stop on the budget as well.

@@ -163,7 +163,10 @@ fn hash_kv_is_etcds() {
 #[test]
 fn leases_and_keys() {
     let mut member = Member::new();
-    assert_eq!(member.grant(1, 0), Ok(outcome::Answer::LeaseGrant { id: 1, ttl_s: 2 }));
+    assert_eq!(
+        member.grant(1, 0),
+        Ok(outcome::ApplyResponse::LeaseGrant { id: 1, ttl_s: 2 })
+    );
     assert_eq!(member.grant(1, 60), Err(StateError::LeaseExists));
     assert_eq!(member.grant(0, 60), Err(StateError::LeaseNotFound));
     member.grant(2, 60).unwrap();
@@ -207,7 +210,7 @@ fn leases_and_keys() {
     member.put(put("b", "no lease any more")).unwrap();
     assert_eq!(keys(&member, 2), "");
     let before = member.view.revision;
-    let revoked = outcome::Answer::LeaseRevoke { id: 1, deleted: 2 };
+    let revoked = outcome::ApplyResponse::LeaseRevoke { id: 1, deleted: 2 };
     assert_eq!(member.revoke(1), Ok(revoked));
     assert_eq!(member.view.revision, before + 1, "all keys go in one revision");
     let last: Vec<_> = member
@@ -328,21 +331,24 @@ fn requests_about_the_cluster() {
         cluster_member_attr_set: Some(set.into()),
         ..Default::default()
     };
-    assert_eq!(member.apply_raw(&request).answer, Ok(outcome::Answer::Cluster));
+    assert_eq!(member.apply_raw(&request).result, Ok(outcome::ApplyResponse::Cluster));
     let version = |ver: &str| InternalRaftRequest {
         cluster_version_set: Some(membershippb::ClusterVersionSetRequest { ver: ver.into() }),
         ..Default::default()
     };
-    assert_eq!(member.apply_raw(&version("3.7.0")).answer, Ok(outcome::Answer::Cluster));
     assert_eq!(
-        member.apply_raw(&version("nonsense")).answer,
+        member.apply_raw(&version("3.7.0")).result,
+        Ok(outcome::ApplyResponse::Cluster)
+    );
+    assert_eq!(
+        member.apply_raw(&version("nonsense")).result,
         Err(StateError::BadVersion("nonsense".into()))
     );
     member.checkpoint();
     member.restart();
     assert_eq!(member.state.members().version(), Some("3.7.0"));
     assert_eq!(member.state.members().get(9).map(|member| &member.name[..]), Some("m"));
-    let answer = member.apply_raw(&InternalRaftRequest::default()).answer;
+    let answer = member.apply_raw(&InternalRaftRequest::default()).result;
     assert_eq!(answer, Err(StateError::EmptyRequest { index: member.index }));
 }
 

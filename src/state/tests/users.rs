@@ -50,13 +50,13 @@ fn member() -> Member {
         grant("ann", "role"),
         entry!(auth_enable: AuthEnableRequest {}),
     ] {
-        assert!(member.apply_raw(&request).answer.is_ok(), "{request:?}");
+        assert!(member.apply_raw(&request).result.is_ok(), "{request:?}");
     }
     member
 }
 
 /// Applies a request in somebody's name.
-fn ask(member: &mut Member, name: &str, request: InternalRaftRequest) -> Result<outcome::Answer, AccessError> {
+fn ask(member: &mut Member, name: &str, request: InternalRaftRequest) -> Result<outcome::ApplyResponse, AccessError> {
     let header = RequestHeader {
         username: name.into(),
         auth_revision: member.state.accounts().revision(),
@@ -66,7 +66,7 @@ fn ask(member: &mut Member, name: &str, request: InternalRaftRequest) -> Result<
         header: Some(header),
         ..request
     };
-    match member.apply_raw(&request).answer {
+    match member.apply_raw(&request).result {
         Ok(answer) => Ok(answer),
         Err(StateError::Access(error)) => Err(error),
         Err(other) => panic!("{other}"),
@@ -125,7 +125,7 @@ fn users_survive_a_restart() {
         entry!(authenticate: request)
     };
     let index = member.index;
-    let token = outcome::Answer::Access(Answer::Token(format!("abc.{index}")));
+    let token = outcome::ApplyResponse::Access(Answer::Token(format!("abc.{index}")));
     assert_eq!(ask(&mut member, "", login()), Ok(token));
     let revision = member.state.accounts().revision();
     let who = |member: &Member| {
@@ -145,6 +145,9 @@ fn users_survive_a_restart() {
         assert_eq!(denied, Err(AccessError::PermissionDenied));
         let roles = entry!(auth_user_get: AuthUserGetRequest { name: "ann".into() });
         let roles = ask(&mut member, "ann", roles);
-        assert_eq!(roles, Ok(outcome::Answer::Access(Answer::Names(vec!["role".into()]))));
+        assert_eq!(
+            roles,
+            Ok(outcome::ApplyResponse::Access(Answer::Names(vec!["role".into()])))
+        );
     }
 }

@@ -15,7 +15,7 @@ use ringd::mvcc::view::View;
 use ringd::pages::{PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, Scanned};
 use ringd::proto::etcdserverpb::AlarmType;
 use ringd::state::hash::KvHasher;
-use ringd::state::range::Readable;
+use ringd::state::range::ReadableRevisions;
 use ringd::state::read::for_each;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
 
 /// A member's entire state at one moment.
 pub struct Observed {
-    readable: Readable,
+    readable: ReadableRevisions,
     records: Vec<Stored>,
     leases: BTreeMap<i64, Vec<String>>,
     is_full: bool,
@@ -135,7 +135,7 @@ impl Observed {
                 .collect()
         };
         let leases = lessor.ids().into_iter().map(|id| (id, keys_of(id))).collect();
-        let readable = Readable {
+        let readable = ReadableRevisions {
             revision: view.revision,
             compact_revision: view.compact_revision,
         };
@@ -154,7 +154,7 @@ impl Observed {
 
     /// Describes the first difference from the model, if there is one.
     pub fn differs(&self, model: &Model) -> Option<String> {
-        let wanted = Readable {
+        let wanted = ReadableRevisions {
             revision: model.revision(),
             compact_revision: model.compact_revision(),
         };
@@ -304,7 +304,7 @@ pub fn check_lagging_member(core: &LogCore, disk: &FaultyDisk, model: &Model) ->
 }
 
 fn check_hash(core: &LogCore, view: &View, records: &[Stored], model: &Model, main: i64) -> Result<(), String> {
-    let readable = Readable {
+    let readable = ReadableRevisions {
         revision: view.revision,
         compact_revision: view.compact_revision,
     };

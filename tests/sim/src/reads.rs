@@ -10,7 +10,7 @@ use ringd::log_core::core::LogCore;
 use ringd::mvcc::readers::{Hold, Readers};
 use ringd::mvcc::revision::Revision;
 use ringd::proto::etcdserverpb::RangeRequest;
-use ringd::state::outcome::{Answer, OperationOutcome, Outcome, RangeOutcome};
+use ringd::state::outcome::{ApplyResponse, OperationOutcome, Outcome, RangeOutcome};
 use ringd::state::range::RangeRun;
 
 /// Concurrent sliced reads.
@@ -64,15 +64,17 @@ impl SlowReads {
         requests: &[RangeRequest],
         hold: Option<Hold>,
     ) {
-        let Ok(Answer::Txn(txn)) = &outcome.answer else { return };
+        let Ok(ApplyResponse::Txn(txn)) = &outcome.result else {
+            return;
+        };
         let ranges = txn.operations.iter().filter_map(|operation| match operation {
             OperationOutcome::Range(range) => Some(range),
             _ => None,
         });
         for ((range, expected), request) in ranges.zip(found).zip(requests) {
             let run = match range {
-                RangeOutcome::Later { revision, at_main } => RangeRun::resolved(request, *revision, *at_main),
-                RangeOutcome::Found(run) => (**run).clone(),
+                RangeOutcome::Deferred { revision, at_main } => RangeRun::resolved(request, *revision, *at_main),
+                RangeOutcome::Evaluated(run) => (**run).clone(),
                 RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0),
             };
             let pin = match &hold {

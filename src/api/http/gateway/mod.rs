@@ -14,7 +14,7 @@ use crate::grpc::{Code, Status, parse_timeout};
 use crate::http::http1::Request;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::net::{Behalf, Exchange, LocalClient, Net};
-use crate::proto::json::{self, write_text};
+use crate::proto::json::{self, write_string};
 use crate::proto::schema::{self, Schema};
 use crate::reactor::serve;
 use responder::Responder;
@@ -146,7 +146,7 @@ fn status_json(status: &Status) -> String {
     let mut text = format!("{{\"code\":{}", status.code as u8);
     if !status.message.is_empty() {
         text.push_str(",\"message\":");
-        write_text(&status.message, &mut text);
+        write_string(&status.message, &mut text);
     }
     text.push('}');
     text

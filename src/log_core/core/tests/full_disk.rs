@@ -56,14 +56,14 @@ fn stored() -> Harness<FaultyDisk> {
 fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
     let mut harness = stored();
     harness.disk.add_fault(page_file_fault(libc::ENOSPC));
-    harness.request(delete("key".into(), "kez"), 0).unwrap().answer.unwrap();
+    harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
     assert!(harness.core.checkpoints.is_over_limit());
     // Each of these is an entry that stays in memory.
     let accepted = (0..KEYS).take_while(|number| harness.request(delete(key(*number), ""), 0).is_ok());
     let accepted = accepted.count();
     assert!((200..500).contains(&accepted), "{accepted} deletions were accepted");
     assert_eq!(harness.request(delete(key(0), ""), 0).err(), Some(Dropped::NoSpace));
-    harness.compact().unwrap().answer.unwrap();
+    harness.compact().unwrap().result.unwrap();
 }
 
 #[test]
@@ -78,14 +78,14 @@ fn tombstones_that_exceed_the_reserve_are_omitted_after_a_restart_and_a_compacti
         contents.truncate(boot.pages.limit_bytes);
     });
     let mut harness = harness.restart(boot.clone());
-    harness.request(delete("key".into(), "kez"), 0).unwrap().answer.unwrap();
+    harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
     harness.pass(Duration::from_secs(30));
     assert!(harness.core.checkpoints.is_out_of_space());
     let mut harness = harness.restart(boot.clone());
     assert_eq!(harness.revision_of(&key(0)), None, "the deletion was replayed");
     // A compaction keeps the tombstones of its own revision, so it needs a later one.
-    harness.request(delete("last".into(), ""), 0).unwrap().answer.unwrap();
-    harness.compact().unwrap().answer.unwrap();
+    harness.request(delete("last".into(), ""), 0).unwrap().result.unwrap();
+    harness.compact().unwrap().result.unwrap();
     harness.await_space(0);
     let harness = harness.restart(boot);
     assert!(harness.revision_of("key 000000").is_some());
@@ -99,7 +99,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
         operation: "read",
         ..page_file_fault(libc::EIO)
     });
-    harness.request(delete("key".into(), "kez"), 0).unwrap().answer.unwrap();
+    harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
     (0..100).for_each(|_| harness.pass(Duration::from_secs(1)));
     assert_eq!(harness.core.stall.cause(), None, "no write is waiting");
     let (token, payload) = (1, delete(key(0), "").encode_to_vec().into());
@@ -137,7 +137,7 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         let cost = crate::state::quota::entry_bytes(&request);
         harness
             .request(request, cost)
-            .is_ok_and(|outcome| outcome.answer.is_ok())
+            .is_ok_and(|outcome| outcome.result.is_ok())
     };
     for is_disk_full in [false, true] {
         let mut boot = tight();
@@ -148,13 +148,13 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         if is_disk_full {
             harness.disk.add_fault(page_file_fault(libc::ENOSPC));
         }
-        harness.request(delete("key".into(), "\0"), 0).unwrap().answer.unwrap();
-        harness.compact().unwrap().answer.unwrap();
+        harness.request(delete("key".into(), "\0"), 0).unwrap().result.unwrap();
+        harness.compact().unwrap().result.unwrap();
         assert_eq!(harness.core.state().keys().keys(), KEYS + 1);
         assert_eq!(harness.core.space.are_pages_full(), is_disk_full);
         assert!(small_put(&mut harness));
         assert!(!small_put(&mut harness), "one revision is enough");
-        harness.compact().unwrap().answer.unwrap();
+        harness.compact().unwrap().result.unwrap();
         assert_eq!(harness.core.state().keys().keys(), 1);
     }
 }

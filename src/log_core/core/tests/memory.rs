@@ -388,7 +388,7 @@ fn a_compare_of_all_values_holds_none_of_them() {
         };
         let (outcome, _) = harness.apply(request);
         assert!(
-            matches!(outcome.answer, Ok(Answer::Txn(ref txn)) if txn.succeeded == holds),
+            matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded == holds),
             "{outcome:?}"
         );
         let found = harness.core.loader.found();
@@ -471,7 +471,7 @@ fn records_that_decide_are_read_together() {
         };
         let (outcome, _) = harness.apply(request);
         assert!(
-            matches!(outcome.answer, Ok(Answer::Txn(ref txn)) if txn.succeeded),
+            matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded),
             "{outcome:?}"
         );
         assert!(

@@ -26,7 +26,7 @@ use crate::proto::etcdserverpb::{
 use crate::state::StateError;
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
-use crate::state::outcome::{Answer, Outcome};
+use crate::state::outcome::{ApplyResponse, Outcome};
 use crate::{pages, wal};
 use prost::Message;
 use std::time::Duration;
@@ -187,7 +187,7 @@ impl<D: Disk> Harness<D> {
             put: Some(put),
             ..Default::default()
         });
-        assert!(outcome.answer.is_ok(), "{outcome:?}");
+        assert!(outcome.result.is_ok(), "{outcome:?}");
         assert!(view.revision >= outcome.revision);
         outcome.revision
     }
@@ -257,7 +257,7 @@ fn checkpoints_carry_the_state_over_a_restart() {
         ..Default::default()
     });
     assert!(
-        matches!(outcome.answer, Ok(Answer::Txn(ref txn)) if txn.succeeded),
+        matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded),
         "{outcome:?}"
     );
     assert_eq!(harness.revision_of("decided"), Some(633));
@@ -283,11 +283,11 @@ fn compaction_removes_history_from_window_and_page_store() {
         ..Default::default()
     };
     let (outcome, view) = harness.apply(request.clone());
-    assert_eq!(outcome.answer, Ok(Answer::Compaction));
+    assert_eq!(outcome.result, Ok(ApplyResponse::Compaction));
     assert_eq!(view.compact_revision, 350);
     assert_eq!(harness.core.state().keys().revisions(), 10 + 401 - 350);
     let (outcome, _) = harness.apply(request);
-    assert_eq!(outcome.answer, Err(StateError::Compacted));
+    assert_eq!(outcome.result, Err(StateError::Compacted));
     harness.now += Duration::from_secs(40);
     harness.settle();
     let before = harness.core.state().keys().revisions();
@@ -362,7 +362,7 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
     });
     let (outcome, view) = answered.expect("the deletion is answered");
     assert!(
-        matches!(outcome.answer, Ok(Answer::Delete(ref delete)) if delete.deleted == 10_000),
+        matches!(outcome.result, Ok(ApplyResponse::Delete(ref delete)) if delete.deleted == 10_000),
         "{outcome:?}"
     );
     assert_eq!(view.pages.fields().revision, 101);

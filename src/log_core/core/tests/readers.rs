@@ -98,10 +98,10 @@ fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<Hold>, i64) {
         _ => None,
     });
     let (outcome, hold) = answer.expect("an answer");
-    let Ok(Answer::Txn(txn)) = outcome.answer else {
+    let Ok(ApplyResponse::Txn(txn)) = outcome.result else {
         panic!("{outcome:?}")
     };
-    let OperationOutcome::Range(RangeOutcome::Later { at_main, .. }) = txn.operations[0] else {
+    let OperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }) = txn.operations[0] else {
         panic!("{txn:?}")
     };
     (hold, at_main)

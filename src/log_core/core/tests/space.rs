@@ -64,7 +64,7 @@ impl Harness<FaultyDisk> {
         let refused = (from..KEYS).find(|&key| {
             self.pass(Duration::from_millis(20));
             match self.try_put(key) {
-                Ok(outcome) => outcome.answer.is_err(),
+                Ok(outcome) => outcome.result.is_err(),
                 Err(reason) => reason == Dropped::NoSpace,
             }
         });
@@ -83,7 +83,7 @@ impl Harness<FaultyDisk> {
         };
         self.request(request, 0)
             .expect("an alarm can be disarmed")
-            .answer
+            .result
             .expect("as usual");
     }
 
@@ -104,7 +104,7 @@ impl Harness<FaultyDisk> {
     /// Lets time pass until a put is taken.
     pub(super) fn await_space(&mut self, key: usize) {
         let until = self.now + SOON;
-        while !self.try_put(key).is_ok_and(|outcome| outcome.answer.is_ok()) {
+        while !self.try_put(key).is_ok_and(|outcome| outcome.result.is_ok()) {
             let store = self.core.pages();
             assert!(
                 self.now < until,
@@ -129,7 +129,9 @@ impl Harness<FaultyDisk> {
             ..Default::default()
         };
         let outcome = self.request(request, 0).expect("deletes go on");
-        assert!(matches!(outcome.answer, Ok(Answer::Delete(ref delete)) if delete.deleted == (to - from) as i64));
+        assert!(
+            matches!(outcome.result, Ok(ApplyResponse::Delete(ref delete)) if delete.deleted == (to - from) as i64)
+        );
     }
 
     pub(super) fn compact(&mut self) -> Result<Outcome, Dropped> {
@@ -187,7 +189,7 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
         "reads go on"
     );
     harness.delete(0, full_at - 10);
-    harness.compact().expect("compactions go on").answer.expect("as usual");
+    harness.compact().expect("compactions go on").result.expect("as usual");
     harness.await_space(0);
     assert_eq!(harness.core.space.shortage(), None);
     harness.delete(0, 1);
@@ -257,7 +259,7 @@ fn a_full_quota_is_left_soon_after_a_compaction() {
     let (mut harness, full_at) = full_by_quota();
     // What stays lies at the file's end.
     harness.delete(0, full_at / 2);
-    harness.compact().expect("compactions go on").answer.expect("as usual");
+    harness.compact().expect("compactions go on").result.expect("as usual");
     harness.disarm();
     let freed_at = harness.now;
     while harness.try_put(KEYS).is_err() {
@@ -283,7 +285,7 @@ fn an_alarm_goes_when_there_is_room_again() {
     let mut start = 0;
     for _ in 0..3 {
         harness.delete(start, end);
-        harness.compact().expect("compactions go on").answer.expect("as usual");
+        harness.compact().expect("compactions go on").result.expect("as usual");
         harness.await_space(end);
         assert!(harness.alarms().is_empty());
         start = end;
@@ -297,7 +299,7 @@ fn an_alarm_goes_when_there_is_room_again() {
     harness
         .request(by_hand, 0)
         .expect("an answer")
-        .answer
+        .result
         .expect("as usual");
     harness.pass(LONG);
     assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
@@ -318,7 +320,7 @@ fn a_quota_full_of_what_readers_hold_costs_few_checkpoints() {
     let (mut harness, full_at) = full_by_quota();
     let held = harness.core.state().index().clone().pin().view().clone();
     harness.delete(0, full_at);
-    harness.compact().expect("compactions go on").answer.expect("as usual");
+    harness.compact().expect("compactions go on").result.expect("as usual");
     harness.disarm();
     let made = harness.checkpoints_in(LONG);
     assert!((1..=20).contains(&made), "{made} checkpoints");
@@ -352,7 +354,7 @@ fn a_compaction_that_cannot_read_a_page_is_tried_again_and_raises_no_alarm() {
         times: 1,
         errno: libc::EIO,
     });
-    harness.compact().unwrap().answer.unwrap();
+    harness.compact().unwrap().result.unwrap();
     assert_eq!(harness.core.state().keys().revisions(), 400, "nothing could be read");
     harness.pass(Duration::from_secs(5));
     assert_eq!(harness.core.state().keys().revisions(), 400);
@@ -368,7 +370,7 @@ fn a_compaction_that_meets_a_damaged_page_raises_the_alarm_and_goes_on() {
         let first_data = 2 * crate::limits::pages::PAGE_BYTES as u64;
         contents.write_zeros(first_data, contents.length() - first_data);
     });
-    harness.compact().unwrap().answer.unwrap();
+    harness.compact().unwrap().result.unwrap();
     harness.pass(Duration::from_secs(20));
     assert_eq!(harness.alarms(), [AlarmType::Corrupt as i32]);
     assert_eq!(harness.core.state().keys().revisions(), 400);

@@ -15,7 +15,7 @@ enum Step {
     Put(usize, i64),
     Delete(usize),
     /// Looks up some keys from this one on, ahead of whatever happens to them.
-    Warm(usize),
+    Prefetch(usize),
     /// Ends the transaction: the next change has a new main revision.
     NextMain,
     Publish,
@@ -49,7 +49,7 @@ fn steps(keys: usize, length: usize) -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         12 => (0..keys, prop_oneof![3 => Just(0), 1 => 1..4i64]).prop_map(|(key, lease)| Step::Put(key, lease)),
         6 => (0..keys).prop_map(Step::Delete),
-        4 => (0..keys).prop_map(Step::Warm),
+        4 => (0..keys).prop_map(Step::Prefetch),
         10 => Just(Step::NextMain),
         5 => Just(Step::Publish),
         1 => (0.0..=1.0).prop_map(Step::Compact),
@@ -148,9 +148,10 @@ fn walk(pair: &mut Pair, steps: &[Step]) {
                 }
             }
             Step::Delete(number) => pair.delete(&key(number)),
-            Step::Warm(first) => {
+            Step::Prefetch(first) => {
                 let keys: Vec<Vec<u8>> = (first..first + 8).map(key).collect();
-                pair.writer.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                pair.writer
+                    .prefetch(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
             }
             Step::NextMain => pair.next_main(),
             Step::Publish => pair.publish(),

@@ -79,10 +79,12 @@ fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<V
         };
         let step = loading(disk, store, &mut cache, |cache| export.step(cache, budget), missing)?;
         match step {
-            Exported::Measuring | Exported::Writing => assert!(file.is_empty() || export.length().is_some()),
-            Exported::Measured(length) => assert_eq!(export.length(), Some(length)),
-            Exported::Chunk(mut chunk) => file.append(&mut chunk),
-            Exported::End => {
+            ExportProgress::Measuring | ExportProgress::Writing => {
+                assert!(file.is_empty() || export.length().is_some())
+            }
+            ExportProgress::Measured(length) => assert_eq!(export.length(), Some(length)),
+            ExportProgress::Chunk(mut chunk) => file.append(&mut chunk),
+            ExportProgress::End => {
                 assert_eq!(Some(file.len() as u64), export.length());
                 return Ok(file);
             }

@@ -18,7 +18,7 @@ use ringd::{
         Doorbell,
         disk::{DiskOptions, ThreadDisk},
     },
-    state::backend::{Export, ExportError, Exported, Import, ImportProgress, Imported, Row, names},
+    state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress, Imported, Row, names},
 };
 
 use super::{expect_same, pair::Pair};
@@ -43,11 +43,11 @@ fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
     let mut file = Vec::new();
     loop {
         match export.step(&mut cache, 100) {
-            Ok(Exported::Chunk(mut chunk)) => file.append(&mut chunk),
-            Ok(Exported::End) => break,
+            Ok(ExportProgress::Chunk(mut chunk)) => file.append(&mut chunk),
+            Ok(ExportProgress::End) => break,
             Ok(_) => {}
             Err(ExportError::Page(ReadFailure::Missing(first))) => {
-                let ahead = export.ahead(&mut cache, 8);
+                let ahead = export.read_ahead_pages(&mut cache, 8);
                 for address in [first].into_iter().chain(ahead) {
                     let (buffer, length) = disk
                         .read(store.file(), address.offset(), address.length())

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
 use ringd::{
-    proto::{etcdserverpb as pb, schema::Described},
+    proto::{etcdserverpb as pb, schema::HasSchema},
     state::depth,
 };
 
@@ -20,7 +20,7 @@ use crate::support::{etcd, grpc};
 const SHORTEST_LEASE_S: i64 = 10_000;
 
 /// Decodes what etcd takes: fields of another wire type are unknown ones.
-pub fn decode<M: Message + Default + Described>(request: &[u8]) -> Option<M> {
+pub fn decode<M: Message + Default + HasSchema>(request: &[u8]) -> Option<M> {
     depth::decode(Bytes::copy_from_slice(request)).ok()
 }
 

@@ -310,8 +310,8 @@ impl Run {
         let actual = response_of(outcome, expected);
         self.report.acknowledged += 1;
         self.note(actual.revision as u64);
-        if actual != *expected || (outcome.answer == Err(StateError::NoSpace)) != self.is_refused(&flight.op) {
-            let error = outcome.answer.as_ref().err();
+        if actual != *expected || (outcome.result == Err(StateError::NoSpace)) != self.is_refused(&flight.op) {
+            let error = outcome.result.as_ref().err();
             return Err(format!(
                 "{:?} returned {actual:?} ({error:?}), expected {expected:?}",
                 flight.op
@@ -433,15 +433,15 @@ pub(crate) fn gets(op: &Op, succeeded: bool) -> Vec<RangeRequest> {
 /// The parts of an outcome that the model predicts. Range results are checked later.
 pub(crate) fn response_of(outcome: &Outcome, expected: &Response) -> Response {
     let (mut detail, mut previous) = (0, None);
-    match &outcome.answer {
-        Ok(outcome::Answer::Put(put)) => previous = put.previous,
-        Ok(outcome::Answer::Delete(delete)) => detail = delete.deleted,
-        Ok(outcome::Answer::Txn(txn)) => detail = i64::from(txn.succeeded),
+    match &outcome.result {
+        Ok(outcome::ApplyResponse::Put(put)) => previous = put.previous,
+        Ok(outcome::ApplyResponse::Delete(delete)) => detail = delete.deleted,
+        Ok(outcome::ApplyResponse::Txn(txn)) => detail = i64::from(txn.succeeded),
         _ => {}
     }
     Response {
         revision: outcome.revision,
-        is_ok: outcome.answer.is_ok(),
+        is_ok: outcome.result.is_ok(),
         detail,
         previous,
         found: expected.found.clone(),

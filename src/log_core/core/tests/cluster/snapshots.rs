@@ -8,7 +8,7 @@ use crate::log_core::core::Fatal;
 use crate::pages::{PageCache, ReadFailure, Root};
 use crate::peers::messages::{ReceivedSnapshot, SnapshotDecision, StagingResult};
 use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
-use crate::state::backend::{Export, ExportError, Exported, Import, ImportProgress};
+use crate::state::backend::{Export, ExportError, ExportProgress, Import, ImportProgress};
 use std::path::{Path, PathBuf};
 
 fn snap(name: &str) -> PathBuf {
@@ -22,8 +22,8 @@ fn export(leader: &mut Harness, root: Root) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
         match export.step(&mut cache, 100) {
-            Ok(Exported::Chunk(chunk)) => bytes.extend(chunk),
-            Ok(Exported::End) => return bytes,
+            Ok(ExportProgress::Chunk(chunk)) => bytes.extend(chunk),
+            Ok(ExportProgress::End) => return bytes,
             Ok(_) => {}
             Err(ExportError::Page(ReadFailure::Missing(address))) => {
                 let (buffer, length) = leader.disk.read(file, address.offset(), address.length()).unwrap();

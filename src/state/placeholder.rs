@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 /// The stand-ins for one request.
 #[derive(Debug, Default)]
-pub struct StandIns {
+pub struct Placeholders {
     /// The values compared with, ascending, each once; beside each a record of it, and one of the next value there is.
     wanted: Vec<(Bytes, [Bytes; 2])>,
     below: Bytes,
@@ -22,9 +22,9 @@ pub struct StandIns {
     kept: Vec<Revision>,
 }
 
-impl StandIns {
+impl Placeholders {
     /// For a request that is applied to `keys` next.
-    pub fn new(request: &InternalRaftRequest, keys: &impl KeyReader) -> StandIns {
+    pub fn new(request: &InternalRaftRequest, keys: &impl KeyReader) -> Placeholders {
         let mut values = Vec::new();
         let mut kept = Vec::new();
         kept.extend(request.put.as_ref().and_then(|put| needed_by_put(put, keys)));
@@ -35,7 +35,7 @@ impl StandIns {
         values.sort_unstable();
         values.dedup();
         let pair = |value: &[u8]| [record(value), record(&[value, b"\0"].concat())];
-        StandIns {
+        Placeholders {
             wanted: values
                 .into_iter()
                 .map(|value| (Bytes::copy_from_slice(value), pair(value)))
@@ -121,14 +121,14 @@ mod tests {
                 txn: Some(txn(outer, vec![operation])),
                 ..Default::default()
             };
-            let stand_ins = StandIns::new(&request, &Tree::new());
+            let placeholders = Placeholders::new(&request, &Tree::new());
             for value in values {
                 let revision = Revision::new(2, 0);
-                let stand_in = stand_ins.of(revision, value).expect("it is only compared");
-                let records = HashMap::from([(revision, stand_in)]);
-                let stand_in = value_of(&records, revision).expect("a record");
+                let placeholder = placeholders.of(revision, value).expect("it is only compared");
+                let records = HashMap::from([(revision, placeholder)]);
+                let placeholder = value_of(&records, revision).expect("a record");
                 for wanted in &wanted {
-                    assert_eq!(stand_in.cmp(wanted), value.cmp(wanted), "{value:?} and {wanted:?}");
+                    assert_eq!(placeholder.cmp(wanted), value.cmp(wanted), "{value:?} and {wanted:?}");
                 }
             }
         }

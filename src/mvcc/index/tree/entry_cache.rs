@@ -9,11 +9,11 @@ use std::hash::BuildHasher;
 const PLACES: usize = 8 * TOGETHER;
 
 /// Some entries of a tree's leaves, by the hashes of their keys. The tree has each forgotten before it is retired.
-pub(super) struct Warmed(Box<[Option<(u64, Entry)>; PLACES]>);
+pub(super) struct EntryCache(Box<[Option<(u64, Entry)>; PLACES]>);
 
-impl Warmed {
-    pub fn new() -> Warmed {
-        Warmed(Box::new([None; PLACES]))
+impl EntryCache {
+    pub fn new() -> EntryCache {
+        EntryCache(Box::new([None; PLACES]))
     }
 
     /// Notes the entry of `key`, in the place of any other.

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// What the word holds while it is not lent: a time that is always over.
-const NOT_LENT: u64 = 0;
+const NOT_DELEGATED: u64 = 0;
 
 #[derive(Debug)]
 struct Expiry {
@@ -22,7 +22,7 @@ struct Expiry {
 
 /// The lessor's end, one for a lease. Takes the time back when it is dropped.
 #[derive(Debug)]
-pub(super) struct Lending(Arc<Expiry>);
+pub(super) struct Delegation(Arc<Expiry>);
 
 /// Renews one lease, for as long as the lessor lets it.
 #[derive(Clone, Debug)]
@@ -32,19 +32,19 @@ fn nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl Lending {
+impl Delegation {
     /// For a lease that lives so many seconds from a renewal on. Not lent yet.
-    pub fn new(ttl_s: i64) -> Lending {
-        Lending(Arc::new(Expiry {
-            at_ns: AtomicU64::new(NOT_LENT),
+    pub fn new(ttl_s: i64) -> Delegation {
+        Delegation(Arc::new(Expiry {
+            at_ns: AtomicU64::new(NOT_DELEGATED),
             ttl_s,
         }))
     }
 
     /// Lends the time, unless it is lent already and may have moved on.
-    pub fn lend(&self, expiry: Duration) -> Renewer {
+    pub fn delegate(&self, expiry: Duration) -> Renewer {
         let at_ns = &self.0.at_ns;
-        let _ = at_ns.compare_exchange(NOT_LENT, nanoseconds(expiry), Ordering::AcqRel, Ordering::Acquire);
+        let _ = at_ns.compare_exchange(NOT_DELEGATED, nanoseconds(expiry), Ordering::AcqRel, Ordering::Acquire);
         Renewer(self.0.clone())
     }
 
@@ -54,8 +54,8 @@ impl Lending {
     }
 
     /// As `expiry`, and nobody moves it any more.
-    pub fn take_back(&self) -> Option<Duration> {
-        known(self.0.at_ns.swap(NOT_LENT, Ordering::AcqRel))
+    pub fn reclaim(&self) -> Option<Duration> {
+        known(self.0.at_ns.swap(NOT_DELEGATED, Ordering::AcqRel))
     }
 
     /// Renews the lease as any other who may; see [`Renewer::renew`].
@@ -64,14 +64,14 @@ impl Lending {
     }
 }
 
-impl Drop for Lending {
+impl Drop for Delegation {
     fn drop(&mut self) {
-        self.take_back();
+        self.reclaim();
     }
 }
 
 fn known(at_ns: u64) -> Option<Duration> {
-    (at_ns != NOT_LENT).then(|| Duration::from_nanos(at_ns))
+    (at_ns != NOT_DELEGATED).then(|| Duration::from_nanos(at_ns))
 }
 
 impl Expiry {
@@ -106,18 +106,18 @@ mod tests {
 
     #[test]
     fn renews_until_it_is_taken_back_or_expires() {
-        let lending = Lending::new(10);
-        assert_eq!((lending.expiry(), lending.renew(at(0))), (None, None));
-        let renewer = lending.lend(at(10));
+        let delegation = Delegation::new(10);
+        assert_eq!((delegation.expiry(), delegation.renew(at(0))), (None, None));
+        let renewer = delegation.delegate(at(10));
         assert_eq!(renewer.renew(at(9)), Some(10));
         assert_eq!(renewer.renew(at(5)), Some(10), "by a clock read earlier");
-        assert_eq!(lending.expiry(), Some(at(19)));
-        assert_eq!(lending.lend(at(10)).renew(at(19)), None, "it has expired");
-        assert_eq!(lending.take_back(), Some(at(19)));
+        assert_eq!(delegation.expiry(), Some(at(19)));
+        assert_eq!(delegation.delegate(at(10)).renew(at(19)), None, "it has expired");
+        assert_eq!(delegation.reclaim(), Some(at(19)));
         assert_eq!(renewer.renew(at(1)), None);
-        lending.lend(at(30));
+        delegation.delegate(at(30));
         assert_eq!(renewer.renew(at(29)), Some(10), "lent again");
-        drop(lending);
+        drop(delegation);
         assert_eq!(renewer.renew(at(30)), None);
     }
 
@@ -125,11 +125,11 @@ mod tests {
     #[test]
     fn no_renewal_that_succeeded_is_lost_to_who_takes_the_time_back() {
         const TTL_S: u64 = 10;
-        let lending = Lending::new(TTL_S as i64);
+        let delegation = Delegation::new(TTL_S as i64);
         let newest = &AtomicU64::new(0);
         std::thread::scope(|scope| {
             let cores = [(); 2].map(|()| {
-                let renewer = lending.lend(at(TTL_S));
+                let renewer = delegation.delegate(at(TTL_S));
                 scope.spawn(move || {
                     for second in 1..100_000 {
                         while renewer.renew(at(second)).is_none() {
@@ -141,12 +141,12 @@ mod tests {
             });
             while !cores.iter().all(|core| core.is_finished()) {
                 let renewed = newest.load(Ordering::Acquire);
-                let expiry = lending.take_back().expect("it is lent");
+                let expiry = delegation.reclaim().expect("it is lent");
                 assert!(
                     expiry >= at(renewed + TTL_S),
                     "{expiry:?} after a renewal at {renewed} s"
                 );
-                lending.lend(expiry);
+                delegation.delegate(expiry);
             }
         });
     }
