@@ -1,7 +1,8 @@
-//! What cores tell each other of compactions: the log core which there were, so that each is hashed before it removes
-//! anything; the core that hashes them what came out, which any core can then answer for a compacted revision.
+//! The recent compactions and their hashes, shared between cores.
 //!
-//! Of both the last few, as etcd keeps them: in memory, until the member ends.
+//! The log core records each applied compaction, so that it can be hashed before it removes anything. One serve core
+//! computes the hash and records it, after which any core can serve HashKV for that compacted revision. As in etcd,
+//! only the last few are kept, and only in memory.
 
 use crate::limits::COMPACTION_HASHES_KEPT;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -9,9 +10,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 /// A compaction that was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// The compact revision before; -1 for none.
+    /// The previous compact revision, or -1.
     pub previous: i64,
-    /// The compact revision since.
+    /// The new compact revision.
     pub revision: i64,
 }
 
@@ -20,7 +21,7 @@ pub struct Compaction {
 pub struct KvHash {
     /// CRC-32C.
     pub hash: u32,
-    /// The compact revision at the time; of a compaction the one before it.
+    /// The compact revision when the hash was taken. For a compaction's own hash, the previous compact revision.
     pub compact_revision: i64,
     /// The revision hashed up to.
     pub revision: i64,
@@ -29,17 +30,17 @@ pub struct KvHash {
 /// The last compactions and their hashes. The log core writes the former, one serve core the latter.
 #[derive(Debug, Default)]
 pub struct CompactionHistory {
-    applied: Recent<2>,
-    hashed: Recent<3>,
+    applied: Ring<2>,
+    hashed: Ring<3>,
 }
 
 impl CompactionHistory {
-    /// A compaction was applied, and is published next.
+    /// Records a compaction that has been applied and is about to be published.
     pub fn record_applied(&self, compaction: Compaction) {
         self.applied.push([compaction.previous, compaction.revision]);
     }
 
-    /// The first compaction beyond a revision of those that are remembered.
+    /// The oldest retained compaction above `revision`.
     pub fn after(&self, revision: i64) -> Option<Compaction> {
         let mut found = None;
         for [previous, compacted] in self.applied.newest_first() {
@@ -52,13 +53,13 @@ impl CompactionHistory {
         found
     }
 
-    /// Keeps what a compaction hashed. Their revisions only grow.
+    /// Records the hash of a compaction. Revisions must increase.
     pub fn record_hash(&self, hash: KvHash) {
         self.hashed
             .push([i64::from(hash.hash), hash.compact_revision, hash.revision]);
     }
 
-    /// What is kept, the newest first.
+    /// The retained hashes, newest first.
     pub fn hashes(&self) -> impl Iterator<Item = KvHash> {
         let kept = self.hashed.newest_first();
         kept.map(|[hash, compact_revision, revision]| KvHash {
@@ -68,52 +69,52 @@ impl CompactionHistory {
         })
     }
 
-    /// What the compaction at a revision hashed, if it is kept.
+    /// The hash of the compaction at `revision`, if it is retained.
     pub fn hash_at(&self, revision: i64) -> Option<KvHash> {
         self.hashes().find(|hash| hash.revision == revision)
     }
 }
 
-/// Places for entries. More than are read, so that a reader has time while the writer goes on.
-const PLACES: usize = 2 * COMPACTION_HASHES_KEPT;
+/// Twice as many slots as are read, so that a reader can finish while the writer continues.
+const SLOTS: usize = 2 * COMPACTION_HASHES_KEPT;
 
-/// The last [`COMPACTION_HASHES_KEPT`] entries that one thread writes, for any thread to read without a lock.
+/// A lock-free ring of the last [`COMPACTION_HASHES_KEPT`] entries, with one writer and any number of readers.
 #[derive(Debug)]
-struct Recent<const NUMBERS: usize> {
-    /// How many were ever written: each has the place of its number, modulo [`PLACES`].
+struct Ring<const WORDS: usize> {
+    /// The number of entries ever written. Entry n is in slot n modulo [`SLOTS`].
     written: AtomicU64,
-    places: [[AtomicI64; NUMBERS]; PLACES],
+    slots: [[AtomicI64; WORDS]; SLOTS],
 }
 
-impl<const NUMBERS: usize> Default for Recent<NUMBERS> {
+impl<const WORDS: usize> Default for Ring<WORDS> {
     fn default() -> Self {
-        Recent {
+        Ring {
             written: AtomicU64::new(0),
-            places: std::array::from_fn(|_| std::array::from_fn(|_| AtomicI64::new(0))),
+            slots: std::array::from_fn(|_| std::array::from_fn(|_| AtomicI64::new(0))),
         }
     }
 }
 
-impl<const NUMBERS: usize> Recent<NUMBERS> {
-    fn push(&self, entry: [i64; NUMBERS]) {
+impl<const WORDS: usize> Ring<WORDS> {
+    fn push(&self, entry: [i64; WORDS]) {
         let nth = self.written.load(Ordering::SeqCst);
-        for (place, number) in self.places[nth as usize % PLACES].iter().zip(entry) {
-            place.store(number, Ordering::SeqCst);
+        for (slot, number) in self.slots[nth as usize % SLOTS].iter().zip(entry) {
+            slot.store(number, Ordering::SeqCst);
         }
         self.written.store(nth + 1, Ordering::SeqCst);
     }
 
-    fn newest_first(&self) -> impl Iterator<Item = [i64; NUMBERS]> {
+    fn newest_first(&self) -> impl Iterator<Item = [i64; WORDS]> {
         let written = self.written.load(Ordering::SeqCst);
         let oldest = written.saturating_sub(COMPACTION_HASHES_KEPT as u64);
         (oldest..written).rev().map_while(|nth| self.read(nth))
     }
 
-    /// `None` when the writer may have begun to use the place again, which it does once that many were written.
-    fn read(&self, nth: u64) -> Option<[i64; NUMBERS]> {
-        let place = &self.places[nth as usize % PLACES];
-        let entry = std::array::from_fn(|at| place[at].load(Ordering::SeqCst));
-        (self.written.load(Ordering::SeqCst) < nth + PLACES as u64).then_some(entry)
+    /// `None` if the writer may have started to reuse the slot.
+    fn read(&self, nth: u64) -> Option<[i64; WORDS]> {
+        let slot = &self.slots[nth as usize % SLOTS];
+        let entry = std::array::from_fn(|at| slot[at].load(Ordering::SeqCst));
+        (self.written.load(Ordering::SeqCst) < nth + SLOTS as u64).then_some(entry)
     }
 }
 
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compactions_come_in_their_order() {
+    fn after_returns_the_next_compaction() {
         let compactions = CompactionHistory::default();
         assert_eq!(compactions.after(-1), None);
         for revision in 1..=5 {
@@ -154,10 +155,10 @@ mod tests {
         assert_eq!(compactions.hash_at(23), Some(expected));
     }
 
-    /// A reader gets whole entries or none, however fast the writer is.
+    /// A reader never sees a partly written entry, however fast the writer is.
     #[test]
     fn no_entry_is_torn() {
-        let recent = Recent::<3>::default();
+        let recent = Ring::<3>::default();
         std::thread::scope(|scope| {
             scope.spawn(|| (0..200_000).for_each(|number| recent.push([number; 3])));
             let mut last = 0;

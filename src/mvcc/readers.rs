@@ -1,11 +1,11 @@
-//! Which revisions are being read in slices, core by core, and which will be read by answers on their way.
+//! Tracks the revisions that in-flight reads and responses still need, so that compaction does not remove them.
 //!
-//! A read that yields seeks again in a newer root, from which a compaction may have pruned what it still needs. So a
-//! core publishes the lowest revision among its running reads, and the removal part of a compaction begins only when
-//! every core's is high enough (rule 10). One word per core, written by that core alone, read by the log core.
+//! A read that yields seeks again in a newer root, from which a compaction may have pruned what it needs. So each core
+//! publishes the lowest revision among its running reads, and a compaction starts removing only when all of them are
+//! high enough (rule 10). There is one word per core, written by that core and read by the log core.
 //!
-//! An answer from inside a transaction is made from the index after apply, on another core, some time later. Nobody
-//! there knows of it before it arrives, so the log core gives it a [`Hold`], which keeps what it will read until it is
+//! The response to a write is built from the index after apply, later and on another core. That core cannot register
+//! the read before the outcome arrives, so the log core attaches a [`Hold`], which protects the revision until it is
 //! dropped (rule 13).
 
 use super::compactions::CompactionHistory;
@@ -20,7 +20,7 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// For `cores` cores, on none of which anything is read.
+    /// Starts with no read on any of the `cores` cores.
     pub fn new(cores: usize) -> Readers {
         Readers {
             lowest: (0..cores).map(|_| AtomicI64::new(i64::MAX)).collect(),
@@ -28,7 +28,7 @@ impl Readers {
         }
     }
 
-    /// What was compacted, and what it hashed.
+    /// The recent compactions and their hashes.
     pub fn compactions(&self) -> &CompactionHistory {
         &self.compactions
     }
@@ -38,8 +38,8 @@ impl Readers {
         self.lowest.len()
     }
 
-    /// Says what a core reads: the lowest revision, `i64::MAX` for nothing. A read that begins must look at the compact
-    /// revision again after this.
+    /// Publishes the lowest revision that a core is reading, or `i64::MAX` for none. A new read must check the compact
+    /// revision again after this call.
     pub fn set(&self, core: usize, lowest: i64) {
         self.lowest[core].store(lowest, Ordering::SeqCst);
     }
@@ -54,45 +54,49 @@ impl Readers {
     }
 }
 
-/// Keeps a compaction from removing what an answer will read, until this and all its clones are dropped.
+/// Prevents compaction from removing the records that a response will read, until it and all its clones are dropped.
 #[derive(Clone, Debug)]
 pub struct Hold {
     at_main: i64,
-    /// Counts who holds it.
+    /// The reference count tells [`Holds`] whether the hold is still alive.
     _count: Arc<()>,
 }
 
 impl Hold {
-    /// The revision of what it keeps. A read that goes on for long is noted there and then lets go of this.
+    /// The protected revision. A long read registers it in [`Readers`] and then drops the hold.
     pub fn at_main(&self) -> i64 {
         self.at_main
     }
 }
 
-/// The log core's side of the holds that it gave out.
+/// The log core's record of the outstanding holds.
 #[derive(Debug, Default)]
 pub struct Holds {
-    given: Vec<(i64, Arc<()>)>,
+    outstanding: Vec<(i64, Arc<()>)>,
 }
 
 impl Holds {
-    /// A hold on what a read at `at_main` sees.
+    /// Protects the records that a read at `at_main` sees.
     pub fn acquire(&mut self, at_main: i64) -> Hold {
         self.forget_dropped();
         let count = Arc::new(());
-        self.given.push((at_main, count.clone()));
+        self.outstanding.push((at_main, count.clone()));
         Hold { at_main, _count: count }
     }
 
     /// The lowest revision held; `i64::MAX` for none.
     pub fn lowest(&mut self) -> i64 {
         self.forget_dropped();
-        self.given.iter().map(|(at_main, _)| *at_main).min().unwrap_or(i64::MAX)
+        self.outstanding
+            .iter()
+            .map(|(at_main, _)| *at_main)
+            .min()
+            .unwrap_or(i64::MAX)
     }
 
     fn forget_dropped(&mut self) {
-        // `get_mut` looks with acquire order: what was read under a hold is behind it when the hold is found dropped.
-        self.given.retain_mut(|(_, count)| Arc::get_mut(count).is_none());
+        // `get_mut` has acquire ordering, so reads under a hold happen before the hold is seen as dropped.
+        self.outstanding.retain_mut(|(_, count)| Arc::get_mut(count).is_none());
     }
 }
 
@@ -115,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_counts() {
+    fn lowest_is_the_minimum_over_all_cores() {
         let readers = Readers::new(2);
         assert_eq!(readers.lowest(), i64::MAX);
         readers.set(0, 9);

@@ -1,4 +1,4 @@
-//! One version of one key in the byte form that the API, the page store and bbolt share: `mvccpb.KeyValue`.
+//! A record: one version of one key, encoded as the `mvccpb.KeyValue` that the API, the page store and bbolt share.
 //!
 //! A record is encoded once, by apply, and from then on only copied. The encoding is the one Go's protobuf produces
 //! (fields in number order, zero values left out), so that HashKV equals etcd's for equal history. A tombstone's
@@ -26,7 +26,7 @@ pub struct KeyValueView<'a> {
 }
 
 impl<'a> KeyValueView<'a> {
-    /// A record of the page store as an event shows it (a deletion: key and revision), or a live one as `prev_kv` does.
+    /// A page store record as it appears in a watch event or `prev_kv`. A deletion has its key and mod revision.
     pub fn of_event(record: &RecordView<'a>) -> KeyValueView<'a> {
         KeyValueView {
             key: record.key,
@@ -50,7 +50,7 @@ impl<'a> KeyValueView<'a> {
         }
     }
 
-    /// A record of the page store as the window and etcd's database hold it: of a tombstone the key alone.
+    /// A page store record as the event window and etcd's database store it. A tombstone has only its key.
     pub fn of_stored(record: &RecordView<'a>) -> KeyValueView<'a> {
         match record.tombstone {
             true => KeyValueView {

@@ -1,4 +1,4 @@
-//! The revision of a record: which change of the store made it, and which key within that change.
+//! The revision of a record: the store revision that wrote it, and its position within that transaction.
 //!
 //! Keyed order is (main, sub). The byte form is etcd's key of the `key` bucket: eight bytes of `main`, `_`, eight bytes
 //! of `sub`, all big endian, and a trailing `t` for a tombstone.
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn byte_form_is_etcds() {
+    fn encoding_matches_etcd() {
         let (bytes, length) = Revision::new(2, 1).to_bytes(true);
         assert_eq!(&bytes[..length], b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\x01t");
         assert_eq!(

@@ -1,11 +1,11 @@
-//! What is published with every batch: one consistent state of the store.
+//! The view: a consistent snapshot of the store, published after every batch of entries.
 
 use super::window::WindowView;
 use crate::access::Permissions;
 use crate::pages::Root;
 use std::sync::Arc;
 
-/// A state of the store, immutable. A clone is a pin: it keeps window blocks and pages of the old root alive.
+/// An immutable snapshot of the store. Each clone pins its window blocks and the pages of its root.
 #[derive(Clone, Debug)]
 pub struct View {
     /// The store revision.
@@ -16,12 +16,12 @@ pub struct View {
     pub applied_index: u64,
     /// Raft term of this member when the view was published.
     pub term: u64,
-    /// Whether this member alone decides: then what is published is always recent enough for a linearizable read.
+    /// Whether this member is the only voter, in which case a linearizable read needs no ReadIndex.
     pub sole_voter: bool,
     /// The newest part of the history.
     pub window: WindowView,
-    /// The part up to the last checkpoint; overlaps the window.
+    /// The history up to the last checkpoint. Overlaps the window.
     pub pages: Root,
-    /// Who may do what; `None` while authentication is off.
+    /// `None` while authentication is disabled.
     pub permissions: Option<Arc<Permissions>>,
 }

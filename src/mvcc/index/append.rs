@@ -1,8 +1,8 @@
-//! A byte block of fixed capacity that one writer fills from the front while any number of readers read what is filled.
+//! A fixed-capacity, append-only byte block with one writer and any number of concurrent readers.
 //!
-//! The writer copies bytes behind the filled part and then stores the new length with release; a reader loads the
-//! length with acquire and takes slices below it. Bytes below the length never change, so a slice stays valid as long
-//! as the block. Cost: one copy per append, one load per read.
+//! The writer copies bytes after the filled part and then stores the new length with release ordering. A reader loads
+//! the length with acquire ordering and takes slices below it. Bytes below the length never change, so a slice stays
+//! valid as long as the block. Cost: one copy per append, one load per read.
 
 #[cfg(loom)]
 use loom::{
@@ -44,7 +44,7 @@ impl AppendBlock {
         unsafe { std::slice::from_raw_parts(start, length) }
     }
 
-    /// A copy of the filled bytes: loom looks at each.
+    /// Returns a copy, so that loom can check the access to each byte.
     #[cfg(loom)]
     pub fn filled(&self) -> Vec<u8> {
         let filled = &self.bytes[..self.length.load(Ordering::Acquire)];
@@ -94,7 +94,7 @@ impl AppendWriter {
         self.block.length.load(Ordering::Relaxed)
     }
 
-    /// Fills the next `length` bytes by `fill` and makes them readable. Panics when the block has less room.
+    /// Lets `fill` write the next `length` bytes and makes them readable. Panics if they do not fit.
     pub fn append(&mut self, length: usize, fill: impl FnOnce(&mut [u8])) {
         let start = self.length();
         assert!(
@@ -127,13 +127,13 @@ fn zeroed(capacity: usize) -> Box<[UnsafeCell<u8>]> {
 #[cfg(not(loom))]
 unsafe fn with_bytes(bytes: &[UnsafeCell<u8>], fill: impl FnOnce(&mut [u8])) {
     let start = UnsafeCell::raw_get(bytes.as_ptr());
-    // SAFETY: in bounds, initialised, and nobody else looks, by the caller's promise. Going through
-    // `UnsafeCell::raw_get` keeps the right to write.
+    // SAFETY: the bytes are in bounds and initialised, and the caller guarantees exclusive access.
+    // `UnsafeCell::raw_get` preserves write permission.
     fill(unsafe { std::slice::from_raw_parts_mut(start, bytes.len()) });
 }
 
 /// # Safety
-/// As the real one; loom reports a race instead.
+/// Same as the non-loom version; loom reports a violation as a race.
 #[cfg(loom)]
 unsafe fn with_bytes(bytes: &[UnsafeCell<u8>], fill: impl FnOnce(&mut [u8])) {
     let mut copy = vec![0; bytes.len()];
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fills_to_the_brim() {
+    fn appends_up_to_capacity() {
         let mut writer = AppendWriter::new(4);
         writer.append(3, |bytes| bytes.copy_from_slice(b"abc"));
         writer.append(0, |_| {});
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "append of 2 bytes")]
-    fn refuses_more_than_it_holds() {
+    fn append_beyond_capacity_panics() {
         AppendWriter::new(1).append(2, |_| {});
     }
 

@@ -1,10 +1,10 @@
-//! The publish cell: one value that one writer replaces and any number of readers read without waiting.
+//! The publish cell: a value that one writer replaces and any number of readers read without waiting (RCU).
 //!
-//! A reader pins the epoch, loads once and has a value that stays whole until it unpins. The writer puts a new value in
-//! the cell and hands over, in the same step, everything that was reachable through the old value and is not through
-//! the new one. When the last guard that could have seen them is gone, both come home to the writer, who drops them at
-//! its own pace: readers never spend their time, or the allocator's locks, on the writer's garbage. This is the only
-//! way by which memory of the index that readers may have seen is ever freed.
+//! A reader pins the epoch and loads the pointer once; the value stays valid until it unpins. When the writer replaces
+//! the value, it also retires everything that was reachable only through the old one. Once the last guard that could
+//! have seen them is dropped, both are handed back to the writer, which frees them at its own pace. Readers therefore
+//! never spend time, or take allocator locks, on the writer's garbage. This is the only path that frees index memory
+//! that readers may have seen.
 
 use super::sync::{AtomicPtr, Guard, Ordering, defer, pin};
 use std::marker::PhantomData;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A cell for values of type `T`; `G` is what a replacement makes unreachable.
 pub struct PublishCell<T, G> {
     current: AtomicPtr<T>,
-    home: Arc<Home<T, G>>,
+    release_list: Arc<ReleaseList<T, G>>,
     owns: PhantomData<T>,
 }
 
@@ -29,7 +29,7 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
     pub fn new(value: T) -> PublishCell<T, G> {
         PublishCell {
             current: AtomicPtr::new(Box::into_raw(Box::new(value))),
-            home: Arc::new(Home(AtomicPtr::new(null_mut()))),
+            release_list: Arc::new(ReleaseList(AtomicPtr::new(null_mut()))),
             owns: PhantomData,
         }
     }
@@ -41,8 +41,8 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
         unsafe { &*self.current.load(Ordering::Acquire) }
     }
 
-    /// Puts `value` into the cell; the old value and `garbage` come home once no reader can hold them. Everything in
-    /// `garbage` has to be unreachable from `value`.
+    /// Replaces the value. The old value and `garbage` are released once no reader can hold them. Everything in
+    /// `garbage` must be unreachable from `value`.
     pub fn replace(&self, value: T, garbage: G) {
         let old = self.current.swap(Box::into_raw(Box::new(value)), Ordering::AcqRel);
         let guard = pin();
@@ -51,22 +51,22 @@ impl<T: Send + Sync + 'static, G: Send + 'static> PublishCell<T, G> {
             garbage,
             next: null_mut(),
         }));
-        let home = Arc::clone(&self.home);
-        // SAFETY: the closure owns both parts and they are Send. Whoever can still read them pinned before the swap
-        // above, hence before this call, and is waited for.
-        unsafe { defer(&guard, move || home.push(retired)) };
+        let release_list = Arc::clone(&self.release_list);
+        // SAFETY: the closure owns both parts and they are Send. Any reader that can still see them pinned before the
+        // swap above, and so before this call, which defers until it unpins.
+        unsafe { defer(&guard, move || release_list.push(retired)) };
     }
 
-    /// How many replaced values have not come home yet: readers may hold them, or nobody has found out.
+    /// The number of replaced values not yet released, because readers hold them or the epoch has not advanced.
     pub fn outstanding(&self) -> usize {
-        let outstanding = Arc::strong_count(&self.home) - 1;
+        let outstanding = Arc::strong_count(&self.release_list) - 1;
         std::sync::atomic::fence(Ordering::Acquire);
         outstanding
     }
 
-    /// Takes what has come home, oldest last. For the writer to call and to drop.
+    /// Takes the released values, oldest last, for the writer to drop.
     pub fn released(&self) -> Released<T, G> {
-        Released(self.home.0.swap(null_mut(), Ordering::Acquire))
+        Released(self.release_list.0.swap(null_mut(), Ordering::Acquire))
     }
 }
 
@@ -78,22 +78,22 @@ impl<T, G> Drop for PublishCell<T, G> {
     }
 }
 
-/// A value that left its cell and what left with it, in a chain of such.
+/// A replaced value and its garbage, as a node of a linked list.
 struct Retired<T, G> {
-    /// Made by `Box::into_raw`. No box until it is home, as readers may still look at it.
+    /// From `Box::into_raw`. Must stay a raw pointer until released, because readers may still reference it.
     value: *mut T,
     garbage: G,
     next: *mut Retired<T, G>,
 }
 
-/// Where retired values come to: pushed by any thread, taken as a whole.
-struct Home<T, G>(AtomicPtr<Retired<T, G>>);
+/// A lock-free stack of released values. Any thread pushes; the writer takes the whole list.
+struct ReleaseList<T, G>(AtomicPtr<Retired<T, G>>);
 
-impl<T, G> Home<T, G> {
+impl<T, G> ReleaseList<T, G> {
     fn push(&self, retired: *mut Retired<T, G>) {
         let mut first = self.0.load(Ordering::Relaxed);
         loop {
-            // SAFETY: not yet in the chain, so it is ours alone.
+            // SAFETY: the node is not in the list yet, so access is exclusive.
             unsafe { (*retired).next = first };
             match self
                 .0
@@ -106,7 +106,7 @@ impl<T, G> Home<T, G> {
     }
 }
 
-impl<T, G> Drop for Home<T, G> {
+impl<T, G> Drop for ReleaseList<T, G> {
     fn drop(&mut self) {
         Released(self.0.swap(null_mut(), Ordering::Acquire)).for_each(drop);
     }
@@ -122,8 +122,8 @@ impl<T, G> Iterator for Released<T, G> {
         if self.0.is_null() {
             return None;
         }
-        // SAFETY: the chain was taken as a whole and is ours alone; each link and each value was made by
-        // `Box::into_raw`, left its cell once, and has no reader any more.
+        // SAFETY: the whole list was taken, so access is exclusive. Each node and value came from `Box::into_raw`, was
+        // retired once, and has no readers left.
         let (retired, value) = unsafe {
             let retired = Box::from_raw(self.0);
             let value = Box::from_raw(retired.value);

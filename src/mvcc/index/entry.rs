@@ -1,7 +1,7 @@
 //! An entry: a key and the address of its revision list, in one allocation that never moves.
 //!
-//! A key of the index is one entry for as long as nothing of it is compacted, whatever leaves it wanders through. The
-//! separators of inner nodes are entries too, without a list. An entry costs 12 bytes and the key.
+//! A key keeps its entry until it is pruned, even when it moves between leaves. The separators of inner nodes are
+//! entries too, without a list. An entry costs 12 bytes plus the key.
 
 use super::list::{Header, List, Revisions};
 use super::sync::{AtomicPtr, Ordering};
@@ -16,15 +16,15 @@ struct Head {
     key_length: u32,
 }
 
-/// The key begins right behind the head's last field.
+/// The offset of the key, which directly follows the head's last field.
 const KEY: usize = offset_of!(Head, key_length) + size_of::<u32>();
 
-/// An entry, by address. Copying it copies the address; freeing is explicit.
+/// A pointer to an entry. Copying it copies the pointer; freeing is explicit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Entry(*mut Head);
 
 impl Entry {
-    /// What fills the unused places of a node. Never looked into.
+    /// Fills the unused slots of a node. Never dereferenced.
     pub const NONE: Entry = Entry(null_mut());
 
     /// The entry of a key of the index.
@@ -45,8 +45,8 @@ impl Entry {
         if head.is_null() {
             handle_alloc_error(layout);
         }
-        // SAFETY: the memory is ours alone and large enough for the head's fields and the key. It may be shorter than
-        // the head with its padding, so the fields are written one by one.
+        // SAFETY: the allocation is new and large enough for the head's fields and the key. It may be shorter than the
+        // padded head, so the fields are written one by one.
         unsafe {
             (&raw mut (*head).list).write(AtomicPtr::new(list));
             (&raw mut (*head).key_length).write(key_length);
@@ -57,7 +57,6 @@ impl Entry {
         Entry(head)
     }
 
-    /// Where it is.
     pub fn address(self) -> *const u8 {
         self.0.cast()
     }
@@ -67,7 +66,7 @@ impl Entry {
     /// # Safety
     /// The entry must not be freed during `'a`.
     pub unsafe fn key<'a>(self) -> &'a [u8] {
-        // SAFETY: alive by the caller's promise; length and key never change.
+        // SAFETY: the caller guarantees that it is alive; length and key never change.
         unsafe {
             let length = (&raw const (*self.0).key_length).read();
             std::slice::from_raw_parts(self.0.cast::<u8>().add(KEY), length as usize)
@@ -80,7 +79,7 @@ impl Entry {
     /// The entry must not be freed or a separator. The list is valid for as long as the epoch that it was read in is
     /// pinned; for the writer, until it retires it.
     pub unsafe fn list(self) -> List {
-        // SAFETY: alive by the caller's promise; only ever set to lists. Acquire makes their content visible.
+        // SAFETY: the caller guarantees that it is alive; only ever set to lists. Acquire makes their content visible.
         unsafe { List::from_address(self.list_field().load(Ordering::Acquire)) }
     }
 
@@ -89,16 +88,16 @@ impl Entry {
     /// # Safety
     /// As [`Entry::list`], during `'a`.
     pub unsafe fn revisions<'a>(self) -> Revisions<'a> {
-        // SAFETY: by the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { self.list().revisions() }
     }
 
-    /// Puts a longer list in the place of the one before.
+    /// Replaces the list with a larger one.
     ///
     /// # Safety
     /// The entry must not be freed or a separator; writer only.
     pub unsafe fn set_list(self, list: List) {
-        // SAFETY: alive by the caller's promise.
+        // SAFETY: the caller guarantees that it is alive.
         unsafe { self.list_field() }.store(list.address(), Ordering::Release);
     }
 
@@ -107,7 +106,7 @@ impl Entry {
     /// # Safety
     /// The entry must not be freed.
     pub unsafe fn size(self) -> usize {
-        // SAFETY: alive by the caller's promise.
+        // SAFETY: the caller guarantees that it is alive.
         layout(unsafe { self.key() }.len()).size()
     }
 
@@ -116,12 +115,12 @@ impl Entry {
     /// # Safety
     /// Once per entry, when nobody can read it any more.
     pub unsafe fn free(self) {
-        // SAFETY: alive until here by the caller's promise; the layout is the one it was made with.
+        // SAFETY: the caller guarantees that it is alive until here; the layout is the one it was made with.
         unsafe { dealloc(self.0.cast(), layout(self.key().len())) };
     }
 
     unsafe fn list_field<'a>(self) -> &'a AtomicPtr<Header> {
-        // SAFETY: alive by the caller's promise; the reference covers this field alone.
+        // SAFETY: the caller guarantees that it is alive; the reference covers this field alone.
         unsafe { &(*self.0).list }
     }
 }

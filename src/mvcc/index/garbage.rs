@@ -1,4 +1,4 @@
-//! What is no longer reachable from the tree, and how it is freed.
+//! Memory that is unreachable from the tree and waits to be freed.
 
 use super::entry::Entry;
 use super::list::List;
@@ -7,20 +7,20 @@ use super::node::{Kind, Node};
 /// Memory that is no longer reachable from the tree.
 pub enum Garbage {
     Node(*mut Node),
-    /// A separator, or a key whose list is retired by itself.
+    /// A separator, or a key whose list is retired separately.
     Entry(Entry),
     List(List),
-    /// A node and everything below it: of a tree that was replaced as a whole.
+    /// A node and all its descendants, from a tree that was replaced as a whole.
     Subtree(*mut Node),
 }
 
-// SAFETY: garbage owns its memory, and nobody else looks at it when it is dropped.
+// SAFETY: garbage owns its memory, and nothing else accesses it when it is dropped.
 unsafe impl Send for Garbage {}
 
 impl Drop for Garbage {
     fn drop(&mut self) {
-        // SAFETY: every piece is retired once, when its last place in the tree is gone, and dropped when no reader can
-        // reach it any more.
+        // SAFETY: each allocation is retired once, when the tree's last reference to it is removed, and dropped only
+        // when no reader can reach it.
         unsafe {
             match self {
                 Garbage::Node(node) => drop(Box::from_raw(*node)),
@@ -33,7 +33,7 @@ impl Drop for Garbage {
 }
 
 impl Garbage {
-    /// Where it lies, for a prefetch.
+    /// The address to prefetch.
     pub fn address(&self) -> *const u8 {
         match self {
             Garbage::Node(node) | Garbage::Subtree(node) => node.cast(),
@@ -42,7 +42,8 @@ impl Garbage {
         }
     }
 
-    /// Frees this piece; of a subtree only its root, and leaves the parts in `parts`. So no step is long.
+    /// Frees one allocation. For a subtree, pushes its root, children and separators to `parts` instead, so that each
+    /// call is short.
     pub fn free(self, parts: &mut Vec<Garbage>) {
         if let Garbage::Subtree(node) = self
             // SAFETY: as in `drop`.
@@ -69,7 +70,7 @@ impl Garbage {
 /// # Safety
 /// The node must be part of a tree that nobody uses any more.
 pub unsafe fn free_below(node: *mut Node) {
-    // SAFETY: by the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         match &(*node).kind {
             Kind::Leaf(leaf) => {

@@ -1,4 +1,4 @@
-//! The two ends of an index: the writer's, which publishes, and the readers', who pin what was published.
+//! The handles to an index: [`IndexWriter`] publishes states, and readers pin them through [`Index`].
 
 use super::cell::PublishCell;
 use super::garbage::Garbage;
@@ -23,20 +23,20 @@ struct Published<V> {
     view: V,
 }
 
-// SAFETY: the root is only read through this, and only by those who keep it from being freed.
+// SAFETY: the root is only read through this type, under a guard that keeps it from being freed.
 unsafe impl<V: Send> Send for Published<V> {}
 // SAFETY: as above.
 unsafe impl<V: Sync> Sync for Published<V> {}
 
-/// The readers' end of an index, shared by all threads.
+/// The readers' handle to an index, shared by all threads.
 pub struct Index<V> {
     current: PublishCell<Published<V>, Vec<Garbage>>,
-    /// The tree, once its writer is gone: freed with the last reader.
+    /// Owns the tree after the writer is dropped, until the last reader is gone.
     abandoned: OnceLock<Tree>,
 }
 
 impl<V: Send + Sync + 'static> Index<V> {
-    /// Pins the newest published state: one load. Dropping it lets memory go.
+    /// Pins the newest published state with one atomic load. Its memory is not freed until the pin is dropped.
     pub fn pin(&self) -> Pinned<'_, V> {
         let guard = pin();
         let published: *const Published<V> = self.current.load(&guard);
@@ -47,8 +47,8 @@ impl<V: Send + Sync + 'static> Index<V> {
         }
     }
 
-    /// Waits until nothing that was replaced can be held by a guard of any thread, those of other indexes included. For
-    /// simulations, which must not depend on other threads; the calling thread must not hold a guard itself.
+    /// Waits until no guard of any thread, even for another index, can hold a replaced state. For simulations, which
+    /// must not depend on other threads. The calling thread must not hold a guard.
     pub fn wait_for_guards(&self) {
         while self.current.outstanding() > 0 {
             pin().flush();
@@ -57,7 +57,7 @@ impl<V: Send + Sync + 'static> Index<V> {
     }
 }
 
-/// One published state, held: a root and its view, both unchanging. Must not live across a yield; stays on its thread.
+/// A pinned, immutable root and its view. Must not be held across a yield or sent to another thread.
 pub struct Pinned<'i, V> {
     /// Valid while the guard is.
     published: *const Published<V>,
@@ -73,11 +73,11 @@ impl<V> Pinned<'_, V> {
 
     /// The version of a key that a read at main revision `at_main` sees; `None` when the key did not exist then.
     ///
-    /// An `at_main` above the published state, [`super::NEWEST`] for one, means that state. One below the revision that
-    /// keys were last pruned at gives no meaningful answer, here and everywhere below: compare with the view's compact
-    /// revision first.
+    /// An `at_main` above the published state, such as [`super::NEWEST`], reads that state. Below the revision at which
+    /// keys were last pruned, the results of this and the following methods are meaningless, so check the view's
+    /// compact revision first.
     pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
-        self.root().get(key, self.known(at_main))
+        self.root().get(key, self.clamp_revision(at_main))
     }
 
     /// The version of a key that the change at `revision` replaced or deleted; `None` when the key did not exist
@@ -87,16 +87,16 @@ impl<V> Pinned<'_, V> {
         self.root().get_before(key, revision.min(newest))
     }
 
-    /// [`Pinned::get`] of each of `keys`, at most [`TOGETHER`], in less time than one after the other.
+    /// Batched [`Pinned::get`] for at most [`TOGETHER`] keys, with prefetching.
     pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; TOGETHER] {
-        self.root().get_all(keys, self.known(at_main))
+        self.root().get_all(keys, self.clamp_revision(at_main))
     }
 
-    /// Shows the keys from `start` to `end` that a read at `at_main` sees, in order, until `visit` breaks or the
-    /// slice's work is done ([`crate::limits::INDEX_SLICE_ENTRIES`] keys, deleted ones included).
+    /// Visits, in order, the keys from `start` to `end` that are live at `at_main`, until `visit` breaks or the slice
+    /// ends ([`crate::limits::INDEX_SLICE_ENTRIES`] keys, including deleted ones).
     ///
-    /// `None` is the end of the interval. Otherwise the result is the start of the next slice, to be read in a new pin;
-    /// the key at which `visit` broke counts as done.
+    /// Returns `None` at the end of the range, and otherwise the start of the next slice, to be read under a new pin.
+    /// The key at which `visit` broke counts as visited.
     pub fn range(
         &self,
         start: &[u8],
@@ -104,45 +104,45 @@ impl<V> Pinned<'_, V> {
         at_main: i64,
         visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
-        self.root().range(start, end, self.known(at_main), visit)
+        self.root().range(start, end, self.clamp_revision(at_main), visit)
     }
 
-    /// How many keys from `start` to `end` a read at `at_main` sees, and where to go on counting if this slice did not
-    /// reach the end. It always does at the newest revision.
+    /// Counts the keys from `start` to `end` that are live at `at_main`. Also returns the key to resume from if the
+    /// slice did not reach the end, which never happens at the newest revision.
     pub fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
-        self.root().count(start, end, self.known(at_main))
+        self.root().count(start, end, self.clamp_revision(at_main))
     }
 
-    /// Whether HashKV at `compact_main` keeps this revision of the key: it is the key's newest at or below, and not a
-    /// tombstone. (etcd's `keyIndex.keep`. The set of kept revisions is thus what [`Pinned::range`] shows at
-    /// `compact_main`; where the set is empty, etcd hashes all revisions.)
+    /// Whether HashKV at `compact_main` keeps this revision of the key, as etcd's `keyIndex.keep` does: it is the key's
+    /// newest at or below `compact_main`, and not a tombstone. The kept revisions are thus those that [`Pinned::range`]
+    /// visits at `compact_main`. If there are none, etcd hashes all revisions.
     pub fn is_kept(&self, key: &[u8], revision: Revision, compact_main: i64) -> bool {
-        self.root().is_kept(key, revision, self.known(compact_main))
+        self.root().is_kept(key, revision, self.clamp_revision(compact_main))
     }
 
-    fn known(&self, at_main: i64) -> i64 {
+    fn clamp_revision(&self, at_main: i64) -> i64 {
         at_main.min(self.published().last_main)
     }
 
     fn published(&self) -> &Published<V> {
-        // SAFETY: loaded under the guard, which lives as long as this, which the result borrows.
+        // SAFETY: the pointer was loaded under `_guard`, and the result borrows `self`, which owns the guard.
         unsafe { &*self.published }
     }
 
     fn root(&self) -> Root<'_> {
-        // SAFETY: a published root is retired only after another took its place in the cell, and the guard, which the
-        // result borrows, was pinned before it was loaded.
+        // SAFETY: a published root is retired only after it is replaced in the cell. The guard, which the result
+        // borrows, was pinned before this root was loaded.
         Root::new(unsafe { &*self.published().root })
     }
 }
 
-/// The writer's end of an index. There is one; it may move between threads but is used by one at a time.
+/// The single writer of an index. It may move between threads.
 ///
 /// Its reads see what it has written, published or not.
 pub struct IndexWriter<V: Send + Sync + 'static> {
     tree: Tree,
     index: Arc<Index<V>>,
-    /// What no reader can reach any more, to be freed bit by bit.
+    /// Garbage that no reader can reach, freed incrementally.
     released: Vec<Garbage>,
 }
 
@@ -167,7 +167,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         }
     }
 
-    /// The readers' end.
+    /// The readers' handle.
     pub fn index(&self) -> &Arc<Index<V>> {
         &self.index
     }
@@ -185,9 +185,9 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.free(INDEX_FREE_PIECES.max(2 * retired));
     }
 
-    /// Drops views and frees memory that readers have let go of; [`IndexWriter::publish`] does it too. To be called now
-    /// and then when nothing is published, since readers' guards and views hold more than memory. Whether more is
-    /// waiting to be freed; what readers still hold does not count.
+    /// Drops the views and frees some of the memory that readers have released; [`IndexWriter::publish`] does this too.
+    /// Call it periodically while nothing is published, since old views pin more than memory. Returns whether more is
+    /// ready to be freed, not counting what readers still hold.
     pub fn collect(&mut self) -> bool {
         let guard = pin();
         guard.flush();
@@ -203,7 +203,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         }
         for freed in 0..pieces {
             if freed % TOGETHER == 0 {
-                // The allocator looks right before and behind what is freed, which has long left the cache.
+                // The allocator reads its metadata around the freed block, which is no longer in the CPU cache.
                 let next = self.released.iter().rev();
                 prefetch_all(next.map(|piece| piece.address().wrapping_sub(size_of::<usize>())), 2);
             }
@@ -214,8 +214,8 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         }
     }
 
-    /// Replaces the whole content, as the installation of a snapshot does. Visible with the next
-    /// [`IndexWriter::publish`]; the old tree is freed bit by bit.
+    /// Replaces the whole tree, when a snapshot is installed. Visible after the next [`IndexWriter::publish`]; the old
+    /// tree is freed incrementally.
     pub fn replace(&mut self, tree: Tree) {
         self.tree.replace(tree);
     }
@@ -248,7 +248,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
 
 impl<V: Send + Sync + 'static> Drop for IndexWriter<V> {
     fn drop(&mut self) {
-        // Readers may hold the index longer than the writer lives. What was not published stays unseen.
+        // Readers may outlive the writer. Unpublished changes stay invisible.
         let tree = std::mem::take(&mut self.tree);
         let set = self.index.abandoned.set(tree);
         debug_assert!(set.is_ok(), "an index has one writer");

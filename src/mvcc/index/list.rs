@@ -1,14 +1,13 @@
 //! The revisions of one key: an append-only list with one writer and many readers that never wait.
 //!
-//! A list is one allocation: a header with an atomic length, room for a fixed number of elements, their leases if any
-//! element ever had one, and the origin of the first generation if its beginning is gone. The writer fills the next
-//! free element and then releases the new length; a reader acquires the length and touches nothing beyond it. An
-//! element is never changed once it is visible. When the room is used up the writer makes a longer copy and retires the
-//! old list.
+//! A list is one allocation: a header with an atomic length, a fixed number of element slots, their leases if any
+//! element ever had one, and the origin of the first generation if its start was compacted. The writer fills the next
+//! slot and then stores the new length with release ordering; a reader acquires the length and touches nothing beyond
+//! it. A visible element never changes. When the list is full, the writer makes a larger copy and retires the old list.
 //!
-//! Sizes: 8 bytes of header, 16 per revision, 8 more per revision in a list with leases, 16 more when the first
-//! generation has lost its beginning to a compaction. Finding the revision for a read is a look at the last element,
-//! else a binary search; version and create revision follow from it without a walk.
+//! Sizes: 8 bytes of header, 16 per revision, 8 more per revision in a list with leases, and 16 for an origin. A read
+//! checks the last element and otherwise does a binary search; version and create revision follow from the element in
+//! O(1).
 
 use super::KeyMeta;
 use super::sync::{AtomicU32, Ordering, Slot, free};
@@ -46,7 +45,7 @@ impl Element {
     }
 }
 
-/// What the first element of a list is when the start of its generation has been compacted away.
+/// The create revision and version of a list's first element, if the start of its generation was compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub create_revision: i64,
@@ -59,12 +58,12 @@ pub struct Header {
     shape: u32,
 }
 
-/// A list, by address. Copying it copies the address; freeing is explicit.
+/// A pointer to a list. Copying it copies the pointer; freeing is explicit.
 #[derive(Clone, Copy)]
 pub struct List(NonNull<Header>);
 
 impl List {
-    /// An empty list with room for `capacity` elements.
+    /// An empty list with the given capacity.
     pub fn new(capacity: usize, origin: Option<Origin>, leases: bool) -> List {
         assert!(
             (1..=MAX_CAPACITY).contains(&capacity),
@@ -78,7 +77,7 @@ impl List {
         let Some(header) = NonNull::new(memory.cast::<Header>()) else {
             handle_alloc_error(layout)
         };
-        // SAFETY: the memory is ours alone, aligned for the header, and the offsets stay within `layout`.
+        // SAFETY: the allocation is new, aligned for the header, and the offsets stay within `layout`.
         unsafe {
             header.write(Header {
                 length: AtomicU32::new(0),
@@ -126,7 +125,7 @@ impl List {
     /// # Safety
     /// The list must not be freed.
     pub unsafe fn size(self) -> usize {
-        // SAFETY: alive by the caller's promise.
+        // SAFETY: the caller guarantees that it is alive.
         layout(unsafe { self.shape() }).size()
     }
 
@@ -135,7 +134,7 @@ impl List {
     /// # Safety
     /// Once per list, when nobody can read it any more.
     pub unsafe fn free(self) {
-        // SAFETY: alive until here by the caller's promise; the layout is the one it was made with.
+        // SAFETY: the caller guarantees that it is alive until here; the layout is the one it was made with.
         unsafe {
             #[cfg(loom)]
             (0..self.capacity()).for_each(|index| self.element(index).write(Element::default()));
@@ -148,7 +147,7 @@ impl List {
     /// # Safety
     /// The list must not be freed during `'a`.
     pub unsafe fn revisions<'a>(self) -> Revisions<'a> {
-        // SAFETY: alive by the caller's promise. Acquire makes the elements below the length visible.
+        // SAFETY: the caller guarantees that it is alive. Acquire makes the elements below the length visible.
         let length = unsafe { (*self.0.as_ptr()).length.load(Ordering::Acquire) } as usize;
         Revisions {
             list: self,
@@ -157,13 +156,13 @@ impl List {
         }
     }
 
-    /// Appends a revision if there is room for it. `tombstone` ends the generation; else the revision belongs to the
-    /// generation of the element before, or begins one when that is a tombstone.
+    /// Appends a revision, or returns false if it does not fit. A tombstone ends the generation. Any other revision
+    /// continues the current generation, or starts a new one after a tombstone.
     ///
     /// # Safety
     /// The list must not be freed; only one thread appends.
     pub unsafe fn push(self, revision: Revision, tombstone: bool, lease: i64) -> bool {
-        // SAFETY: alive by the caller's promise.
+        // SAFETY: the caller guarantees that it is alive.
         let revisions = unsafe { self.revisions() };
         let last = revisions.last();
         let element = Element {
@@ -175,14 +174,14 @@ impl List {
                 last.map_or(0, |element| element.ordinal) + 1
             },
         };
-        // SAFETY: one writer, by the caller's promise.
+        // SAFETY: one writer, as the caller guarantees.
         unsafe { self.push_element(element, lease) }
     }
 
     /// # Safety
     /// As `push`.
     unsafe fn push_element(self, element: Element, lease: i64) -> bool {
-        // SAFETY: alive by the caller's promise, and no element at or beyond the length has a reader.
+        // SAFETY: the caller guarantees that it is alive, and no element at or beyond the length has a reader.
         unsafe {
             let length = (*self.0.as_ptr()).length.load(Ordering::Relaxed) as usize;
             let leases = self.shape() & HAS_LEASES != 0;
@@ -198,12 +197,12 @@ impl List {
         true
     }
 
-    /// A copy with room for at least two more revisions, and for leases if `leases` or if this list has them.
+    /// A copy with capacity for at least two more revisions, and with leases if `leases` or if this list has them.
     ///
     /// # Safety
     /// The list must not be freed.
     pub unsafe fn grown(self, leases: bool) -> List {
-        // SAFETY: alive by the caller's promise; the copy is ours alone.
+        // SAFETY: the caller guarantees that it is alive; the copy is ours alone.
         unsafe {
             let revisions = self.revisions();
             let capacity = revisions.length + (revisions.length / 2).max(2);
@@ -216,12 +215,12 @@ impl List {
         }
     }
 
-    /// A copy of what is from element `from` on, with no room to spare.
+    /// A copy of the elements starting at `from`, with no spare capacity.
     ///
     /// # Safety
     /// The list must not be freed, and `from` must be below its length.
     pub unsafe fn suffix(self, from: usize) -> List {
-        // SAFETY: alive by the caller's promise; the copy is ours alone.
+        // SAFETY: the caller guarantees that it is alive; the copy is ours alone.
         unsafe {
             let revisions = self.revisions();
             assert!(from < revisions.length, "a list is never empty");
@@ -230,7 +229,7 @@ impl List {
             let origin = meta.and_then(|meta| Origin::of(meta.create_revision, meta.version, first.main));
             let leases = (from..revisions.length).any(|index| revisions.lease(index) != 0);
             let copy = List::new(revisions.length - from, origin, leases);
-            // The first generation is counted anew from what is left of it.
+            // Renumber what remains of the first generation from 1.
             let mut shift = first.ordinal.saturating_sub(1);
             for index in from..revisions.length {
                 let mut element = revisions.element(index);
@@ -245,17 +244,17 @@ impl List {
     }
 
     unsafe fn shape(self) -> u32 {
-        // SAFETY: alive by the caller's promise; the shape never changes.
+        // SAFETY: the caller guarantees that it is alive; the shape never changes.
         unsafe { (*self.0.as_ptr()).shape }
     }
 
     unsafe fn capacity(self) -> usize {
-        // SAFETY: as the caller's.
+        // SAFETY: the caller guarantees that the list is alive.
         (unsafe { self.shape() } >> CAPACITY_SHIFT) as usize
     }
 
     unsafe fn element<'a>(self, index: usize) -> &'a Slot<Element> {
-        // SAFETY: alive, and `index` is below the capacity, by the caller's promise.
+        // SAFETY: alive, and `index` is below the capacity, as the caller guarantees.
         unsafe {
             &*self
                 .0
@@ -282,8 +281,8 @@ impl List {
 }
 
 impl Origin {
-    /// What has to be remembered of a generation whose first element in a list is this version, written at `main`:
-    /// nothing when it is the generation's true beginning.
+    /// The origin to store for a list whose first element is this version, written at `main`. `None` if that element
+    /// starts its generation.
     pub fn of(create_revision: i64, version: i64, main: i64) -> Option<Origin> {
         (version != 1 || create_revision != main).then_some(Origin {
             create_revision,
@@ -315,7 +314,7 @@ fn layout(shape: u32) -> Layout {
     Layout::from_size_align(origin_offset(shape) + origin, ALIGN).expect("a list's size fits an allocation")
 }
 
-/// The elements of a list that were visible when it was looked at.
+/// The elements of a list that were visible when its length was loaded.
 #[derive(Clone, Copy)]
 pub struct Revisions<'a> {
     list: List,
@@ -354,19 +353,19 @@ impl Revisions<'_> {
         low.checked_sub(1)
     }
 
-    /// What is known of the version at a position; `None` when it is a tombstone.
+    /// The version at a position; `None` for a tombstone.
     pub fn meta(&self, index: usize) -> Option<KeyMeta> {
         let element = self.element(index);
         let back = element.ordinal.checked_sub(1)?;
         let first = index - back as usize;
-        let begun = Origin {
+        let generation_start = Origin {
             create_revision: self.element(first).main,
             version: 1,
         };
         let origin = if first == 0 {
-            self.origin().unwrap_or(begun)
+            self.origin().unwrap_or(generation_start)
         } else {
-            begun
+            generation_start
         };
         Some(KeyMeta {
             revision: element.revision(),
@@ -376,12 +375,12 @@ impl Revisions<'_> {
         })
     }
 
-    /// What the newest version at `at_main` is; `None` when the key did not exist then.
+    /// The newest version at `at_main`; `None` if the key did not exist then.
     pub fn meta_at(&self, at_main: i64) -> Option<KeyMeta> {
         self.position_at(at_main).and_then(|index| self.meta(index))
     }
 
-    /// What the newest version is; `None` when the key is deleted.
+    /// The newest version; `None` if the key is deleted.
     pub fn newest(&self) -> Option<KeyMeta> {
         self.length.checked_sub(1).and_then(|index| self.meta(index))
     }
@@ -429,13 +428,13 @@ impl Revisions<'_> {
         // SAFETY: the list is alive during the borrow; the flag says that an origin was written when it was made.
         unsafe {
             let shape = self.list.shape();
-            let place = self
+            let pointer = self
                 .list
                 .address()
                 .cast::<u8>()
                 .add(origin_offset(shape))
                 .cast::<Origin>();
-            (shape & HAS_ORIGIN != 0).then(|| place.read())
+            (shape & HAS_ORIGIN != 0).then(|| pointer.read())
         }
     }
 }

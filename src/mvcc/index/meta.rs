@@ -1,14 +1,14 @@
-//! What the index says of a version of a key.
+//! The metadata that the index holds for each version of a key.
 
 use crate::mvcc::revision::Revision;
 
-/// The main revision above every other: asks for the newest state that the root knows.
+/// A main revision above every other, which reads the newest state of a root.
 pub const NEWEST: i64 = i64::MAX;
 
-/// What the index knows of one version of a key.
+/// The metadata of one version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyMeta {
-    /// Where the record is.
+    /// The revision of the record.
     pub revision: Revision,
     /// Main revision of the first version of the key's generation.
     pub create_revision: i64,
@@ -18,7 +18,7 @@ pub struct KeyMeta {
     pub lease: i64,
 }
 
-/// What a put did. The key's lease changed if `previous` had another one than `current`.
+/// The result of a put. The key's lease changed if `previous` and `current` have different leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put {
     /// The version before, if the key existed.

@@ -8,20 +8,20 @@
 //! into a cell as one immutable object (see `cell`). A reader pins it with [`Index::pin`], and ignores revisions in the
 //! lists that are newer than the root it holds. So a pinned state is exact and unchanging, prunings included.
 //!
-//! A [`Pinned`] holds an epoch back, and with it memory: it must not live across a yield. A long read stops after a
-//! slice, keeps the key to go on from, and seeks again in a new pin at its own revision.
+//! A [`Pinned`] keeps the epoch from advancing, and so keeps memory from being freed: it must not live across a yield.
+//! A long read stops after a slice, keeps the key to resume from, and seeks again in a new pin at its own revision.
 //!
 //! # Cost
 //!
 //! With n keys: `get`, `put`, `delete`, `prune` O(log n); `range` O(log n) and a step per key; `count` O(log n) at the
 //! newest revision, at older ones O(log n) and a step per key in leaves where keys were created or deleted since.
-//! A key with one revision takes about 90 bytes and its own length, measured at a million keys: 12 of the entry, 24 of
-//! the list, 18 to 26 in its leaf, the rest the allocator's rounding. A further revision takes 16, and a list has room
-//! for two or half as many more; in a key that ever had a lease 8 more. `bytes` says what a tree really takes. Replaced
-//! memory and views come home to the writer when their readers are gone, and are freed in bounded steps with later
-//! publications.
+//! A key with one revision takes about 90 bytes plus its own length, measured at a million keys: 12 for the entry, 24
+//! for the list, 18 to 26 in its leaf, and the rest is allocator rounding. Each further revision takes 16 bytes, or 24
+//! if the key ever had a lease, and a full list grows by half, or by at least two revisions. `bytes` reports the actual
+//! usage. Replaced memory and views return to the writer when their readers are gone, and are freed in bounded steps
+//! during later publications.
 //!
-//! # Promises
+//! # Guarantees
 //!
 //! Revision, create revision, version and lease of a [`KeyMeta`] are exact at every revision that no pruning has
 //! passed. Compaction follows etcd's `keyIndex` (`server/storage/mvcc/key_index.go`, 3.7) for every history that etcd
@@ -55,28 +55,28 @@ pub use tree::Tree;
 /// The first key that an interrupted read has not looked at: the start of its next slice.
 pub type ResumeKey = Vec<u8>;
 
-/// A record that cannot be part of the history that was restored so far. The store it comes from is damaged.
+/// A record that is inconsistent with the history restored so far. The store is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// Records come in the order of their revisions.
+    /// The records are not in revision order.
     #[error(
-        "record {revision:?} of the store comes after record {last:?}: its order is damaged; {}",
+        "store is corrupt: record {revision:?} is out of order after record {last:?}; {}",
         REMEDY
     )]
     OutOfOrder { revision: Revision, last: Revision },
-    /// No history leads to these numbers.
+    /// No valid history produces this create revision and version.
     #[error(
-        "record {revision:?} of the store claims create revision and version {found:?}, which cannot be; {}",
+        "store is corrupt: record {revision:?} has an invalid (create revision, version) of {found:?}; {}",
         REMEDY
     )]
-    Impossible { revision: Revision, found: (i64, i64) },
-    /// The record is not the one that follows its key's record before it.
+    InvalidVersion { revision: Revision, found: (i64, i64) },
+    /// The record does not follow from the key's previous record.
     #[error(
-        "record {revision:?} of the store has create revision and version {found:?} where the key's earlier records \
-         ask for {expected:?}: one is missing or damaged; {}",
+        "store is corrupt: record {revision:?} has (create revision, version) {found:?}, but the key's earlier \
+        records require {expected:?}, so a record is missing or corrupt; {}",
         REMEDY
     )]
-    Disagrees {
+    VersionMismatch {
         revision: Revision,
         found: (i64, i64),
         expected: (i64, i64),

@@ -1,8 +1,9 @@
-//! The parts that threads share, under every interleaving and every outcome the memory model allows (`scripts/loom`).
+//! loom models of the index's shared memory, checked under every interleaving that the memory model allows
+//! (`scripts/loom`).
 //!
-//! Compiled by `tests/models` only, which gives loom the few files it needs and not the whole server. loom runs the
-//! real `cell`, `list` and `entry` on its own atomics and cells. What was freed is overwritten first (see
-//! `List::free`), so a reader that is late races with that and the model fails.
+//! Only `tests/models` compiles this file, so that loom builds a few files instead of the whole server. loom runs the
+//! real `cell`, `list` and `entry` on its own atomics and cells. Memory is overwritten when it is freed (see
+//! `List::free`), so a use after free is a race and fails the model.
 
 use super::NEWEST;
 use super::cell::PublishCell;
@@ -12,7 +13,7 @@ use super::sync::{Slot, pin};
 use crate::mvcc::revision::Revision;
 use loom::sync::Arc;
 
-/// What is published: an entry, and the main revision up to which a reader may look.
+/// The published state: an entry, and the newest main revision that a reader may read.
 struct State {
     entry: Entry,
     last_main: i64,
@@ -20,7 +21,7 @@ struct State {
     view: Slot<i64>,
 }
 
-// SAFETY: the entry is only read through this, and freed when nobody can.
+// SAFETY: the entry is only read through this type, and is freed only when it has no readers.
 unsafe impl Send for State {}
 // SAFETY: as above.
 unsafe impl Sync for State {}
@@ -47,7 +48,7 @@ type Cell = PublishCell<State, Vec<RetiredList>>;
 /// A retired list, as the tree's garbage holds it.
 struct RetiredList(List);
 
-// SAFETY: nobody else looks at it when it is dropped.
+// SAFETY: nothing else accesses the list when it is dropped.
 unsafe impl Send for RetiredList {}
 
 impl Drop for RetiredList {
@@ -57,7 +58,7 @@ impl Drop for RetiredList {
     }
 }
 
-/// A new entry with one revision, `main`, and room for as many as `capacity`.
+/// A new entry with one revision, `main`, in a list of the given capacity.
 fn entry(main: i64, capacity: usize) -> Entry {
     let list = List::new(capacity, None, false);
     // SAFETY: the list is new.
@@ -65,7 +66,7 @@ fn entry(main: i64, capacity: usize) -> Entry {
     Entry::new(b"k", list)
 }
 
-/// What the tree does for a put of a live key: append, or let a longer list take the place.
+/// Mirrors the tree's put of a live key: appends to the list, or replaces it with a larger one.
 fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
     // SAFETY: only the writer calls this, and frees nothing but by publishing.
     unsafe {
@@ -80,7 +81,7 @@ fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredList> {
     }
 }
 
-/// Pins once and checks that all is of one state; returns which.
+/// Pins once, checks that the state is consistent, and returns its revision.
 fn read(cell: &Cell) -> i64 {
     let guard = pin();
     let state = cell.load(&guard);
@@ -117,7 +118,7 @@ fn a_reader_sees_whole_states_in_order() {
                 })
             })
             .collect();
-        // The first append finds room, the second makes a longer list with room for leases.
+        // The first append fits; the second needs a larger list with leases.
         for (main, lease) in [(3, 0), (4, 9)] {
             let garbage = append(entry, main, lease);
             cell.replace(State::new(entry, main), garbage);
@@ -126,7 +127,7 @@ fn a_reader_sees_whole_states_in_order() {
             .into_iter()
             .for_each(|reader| reader.join().expect("the reader ends"));
         assert_eq!(read(&cell), 4);
-        // All guards are gone, so everything has come home, whichever thread found out.
+        // All guards are gone, so both old states are released, by whichever thread unpinned last.
         let released: Vec<i64> = cell.released().map(|(state, _)| state.last_main).collect();
         assert!(released == [3, 2] || released == [2, 3]);
     });
@@ -141,7 +142,7 @@ fn unpublished_revisions_do_no_harm() {
             let cell = Arc::clone(&cell);
             loom::thread::spawn(move || read(&cell))
         };
-        // Three appends in one batch: two find room, the third does not.
+        // Three appends in one batch: two fit, the third does not.
         let mut garbage = Vec::new();
         (3..6).for_each(|main| garbage.extend(append(entry, main, 0)));
         cell.replace(State::new(entry, 5), garbage);
@@ -161,7 +162,7 @@ fn two_readers_and_a_replaced_entry() {
                 loom::thread::spawn(move || read(&cell))
             })
             .collect();
-        // SAFETY: the writer's own.
+        // SAFETY: only the writer frees the entry, and this is the writer.
         let list = unsafe { old.list() };
         // SAFETY: alive until it is retired below.
         let new = Entry::new(b"k", unsafe { list.suffix(0) });
@@ -172,7 +173,7 @@ fn two_readers_and_a_replaced_entry() {
         for reader in readers {
             assert!([2, 3].contains(&reader.join().expect("the reader ends")));
         }
-        // SAFETY: the writer's own.
+        // SAFETY: only the writer frees the entry, and this is the writer.
         assert_eq!(
             unsafe { new.revisions() }.meta_at(NEWEST).map(|meta| meta.version),
             Some(2)
@@ -180,7 +181,7 @@ fn two_readers_and_a_replaced_entry() {
     });
 }
 
-/// The models can fail: freeing at once what a reader may hold is found.
+/// Checks that the models can fail: loom detects freeing a list that a reader may hold.
 #[test]
 #[should_panic]
 fn freeing_too_early_is_found() {

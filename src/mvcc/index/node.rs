@@ -1,34 +1,35 @@
-//! The nodes of the tree: sorted keys, and beside them live marks in a leaf, children and live counts in an inner node.
+//! The nodes of the tree. Both kinds hold sorted keys; a leaf adds a live bit per key, an inner node children and their
+//! counts of live keys.
 //!
-//! A node is immutable from the moment it is published; the writer changes only nodes that it made after the last
-//! publication. Counts and live marks describe the root that the node belongs to; `changed` says since which revision
-//! they hold, so that a read at that revision or later may use them instead of looking at the keys.
+//! A node is immutable once published; the writer only modifies nodes that it created after the last publication.
+//! Counts and live bits describe the root that the node belongs to. `changed` is the revision since which they hold, so
+//! a read at that revision or later can use them instead of checking each key.
 //!
-//! **Who may follow the pointers.** A `&Node` is made from a root that is pinned, or from the writer's own root.
-//! Entries and children of such a node are retired only after the root they belong to was replaced, so they are valid
-//! for as long as the reference is. Every `unsafe` below relies on this and on nothing else.
+//! **Pointer validity.** A `&Node` derives from a pinned root or from the writer's own root. Its entries and children
+//! are retired only after that root is replaced, so they are valid as long as the reference. Every `unsafe` below
+//! relies on this and on nothing else.
 //!
-//! Keys are compared by what lies in the node itself: the beginning that all its keys have in common, and of each key a
-//! fragment of the eight bytes that follow. Only keys with equal fragments are looked into. A descent waits for memory
-//! once per node and level, not once per comparison: that is most of what it costs.
+//! A search compares data stored in the node itself: the common prefix of its keys and, for each key, a fragment of the
+//! next eight bytes. Only keys with equal fragments are dereferenced. A descent therefore stalls on memory, which is
+//! most of its cost, once per node instead of once per comparison.
 
 use super::entry::Entry;
 use std::cmp::Ordering;
 use std::mem::offset_of;
 
-/// Keys in a leaf: as many as a word has bits for live marks.
+/// Keys in a leaf: one for each bit of `Leaf::live`.
 pub const LEAF_KEYS: usize = 64;
 /// Children of an inner node; chosen so that both kinds of node are of one size.
 pub const INNER_CHILDREN: usize = 26;
-/// Bytes of the common beginning that a node keeps. Longer ones are checked at one of the keys.
+/// Bytes of the common prefix stored in the node. A longer prefix is compared against one of the keys.
 const PREFIX_BYTES: usize = 56;
 /// Fragments in a cache line.
 const LINE: usize = 8;
-/// What a search looks into lies within so many bytes at a node's start: fields keep their order for that.
+/// A search only reads this many bytes at the start of a node. The `repr(C)` field order ensures this.
 pub const SEARCHED_BYTES: usize = 2 * size_of::<u64>() + offset_of!(Leaf, keys.entries);
 const _: () = assert!(offset_of!(Inner, separators.entries) <= offset_of!(Leaf, keys.entries));
 
-/// A node, and the number of the writer's batch that made it.
+/// A node, and the number of the write batch that created it.
 #[derive(Clone)]
 #[repr(C)]
 pub struct Node {
@@ -70,9 +71,9 @@ pub struct Inner {
 #[repr(C)]
 pub struct Keys<const N: usize> {
     length: u32,
-    /// Bytes that all keys have in common at their start.
+    /// The length of the common prefix of all keys.
     prefix: u32,
-    /// The first of these bytes.
+    /// The start of that prefix.
     prefix_bytes: [u8; PREFIX_BYTES],
     fragments: [u64; N],
     entries: [Entry; N],
@@ -109,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Whether the node is so empty that it should join a neighbour.
+    /// Whether the node is underfull and should be merged with a sibling.
     pub fn is_sparse(&self) -> bool {
         match &self.kind {
             Kind::Leaf(leaf) => leaf.keys.len() < LEAF_KEYS / 4,
@@ -119,7 +120,7 @@ impl Node {
 }
 
 impl Leaf {
-    /// A leaf of keys, each with its live mark.
+    /// A leaf of keys, each with its live bit.
     pub fn of(marked_keys: &[(Entry, bool)], changed: i64) -> Leaf {
         let entries: Vec<Entry> = marked_keys.iter().map(|(entry, _)| *entry).collect();
         let live = marked_keys
@@ -161,7 +162,7 @@ impl Leaf {
         self.keys.remove(at)
     }
 
-    /// Cuts the keys from `at` on into a leaf of their own.
+    /// Moves the keys from `at` on into a new leaf.
     pub fn split_off(&mut self, at: usize) -> Leaf {
         let right = Leaf {
             keys: Keys::of(&self.keys.entries()[at..]),
@@ -231,7 +232,7 @@ impl Inner {
         unsafe { &*self.children[at] }
     }
 
-    /// Sets a child and takes over what it says of itself.
+    /// Sets a child and caches its live count and `changed` revision.
     pub fn set_child(&mut self, at: usize, child: *mut Node) {
         self.children[at] = child;
         // SAFETY: the writer has just made or found the child in its own tree.
@@ -240,7 +241,7 @@ impl Inner {
         self.changed[at] = child.changed();
     }
 
-    /// Makes `child` number `at`; `separator` stands between it and its left neighbour.
+    /// Inserts `child` at position `at`, with `separator` between it and its left sibling.
     pub fn insert(&mut self, at: usize, separator: Entry, child: *mut Node) {
         let length = self.len();
         self.separators.insert(at - 1, separator);
@@ -250,7 +251,7 @@ impl Inner {
         self.set_child(at, child);
     }
 
-    /// Takes child `at`, which is not the first, and the separator to its left out.
+    /// Removes child `at`, which must not be the first, and returns the separator to its left.
     pub fn remove(&mut self, at: usize) -> Entry {
         let length = self.len();
         self.children.copy_within(at + 1..length, at);
@@ -259,7 +260,7 @@ impl Inner {
         self.separators.remove(at - 1)
     }
 
-    /// Cuts the children from `at` on into a node of their own; the separator between the two comes back too.
+    /// Moves the children from `at` on into a new node. Also returns the separator between the two nodes.
     pub fn split_off(&mut self, at: usize) -> (Entry, Inner) {
         let right = Inner::of(&self.children[at..self.len()], &self.separators.entries()[at..]);
         let separator = self.separators.entries()[at - 1];
@@ -301,9 +302,9 @@ impl<const N: usize> Keys<N> {
         unsafe { self.entries()[at].key() }
     }
 
-    /// Where `key` is, or where it would have to go.
+    /// The position of `key`, or as `Err` its insertion point.
     pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        match self.side(key) {
+        match self.compare_prefix(key) {
             Ordering::Less => return Err(0),
             Ordering::Greater => return Err(self.len()),
             Ordering::Equal => {}
@@ -312,7 +313,7 @@ impl<const N: usize> Keys<N> {
         let fragments = &self.fragments[..self.len()];
         let wanted = fragment(key, prefix);
         let low = rank(fragments, wanted);
-        // Equal fragments, of which there is seldom more than one, are told apart by what follows.
+        // Equal fragments are rare, and are resolved by comparing the rest of the keys.
         let equal = fragments[low..]
             .iter()
             .take_while(|fragment| **fragment == wanted)
@@ -324,35 +325,35 @@ impl<const N: usize> Keys<N> {
         found.map(|at| low + at).map_err(|at| low + at)
     }
 
-    /// The entry at which `key` is, if it is here, as far as that shows without looking at the keys themselves.
+    /// The most likely entry for `key`, found from the fragments alone without dereferencing any key.
     pub fn near(&self, key: &[u8]) -> Option<&Entry> {
         let fragments = &self.fragments[..self.len()];
-        let place = rank(fragments, fragment(key, self.prefix as usize));
-        self.entries().get(place).or(self.entries().last())
+        let position = rank(fragments, fragment(key, self.prefix as usize));
+        self.entries().get(position).or(self.entries().last())
     }
 
-    /// On which side of all keys here `key` lies; equal when it begins as they do.
-    fn side(&self, key: &[u8]) -> Ordering {
+    /// Compares `key` with the common prefix. `Equal` if it starts with that prefix.
+    fn compare_prefix(&self, key: &[u8]) -> Ordering {
         let prefix = self.prefix as usize;
         let kept = prefix.min(PREFIX_BYTES);
-        let side = key[..key.len().min(kept)].cmp(&self.prefix_bytes[..kept]);
-        if side.is_eq() && prefix > kept {
+        let order = key[..key.len().min(kept)].cmp(&self.prefix_bytes[..kept]);
+        if order.is_eq() && prefix > kept {
             return key[..key.len().min(prefix)].cmp(&self.key(0)[..prefix]);
         }
-        side
+        order
     }
 
     pub fn insert(&mut self, at: usize, entry: Entry) {
         assert!(
             !self.is_full() && at <= self.len(),
-            "no place {at} among {} keys",
+            "cannot insert at position {at} among {} keys",
             self.len()
         );
         let length = self.len();
         // SAFETY: the writer has just made the entry.
         let key: &[u8] = unsafe { entry.key() };
         let prefix = self.prefix as usize;
-        let fits = length > 0 && self.side(key).is_eq();
+        let fits = length > 0 && self.compare_prefix(key).is_eq();
         self.entries.copy_within(at..length, at + 1);
         self.fragments.copy_within(at..length, at + 1);
         self.entries[at] = entry;
@@ -371,13 +372,13 @@ impl<const N: usize> Keys<N> {
         self.length -= 1;
         self.entries[length - 1] = Entry::NONE;
         if length == 1 {
-            // No key is left at which a long common beginning could be checked.
+            // No key is left to compare a long prefix against.
             self.refresh();
         }
         entry
     }
 
-    /// Puts another entry of the same key in the place of one.
+    /// Replaces an entry with another one for the same key.
     pub fn replace(&mut self, at: usize, entry: Entry) -> Entry {
         assert!(at < self.len(), "key {at} of {}", self.len());
         std::mem::replace(&mut self.entries[at], entry)
@@ -389,7 +390,7 @@ impl<const N: usize> Keys<N> {
         self.refresh();
     }
 
-    /// Finds out anew what all keys have in common, and the fragments behind it.
+    /// Recomputes the common prefix and the fragments.
     fn refresh(&mut self) {
         let Some(last) = self.len().checked_sub(1) else {
             self.prefix = 0;
@@ -407,12 +408,12 @@ impl<const N: usize> Keys<N> {
     }
 }
 
-/// The first eight bytes behind `prefix`, as a number that compares as they do; a shorter rest is filled with zeroes.
+/// The eight bytes after `prefix` as a big-endian integer, which preserves their order. Padded with zeroes.
 fn fragment(key: &[u8], prefix: usize) -> u64 {
     let rest = key.get(prefix..).unwrap_or_default();
     match (rest.first_chunk(), key.last_chunk()) {
         (Some(bytes), _) => u64::from_be_bytes(*bytes),
-        // One load, where a copy of a few bytes would be a call.
+        // One load, whereas copying a few bytes would call `memcpy`.
         (None, Some(last)) => u64::from_be_bytes(*last).unbounded_shl(8 * (8 - rest.len() as u32)),
         (None, None) => {
             let mut bytes = [0; 8];
@@ -422,8 +423,8 @@ fn fragment(key: &[u8], prefix: usize) -> u64 {
     }
 }
 
-/// How many of the sorted fragments are below `wanted`. Looks into each cache line once, without waiting for one before
-/// asking for the next, and then at all of one line.
+/// The number of sorted fragments below `wanted`. Probes each cache line once, with independent loads that can overlap,
+/// and then scans one line.
 fn rank(fragments: &[u64], wanted: u64) -> usize {
     let lines = fragments.chunks_exact(LINE);
     let before = LINE * lines.filter(|line| line[LINE - 1] < wanted).count();
@@ -435,7 +436,7 @@ fn rank(fragments: &[u64], wanted: u64) -> usize {
             .count()
 }
 
-/// How many bytes two keys have in common at their start.
+/// The length of the common prefix of two keys.
 pub fn common_prefix(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }

@@ -1,8 +1,8 @@
-//! Reading a root: what the keys of one state of the tree were at a revision. Used by readers and by the writer alike.
+//! Reads the keys of one root at a revision. Shared by readers and the writer.
 //!
-//! A node whose newest creation or deletion is not after the asked revision answers from its counts and live marks.
-//! So counting at the newest revision visits one path for each end of the interval, and counting at an older one looks
-//! only into leaves where keys were created or deleted since.
+//! A node with no creation or deletion after the requested revision can use its counts and live bits. So a count at the
+//! newest revision visits one path for each end of the range, and a count at an older revision scans only the leaves in
+//! which keys were created or deleted since.
 
 pub(super) mod prefetch;
 
@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 #[derive(Clone, Copy)]
 pub struct Root<'t>(&'t Node);
 
-/// The part of an interval that a node is asked for; `None` where it reaches over the node's end.
+/// The part of a range that concerns a node. A bound is `None` if the range extends past that end of the node.
 #[derive(Clone, Copy)]
 struct Bounds<'a> {
     start: Option<&'a [u8]>,
@@ -78,7 +78,7 @@ impl<'t> Root<'t> {
         mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> Option<ResumeKey> {
         let Some(bounds) = Bounds::new(start, end) else {
-            // There is nothing behind a single key, whatever the visitor says.
+            // A single key needs no resume key, even if `visit` breaks.
             if let Some(meta) = self.get(start, at_main) {
                 let _ = visit(start, meta);
             }
@@ -119,7 +119,7 @@ impl<'a> Bounds<'a> {
         Some(Bounds { start, end })
     }
 
-    /// The children of a node that hold keys of the interval, and which part of it each is asked for.
+    /// The children of a node that overlap the range, each with its own bounds.
     fn children<'n>(self, inner: &'n super::node::Inner) -> impl Iterator<Item = (usize, Bounds<'a>)> + use<'n, 'a> {
         let first = self.start.map_or(0, |start| inner.child_for(start));
         let last = self.end.map_or(inner.len() - 1, |end| inner.child_before(end));
@@ -143,7 +143,7 @@ impl<'a> Bounds<'a> {
 }
 
 impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> Walk<F> {
-    /// Shows the live keys below a node; breaks with the key to go on from.
+    /// Visits the live keys below a node. Breaks with the key to resume from.
     fn range(&mut self, node: &Node, bounds: Bounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
             Kind::Inner(inner) => {
@@ -152,11 +152,11 @@ impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> Walk<F> {
                 }
             }
             Kind::Leaf(leaf) => {
-                let marks_hold = leaf.changed <= self.at_main;
+                let live_bits_valid = leaf.changed <= self.at_main;
                 for at in bounds.positions(leaf) {
                     let key = leaf.keys.key(at);
                     self.spend(key)?;
-                    if marks_hold && !leaf.is_live(at) {
+                    if live_bits_valid && !leaf.is_live(at) {
                         continue;
                     }
                     if let Some(meta) = meta_at(leaf, at, self.at_main)
@@ -172,7 +172,7 @@ impl<F: FnMut(&[u8], KeyMeta) -> ControlFlow<()>> Walk<F> {
 }
 
 impl<F: FnMut(u64)> Walk<F> {
-    /// Reports how many live keys there are below a node; breaks with the key to go on from.
+    /// Reports the number of live keys below a node. Breaks with the key to resume from.
     fn count(&mut self, node: &Node, bounds: Bounds<'_>) -> ControlFlow<ResumeKey> {
         match &node.kind {
             Kind::Inner(inner) => {
@@ -200,7 +200,7 @@ impl<F: FnMut(u64)> Walk<F> {
 }
 
 impl<F> Walk<F> {
-    /// Breaks before `key` when the work of one slice is done.
+    /// Breaks before `key` if the slice's budget is exhausted.
     fn spend(&mut self, key: &[u8]) -> ControlFlow<ResumeKey> {
         match self.budget.checked_sub(1) {
             Some(left) => {

@@ -1,11 +1,10 @@
-//! What both ends of the index can be asked, as one trait.
+//! The read interface that the writer's tree and a pinned root share.
 
 use super::{KeyMeta, ResumeKey};
 use crate::proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
-/// Reads of an index, by the writer from its own tree and by everybody else from a pinned one; see
-/// [`Pinned`](super::Pinned) for what each function means.
+/// Reads an index. [`Pinned`](super::Pinned) documents the methods.
 pub trait KeyReader {
     /// The version of `key` that a read at `at_main` sees.
     fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta>;

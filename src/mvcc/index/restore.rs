@@ -1,7 +1,7 @@
-//! Taking records over at boot: some thousand of them at a time, sorted by key by whoever decoded them.
+//! Batches of a few thousand records that rebuild the index at startup, sorted by key on the decoding thread.
 //!
-//! Records reach the tree in any order of keys as long as those of one key come in the order of their revisions. Sorted
-//! ones meet the same nodes again while these are in the processor's caches, and sorting is work for another thread.
+//! The tree accepts keys in any order, as long as each key's records come in revision order. Sorted records hit the
+//! same nodes while those are still in the CPU cache, and the sorting can run on another thread.
 
 use super::RestoreError;
 use super::node::common_prefix;
@@ -13,10 +13,9 @@ use crate::mvcc::revision::Revision;
 pub struct RestoreBatch {
     keys: Vec<u8>,
     rows: Vec<Row>,
-    /// Bytes that all keys have in common at their start.
+    /// The length of the common prefix of all keys.
     prefix: usize,
-    /// The rows by key, and within a key by revision: the eight bytes behind the prefix, and the row. Empty until
-    /// sorted.
+    /// The rows ordered by key and then revision, as (eight bytes after the prefix, row index). Empty until sorted.
     order: Vec<(u64, u32)>,
 }
 
@@ -34,7 +33,7 @@ struct Row {
 impl RestoreBatch {
     /// Adds the next record.
     pub fn push(&mut self, revision: Revision, record: &KeyValueView<'_>, tombstone: bool) -> Result<(), RestoreError> {
-        assert!(self.order.is_empty(), "a sorted batch is complete");
+        assert!(self.order.is_empty(), "cannot push to a sorted batch");
         match self.rows.last() {
             Some(row) if row.revision >= revision => {
                 let last = row.revision;
@@ -56,7 +55,7 @@ impl RestoreBatch {
         Ok(())
     }
 
-    /// Puts the records in the order in which the tree takes them.
+    /// Sorts the records by key and then revision.
     pub fn sort(&mut self) {
         let mut order = std::mem::take(&mut self.order);
         order.clear();
@@ -98,7 +97,7 @@ impl RestoreBatch {
         assert_eq!(
             self.order.len(),
             self.rows.len(),
-            "a batch is sorted before it is taken over"
+            "a batch must be sorted before it is restored"
         );
         self.order.iter().map(|&(_, number)| {
             let row = &self.rows[number as usize];
@@ -120,7 +119,7 @@ impl RestoreBatch {
     }
 }
 
-/// Bytes that compare as they do, as a number; equal numbers say nothing.
+/// The first eight bytes as an order-preserving integer. Equal fragments do not imply equal keys.
 fn fragment(rest: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let length = rest.len().min(8);

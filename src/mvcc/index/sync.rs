@@ -1,8 +1,8 @@
-//! The primitives that the index shares memory with, exchangeable for loom's when it is modelled.
+//! The index's synchronization primitives, which loom's replace in the models.
 //!
-//! Everything that two threads touch at once goes through this file: two atomics, a cell for bytes that an atomic
-//! guards, and the epoch that says when memory may be freed. `cell`, `list` and their models know nothing else of
-//! the outside, which is what lets loom see every access.
+//! All memory that two threads access concurrently goes through this file: two atomics, a cell that an atomic guards,
+//! and the epoch that determines when memory may be freed. `cell`, `list` and their models use no other primitives, so
+//! loom sees every access.
 
 #[cfg(not(loom))]
 pub use real::*;
@@ -27,14 +27,14 @@ mod real {
         /// # Safety
         /// No write to this slot may be concurrent with the call.
         pub unsafe fn read(&self) -> T {
-            // SAFETY: nobody writes meanwhile, by the caller's promise.
+            // SAFETY: nobody writes meanwhile, as the caller guarantees.
             unsafe { *self.0.get() }
         }
 
         /// # Safety
         /// No other access to this slot may be concurrent with the call.
         pub unsafe fn write(&self, value: T) {
-            // SAFETY: nobody reads or writes meanwhile, by the caller's promise.
+            // SAFETY: nobody reads or writes meanwhile, as the caller guarantees.
             unsafe { *self.0.get() = value }
         }
     }
@@ -44,9 +44,9 @@ mod real {
     /// # Safety
     /// `release` may run on any thread and at any later time: it has to own what it touches, all of it `Send`.
     pub unsafe fn defer<F: FnOnce()>(guard: &Guard, release: F) {
-        // SAFETY: handed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { guard.defer_unchecked(release) };
-        // Garbage comes with views, and views hold blocks and pages: it must not wait for company.
+        // Flush instead of batching: the garbage includes views, which pin window blocks and pages.
         guard.flush();
     }
 
@@ -55,12 +55,12 @@ mod real {
     /// # Safety
     /// As [`std::alloc::dealloc`]; nobody may read the memory any more.
     pub unsafe fn free(memory: *mut u8, layout: std::alloc::Layout) {
-        // SAFETY: handed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { std::alloc::dealloc(memory, layout) }
     }
 }
 
-/// loom's primitives, and an epoch that keeps exactly the promise the index builds on and not a step more.
+/// loom's primitives, and an epoch that gives only the guarantee that the index relies on.
 #[cfg(loom)]
 mod modelled {
     use loom::cell::UnsafeCell;
@@ -89,8 +89,8 @@ mod modelled {
         }
     }
 
-    /// What a release waits for: the guards that were alive when it was deferred.
-    struct Waiting {
+    /// A deferred release, and the guards that were alive when it was deferred.
+    struct Deferred {
         guards: Vec<u64>,
         release: Box<dyn FnOnce()>,
     }
@@ -99,7 +99,7 @@ mod modelled {
     struct Epoch {
         next: u64,
         alive: Vec<u64>,
-        waiting: Vec<Waiting>,
+        waiting: Vec<Deferred>,
     }
 
     // SAFETY: loom runs a model's threads one at a time on one thread of the system.
@@ -144,10 +144,10 @@ mod modelled {
         let release = unsafe { std::mem::transmute::<Box<dyn FnOnce() + '_>, Box<dyn FnOnce()>>(release) };
         let mut epoch = EPOCH.lock().expect("no panic while held");
         let guards = epoch.alive.clone();
-        epoch.waiting.push(Waiting { guards, release });
+        epoch.waiting.push(Deferred { guards, release });
     }
 
-    /// Keeps the memory: a late reader then meets loom's record of the access, not another object.
+    /// Leaks the memory, so that loom reports a late read as a race instead of reading another object.
     ///
     /// # Safety
     /// None needed.

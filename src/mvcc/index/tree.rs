@@ -1,9 +1,9 @@
-//! The writer's side of the tree: changes to a copy-on-write B+tree of keys, and what has to be freed after them.
+//! The writer's side of the index: a copy-on-write B+tree of keys.
 //!
-//! A change to a live key is appended to its list and touches no node. Creations, deletions and prunings change nodes:
-//! a node that was published is copied first, one that was made since is changed in place, so that a batch copies each
-//! node at most once and a boot copies none. What a change makes unreachable from the tree is kept until the next
-//! publication and freed when the readers of the last root are gone.
+//! An update of a live key is appended to its list and touches no node. Creating, deleting and pruning keys modifies
+//! nodes. A published node is copied first and an unpublished one is modified in place, so a batch copies each node at
+//! most once and a restore copies none. Memory that becomes unreachable is kept until the next publication, and freed
+//! when the readers of the previous root are gone.
 
 mod entry_cache;
 mod restore;
@@ -20,10 +20,9 @@ use entry_cache::EntryCache;
 use std::ops::ControlFlow;
 use std::ptr::null_mut;
 
-/// The index of one store in the hands of its writer.
+/// The writer's tree.
 ///
-/// A tree by itself is what boot and the installation of a snapshot fill; an [`super::IndexWriter`] shares one with
-/// readers.
+/// Startup and snapshot installation fill a standalone tree; an [`super::IndexWriter`] shares one with readers.
 pub struct Tree {
     pub(super) root: *mut Node,
     /// Nodes of this batch were never published.
@@ -43,7 +42,7 @@ unsafe impl Send for Tree {}
 // SAFETY: through `&Tree` everything is only read.
 unsafe impl Sync for Tree {}
 
-/// A node that was divided: what stands right of it now, and the separator between the two.
+/// The result of splitting a node: its new right sibling, and the separator between the two.
 struct Split {
     separator: Entry,
     right: *mut Node,
@@ -78,7 +77,7 @@ impl Tree {
         }
     }
 
-    /// Memory that the tree uses, in bytes, the allocator's overhead included; not what waits to be freed.
+    /// Memory usage in bytes, including allocator overhead but not garbage that waits to be freed.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -103,11 +102,12 @@ impl Tree {
         Root::new(unsafe { &*self.root })
     }
 
-    /// Looks up keys that are about to be changed, together: as many as [`super::Pinned::get_all`] takes.
+    /// Looks up a batch of keys that are about to be written and caches their entries. The batch limit is that of
+    /// [`super::Pinned::get_all`].
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
         for (key, entry) in keys.iter().zip(self.root().entries(keys)) {
             if let Some(entry) = entry {
-                self.entry_cache.note(key, entry);
+                self.entry_cache.insert(key, entry);
             }
         }
     }
@@ -165,7 +165,7 @@ impl Tree {
             Some(entry) => {
                 self.append(entry, revision, false, lease);
                 if previous.is_none() {
-                    self.mark(key, true, revision.main);
+                    self.set_live(key, true, revision.main);
                 }
             }
         }
@@ -182,7 +182,8 @@ impl Tree {
         Put { previous, current }
     }
 
-    /// Records that `key` was deleted at `revision` and tells what it was. Changes nothing when the key does not exist.
+    /// Records that `key` was deleted at `revision` and returns its last version. Does nothing if the key does not
+    /// exist.
     ///
     /// # Panics
     /// As [`Tree::put`].
@@ -192,16 +193,16 @@ impl Tree {
         let previous = unsafe { entry.revisions() }.newest()?;
         self.advance(revision);
         self.append(entry, revision, true, 0);
-        self.mark(key, false, revision.main);
+        self.set_live(key, false, revision.main);
         Some(previous)
     }
 
-    /// Removes what a compaction at `compact_main` makes unreadable of one key, and appends the revisions that went,
-    /// and whether each was a tombstone, to `removed`, oldest first.
+    /// Removes the revisions of `key` that a compaction at `compact_main` makes unreadable, and appends them to
+    /// `removed`, oldest first, each with its tombstone flag.
     ///
-    /// Kept are all revisions above `compact_main` and the newest one at or below it, but not if that is a tombstone
-    /// from before `compact_main`: one exactly there is still seen by a watch from there, and goes with the next
-    /// compaction. A key with nothing left leaves the tree.
+    /// Keeps all revisions above `compact_main` and the newest one at or below it, unless that is a tombstone from
+    /// before `compact_main`. A tombstone at exactly `compact_main` is still visible to a watch from there, and is
+    /// removed by the next compaction. A key with no revision left is removed from the tree.
     pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
         let Some(entry) = self.root().entry(key) else {
             return;
@@ -217,23 +218,23 @@ impl Tree {
         if obsolete == revisions.len() {
             self.remove(key);
         } else {
-            // Readers of older roots may still need what goes: they keep the old entry.
+            // Readers of older roots may still need the removed revisions, so they keep the old entry.
             // SAFETY: the list is in the tree, and `obsolete` is below its length.
             let kept = unsafe { list.suffix(obsolete) };
             let copy = Entry::new(key, kept);
-            self.gain_entry(copy);
-            self.gain_list(kept);
-            let (leaf, at) = self.own_leaf(key, None);
+            self.account_entry(copy);
+            self.account_list(kept);
+            let (leaf, at) = self.writable_leaf(key, None);
             leaf.keys.replace(at, copy);
         }
-        self.lose_entry(entry);
-        self.lose_list(list);
+        self.retire_entry(entry);
+        self.retire_list(list);
     }
 
     fn advance(&mut self, revision: Revision) {
         assert!(
             revision > self.last,
-            "the index is at {:?}, a change at {revision:?} came too late",
+            "change at {revision:?} is out of order: the index is at {:?}",
             self.last
         );
         self.last = revision;
@@ -249,14 +250,17 @@ impl Tree {
                 return;
             }
             let grown = list.grown(lease != 0);
-            assert!(grown.push(revision, tombstone, lease), "a list has room after it grew");
-            self.gain_list(grown);
+            assert!(
+                grown.push(revision, tombstone, lease),
+                "a grown list has spare capacity"
+            );
+            self.account_list(grown);
             entry.set_list(grown);
-            self.lose_list(list);
+            self.retire_list(list);
         }
     }
 
-    /// Puts a key into the tree that is not there.
+    /// Inserts a key that is not in the tree.
     fn create(&mut self, key: &[u8], revision: Revision, lease: i64) {
         let entry = self.new_entry(key, revision, false, None, lease);
         self.insert_entry(entry, true, revision.main);
@@ -274,10 +278,10 @@ impl Tree {
         let list = List::new(1, origin, lease != 0);
         // SAFETY: the list is new.
         let pushed = unsafe { list.push(revision, tombstone, lease) };
-        assert!(pushed, "a new list has room for one revision");
+        assert!(pushed, "a new list has capacity for one revision");
         let entry = Entry::new(key, list);
-        self.gain_list(list);
-        self.gain_entry(entry);
+        self.account_list(list);
+        self.account_entry(entry);
         self.keys += 1;
         self.revisions += 1;
         entry
@@ -288,24 +292,24 @@ impl Tree {
         let (root, split) = self.insert(self.root, entry, live, main);
         self.root = root;
         if let Some(Split { separator, right }) = split {
-            self.root = self.gain_inner(Inner::of(&[root, right], &[separator]));
+            self.root = self.alloc_inner(Inner::of(&[root, right], &[separator]));
         }
     }
 
-    /// Notes that a key in the tree was created anew or deleted.
-    fn mark(&mut self, key: &[u8], live: bool, main: i64) {
-        let (leaf, at) = self.own_leaf(key, Some((live, main)));
+    /// Updates the live bit of a key that was recreated or deleted.
+    fn set_live(&mut self, key: &[u8], live: bool, main: i64) {
+        let (leaf, at) = self.writable_leaf(key, Some((live, main)));
         leaf.set_live(at, live);
         leaf.changed = leaf.changed.max(main);
     }
 
-    /// The leaf and position of a key in the tree, with the nodes on the way made changeable. `created` is whether a
-    /// creation (else a deletion) and when, for the counts on the way.
-    fn own_leaf(&mut self, key: &[u8], created: Option<(bool, i64)>) -> (&mut Leaf, usize) {
-        self.root = self.own(self.root);
+    /// Makes the path to an existing key writable and returns its leaf and position. `created` is (created or deleted,
+    /// main revision), and updates the counts along the path.
+    fn writable_leaf(&mut self, key: &[u8], created: Option<(bool, i64)>) -> (&mut Leaf, usize) {
+        self.root = self.make_writable(self.root);
         let mut node = self.root;
         loop {
-            // SAFETY: an own node is reachable for nobody else.
+            // SAFETY: a writable node is unpublished, so only the writer can reach it.
             match unsafe { &mut (*node).kind } {
                 Kind::Inner(inner) => {
                     let at = inner.child_for(key);
@@ -317,7 +321,7 @@ impl Tree {
                         };
                         inner.changed[at] = inner.changed[at].max(main);
                     }
-                    node = self.own(inner.children[at]);
+                    node = self.make_writable(inner.children[at]);
                     inner.children[at] = node;
                 }
                 Kind::Leaf(leaf) => match leaf.keys.search(key) {
@@ -328,10 +332,10 @@ impl Tree {
         }
     }
 
-    /// Puts a new entry below `node`, which comes back changeable, and divided if it was full.
+    /// Inserts a new entry below `node`. Returns the writable node, and a split if it was full.
     fn insert(&mut self, node: *mut Node, entry: Entry, live: bool, main: i64) -> (*mut Node, Option<Split>) {
-        let node = self.own(node);
-        // SAFETY: the entry is in the tree; an own node is reachable for nobody else.
+        let node = self.make_writable(node);
+        // SAFETY: the entry is alive; a writable node is unpublished, so only the writer can reach it.
         let (key, kind): (&[u8], _) = unsafe { (entry.key(), &mut (*node).kind) };
         let split = match kind {
             Kind::Leaf(leaf) => {
@@ -354,15 +358,15 @@ impl Tree {
             leaf.insert(at, entry, live);
             return None;
         }
-        // Keys that come in order leave full leaves behind.
+        // Split at the end for ascending inserts, which then produce full leaves.
         let cut = if at == LEAF_KEYS { LEAF_KEYS } else { LEAF_KEYS / 2 };
         let mut right = leaf.split_off(cut);
         match at < cut {
             true => leaf.insert(at, entry, live),
             false => right.insert(at - cut, entry, live),
         }
-        let separator = self.gain_separator(leaf, &right);
-        let right = self.gain_leaf(right);
+        let separator = self.alloc_separator(leaf, &right);
+        let right = self.alloc_leaf(right);
         Some(Split { separator, right })
     }
 
@@ -372,7 +376,7 @@ impl Tree {
             return None;
         }
         if at == INNER_CHILDREN {
-            let right = self.gain_inner(Inner::of(&[split.right], &[]));
+            let right = self.alloc_inner(Inner::of(&[split.right], &[]));
             return Some(Split { right, ..split });
         }
         let cut = INNER_CHILDREN / 2;
@@ -381,11 +385,11 @@ impl Tree {
             true => inner.insert(at, split.separator, split.right),
             false => right.insert(at - cut, split.separator, split.right),
         }
-        let right = self.gain_inner(right);
+        let right = self.alloc_inner(right);
         Some(Split { separator, right })
     }
 
-    /// Takes a dead key out of the tree. Its entry stays the caller's.
+    /// Removes a deleted key from the tree. The caller retires its entry.
     fn remove(&mut self, key: &[u8]) {
         self.keys -= 1;
         self.root = self.remove_below(self.root, key);
@@ -394,14 +398,14 @@ impl Tree {
             && inner.len() == 1
         {
             let only = inner.children[0];
-            self.lose_node(self.root);
+            self.retire_node(self.root);
             self.root = only;
         }
     }
 
     fn remove_below(&mut self, node: *mut Node, key: &[u8]) -> *mut Node {
-        let node = self.own(node);
-        // SAFETY: an own node is reachable for nobody else.
+        let node = self.make_writable(node);
+        // SAFETY: a writable node is unpublished, so only the writer can reach it.
         match unsafe { &mut (*node).kind } {
             Kind::Leaf(leaf) => {
                 let at = leaf.keys.search(key).expect("the key was found in this tree before");
@@ -412,36 +416,36 @@ impl Tree {
                 let child = self.remove_below(inner.children[at], key);
                 inner.set_child(at, child);
                 if inner.child(at).is_sparse() && inner.len() > 1 {
-                    self.join(inner, at.max(1));
+                    self.merge(inner, at.max(1));
                 }
             }
         }
         node
     }
 
-    /// Makes one of the children `at - 1` and `at`, or evens them out if one cannot hold both.
-    fn join(&mut self, inner: &mut Inner, at: usize) {
-        let left = self.own(inner.children[at - 1]);
-        let right = self.own(inner.children[at]);
+    /// Merges the children `at - 1` and `at`, or rebalances them if they do not fit in one node.
+    fn merge(&mut self, inner: &mut Inner, at: usize) {
+        let left = self.make_writable(inner.children[at - 1]);
+        let right = self.make_writable(inner.children[at]);
         let separator = inner.remove(at);
-        // SAFETY: own nodes are reachable for nobody else, and the two are different nodes.
+        // SAFETY: writable nodes are unpublished, so only the writer can reach them, and the two are distinct.
         let split = match unsafe { (&mut (*left).kind, &mut (*right).kind) } {
             (Kind::Leaf(one), Kind::Leaf(two)) => {
-                self.lose_entry(separator);
-                join_leaves(one, two).then(|| self.gain_separator(one, two))
+                self.retire_entry(separator);
+                merge_leaves(one, two).then(|| self.alloc_separator(one, two))
             }
-            (Kind::Inner(one), Kind::Inner(two)) => join_inners(one, separator, two),
+            (Kind::Inner(one), Kind::Inner(two)) => merge_inners(one, separator, two),
             _ => unreachable!("neighbours are of one kind"),
         };
         inner.set_child(at - 1, left);
         match split {
             Some(separator) => inner.insert(at, separator, right),
-            None => self.lose_node(right),
+            None => self.retire_node(right),
         }
     }
 
-    /// A node that the writer may change: this one if it was never published, else a copy in its place.
-    fn own(&mut self, node: *mut Node) -> *mut Node {
+    /// Copy-on-write: returns the node itself if it is unpublished, otherwise a copy that replaces it.
+    fn make_writable(&mut self, node: *mut Node) -> *mut Node {
         // SAFETY: the node is in the writer's tree.
         let published = unsafe { &*node };
         if published.batch == self.batch {
@@ -452,52 +456,52 @@ impl Tree {
             kind: published.kind.clone(),
         };
         self.bytes += NODE_COST;
-        self.lose_node(node);
+        self.retire_node(node);
         Box::into_raw(Box::new(copy))
     }
 
-    fn gain_leaf(&mut self, leaf: Leaf) -> *mut Node {
+    fn alloc_leaf(&mut self, leaf: Leaf) -> *mut Node {
         self.bytes += NODE_COST;
         Node::leaf(self.batch, leaf)
     }
 
-    fn gain_inner(&mut self, inner: Inner) -> *mut Node {
+    fn alloc_inner(&mut self, inner: Inner) -> *mut Node {
         self.bytes += NODE_COST;
         Node::inner(self.batch, inner)
     }
 
-    fn gain_entry(&mut self, entry: Entry) {
+    fn account_entry(&mut self, entry: Entry) {
         // SAFETY: the entry is new.
         self.bytes += cost(unsafe { entry.size() });
     }
 
-    fn gain_list(&mut self, list: List) {
+    fn account_list(&mut self, list: List) {
         // SAFETY: the list is new.
         self.bytes += cost(unsafe { list.size() });
     }
 
     /// The shortest key that is above every key of `left` and not above any of `right`.
-    fn gain_separator(&mut self, left: &Leaf, right: &Leaf) -> Entry {
+    fn alloc_separator(&mut self, left: &Leaf, right: &Leaf) -> Entry {
         let (last, first) = (left.keys.key(left.keys.len() - 1), right.keys.key(0));
         let separator = Entry::separator(&first[..common_prefix(last, first) + 1]);
-        self.gain_entry(separator);
+        self.account_entry(separator);
         separator
     }
 
-    fn lose_node(&mut self, node: *mut Node) {
+    fn retire_node(&mut self, node: *mut Node) {
         self.bytes -= NODE_COST;
         self.retire(Garbage::Node(node));
     }
 
-    fn lose_entry(&mut self, entry: Entry) {
+    fn retire_entry(&mut self, entry: Entry) {
         // SAFETY: not freed before it is retired.
         let (key, size) = unsafe { (entry.key(), entry.size()) };
-        self.entry_cache.forget(key);
+        self.entry_cache.remove(key);
         self.bytes -= cost(size);
         self.retire(Garbage::Entry(entry));
     }
 
-    fn lose_list(&mut self, list: List) {
+    fn retire_list(&mut self, list: List) {
         // SAFETY: not freed before it is retired.
         self.bytes -= cost(unsafe { list.size() });
         self.retire(Garbage::List(list));
@@ -509,7 +513,7 @@ impl Tree {
         }
     }
 
-    /// Takes the place of another tree, all of which becomes garbage.
+    /// Replaces this tree with `tree`. All of the old tree becomes garbage.
     pub(super) fn replace(&mut self, tree: Tree) {
         let mut old = std::mem::replace(self, tree);
         self.shared = true;
@@ -518,7 +522,7 @@ impl Tree {
             .push(Garbage::Subtree(std::mem::replace(&mut old.root, null_mut())));
     }
 
-    /// Ends the batch: from here on the nodes of the tree may be published, and what was retired so far is handed over.
+    /// Ends the batch, so that the nodes may be published, and returns the garbage retired so far.
     pub(super) fn seal(&mut self) -> Vec<Garbage> {
         self.batch += 1;
         self.shared = true;
@@ -526,12 +530,12 @@ impl Tree {
     }
 }
 
-/// Makes one node of two neighbours if it is roomy enough, else evens them out. The separator between the two comes
-/// back if both are still needed.
-fn join_inners(one: &mut Inner, separator: Entry, two: &mut Inner) -> Option<Entry> {
+/// Merges two siblings if the result has spare capacity, otherwise rebalances them. Returns the new separator if both
+/// remain.
+fn merge_inners(one: &mut Inner, separator: Entry, two: &mut Inner) -> Option<Entry> {
     let children = [&one.children[..one.len()], &two.children[..two.len()]].concat();
     let separators = [one.separators.entries(), &[separator], two.separators.entries()].concat();
-    let keep = kept_left(children.len(), INNER_CHILDREN);
+    let keep = left_share(children.len(), INNER_CHILDREN);
     *one = Inner::of(&children[..keep], &separators[..keep - 1]);
     if keep == children.len() {
         return None;
@@ -540,27 +544,27 @@ fn join_inners(one: &mut Inner, separator: Entry, two: &mut Inner) -> Option<Ent
     Some(separators[keep - 1])
 }
 
-/// As `join_inners`; whether both are still needed.
-fn join_leaves(one: &mut Leaf, two: &mut Leaf) -> bool {
+/// Like `merge_inners`. Returns whether both remain.
+fn merge_leaves(one: &mut Leaf, two: &mut Leaf) -> bool {
     let keys: Vec<(Entry, bool)> = one.marked_keys().chain(two.marked_keys()).collect();
     let changed = one.changed.max(two.changed);
-    let keep = kept_left(keys.len(), LEAF_KEYS);
+    let keep = left_share(keys.len(), LEAF_KEYS);
     *one = Leaf::of(&keys[..keep], changed);
     *two = Leaf::of(&keys[keep..], changed);
     keep < keys.len()
 }
 
-/// How many of `total` places go to the left one of two neighbours of `capacity` each: all if that leaves some room.
-fn kept_left(total: usize, capacity: usize) -> usize {
+/// How many of `total` items go to the left of two siblings: all of them if that leaves spare capacity.
+fn left_share(total: usize, capacity: usize) -> usize {
     if total <= capacity * 3 / 4 { total } else { total / 2 }
 }
 
 impl Drop for Tree {
     fn drop(&mut self) {
-        // A replaced tree has given its root away.
+        // `replace` moved the root into the garbage.
         if !self.root.is_null() {
-            // SAFETY: whoever shared the tree drops it only when there are no readers; what is in the tree is in it
-            // once, and what is in the garbage is not in the tree.
+            // SAFETY: a shared tree is dropped only when it has no readers. Each allocation is in the tree once, and
+            // none is both in the tree and in the garbage.
             unsafe { free_below(self.root) };
         }
     }

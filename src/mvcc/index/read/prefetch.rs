@@ -1,7 +1,7 @@
-//! Several keys looked up together.
+//! Batched lookups with software prefetching.
 //!
-//! A lookup among a million keys waits for memory a dozen times, one after the other. Several lookups that go step by
-//! step together wait as often as one: each step asks for what the next one of all will look at.
+//! A lookup among a million keys has about a dozen dependent cache misses. Lookups that advance in lockstep overlap
+//! theirs, because each step prefetches what the next step of every lookup will read.
 
 use crate::mvcc::index::KeyMeta;
 use crate::mvcc::index::entry::Entry;
@@ -10,10 +10,10 @@ use crate::mvcc::index::read::Root;
 use crate::pages::prefetch::{LINE_BYTES, TOGETHER, prefetch_all};
 use std::ptr::from_ref;
 
-/// Lines of a node that a search looks into. The allocator lets a node begin up to 48 bytes into its first.
+/// Cache lines of a node that a search reads. An allocation may start up to 48 bytes into its first line.
 const NODE_LINES: usize = (48 + SEARCHED_BYTES).div_ceil(LINE_BYTES);
-/// Lines of a key's entry, and of its list, that are asked for: more than most have.
-const PIECE_LINES: usize = 2;
+/// Cache lines to prefetch for an entry or a list, which covers most of them completely.
+const ALLOCATION_LINES: usize = 2;
 
 impl<'t> Root<'t> {
     /// [`Root::get`] of each of `keys`, at most [`TOGETHER`].
@@ -23,7 +23,7 @@ impl<'t> Root<'t> {
             .map(|entry| unsafe { entry?.revisions() }.meta_at(at_main))
     }
 
-    /// [`Root::entry`] of each of `keys`, at most [`TOGETHER`]. Their lists are asked for.
+    /// [`Root::entry`] of each of `keys`, at most [`TOGETHER`]. Also prefetches their lists.
     pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; TOGETHER] {
         let nodes = self.leaves(keys);
         let leaves = nodes.iter().zip(keys).map(|(node, key)| match &node.kind {
@@ -34,22 +34,22 @@ impl<'t> Root<'t> {
         for (near, (leaf, key)) in near.iter_mut().zip(leaves.clone()) {
             *near = leaf.near(key);
         }
-        prefetch_all(near.iter().flatten().map(|entry| entry.address()), PIECE_LINES);
+        prefetch_all(near.iter().flatten().map(|entry| entry.address()), ALLOCATION_LINES);
         let mut found = [None; TOGETHER];
         for ((found, near), (leaf, key)) in found.iter_mut().zip(near).zip(leaves) {
             // SAFETY: an entry of a pinned root is valid while the root is.
-            let met = near.copied().filter(|entry| unsafe { entry.key() } == key);
-            *found = met.or_else(|| leaf.search(key).ok().map(|at| leaf.entries()[at]));
+            let hit = near.copied().filter(|entry| unsafe { entry.key() } == key);
+            *found = hit.or_else(|| leaf.search(key).ok().map(|at| leaf.entries()[at]));
         }
         // SAFETY: as above, and an entry of a leaf is no separator.
         let lists = found.iter().flatten().map(|entry| unsafe { entry.list() });
-        prefetch_all(lists.map(|list| list.address().cast_const()), PIECE_LINES);
+        prefetch_all(lists.map(|list| list.address().cast_const()), ALLOCATION_LINES);
         found
     }
 
     /// The leaf in which each key is or would be.
     fn leaves(self, keys: &[&[u8]]) -> [&'t Node; TOGETHER] {
-        assert!(keys.len() <= TOGETHER, "{} lookups together", keys.len());
+        assert!(keys.len() <= TOGETHER, "batch of {} lookups is too large", keys.len());
         let mut all = [self.node(); TOGETHER];
         let nodes = &mut all[..keys.len()];
         while let Some(Kind::Inner(_)) = nodes.first().map(|node| &node.kind) {
@@ -70,14 +70,14 @@ mod tests {
     use crate::mvcc::index::{IndexWriter, NEWEST, Tree};
     use crate::mvcc::revision::Revision;
 
-    /// Scattered, and three by three alike for longer than a fragment is.
+    /// Scattered keys, in groups of three whose common prefix is longer than a fragment.
     fn name(key: usize) -> String {
         format!("key/{:07}/much-the-same/{}", key / 3 * 7919 % 100_003, key % 3)
     }
 
-    /// Keys that are there, were deleted, come later, or never were.
+    /// Covers keys that are live, deleted, not yet written, or never written.
     #[test]
-    fn stress_warming_finds_what_a_lookup_finds() {
+    fn stress_batched_lookups_match_single_lookups() {
         let mut writer = IndexWriter::new(Tree::new(), ());
         let index = writer.index().clone();
         assert_eq!(index.pin().get_all(&[b"none"], NEWEST), [None; TOGETHER]);

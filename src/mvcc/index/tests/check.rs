@@ -1,4 +1,4 @@
-//! Checks: a tree's own structure, and everything it can be asked against the model.
+//! Checks a tree's invariants, and compares its reads with the model.
 
 use super::model::Model;
 use crate::mvcc::index::node::{INNER_CHILDREN, Kind, Node};
@@ -40,7 +40,7 @@ pub trait Reader: KeyReader {
 
 impl<K: KeyReader> Reader for K {}
 
-/// Asks everything about one revision. `bounds` are keys to begin and end ranges at.
+/// Compares every kind of read at one revision. `bounds` are the keys at which ranges start and end.
 pub fn same_at(reader: &dyn Reader, model: &Model, at_main: i64, bounds: &[Vec<u8>]) {
     for key in model.keys().iter().chain(bounds) {
         assert_eq!(
@@ -66,8 +66,8 @@ pub fn same_at(reader: &dyn Reader, model: &Model, at_main: i64, bounds: &[Vec<u
     }
 }
 
-/// The tree's structure is sound and its own numbers are right.
-pub fn sound(tree: &Tree) {
+/// Checks the tree's structure and counters.
+pub fn check_invariants(tree: &Tree) {
     let mut totals = Totals::default();
     // SAFETY: the root of a borrowed tree.
     node(
@@ -79,7 +79,7 @@ pub fn sound(tree: &Tree) {
     );
     assert_eq!(totals.keys, tree.keys());
     assert_eq!(totals.revisions, tree.revisions());
-    assert_eq!(totals.bytes, tree.bytes(), "bytes are counted as they are used");
+    assert_eq!(totals.bytes, tree.bytes(), "byte accounting");
 }
 
 #[derive(Default)]
@@ -155,7 +155,7 @@ fn ordered(keys: &[&[u8]], low: Option<&[u8]>, high: Option<&[u8]>) {
     assert!(high.is_none_or(|high| keys.iter().all(|key| *key < high)));
 }
 
-/// The writer's tree is sound and the newest pinned state says the same as the tree.
+/// Checks that the newest published state equals the writer's tree.
 pub fn published_equals_own(writer: &IndexWriter<i64>) {
     let pinned = writer.index().pin();
     let own = writer.tree().range_all(b"", RangeEnd::Unbounded, i64::MAX, 100);

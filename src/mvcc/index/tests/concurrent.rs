@@ -1,6 +1,6 @@
-//! One writer and many readers at once: whatever a reader pins, it is one state of the planned history and stays it.
+//! One writer and concurrent readers: every pinned state must be one state of the planned history, and stay unchanged.
 
-use super::check::{Reader, sound};
+use super::check::{Reader, check_invariants};
 use crate::mvcc::index::{Index, IndexWriter, KeyMeta, NEWEST, Tree};
 use crate::mvcc::revision::Revision;
 use crate::proto::interval::RangeEnd;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 const KEYS: usize = 600;
 const READERS: usize = 3;
 
-/// What is published beside the root: what a reader may ask for. Counts the views that are alive.
+/// The published view: the readable revisions. Also counts the live views.
 struct View {
     main: i64,
     compact_main: i64,
@@ -37,7 +37,7 @@ impl Drop for View {
     }
 }
 
-/// A history made beforehand, so that readers know every state without asking the writer.
+/// A precomputed history, so that readers can check every state without synchronizing with the writer.
 struct Plan {
     /// Per main revision the changes: key, and the version or `None` for a deletion.
     changes: Vec<Vec<(usize, Option<KeyMeta>)>>,
@@ -110,14 +110,14 @@ fn write(plan: &Plan, writer: &mut IndexWriter<View>, alive: &Arc<AtomicUsize>, 
         }
         if main % 150 == 0 {
             compact_main = main - random.random_range(1..100);
-            // The view says so before anything goes, and everything goes in a few publications.
+            // Publish the compact revision before pruning, and spread the pruning over several publications.
             for number in 0..KEYS {
                 if number % 100 == 0 {
                     writer.publish(View::new(main, compact_main, alive));
                 }
                 writer.prune(&key(number), compact_main, &mut removed);
             }
-            sound(writer.tree());
+            check_invariants(writer.tree());
         }
     }
     let last = plan.changes.len() as i64 - 1;
@@ -125,7 +125,7 @@ fn write(plan: &Plan, writer: &mut IndexWriter<View>, alive: &Arc<AtomicUsize>, 
 }
 
 /// Checks one pinned state at one revision, in one of several ways.
-fn look(plan: &Plan, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i64) {
+fn check_read(plan: &Plan, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i64) {
     let pinned = index.pin();
     let View { main, compact_main, .. } = *pinned.view();
     assert!(main >= *seen, "the view went back from {seen} to {main}");
@@ -136,23 +136,23 @@ fn look(plan: &Plan, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i6
     } else {
         random.random_range(compact_main..=main)
     };
-    let asked = if newest { NEWEST } else { at_main };
+    let requested = if newest { NEWEST } else { at_main };
     match random.random_range(0..4) {
         0 => {
             let number = random.random_range(0..KEYS);
             assert_eq!(
-                pinned.get(&key(number), asked),
+                pinned.get(&key(number), requested),
                 plan.get(number, at_main),
                 "{number} at {at_main} of {main}"
             );
         }
         1 => assert_eq!(
-            pinned.get(&key(0), asked),
+            pinned.get(&key(0), requested),
             plan.get(0, at_main),
             "busy key at {at_main} of {main}"
         ),
         2 => {
-            let (counted, resume) = pinned.count(b"", RangeEnd::Unbounded, asked);
+            let (counted, resume) = pinned.count(b"", RangeEnd::Unbounded, requested);
             assert_eq!(
                 (counted, resume),
                 (plan.counts[at_main as usize], None),
@@ -168,12 +168,12 @@ fn look(plan: &Plan, index: &Index<View>, random: &mut ChaCha8Rng, seen: &mut i6
                     expected.insert(key, meta);
                 }
             }
-            let mut shown = BTreeMap::new();
-            let resume = pinned.range(&start, RangeEnd::Before(&end), asked, |key, meta| {
-                shown.insert(key.to_vec(), meta);
+            let mut visited = BTreeMap::new();
+            let resume = pinned.range(&start, RangeEnd::Before(&end), requested, |key, meta| {
+                visited.insert(key.to_vec(), meta);
                 std::ops::ControlFlow::Continue(())
             });
-            assert_eq!((shown, resume), (expected, None), "range at {at_main} of {main}");
+            assert_eq!((visited, resume), (expected, None), "range at {at_main} of {main}");
         }
     }
 }
@@ -188,10 +188,10 @@ fn stress(seed: u64, mains: usize) {
             let (plan, done, index) = (&plan, &done, Arc::clone(writer.index()));
             scope.spawn(move || {
                 let mut random = ChaCha8Rng::seed_from_u64(seed + 1 + reader as u64);
-                let (mut seen, mut looks) = (0, 0);
-                while !done.load(Ordering::Acquire) || looks < 10 {
-                    look(plan, &index, &mut random, &mut seen);
-                    looks += 1;
+                let (mut seen, mut reads) = (0, 0);
+                while !done.load(Ordering::Acquire) || reads < 10 {
+                    check_read(plan, &index, &mut random, &mut seen);
+                    reads += 1;
                 }
             });
         }
@@ -212,7 +212,7 @@ fn stress(seed: u64, mains: usize) {
     });
 }
 
-/// Waits for what the epoch delays: other tests hold guards of the same one for a while.
+/// Waits for deferred frees, which guards of other tests on the global epoch can delay.
 fn eventually(mut done: impl FnMut() -> bool) {
     for _ in 0..30_000 {
         if done() {
@@ -220,11 +220,11 @@ fn eventually(mut done: impl FnMut() -> bool) {
         }
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
-    panic!("what was retired never came home");
+    panic!("retired memory was never released");
 }
 
 #[test]
-fn views_and_replaced_trees_are_freed_by_the_writer_bit_by_bit() {
+fn writer_frees_views_and_replaced_trees_incrementally() {
     let alive = Arc::new(AtomicUsize::new(0));
     let mut tree = Tree::new();
     for number in 0..120_000 {
@@ -242,7 +242,11 @@ fn views_and_replaced_trees_are_freed_by_the_writer_bit_by_bit() {
     assert!(pinned.get(&key(7), NEWEST).is_some());
     drop(pinned);
     eventually(|| writer.collect());
-    assert_eq!(alive.load(Ordering::Relaxed), 1, "a view goes before the memory");
+    assert_eq!(
+        alive.load(Ordering::Relaxed),
+        1,
+        "the view is dropped before the tree is freed"
+    );
     let mut steps = 1;
     while writer.collect() {
         steps += 1;

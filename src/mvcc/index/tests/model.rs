@@ -1,4 +1,4 @@
-//! What the index should be, written as simply as possible: the list of everything that happened.
+//! A reference model of the index: a plain list of all records.
 
 use crate::mvcc::index::{KeyMeta, RestoreBatch, Tree};
 use crate::mvcc::record::KeyValueView;
@@ -111,7 +111,7 @@ impl Model {
         removed
     }
 
-    /// Whether etcd's `keep` names a revision.
+    /// Whether etcd's `keep` includes a revision.
     pub fn is_kept(&self, key: &[u8], revision: Revision, main: i64) -> bool {
         let generations = self.generations(key);
         let (generation, newest) = self.compaction(key, main);
@@ -122,7 +122,7 @@ impl Model {
         generations[generation][newest] == revision && !tombstone
     }
 
-    /// A tree filled from the records, as boot does it.
+    /// A tree rebuilt from the records, as at startup.
     pub fn restored(&self) -> Tree {
         let mut tree = Tree::new();
         let mut batch = RestoreBatch::default();

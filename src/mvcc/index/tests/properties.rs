@@ -1,6 +1,6 @@
-//! Random histories: whatever happens, the index answers as the model does.
+//! Property tests: on random histories the index matches the model.
 
-use super::check::{Reader, published_equals_own, same_at, sound};
+use super::check::{Reader, check_invariants, published_equals_own, same_at};
 use super::model::Model;
 use crate::mvcc::index::{IndexWriter, NEWEST, Put, Tree};
 use crate::mvcc::revision::Revision;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 enum Step {
     Put(usize, i64),
     Delete(usize),
-    /// Looks up some keys from this one on, ahead of whatever happens to them.
+    /// Prefetches a few keys, starting at this one.
     Prefetch(usize),
     /// Ends the transaction: the next change has a new main revision.
     NextMain,
@@ -138,7 +138,7 @@ fn rewritten_in_one_main(model: &Model, key: &[u8], main: i64) -> bool {
     deleted && model.get(key, main).is_none()
 }
 
-/// Takes the steps; what is pinned on the way is checked after all that came behind it.
+/// Runs the steps. A state pinned along the way is checked after all later steps.
 fn walk(pair: &mut Pair, steps: &[Step]) {
     for (number, step) in steps.iter().enumerate() {
         match *step {
@@ -168,11 +168,11 @@ fn walk(pair: &mut Pair, steps: &[Step]) {
                 return;
             }
         }
-        sound(pair.writer.tree());
+        check_invariants(pair.writer.tree());
     }
 }
 
-/// Where ranges begin and end: keys, and what is below and between them.
+/// Range bounds: existing keys, and keys below and between them.
 fn bounds() -> Vec<Vec<u8>> {
     [0, 14, 38, 1, 5, 12, 23]
         .map(key)
@@ -199,7 +199,7 @@ fn run(steps: Vec<Step>) {
         assert_eq!(pinned.get_before(&record.key, record.revision), expected);
     }
     let restored = pair.model.restored();
-    sound(&restored);
+    check_invariants(&restored);
     for at_main in pair.pruned_main..=newest {
         same_at(&restored, &pair.model, at_main, &bounds[..4]);
     }
@@ -249,7 +249,7 @@ fn grows_and_shrinks() {
             }
         }
         let live_main = main;
-        sound(writer.tree());
+        check_invariants(writer.tree());
         assert_eq!(
             writer.tree().count_all(b"", RangeEnd::Unbounded, NEWEST),
             keys.len() as u64
@@ -281,7 +281,7 @@ fn grows_and_shrinks() {
         drop(pinned);
         let mut removed = Vec::new();
         keys.iter().for_each(|key| writer.prune(key, main + 1, &mut removed));
-        sound(writer.tree());
+        check_invariants(writer.tree());
         assert_eq!(writer.tree().keys(), left.len());
         writer.publish(main);
         published_equals_own(&writer);

@@ -1,6 +1,6 @@
-//! Single rules, each by example.
+//! Example-based tests, one for each rule.
 
-use super::check::{Reader, sound};
+use super::check::{Reader, check_invariants};
 use super::model::Model;
 use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::node::Keys;
@@ -48,8 +48,8 @@ fn versions_and_creations_follow_generations() {
 }
 
 #[test]
-fn compaction_goes_step_by_step_as_etcds() {
-    // Compaction at 1..=7 of the same history; what goes, and what HashKV at that revision keeps.
+fn compaction_at_each_revision_matches_etcd() {
+    // Compacts the same history at 1..=7: the removed revisions, and the one that HashKV at that revision keeps.
     let gone: [&[i64]; 8] = [
         &[],
         &[],
@@ -76,12 +76,12 @@ fn compaction_goes_step_by_step_as_etcds() {
         let removed: Vec<i64> = removed.iter().map(|(revision, _)| revision.main).collect();
         assert_eq!(removed, gone[main as usize], "compaction at {main}");
         assert_eq!(tree.keys(), usize::from(main < 7));
-        sound(&tree);
+        check_invariants(&tree);
     }
 }
 
 #[test]
-fn a_tombstone_at_the_compact_revision_goes_with_the_next() {
+fn tombstone_at_compact_revision_is_removed_by_next_compaction() {
     let mut tree = two_generations();
     let mut removed = Vec::new();
     tree.prune(b"k", 6, &mut removed);
@@ -97,7 +97,7 @@ fn a_tombstone_at_the_compact_revision_goes_with_the_next() {
 }
 
 #[test]
-fn version_survives_the_loss_of_the_generations_beginning() {
+fn version_survives_compaction_of_generation_start() {
     let mut tree = Tree::new();
     for main in 2..12 {
         tree.put(b"k", at(main, 0), i64::from(main == 4));
@@ -114,7 +114,7 @@ fn version_survives_the_loss_of_the_generations_beginning() {
 }
 
 #[test]
-fn deleting_what_is_not_there_changes_nothing() {
+fn deleting_a_missing_key_changes_nothing() {
     let mut tree = Tree::new();
     assert_eq!(tree.delete(b"k", at(2, 0)), None);
     assert_eq!((tree.keys(), tree.last_revision()), (0, Revision::ZERO));
@@ -125,15 +125,15 @@ fn deleting_what_is_not_there_changes_nothing() {
 }
 
 #[test]
-#[should_panic(expected = "came too late")]
-fn a_change_out_of_order_is_a_bug() {
+#[should_panic(expected = "is out of order")]
+fn out_of_order_change_panics() {
     let mut tree = Tree::new();
     tree.put(b"a", at(3, 1), 0);
     tree.put(b"b", at(3, 1), 0);
 }
 
 #[test]
-fn a_lease_is_reported_with_what_was_before() {
+fn put_returns_previous_and_current_lease() {
     let mut tree = Tree::new();
     tree.put(b"k", at(2, 0), 4);
     let put = tree.put(b"k", at(3, 0), 5);
@@ -144,7 +144,7 @@ fn a_lease_is_reported_with_what_was_before() {
 }
 
 #[test]
-fn damaged_records_are_named() {
+fn restore_rejects_corrupt_records() {
     fn restore(tree: &mut Tree, revision: Revision, view: &KeyValueView<'_>, gone: bool) -> Result<(), RestoreError> {
         let mut batch = RestoreBatch::default();
         batch.push(revision, view, gone)?;
@@ -160,37 +160,37 @@ fn damaged_records_are_named() {
     let mut tree = Tree::new();
     for (create_revision, version) in [(0, 1), (6, 1), (5, 0), (4, 1), (-1, 3)] {
         let found = (create_revision, version);
-        let refused = restore(&mut tree, at(5, 0), &record(create_revision, version), false);
+        let result = restore(&mut tree, at(5, 0), &record(create_revision, version), false);
         assert_eq!(
-            refused,
-            Err(RestoreError::Impossible {
+            result,
+            Err(RestoreError::InvalidVersion {
                 revision: at(5, 0),
                 found
             })
         );
     }
     restore(&mut tree, at(5, 0), &record(3, 2), false).unwrap();
-    let refused = restore(&mut tree, at(5, 0), &record(3, 3), false);
+    let result = restore(&mut tree, at(5, 0), &record(3, 3), false);
     assert_eq!(
-        refused.unwrap_err().to_string().split(':').next(),
-        Some("record Revision { main")
+        result.unwrap_err().to_string().split(" {").next(),
+        Some("store is corrupt: record Revision")
     );
-    let refused = restore(&mut tree, at(6, 0), &record(3, 4), false);
+    let result = restore(&mut tree, at(6, 0), &record(3, 4), false);
     let (found, expected) = ((3, 4), (3, 3));
     assert_eq!(
-        refused,
-        Err(RestoreError::Disagrees {
+        result,
+        Err(RestoreError::VersionMismatch {
             revision: at(6, 0),
             found,
             expected
         })
     );
     restore(&mut tree, at(6, 0), &record(0, 0), true).unwrap();
-    let refused = restore(&mut tree, at(7, 0), &record(3, 3), false);
+    let result = restore(&mut tree, at(7, 0), &record(3, 3), false);
     let (found, expected) = ((3, 3), (7, 1));
     assert_eq!(
-        refused,
-        Err(RestoreError::Disagrees {
+        result,
+        Err(RestoreError::VersionMismatch {
             revision: at(7, 0),
             found,
             expected
@@ -199,9 +199,9 @@ fn damaged_records_are_named() {
     restore(&mut tree, at(7, 0), &record(7, 1), false).unwrap();
     let mut batch = RestoreBatch::default();
     batch.push(at(9, 1), &record(9, 1), false).unwrap();
-    let refused = batch.push(at(9, 1), &record(9, 2), false);
+    let result = batch.push(at(9, 1), &record(9, 2), false);
     let (revision, last) = (at(9, 1), at(9, 1));
-    assert_eq!(refused, Err(RestoreError::OutOfOrder { revision, last }));
+    assert_eq!(result, Err(RestoreError::OutOfOrder { revision, last }));
     assert_eq!(tree.get(b"k", NEWEST).unwrap().create_revision, 7);
     assert_eq!(tree.get(b"k", 5).unwrap().version, 2);
 }
@@ -218,7 +218,7 @@ fn enormous_keys_work() {
         tree.put(&key, revision, 0);
         model.put(&key, revision, 0);
     }
-    sound(&tree);
+    check_invariants(&tree);
     for record in &model.records {
         assert_eq!(tree.get(&record.key, NEWEST), model.get(&record.key, NEWEST));
     }
@@ -252,7 +252,7 @@ fn a_pin_sees_neither_later_changes_nor_prunings() {
     assert_eq!((*before.view(), *now.view()), (2, 4));
     assert_eq!(now.get(b"a", 2), None, "pruned");
     assert_eq!(now.count_all(b"", RangeEnd::Unbounded, 3), 2);
-    sound(writer.tree());
+    check_invariants(writer.tree());
 }
 
 #[test]
@@ -275,10 +275,10 @@ fn readers_outlive_the_writer_and_a_replacement() {
     assert!(old.get(b"k", 5).is_some());
 }
 
-/// A checkpoint deletes only so many records; those that wait when the member stops are in the store for the next
-/// start.
+/// A checkpoint deletes a bounded number of records, so some that compaction removed are still stored at the next
+/// startup.
 #[test]
-fn what_a_compaction_removed_is_left_out_at_boot_whatever_of_it_is_still_stored() {
+fn restore_skips_compacted_records_that_are_still_stored() {
     let record = |key: &'static [u8], create_revision, version| KeyValueView {
         key,
         create_revision,
@@ -309,12 +309,15 @@ fn what_a_compaction_removed_is_left_out_at_boot_whatever_of_it_is_still_stored(
     assert_eq!((meta.revision, meta.create_revision, meta.version), (at(5, 0), 2, 4));
     assert_eq!(tree.get(b"a", NEWEST).unwrap().version, 5);
     // Without a compaction there is no such gap.
-    let refused = Tree::new().restore(&batch, 2, &mut Vec::new());
-    assert!(matches!(refused, Err(RestoreError::Disagrees { .. })), "{refused:?}");
+    let result = Tree::new().restore(&batch, 2, &mut Vec::new());
+    assert!(
+        matches!(result, Err(RestoreError::VersionMismatch { .. })),
+        "{result:?}"
+    );
 }
 
-/// A node compares a long common beginning at one of its keys, and may have none left: a leaf that is the root, or an
-/// inner node with one child.
+/// A node compares a long prefix against one of its keys, but may have none left: a root leaf, or an inner node with
+/// one child.
 #[test]
 fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
     let key = [b'k'; 100];
@@ -333,9 +336,9 @@ fn a_node_that_has_lost_its_last_long_key_can_be_searched() {
     assert_eq!(tree.put(&key, at(5, 0), 0).current.version, 1);
 }
 
-/// Enough keys for several levels, in an order in which batches meet old leaves and new ones, full and not.
+/// Enough keys for several levels, ordered so that batches hit old and new leaves, both full and not.
 #[test]
-fn batches_fill_a_tree_as_puts_and_deletions_do() {
+fn restored_tree_equals_tree_built_by_writes() {
     let mut written = Tree::new();
     let mut restored = Tree::new();
     let mut batch = RestoreBatch::default();
@@ -356,7 +359,7 @@ fn batches_fill_a_tree_as_puts_and_deletions_do() {
             batch.sort();
             restored.restore(&batch, 0, &mut Vec::new()).unwrap();
             batch.clear();
-            sound(&restored);
+            check_invariants(&restored);
             for at_main in [main, main / 2] {
                 let all = |tree: &Tree| tree.range_all(b"", RangeEnd::Unbounded, at_main, usize::MAX);
                 assert_eq!(all(&restored), all(&written));

@@ -1,41 +1,41 @@
-//! The entries that warming has found, so that the changes which follow need not go down the tree again.
+//! Caches the entries that a prefetch found, so that the following writes need not descend the tree again.
 
 use super::super::entry::Entry;
 use crate::pages::prefetch::TOGETHER;
 use rustc_hash::FxBuildHasher;
 use std::hash::BuildHasher;
 
-/// So many that keys which are warmed together seldom take each other's place.
-const PLACES: usize = 8 * TOGETHER;
+/// Enough slots that the keys of one batch rarely collide.
+const SLOTS: usize = 8 * TOGETHER;
 
-/// Some entries of a tree's leaves, by the hashes of their keys. The tree has each forgotten before it is retired.
-pub(super) struct EntryCache(Box<[Option<(u64, Entry)>; PLACES]>);
+/// A direct-mapped cache of leaf entries, by key hash. The tree removes an entry from it before retiring the entry.
+pub(super) struct EntryCache(Box<[Option<(u64, Entry)>; SLOTS]>);
 
 impl EntryCache {
     pub fn new() -> EntryCache {
-        EntryCache(Box::new([None; PLACES]))
+        EntryCache(Box::new([None; SLOTS]))
     }
 
-    /// Notes the entry of `key`, in the place of any other.
-    pub fn note(&mut self, key: &[u8], entry: Entry) {
-        let (hash, place) = place_of(key);
-        self.0[place] = Some((hash, entry));
+    /// Caches the entry of `key`, evicting any other in its slot.
+    pub fn insert(&mut self, key: &[u8], entry: Entry) {
+        let (hash, slot) = slot_of(key);
+        self.0[slot] = Some((hash, entry));
     }
 
-    /// The entry of `key`, if it is here.
+    /// The entry of `key`, if it is cached.
     pub fn get(&self, key: &[u8]) -> Option<Entry> {
-        let (hash, place) = place_of(key);
-        let (_, entry) = self.0[place].filter(|(noted, _)| *noted == hash)?;
-        // SAFETY: an entry that is here is in the tree.
+        let (hash, slot) = slot_of(key);
+        let (_, entry) = self.0[slot].filter(|(cached, _)| *cached == hash)?;
+        // SAFETY: a cached entry is in the tree.
         (unsafe { entry.key() } == key).then_some(entry)
     }
 
-    pub fn forget(&mut self, key: &[u8]) {
-        self.0[place_of(key).1] = None;
+    pub fn remove(&mut self, key: &[u8]) {
+        self.0[slot_of(key).1] = None;
     }
 }
 
-fn place_of(key: &[u8]) -> (u64, usize) {
+fn slot_of(key: &[u8]) -> (u64, usize) {
     let hash = FxBuildHasher.hash_one(key);
-    (hash, hash as usize % PLACES)
+    (hash, hash as usize % SLOTS)
 }

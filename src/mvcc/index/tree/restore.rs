@@ -1,7 +1,7 @@
-//! Filling the tree at boot from sorted batches of the store's records.
+//! Fills the tree at startup from sorted batches of the store's records.
 //!
-//! Records that are neighbours by key mostly go to one leaf. So the way there is gone once, what follows happens in the
-//! leaf alone, and the nodes above it count anew when the next leaf's turn comes.
+//! Records with adjacent keys mostly go to the same leaf. So the loader descends once, works within that leaf, and
+//! updates the counts of its ancestors only when it moves on to the next leaf.
 
 use super::super::entry::Entry;
 use super::super::list::Origin;
@@ -13,12 +13,12 @@ use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 
 impl Tree {
-    /// Takes over records of the store at boot, sorted. Batches come in the order of their revisions; the older records
-    /// of a key may be gone. Version and create revision are the records', and are checked against the key's records
-    /// before. After an error the tree is good for nothing.
+    /// Restores a sorted batch. Batches must come in revision order; the older records of a key may be missing. Version
+    /// and create revision come from the records and are checked against the key's earlier records. After an error the
+    /// tree is unusable.
     ///
-    /// The store may still hold records that a compaction at or before `compact_main` has removed, any of a key's and
-    /// not only its newest ones: they are left out and appended to `removed`, with whether each was a tombstone.
+    /// The store may still hold any of the records that a compaction at or before `compact_main` removed, not only a
+    /// key's newest ones. These are skipped and appended to `removed`, each with its tombstone flag.
     ///
     /// # Panics
     /// When the tree was published before.
@@ -28,7 +28,7 @@ impl Tree {
         compact_main: i64,
         removed: &mut Vec<(Revision, bool)>,
     ) -> Result<(), RestoreError> {
-        assert!(!self.shared, "a tree is filled before it is published");
+        assert!(!self.shared, "cannot restore into a published tree");
         let Some((first, last)) = batch.span() else {
             return Ok(());
         };
@@ -36,63 +36,63 @@ impl Tree {
             let (revision, last) = (first, self.last);
             return Err(RestoreError::OutOfOrder { revision, last });
         }
-        let mut filling = Filling {
+        let mut loader = Loader {
             tree: self,
-            place: None,
+            cursor: None,
         };
         for (revision, record, tombstone) in batch.sorted() {
             if revision.main <= compact_main {
-                filling.leave_out(record.key, removed);
+                loader.discard_key(record.key, removed);
                 if tombstone && revision.main < compact_main {
                     removed.push((revision, true));
                     continue;
                 }
             }
-            filling.take_over(revision, &record, tombstone)?;
+            loader.restore_record(revision, &record, tombstone)?;
         }
-        filling.leave();
+        loader.leave_leaf();
         self.last = last;
         Ok(())
     }
 }
 
-/// A batch on its way into a tree that nobody else sees.
-struct Filling<'t> {
+/// Loads one batch into an unpublished tree.
+struct Loader<'t> {
     tree: &'t mut Tree,
-    place: Option<Place>,
+    cursor: Option<LeafCursor>,
 }
 
-/// The leaf to which records go just now.
+/// The leaf that currently receives records.
 #[derive(Clone, Copy)]
-struct Place {
+struct LeafCursor {
     leaf: *mut Leaf,
-    /// The first key that belongs to the next leaf; `None` in the last one. Keys rise, so none lies before the leaf.
+    /// The first key of the next leaf; `None` in the last one. Keys ascend, so no lower bound is needed.
     end: Option<Entry>,
-    /// Whether the nodes above know what keys the leaf has.
+    /// Whether the counts in the leaf's ancestors are up to date.
     counted: bool,
 }
 
-impl Filling<'_> {
-    /// The leaf where `key` is or would have to go.
+impl Loader<'_> {
+    /// The leaf that `key` belongs in.
     fn leaf(&mut self, key: &[u8]) -> &mut Leaf {
-        // SAFETY: a separator is freed only by what changes nodes above the leaves, and that happens without a place.
-        let is_here = |place: &Place| place.end.is_none_or(|end| key < unsafe { end.key() });
-        let place = match self.place.filter(is_here) {
-            Some(place) => place,
+        // SAFETY: only changes to inner nodes free separators, and the cursor is cleared before those.
+        let is_here = |cursor: &LeafCursor| cursor.end.is_none_or(|end| key < unsafe { end.key() });
+        let cursor = match self.cursor.filter(is_here) {
+            Some(cursor) => cursor,
             None => {
-                self.leave();
-                *self.place.insert(place_of(self.tree.root, key))
+                self.leave_leaf();
+                *self.cursor.insert(seek_leaf(self.tree.root, key))
             }
         };
-        // SAFETY: as above; the tree was never published, so that nobody else sees its nodes, and `self` is borrowed.
-        unsafe { &mut *place.leaf }
+        // SAFETY: as above. The tree is unpublished, so nothing else sees its nodes, and `self` is borrowed.
+        unsafe { &mut *cursor.leaf }
     }
 
-    /// The leaf that `Filling::leaf` led to, to have its keys changed.
+    /// Like `leaf`, but marks the ancestors' counts as outdated.
     fn changed_leaf(&mut self, key: &[u8], main: i64) -> &mut Leaf {
         let leaf: *mut Leaf = self.leaf(key);
-        if let Some(place) = &mut self.place {
-            place.counted = false;
+        if let Some(cursor) = &mut self.cursor {
+            cursor.counted = false;
         }
         // SAFETY: as in `leaf`.
         let leaf = unsafe { &mut *leaf };
@@ -100,51 +100,51 @@ impl Filling<'_> {
         leaf
     }
 
-    /// Ends the work in a leaf: the nodes above it learn what keys it has.
-    fn leave(&mut self) {
-        if let Some(place) = self.place.take()
-            && !place.counted
+    /// Clears the cursor and updates the counts of the leaf's ancestors.
+    fn leave_leaf(&mut self) {
+        if let Some(cursor) = self.cursor.take()
+            && !cursor.counted
         {
-            // SAFETY: as in `leaf`. What is not counted is a key or more.
-            let leaf = unsafe { &*place.leaf };
-            count_anew(self.tree.root, leaf.keys.key(0));
+            // SAFETY: as in `leaf`. A leaf with outdated counts has at least one key.
+            let leaf = unsafe { &*cursor.leaf };
+            recount(self.tree.root, leaf.keys.key(0));
         }
     }
 
-    /// Takes a key out of the tree, all of whose records a compaction has removed.
-    fn leave_out(&mut self, key: &[u8], removed: &mut Vec<(Revision, bool)>) {
+    /// Removes a key whose records so far were all removed by a compaction.
+    fn discard_key(&mut self, key: &[u8], removed: &mut Vec<(Revision, bool)>) {
         let keys = &self.leaf(key).keys;
         let Ok(at) = keys.search(key) else {
             return;
         };
         let entry = keys.entries()[at];
-        self.leave();
+        self.leave_leaf();
         // SAFETY: found in the writer's tree.
         let (list, revisions) = unsafe { (entry.list(), entry.revisions()) };
         removed.extend((0..revisions.len()).map(|index| revisions.revision(index)));
         self.tree.revisions -= revisions.len();
         self.tree.remove(key);
-        self.tree.lose_entry(entry);
-        self.tree.lose_list(list);
+        self.tree.retire_entry(entry);
+        self.tree.retire_list(list);
     }
 
-    /// Takes over a record that is newer than all of its key's.
-    fn take_over(
+    /// Restores a record that is newer than all other records of its key.
+    fn restore_record(
         &mut self,
         revision: Revision,
         record: &KeyValueView<'_>,
         tombstone: bool,
     ) -> Result<(), RestoreError> {
         let keys = &self.leaf(record.key).keys;
-        let place = keys.search(record.key);
-        let found = place.map(|at| keys.entries()[at]);
+        let position = keys.search(record.key);
+        let found = position.map(|at| keys.entries()[at]);
         // SAFETY: found in the writer's tree.
         let previous = found.ok().and_then(|entry| unsafe { entry.revisions() }.newest());
         if !tombstone {
             check_record(revision, record, found.is_ok(), previous)?;
         }
         let lease = if tombstone { 0 } else { record.lease };
-        match (place, found) {
+        match (position, found) {
             (Ok(at), Ok(entry)) => {
                 self.tree.append(entry, revision, tombstone, lease);
                 if previous.is_none() != tombstone {
@@ -158,7 +158,7 @@ impl Filling<'_> {
                 };
                 let entry = self.tree.new_entry(record.key, revision, tombstone, origin, lease);
                 if self.leaf(record.key).keys.is_full() {
-                    self.leave();
+                    self.leave_leaf();
                     self.tree.insert_entry(entry, !tombstone, revision.main);
                 } else {
                     self.changed_leaf(record.key, revision.main)
@@ -170,11 +170,11 @@ impl Filling<'_> {
     }
 }
 
-/// The leaf below `node` where `key` is or would have to go.
-fn place_of(mut node: *mut Node, key: &[u8]) -> Place {
+/// The leaf below `node` that `key` belongs in.
+fn seek_leaf(mut node: *mut Node, key: &[u8]) -> LeafCursor {
     let mut end = None;
     loop {
-        // SAFETY: the tree was never published and is borrowed for being changed.
+        // SAFETY: the tree is unpublished and mutably borrowed.
         match unsafe { &mut (*node).kind } {
             Kind::Inner(inner) => {
                 let at = inner.child_for(key);
@@ -182,7 +182,7 @@ fn place_of(mut node: *mut Node, key: &[u8]) -> Place {
                 node = inner.children[at];
             }
             Kind::Leaf(leaf) => {
-                return Place {
+                return LeafCursor {
                     leaf,
                     end,
                     counted: true,
@@ -192,19 +192,18 @@ fn place_of(mut node: *mut Node, key: &[u8]) -> Place {
     }
 }
 
-/// Has the nodes on the way from `node` to `key` take over what their children say of themselves.
-fn count_anew(node: *mut Node, key: &[u8]) {
-    // SAFETY: as in `place_of`.
+/// Recomputes the cached counts on the path from `node` to `key`.
+fn recount(node: *mut Node, key: &[u8]) {
+    // SAFETY: as in `seek_leaf`.
     if let Kind::Inner(inner) = unsafe { &mut (*node).kind } {
         let at = inner.child_for(key);
         let child = inner.children[at];
-        count_anew(child, key);
+        recount(child, key);
         inner.set_child(at, child);
     }
 }
 
-/// Whether a record at boot can follow what is known of its key: any sensible one if that is nothing, else the next
-/// version exactly.
+/// Checks a restored record. A key's first record may have any valid version; a later one must have exactly the next.
 fn check_record(
     revision: Revision,
     record: &KeyValueView<'_>,
@@ -214,18 +213,18 @@ fn check_record(
     let found = (record.create_revision, record.version);
     if !known {
         let (create_revision, version) = found;
-        let sensible = version >= 1
+        let is_valid = version >= 1
             && (1..=revision.main).contains(&create_revision)
             && (version > 1 || create_revision == revision.main);
-        return match sensible {
+        return match is_valid {
             true => Ok(()),
-            false => Err(RestoreError::Impossible { revision, found }),
+            false => Err(RestoreError::InvalidVersion { revision, found }),
         };
     }
     let expected = previous.map_or((revision.main, 1), |meta| (meta.create_revision, meta.version + 1));
     match found == expected {
         true => Ok(()),
-        false => Err(RestoreError::Disagrees {
+        false => Err(RestoreError::VersionMismatch {
             revision,
             found,
             expected,
