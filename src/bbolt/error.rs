@@ -1,53 +1,44 @@
-//! What can be wrong with a bbolt file that is read.
+//! Errors of reading a bbolt file.
 
 use std::io;
 use std::sync::Arc;
 
-/// Why a file can't be read. Names the file and, of damage, page and offset.
+/// Why a file cannot be read. Every variant names the file; corruption also has the page and offset.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The file's bytes could not be read.
-    #[error("{file}: {length} bytes at offset {offset} can't be read: {source}")]
+    /// An I/O error.
+    #[error("{file}: failed to read {length} bytes at offset {offset}: {source}")]
     Source {
-        /// The file.
         file: Arc<str>,
-        /// Where.
         offset: u64,
-        /// How many bytes.
         length: usize,
-        /// The system's answer.
         source: io::Error,
     },
-    /// Neither meta page is whole.
-    #[error("{file} is no bbolt file, or a damaged one: of meta page 0 {first}, of meta page 1 {second}; take another")]
+    /// Neither meta page is valid.
+    #[error("{file} is corrupt or not a bbolt file (meta page 0: {first}; meta page 1: {second}); use another copy")]
     NoMeta {
-        /// The file.
         file: Arc<str>,
-        /// What is wrong with the first.
+        /// Why meta page 0 is invalid.
         first: &'static str,
-        /// What is wrong with the second.
+        /// Why meta page 1 is invalid.
         second: &'static str,
     },
     /// The file ends before its last page.
-    #[error("{file} is cut: it has {length} bytes and needs {needed}; copy or send it again")]
+    #[error("{file} is truncated: it has {length} bytes, expected {needed}; copy or send it again")]
     Truncated {
-        /// The file.
         file: Arc<str>,
-        /// Its length.
+        /// The actual length.
         length: u64,
         /// The end of its last page.
         needed: u64,
     },
-    /// A page that can't be right.
-    #[error("{file} is damaged in page {page}, at offset {offset}: {reason}; take another copy")]
+    /// An invalid page.
+    #[error("{file} is corrupt in page {page}, at offset {offset}: {reason}; use another copy")]
     Corrupt {
-        /// The file.
         file: Arc<str>,
-        /// The page.
         page: u64,
-        /// Where in the file.
+        /// The offset in the file.
         offset: u64,
-        /// What is wrong there.
         reason: &'static str,
     },
 }

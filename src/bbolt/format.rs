@@ -1,19 +1,19 @@
 //! The bytes of a bbolt file's pages: headers, elements, meta pages (`docs/bbolt.md`). All integers are little endian.
 
-/// Size of the pages that are written. Readers take what the meta page says.
+/// The page size of written files. The reader uses the size in the meta page.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// A leaf takes elements up to this size, if need be in overflow pages: of values of half a page and more little room
-/// would be used in leaves of one page.
+/// The maximum size of a leaf with several elements, including overflow pages. Single-page leaves would waste much
+/// space on values of half a page or more.
 pub(super) const LEAF_BYTES: usize = 8 * PAGE_BYTES;
-/// Sizes of pages that bbolt may have written: those of its machines.
+/// The page sizes of the platforms on which bbolt runs.
 pub(super) const PAGE_BYTES_RANGE: std::ops::RangeInclusive<usize> = 1024..=65_536;
 /// Length of a page's header.
 pub(super) const PAGE_HEADER: usize = 16;
-/// Length of an element of a leaf, and of a branch, without its bytes.
+/// Length of a leaf or branch element header, without its key and value.
 pub(super) const ELEMENT: usize = 16;
 /// Length of a bucket's value, without an inline page.
 pub(super) const BUCKET_HEADER: usize = 16;
-/// Length of a meta, behind its page's header.
+/// Length of the meta, which follows its page header.
 pub(super) const META: usize = 64;
 /// A leaf element with this flag is a bucket.
 pub(super) const BUCKET_FLAG: u32 = 0x01;
@@ -22,13 +22,12 @@ pub(super) const META_PAGES: u64 = 2;
 pub(super) const FREE_LIST_PAGE: u64 = 2;
 pub(super) const FIRST_DATA_PAGE: u64 = 3;
 
-/// What is wrong with a page that is not meant to be a meta page.
-pub(super) const NOT_A_META: &str = "it is no bbolt meta page";
+/// The reason for a page without bbolt's magic number.
+pub(super) const NOT_A_META: &str = "not a bbolt meta page";
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-/// What a page is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageKind {
     Branch,
@@ -56,12 +55,11 @@ impl PageKind {
 /// The header of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PageHeader {
-    /// Its number.
     pub id: u64,
     pub kind: PageKind,
-    /// Elements.
+    /// The number of elements.
     pub count: u16,
-    /// Pages that follow and belong to it.
+    /// The number of overflow pages that follow.
     pub overflow: u32,
 }
 
@@ -75,7 +73,7 @@ impl PageHeader {
         out
     }
 
-    /// `None` when the flags name no kind of page.
+    /// `None` if the flags are not a known page type.
     pub fn decode(bytes: &[u8; PAGE_HEADER]) -> Option<PageHeader> {
         Some(PageHeader {
             id: u64_at(bytes, 0),
@@ -90,7 +88,7 @@ impl PageHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeafElement {
     pub flags: u32,
-    /// Where its bytes begin, counted from the element: the key, then the value.
+    /// The offset of the key, relative to this element. The value follows the key.
     pub position: u32,
     pub key_length: u32,
     pub value_length: u32,
@@ -121,7 +119,7 @@ impl LeafElement {
 /// An element of a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BranchElement {
-    /// Where its key begins, counted from the element.
+    /// The offset of the key, relative to this element.
     pub position: u32,
     pub key_length: u32,
     /// The child's page.
@@ -146,7 +144,7 @@ impl BranchElement {
     }
 }
 
-/// What a meta page says.
+/// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub page_bytes: u32,
@@ -155,7 +153,7 @@ pub(super) struct Meta {
     pub sequence: u64,
     /// The free list's page; `u64::MAX` if it was not written.
     pub free_list: u64,
-    /// All pages in use lie before this one.
+    /// The high-water mark: all pages in use have lower IDs.
     pub pages: u64,
     /// The transaction that wrote it.
     pub transaction: u64,
@@ -181,16 +179,16 @@ impl Meta {
         bytes[56..].copy_from_slice(&sum.to_le_bytes());
     }
 
-    /// The error says what is wrong.
+    /// Validates the magic number, version and checksum.
     pub fn decode(bytes: &[u8; META]) -> Result<Meta, &'static str> {
         if u32_at(bytes, 0) != MAGIC {
             return Err(NOT_A_META);
         }
         if u32_at(bytes, 4) != VERSION {
-            return Err("it has another version of the format than 2");
+            return Err("unsupported format version, expected 2");
         }
         if u64_at(bytes, 56) != checksum(&bytes[..56]) {
-            return Err("its checksum is wrong");
+            return Err("checksum mismatch");
         }
         Ok(Meta {
             page_bytes: u32_at(bytes, 8),
@@ -231,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn meta_and_page_header_round_trip() {
         let meta = Meta {
             page_bytes: 4096,
             root: 7,

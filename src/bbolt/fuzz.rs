@@ -3,11 +3,11 @@
 use super::format::{META, Meta, PAGE_HEADER};
 use super::{Bucket, Content, File, ReadError};
 
-/// Elements that are visited at most: buckets inside of buckets multiply.
+/// Bounds the traversal, because nested buckets can multiply the number of elements.
 const ELEMENTS_MAX: usize = 100_000;
 
-/// Opens the bytes as a file and walks everything it leads to. Whether the file was sound. What is visited has to be in
-/// order and to lie in the file.
+/// Opens the bytes as a file, traverses it and returns whether it is valid. Panics if keys are out of order or a value
+/// is longer than the file.
 pub fn file(bytes: &[u8]) -> bool {
     let Ok(file) = File::open(&mut &bytes[..], "fuzz.db") else {
         return false;
@@ -16,7 +16,7 @@ pub fn file(bytes: &[u8]) -> bool {
     walk(&file, &file.root(), bytes, &mut left).is_ok()
 }
 
-/// As [`file`], with the first meta page's checksum made right.
+/// Like [`file`], but first fixes the checksum of meta page 0.
 pub fn sealed_file(bytes: &[u8]) -> bool {
     let mut bytes = bytes.to_vec();
     let meta = bytes

@@ -1,8 +1,8 @@
-//! bbolt files: the format of etcd's database, and so of snapshots, backups and what followers are sent.
+//! The bbolt file format, which etcd uses for its database, and so for backups and raft snapshots.
 //!
-//! A file is written from front to back in two passes with a few pages in memory ([`Measure`], [`Writer`]), and read
-//! in key order, as carefully as bytes from elsewhere want it. What the buckets mean is not known here. The format
-//! and what is written of it are described in `docs/bbolt.md`.
+//! A file is written sequentially, in two passes and with only a few pages in memory ([`Measure`], [`Writer`]). It is
+//! read in key order and treated as untrusted input. This module does not interpret the buckets. `docs/bbolt.md`
+//! describes the format and the subset that is written.
 
 mod error;
 mod format;

@@ -1,8 +1,8 @@
 //! Reading a file: its meta pages, its buckets, their keys in order.
 //!
-//! Nothing that the file says is believed unseen: page numbers, kinds, bounds and the order of keys are checked as they
-//! are met, so that damage ends in an error and neither in a loop nor in a panic. Keys that must ascend and lie between
-//! their parents' are also what keeps a page from being visited over and over.
+//! The file is untrusted. Page IDs, page types, bounds and key order are checked as they are read, so corruption causes
+//! an error, never an endless loop or a panic. Requiring keys to ascend and to lie between their parents' keys also
+//! prevents visiting a page repeatedly.
 
 pub(super) mod cursor;
 
@@ -12,23 +12,23 @@ use super::source::Source;
 use cursor::Cursor;
 use std::sync::Arc;
 
-/// An open file: what its newest meta page says.
+/// An open file, as described by its newest meta page.
 #[derive(Clone, Debug)]
 pub struct File {
-    pub(super) shape: Arc<Shape>,
+    pub(super) layout: Arc<Layout>,
     meta: Meta,
 }
 
-/// What reading a page takes.
+/// The file's name and geometry, which every page read needs.
 #[derive(Debug)]
-pub(super) struct Shape {
+pub(super) struct Layout {
     pub name: Arc<str>,
     pub page_bytes: usize,
-    /// All pages lie before this one.
+    /// All page IDs are below this.
     pub pages: u64,
 }
 
-impl Shape {
+impl Layout {
     pub fn offset(&self, page: u64) -> u64 {
         page.saturating_mul(self.page_bytes as u64)
     }
@@ -53,20 +53,20 @@ impl Shape {
     }
 }
 
-/// A bucket, as its parent names it.
+/// A reference to a bucket.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     /// Its sequence number, which etcd does not use.
     pub sequence: u64,
     pub(super) root: BucketRoot,
-    /// Buckets around it.
+    /// The number of enclosing buckets.
     pub(super) nesting: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum BucketRoot {
     Page(u64),
-    /// A page inside of the bucket's value, where it lies, and in which page.
+    /// A page stored inline in the bucket's value, with its file offset and containing page.
     Inline {
         bytes: Vec<u8>,
         offset: u64,
@@ -75,25 +75,25 @@ pub(super) enum BucketRoot {
 }
 
 impl File {
-    /// Opens a file. The name is what errors call it.
+    /// Opens a file. `name` is used in errors.
     pub fn open(source: &mut dyn Source, name: &str) -> Result<File, ReadError> {
         let name: Arc<str> = name.into();
         let meta = newest_meta(source, &name)?;
-        let shape = Shape {
+        let layout = Layout {
             name,
             page_bytes: meta.page_bytes as usize,
             pages: meta.pages,
         };
-        let (length, needed) = (source.length(), shape.offset(meta.pages));
+        let (length, needed) = (source.length(), layout.offset(meta.pages));
         if length < needed {
             return Err(ReadError::Truncated {
-                file: shape.name,
+                file: layout.name,
                 length,
                 needed,
             });
         }
         Ok(File {
-            shape: Arc::new(shape),
+            layout: Arc::new(layout),
             meta,
         })
     }
@@ -107,14 +107,14 @@ impl File {
         }
     }
 
-    /// Goes through a bucket of this file from its first key on.
+    /// A cursor at the start of a bucket of this file.
     pub fn cursor(&self, bucket: &Bucket) -> Cursor {
-        Cursor::new(self.shape.clone(), bucket)
+        Cursor::new(self.layout.clone(), bucket)
     }
 
     /// The end of the file's last page in use: its length, unless something was appended.
     pub fn length(&self) -> u64 {
-        self.shape.offset(self.meta.pages)
+        self.layout.offset(self.meta.pages)
     }
 
     /// The transaction that wrote it.
@@ -123,12 +123,12 @@ impl File {
     }
 }
 
-const ABSENT: &str = "the file ends before it";
+const ABSENT: &str = "past the end of the file";
 
-/// The sound meta page of the newest transaction.
+/// The valid meta page with the newest transaction.
 fn newest_meta(source: &mut dyn Source, name: &Arc<str>) -> Result<Meta, ReadError> {
     let first = read_meta(source, name, 0)?;
-    // Where the second lies is said by the first; without it, it lies behind a page of any size.
+    // The first meta page has the page size, which locates the second. If it is invalid, try every page size.
     let page_sizes = match &first {
         Ok(meta) => vec![meta.page_bytes as usize],
         Err(_) => sizes().collect(),
@@ -137,10 +137,10 @@ fn newest_meta(source: &mut dyn Source, name: &Arc<str>) -> Result<Meta, ReadErr
     for page_bytes in page_sizes {
         let read = read_meta(source, name, page_bytes as u64)?;
         let read = match read {
-            Ok(meta) if meta.page_bytes as usize != page_bytes => Err("its page size is another"),
+            Ok(meta) if meta.page_bytes as usize != page_bytes => Err("page size mismatch"),
             read => read,
         };
-        // Of several places the one counts that has a meta page, if a damaged one.
+        // Among the candidate offsets, prefer one that has a meta page, even a corrupt one.
         if read.is_ok() || second == Err(ABSENT) || second == Err(NOT_A_META) {
             second = read;
         }
@@ -157,27 +157,27 @@ fn newest_meta(source: &mut dyn Source, name: &Arc<str>) -> Result<Meta, ReadErr
     }
 }
 
-/// The meta of the page at an offset, or what is wrong with it.
+/// Reads the meta page at `offset`. The inner error is the reason why it is invalid.
 fn read_meta(source: &mut dyn Source, name: &Arc<str>, offset: u64) -> Result<Result<Meta, &'static str>, ReadError> {
     let mut page = [0; PAGE_HEADER + META];
     if source.length() < offset + page.len() as u64 {
         return Ok(Err(ABSENT));
     }
-    let shape = Shape {
+    let layout = Layout {
         name: name.clone(),
         page_bytes: 0,
         pages: 0,
     };
-    shape.read(source, offset, &mut page)?;
+    layout.read(source, offset, &mut page)?;
     let meta = page.last_chunk::<META>().expect("a page of this length");
     Ok(Meta::decode(meta).and_then(|meta| match () {
-        () if !sizes().any(|size| size == meta.page_bytes as usize) => Err("it names an impossible page size"),
-        () if !(META_PAGES..meta.pages).contains(&meta.root) => Err("its root lies outside of the file"),
+        () if !sizes().any(|size| size == meta.page_bytes as usize) => Err("invalid page size"),
+        () if !(META_PAGES..meta.pages).contains(&meta.root) => Err("root page is out of range"),
         () => Ok(meta),
     }))
 }
 
-/// Sizes that pages can have.
+/// The valid page sizes.
 fn sizes() -> impl Iterator<Item = usize> {
     let mut size = *PAGE_BYTES_RANGE.start();
     std::iter::from_fn(move || {

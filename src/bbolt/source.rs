@@ -1,16 +1,16 @@
-//! Where a reader gets a file's bytes from.
+//! Byte sources for the reader.
 
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, FileId, Operation, Outcome};
 use crate::limits::bbolt::READ_AHEAD_BYTES_MAX;
 use std::io;
 
-/// Bytes that can be read at any place.
+/// Bytes with random access.
 pub trait Source {
-    /// How many there are.
+    /// The length in bytes.
     fn length(&self) -> u64;
 
-    /// Fills the buffer from `offset` on, or fails: also if there are not as many bytes.
+    /// Fills the whole buffer from `offset`. A short read is an error.
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 }
 
@@ -38,21 +38,21 @@ impl Source for std::fs::File {
     }
 }
 
-/// A file of a [`Disk`], read in larger and larger pieces as long as it is read from front to back.
+/// A file on a [`Disk`], with read-ahead that grows while the access is sequential.
 #[derive(Debug)]
 pub struct DiskFile {
     file: FileId,
     length: u64,
-    /// The piece read last, where it begins and how much of it was filled.
-    piece: AlignedBuffer,
+    /// The last chunk read, which starts at `start` and has `filled` valid bytes.
+    chunk: AlignedBuffer,
     start: u64,
     filled: usize,
-    /// Length of the next piece.
-    ahead: usize,
+    /// The size of the next read.
+    read_ahead: usize,
 }
 
-/// Shortest piece.
-const PIECE: usize = 4 * ALIGNMENT;
+/// The minimum read size.
+const READ_BYTES_MIN: usize = 4 * ALIGNMENT;
 
 impl DiskFile {
     /// A file that was opened with this length.
@@ -60,10 +60,10 @@ impl DiskFile {
         DiskFile {
             file,
             length,
-            piece: AlignedBuffer::zeroed(0),
+            chunk: AlignedBuffer::zeroed(0),
             start: 0,
             filled: 0,
-            ahead: PIECE,
+            read_ahead: READ_BYTES_MIN,
         }
     }
 
@@ -72,24 +72,24 @@ impl DiskFile {
         self.file
     }
 
-    /// For reading from it while nothing else is in flight on the disk.
+    /// Binds the file to a disk, which must have no other operation in flight.
     pub fn on<'a>(&'a mut self, disk: &'a mut dyn Disk) -> OnDisk<'a> {
         OnDisk { file: self, disk }
     }
 
-    /// Reads the piece in which `offset` lies.
+    /// Reads the chunk that contains `offset`.
     fn load(&mut self, disk: &mut dyn Disk, offset: u64) -> io::Result<()> {
         let start = offset - offset % ALIGNMENT as u64;
-        let goes_on = start == self.start + self.filled as u64;
-        self.ahead = if goes_on {
-            (self.ahead * 2).min(READ_AHEAD_BYTES_MAX)
+        let is_sequential = start == self.start + self.filled as u64;
+        self.read_ahead = if is_sequential {
+            (self.read_ahead * 2).min(READ_AHEAD_BYTES_MAX)
         } else {
-            PIECE
+            READ_BYTES_MIN
         };
-        let buffer = std::mem::replace(&mut self.piece, AlignedBuffer::zeroed(0));
-        let buffer = match buffer.capacity() < self.ahead {
-            true => AlignedBuffer::zeroed(self.ahead),
-            false => buffer.with_length(self.ahead),
+        let buffer = std::mem::replace(&mut self.chunk, AlignedBuffer::zeroed(0));
+        let buffer = match buffer.capacity() < self.read_ahead {
+            true => AlignedBuffer::zeroed(self.read_ahead),
+            false => buffer.with_length(self.read_ahead),
         };
         self.filled = 0;
         let read = Operation::Read {
@@ -99,10 +99,10 @@ impl DiskFile {
         };
         match disk.call(read).map_err(io::Error::other)? {
             Outcome::Read { buffer, length } => {
-                (self.piece, self.start, self.filled) = (buffer, start, length);
+                (self.chunk, self.start, self.filled) = (buffer, start, length);
                 Ok(())
             }
-            other => unreachable!("read answered {other:?}"),
+            other => unreachable!("read returned {other:?}"),
         }
     }
 }
@@ -131,7 +131,7 @@ impl Source for OnDisk<'_> {
             let at = inside(file).ok_or(io::ErrorKind::UnexpectedEof)?;
             let length = buffer.len().min(file.filled - at);
             let (filled, rest) = buffer.split_at_mut(length);
-            filled.copy_from_slice(&file.piece[at..at + length]);
+            filled.copy_from_slice(&file.chunk[at..at + length]);
             buffer = rest;
             offset += length as u64;
         }

@@ -1,14 +1,13 @@
-//! The tree of one bucket while it grows: keys come in order, a page leaves as soon as nothing can be added to it.
+//! Bulk-loads the B+tree of one bucket from sorted keys, flushing each page as soon as it is full.
 //!
-//! In memory are a leaf that is not full and, of each level above, a branch that is not full: what is written lies
-//! behind, and only its first key and number are still needed. A page is given its number when it leaves, so that the
-//! file is made from front to back.
+//! Only the current leaf and one partial branch per level are in memory. Of a flushed page, only its first key and ID
+//! are still needed. A page gets its ID when it is flushed, so the file is written sequentially.
 //!
-//! A branch never has less than two children: bbolt takes that for granted when it deletes.
+//! A branch always has at least two children, which bbolt assumes when it deletes.
 
 use super::format::{BranchElement, ELEMENT, LEAF_BYTES, LeafElement, PAGE_BYTES, PAGE_HEADER, PageHeader, PageKind};
 
-/// A value: its bytes, or for measuring only their number.
+/// A value's bytes or, in the measuring pass, only its length.
 #[derive(Clone, Copy)]
 pub(super) enum Value<'a> {
     Length(usize),
@@ -31,7 +30,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Where pages go: into bytes, or nowhere but the count.
+/// The page sink. It buffers the encoded pages or, in the measuring pass, only counts them.
 #[derive(Debug)]
 pub(super) struct Pages {
     /// The number of the next page.
@@ -41,7 +40,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Adds a page with what its parts hold, and returns its number.
+    /// Appends a page whose body `write` encodes, and returns its ID.
     fn add(&mut self, kind: PageKind, count: usize, length: usize, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
         let id = self.next;
         let pages = length.div_ceil(PAGE_BYTES);
@@ -50,13 +49,17 @@ impl Pages {
             let header = PageHeader {
                 id,
                 kind,
-                count: u16::try_from(count).expect("a leaf of the largest size holds no more"),
+                count: u16::try_from(count).expect("LEAF_BYTES bounds the element count"),
                 overflow: u32::try_from(pages - 1).expect("values are bounded"),
             };
             let start = bytes.len();
             bytes.extend_from_slice(&header.encode());
             write(bytes);
-            assert_eq!(bytes.len() - start, length, "page {id} is as long as was counted");
+            assert_eq!(
+                bytes.len() - start,
+                length,
+                "page {id} differs from its computed length"
+            );
             bytes.resize(start + pages * PAGE_BYTES, 0);
         }
         id
@@ -67,7 +70,7 @@ impl Pages {
         self.add(PageKind::Leaf, 0, PAGE_HEADER, |_| {})
     }
 
-    /// Adds a leaf with elements, of which `data` are the bytes one after the other.
+    /// Appends a leaf. `data` is the concatenated keys and values of its elements.
     fn add_leaf(&mut self, elements: &[LeafElement], length: usize, data: [&[u8]; 2]) -> u64 {
         self.add(PageKind::Leaf, elements.len(), length, |bytes| {
             let mut position = elements.len() * ELEMENT;
@@ -100,7 +103,7 @@ impl Pages {
     }
 }
 
-/// A page that was written, as its parent names it.
+/// A parent's reference to a flushed page.
 #[derive(Debug)]
 struct Child {
     /// Its first key.
@@ -137,7 +140,7 @@ impl Branch {
         self.children.push(child);
     }
 
-    /// Writes what it holds, and holds nothing any more.
+    /// Writes the branch and resets it to empty.
     fn flush(&mut self, pages: &mut Pages) -> Child {
         let page = pages.add_branch(&self.children, self.length);
         let full = std::mem::replace(self, Branch::new());
@@ -167,7 +170,7 @@ impl Tree {
         }
     }
 
-    /// Adds an element behind all others. The caller has checked order and lengths.
+    /// Appends an element. The caller has checked its order and lengths.
     pub fn put(&mut self, flags: u32, key: &[u8], value: Value<'_>, pages: &mut Pages) {
         let length = ELEMENT + key.len() + value.length();
         if self.leaf.length + length > LEAF_BYTES {
@@ -180,7 +183,7 @@ impl Tree {
             value_length: value.length() as u32,
         };
         if PAGE_HEADER + length > LEAF_BYTES {
-            // Too large to share a leaf: it is written at once, and not copied before.
+            // Too large to share a leaf, so write it directly without buffering a copy.
             let page = pages.add_leaf(&[element], PAGE_HEADER + length, [key, value.bytes()]);
             self.add_child(
                 0,
@@ -234,8 +237,8 @@ impl Tree {
         self.add_child(0, Child { key, page }, pages);
     }
 
-    /// Adds a page to its level. If the branch there is full all but its last child leave: with the new one there are
-    /// two again.
+    /// Adds a child to the branch at `level`. A full branch is flushed without its last child, so that the next branch
+    /// starts with two children.
     fn add_child(&mut self, level: usize, child: Child, pages: &mut Pages) {
         if level == self.branches.len() {
             self.branches.push(Branch::new());

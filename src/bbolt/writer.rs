@@ -1,8 +1,8 @@
-//! Writing a file from front to back: first measured, then written, without ever going back.
+//! Writes a file sequentially, without seeking.
 //!
-//! The meta pages come first and name the last page, and a receiver is told the length before the first byte. So what
-//! goes into the file is gone through twice: [`Measure`] takes keys and the lengths of values, and makes a [`Plan`];
-//! [`Writer`] takes keys and values, and makes bytes. Both hold a few pages, however long the file.
+//! The meta pages come first and refer to the last page, and a receiver needs the length before the first byte. So the
+//! contents are processed twice: [`Measure`] takes keys and value lengths and produces a [`Plan`]; [`Writer`] takes
+//! keys and values and produces the bytes. Both buffer only a few pages, however large the file is.
 
 use super::format::{
     BUCKET_FLAG, BUCKET_HEADER, FIRST_DATA_PAGE, FREE_LIST_PAGE, META_PAGES, Meta, PAGE_BYTES, PAGE_HEADER, PageHeader,
@@ -11,53 +11,42 @@ use super::format::{
 use super::tree::{Pages, Tree, Value};
 use crate::limits::bbolt::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// The transaction that the first meta page names; the second names the one before.
+/// The transaction ID of meta page 0. Meta page 1 has the previous one.
 const TRANSACTION: u64 = 2;
 
 /// Why a file can't be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// A key that the format does not hold.
+    /// A key that is empty or too long.
     #[error(
-        "bucket {}: a key of {length} bytes can't be written: bbolt takes 1 to {KEY_BYTES_MAX}",
+        "bucket {}: cannot write a key of {length} bytes: bbolt allows 1 to {KEY_BYTES_MAX}",
         bucket.escape_ascii()
     )]
-    Key {
-        /// The bucket.
-        bucket: Vec<u8>,
-        /// The key's length.
-        length: usize,
-    },
-    /// A value longer than readers take.
+    Key { bucket: Vec<u8>, length: usize },
+    /// A value longer than the reader accepts.
     #[error(
-        "bucket {}: a value of {length} bytes can't be written: the longest is {VALUE_BYTES_MAX}",
+        "bucket {}: cannot write a value of {length} bytes: the limit is {VALUE_BYTES_MAX}",
         bucket.escape_ascii()
     )]
-    Value {
-        /// The bucket.
-        bucket: Vec<u8>,
-        /// The value's length.
-        length: usize,
-    },
-    /// A key or a bucket that does not follow the one before.
-    #[error("bucket {}: key {} does not follow the one before", bucket.escape_ascii(), key.escape_ascii())]
+    Value { bucket: Vec<u8>, length: usize },
+    /// A key or bucket name that is not greater than the previous one.
+    #[error("bucket {}: key {} is out of order", bucket.escape_ascii(), key.escape_ascii())]
     Order {
-        /// The bucket.
         bucket: Vec<u8>,
-        /// The key; empty if it is the bucket.
+        /// Empty if the bucket itself is out of order.
         key: Vec<u8>,
     },
-    /// What was written is not what was measured.
-    #[error("{written} pages were written and {measured} were measured: what was measured changed meanwhile")]
+    /// The second pass differs from the first.
+    #[error("the data changed between passes: {written} pages were written, but {measured} were measured")]
     Changed {
         /// Pages in the plan.
         measured: u64,
-        /// Pages written until it was noticed.
+        /// Pages written when the mismatch was detected.
         written: u64,
     },
 }
 
-/// What a file will be.
+/// The layout of a file, computed by the first pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     root: u64,
@@ -95,24 +84,24 @@ impl Plan {
 
 /// The bucket that is being filled.
 #[derive(Debug)]
-struct Open {
+struct OpenBucket {
     name: Vec<u8>,
     tree: Tree,
     last_key: Vec<u8>,
 }
 
-/// A file that grows: its finished buckets, and the one that is being filled.
+/// The state that both passes share: the finished buckets and the one that is being filled.
 #[derive(Debug)]
-struct Growing {
+struct FileBuilder {
     pages: Pages,
     buckets: Tree,
-    open: Option<Open>,
+    open: Option<OpenBucket>,
     elements: u64,
 }
 
-impl Growing {
-    fn new(bytes: Option<Vec<u8>>) -> Growing {
-        Growing {
+impl FileBuilder {
+    fn new(bytes: Option<Vec<u8>>) -> FileBuilder {
+        FileBuilder {
             pages: Pages {
                 next: FIRST_DATA_PAGE,
                 bytes,
@@ -132,7 +121,7 @@ impl Growing {
             });
         }
         self.close();
-        self.open = Some(Open {
+        self.open = Some(OpenBucket {
             name: name.to_vec(),
             tree: Tree::new(),
             last_key: Vec::new(),
@@ -149,7 +138,7 @@ impl Growing {
                 length: value.length(),
             });
         }
-        // Keys are not empty, so the first one is behind "no key" too.
+        // Keys are not empty, so the first key is greater than the initial empty `last_key`.
         if open.last_key.as_slice() >= key {
             return Err(WriteError::Order {
                 bucket: open.name.clone(),
@@ -172,7 +161,7 @@ impl Growing {
                 value[..8].copy_from_slice(&root.to_le_bytes());
                 &value[..BUCKET_HEADER]
             }
-            // As bbolt has it: no page, but one inside of the value.
+            // Like bbolt, store an empty bucket as an inline page.
             None => {
                 let header = PageHeader {
                     id: 0,
@@ -211,10 +200,10 @@ fn check_key(bucket: &[u8], key: &[u8]) -> Result<(), WriteError> {
     })
 }
 
-/// The first pass: how long the file will be.
+/// The first pass, which computes the file's length.
 #[derive(Debug)]
 pub struct Measure {
-    growing: Growing,
+    builder: FileBuilder,
 }
 
 impl Default for Measure {
@@ -224,16 +213,15 @@ impl Default for Measure {
 }
 
 impl Measure {
-    /// Begins.
     pub fn new() -> Measure {
         Measure {
-            growing: Growing::new(None),
+            builder: FileBuilder::new(None),
         }
     }
 
     /// Begins a bucket; names ascend.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
-        self.growing.bucket(name)
+        self.builder.bucket(name)
     }
 
     /// Takes the next key of the bucket, and how long its value is; keys ascend.
@@ -241,21 +229,20 @@ impl Measure {
     /// # Panics
     /// Before the first bucket.
     pub fn put(&mut self, key: &[u8], value_length: usize) -> Result<(), WriteError> {
-        self.growing.put(key, Value::Length(value_length))
+        self.builder.put(key, Value::Length(value_length))
     }
 
-    /// Ends.
+    /// Ends the pass.
     pub fn finish(self) -> Plan {
-        self.growing.finish().0
+        self.builder.finish().0
     }
 }
 
-/// The second pass: the file's bytes. Takes the same buckets and keys again, and values as long as they were said to
-/// be.
+/// The second pass, which produces the bytes. It must get the same buckets and keys, and values of the same lengths.
 #[derive(Debug)]
 pub struct Writer {
     plan: Plan,
-    growing: Growing,
+    builder: FileBuilder,
 }
 
 impl Writer {
@@ -281,13 +268,13 @@ impl Writer {
         }
         Writer {
             plan,
-            growing: Growing::new(Some(bytes)),
+            builder: FileBuilder::new(Some(bytes)),
         }
     }
 
     /// The next bucket.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
-        self.growing.bucket(name)?;
+        self.builder.bucket(name)?;
         self.check()
     }
 
@@ -296,24 +283,24 @@ impl Writer {
     /// # Panics
     /// Before the first bucket.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
-        self.growing.put(key, Value::Bytes(value))?;
+        self.builder.put(key, Value::Bytes(value))?;
         self.check()
     }
 
-    /// Bytes that can be taken: whole pages.
+    /// The number of bytes ready to be taken, always whole pages.
     pub fn ready(&self) -> usize {
-        self.growing.pages.bytes.as_ref().map_or(0, Vec::len)
+        self.builder.pages.bytes.as_ref().map_or(0, Vec::len)
     }
 
-    /// Takes the bytes made since the last call. They follow those.
+    /// Takes the bytes produced since the last call.
     pub fn take(&mut self) -> Vec<u8> {
-        let bytes = self.growing.pages.bytes.as_mut();
+        let bytes = self.builder.pages.bytes.as_mut();
         bytes.map(std::mem::take).unwrap_or_default()
     }
 
     /// Ends the file and returns its last bytes.
     pub fn finish(self) -> Result<Vec<u8>, WriteError> {
-        let (written, pages) = self.growing.finish();
+        let (written, pages) = self.builder.finish();
         if written != self.plan {
             return Err(WriteError::Changed {
                 measured: self.plan.pages,
@@ -323,14 +310,14 @@ impl Writer {
         Ok(pages.bytes.unwrap_or_default())
     }
 
-    /// A receiver must not get more bytes than it was told.
+    /// A receiver must never get more bytes than the announced length.
     fn check(&self) -> Result<(), WriteError> {
-        if self.growing.pages.next < self.plan.pages {
+        if self.builder.pages.next < self.plan.pages {
             return Ok(());
         }
         Err(WriteError::Changed {
             measured: self.plan.pages,
-            written: self.growing.pages.next,
+            written: self.builder.pages.next,
         })
     }
 }

@@ -1,40 +1,37 @@
-//! Going through a bucket in key order: the pages from its root to an element, and what is checked on the way.
+//! Iterates over a bucket in key order, validating each page on the path from the root.
 
 use crate::bbolt::error::ReadError;
 use crate::bbolt::format::{
     BUCKET_FLAG, BUCKET_HEADER, BranchElement, ELEMENT, LeafElement, META_PAGES, PAGE_HEADER, PageHeader, PageKind,
     u64_at,
 };
-use crate::bbolt::reader::{Bucket, BucketRoot, Shape};
+use crate::bbolt::reader::{Bucket, BucketRoot, Layout};
 use crate::bbolt::source::Source;
 use crate::limits::bbolt::{DEPTH_MAX, KEY_BYTES_MAX, NESTING_MAX, PAGE_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use std::sync::Arc;
 
-/// A key and what it stands for.
+/// A key with its value or nested bucket.
 #[derive(Debug)]
 pub struct Element<'a> {
-    /// The key.
     pub key: &'a [u8],
-    /// What stands under it.
     pub content: Content<'a>,
 }
 
-/// What a key stands for.
 #[derive(Debug)]
 pub enum Content<'a> {
     /// A value.
     Value(&'a [u8]),
-    /// A bucket, to be gone through by a cursor of its own. Buckets can be inside of one another, in a damaged file
-    /// even the same ones again and again: who follows all of them has to bound what is done.
+    /// A nested bucket, which needs its own cursor. In a corrupt file buckets can nest cyclically, so a caller that
+    /// follows all of them must bound its work.
     Bucket(Bucket),
 }
 
-/// A position in a bucket. Holds a piece of each page on the way from the root, and one value.
+/// A position in a bucket. Buffers part of each page on the path from the root, and one value.
 #[derive(Debug)]
 pub struct Cursor {
-    shape: Arc<Shape>,
+    layout: Arc<Layout>,
     levels: Vec<Level>,
-    /// The bucket, until it is begun.
+    /// The bucket's root, until the first call of `next`.
     start: Option<BucketRoot>,
     nesting: usize,
     /// The last key.
@@ -42,9 +39,9 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub(in crate::bbolt) fn new(shape: Arc<Shape>, bucket: &Bucket) -> Cursor {
+    pub(in crate::bbolt) fn new(layout: Arc<Layout>, bucket: &Bucket) -> Cursor {
         Cursor {
-            shape,
+            layout,
             levels: Vec::new(),
             start: Some(bucket.root.clone()),
             nesting: bucket.nesting,
@@ -52,20 +49,20 @@ impl Cursor {
         }
     }
 
-    /// The next element; `None` behind the last. After an error there is nothing more.
+    /// The next element, or `None` at the end. The cursor is unusable after an error.
     pub fn next(&mut self, source: &mut dyn Source) -> Result<Option<Element<'_>>, ReadError> {
         match self.find(source) {
             Ok(false) => Ok(None),
             Ok(true) => {
                 let Cursor {
-                    shape,
+                    layout,
                     levels,
                     nesting,
                     last,
                     ..
                 } = self;
                 let level = levels.last_mut().expect("an element was found in a leaf");
-                level.element(shape, source, *nesting, last).map(Some)
+                level.element(layout, source, *nesting, last).map(Some)
             }
             Err(error) => {
                 self.levels.clear();
@@ -74,12 +71,12 @@ impl Cursor {
         }
     }
 
-    /// Goes to the next leaf that has an element left. Whether there is one.
+    /// Advances to the next leaf that has an element left. Returns false at the end.
     fn find(&mut self, source: &mut dyn Source) -> Result<bool, ReadError> {
         if let Some(root) = self.start.take() {
             let page = match root {
-                BucketRoot::Page(id) => Page::open(&self.shape, source, id)?,
-                BucketRoot::Inline { bytes, offset, page } => Page::inside(&self.shape, bytes, offset, page)?,
+                BucketRoot::Page(id) => Page::open(&self.layout, source, id)?,
+                BucketRoot::Inline { bytes, offset, page } => Page::inline(&self.layout, bytes, offset, page)?,
             };
             self.levels.push(Level::new(page, Vec::new(), None));
         }
@@ -95,23 +92,23 @@ impl Cursor {
             if level.page.kind == PageKind::Leaf {
                 return Ok(true);
             }
-            let (id, lower, upper) = level.child(&self.shape, source)?;
+            let (id, lower, upper) = level.child(&self.layout, source)?;
             if depth == DEPTH_MAX {
-                return Err(level.page.corrupt(&self.shape, 0, "the tree is too deep"));
+                return Err(level.page.corrupt(&self.layout, 0, "the tree is too deep"));
             }
-            let page = Page::open(&self.shape, source, id)?;
+            let page = Page::open(&self.layout, source, id)?;
             self.levels.push(Level::new(page, lower, upper));
         }
     }
 }
 
-/// A page on the way, and the keys between which its own have to lie.
+/// A page on the path, and the bounds for its keys.
 #[derive(Debug)]
 struct Level {
     page: Page,
     /// The next element.
     next: u16,
-    /// Of a branch: the next element's key, read with the one before.
+    /// In a branch, the next element's key, which was read ahead as the previous child's upper bound.
     next_key: Vec<u8>,
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
@@ -132,25 +129,29 @@ impl Level {
         key >= self.lower.as_slice() && self.upper.as_deref().is_none_or(|upper| key < upper)
     }
 
-    /// The next child of a branch: its page, and between which keys its own lie.
+    /// The next child of a branch: its page ID and the bounds for its keys.
     #[allow(clippy::type_complexity)]
-    fn child(&mut self, shape: &Shape, source: &mut dyn Source) -> Result<(u64, Vec<u8>, Option<Vec<u8>>), ReadError> {
-        let (element, key) = self.branch_element(shape, source, self.next)?;
-        // All but the first were compared with their neighbours when they were read ahead.
-        let is_right = match self.next {
+    fn child(
+        &mut self,
+        layout: &Layout,
+        source: &mut dyn Source,
+    ) -> Result<(u64, Vec<u8>, Option<Vec<u8>>), ReadError> {
+        let (element, key) = self.branch_element(layout, source, self.next)?;
+        // Every key but the first was checked against its neighbours when it was read ahead.
+        let is_valid = match self.next {
             0 => self.is_inside(&key),
             _ => key == self.next_key,
         };
-        if !is_right {
-            return Err(self.misplaced(shape, self.next));
+        if !is_valid {
+            return Err(self.out_of_order(layout, self.next));
         }
         self.next += 1;
         let upper = match self.next < self.page.count {
             false => self.upper.clone(),
             true => {
-                let (_, following) = self.branch_element(shape, source, self.next)?;
+                let (_, following) = self.branch_element(layout, source, self.next)?;
                 if following <= key || !self.is_inside(&following) {
-                    return Err(self.misplaced(shape, self.next));
+                    return Err(self.out_of_order(layout, self.next));
                 }
                 self.next_key.clone_from(&following);
                 Some(following)
@@ -159,33 +160,32 @@ impl Level {
         Ok((element.page, key, upper))
     }
 
-    fn misplaced(&self, shape: &Shape, index: u16) -> ReadError {
+    fn out_of_order(&self, layout: &Layout, index: u16) -> ReadError {
         let at = element_position(index);
-        self.page
-            .corrupt(shape, at, "a key is not between the keys beside and above it")
+        self.page.corrupt(layout, at, "a key is out of order")
     }
 
     fn branch_element(
         &mut self,
-        shape: &Shape,
+        layout: &Layout,
         source: &mut dyn Source,
         index: u16,
     ) -> Result<(BranchElement, Vec<u8>), ReadError> {
         let at = element_position(index);
-        let element = BranchElement::decode(&self.page.element(shape, source, at)?);
+        let element = BranchElement::decode(&self.page.element(layout, source, at)?);
         let key_at = at + u64::from(element.position);
-        check_key(element.key_length).map_err(|reason| self.page.corrupt(shape, at, reason))?;
+        check_key(element.key_length).map_err(|reason| self.page.corrupt(layout, at, reason))?;
         let key = self
             .page
-            .bytes(shape, source, key_at, element.key_length as usize)?
+            .bytes(layout, source, key_at, element.key_length as usize)?
             .to_vec();
         Ok((element, key))
     }
 
-    /// The next element of a leaf. `last` is the key before it, and then its own.
+    /// The next element of a leaf. `last` holds the previous key and is updated.
     fn element(
         &mut self,
-        shape: &Shape,
+        layout: &Layout,
         source: &mut dyn Source,
         nesting: usize,
         last: &mut Vec<u8>,
@@ -193,8 +193,8 @@ impl Level {
         let index = self.next;
         self.next += 1;
         let at = element_position(index);
-        let element = LeafElement::decode(&self.page.element(shape, source, at)?);
-        let corrupt = |page: &Page, reason| Err(page.corrupt(shape, at, reason));
+        let element = LeafElement::decode(&self.page.element(layout, source, at)?);
+        let corrupt = |page: &Page, reason| Err(page.corrupt(layout, at, reason));
         if let Err(reason) = check_key(element.key_length) {
             return corrupt(&self.page, reason);
         }
@@ -203,20 +203,20 @@ impl Level {
             return corrupt(&self.page, "a value is too long");
         }
         if element.flags & !BUCKET_FLAG != 0 {
-            return corrupt(&self.page, "an element is of an unknown kind");
+            return corrupt(&self.page, "an element has unknown flags");
         }
         let bytes_at = at + u64::from(element.position);
-        let place = self.page.range(shape, source, bytes_at, key_length + value_length)?;
-        let key = &self.page.piece[place.start..place.start + key_length];
+        let span = self.page.range(layout, source, bytes_at, key_length + value_length)?;
+        let key = &self.page.buffer[span.start..span.start + key_length];
         if key <= last.as_slice() || !self.is_inside(key) {
-            return Err(self.misplaced(shape, index));
+            return Err(self.out_of_order(layout, index));
         }
         last.clear();
         last.extend_from_slice(key);
-        let (key, value) = self.page.piece[place].split_at(key_length);
+        let (key, value) = self.page.buffer[span].split_at(key_length);
         let content = match element.flags {
             0 => Content::Value(value),
-            _ => match bucket(shape, &self.page, bytes_at + key_length as u64, value, nesting + 1) {
+            _ => match bucket(layout, &self.page, bytes_at + key_length as u64, value, nesting + 1) {
                 Ok(bucket) => Content::Bucket(bucket),
                 Err(reason) => return corrupt(&self.page, reason),
             },
@@ -225,8 +225,8 @@ impl Level {
     }
 }
 
-/// Reads a bucket's value. The error says what is wrong.
-fn bucket(shape: &Shape, page: &Page, at: u64, value: &[u8], nesting: usize) -> Result<Bucket, &'static str> {
+/// Decodes the value of a bucket element.
+fn bucket(layout: &Layout, page: &Page, at: u64, value: &[u8], nesting: usize) -> Result<Bucket, &'static str> {
     if nesting > NESTING_MAX {
         return Err("buckets are nested too deeply");
     }
@@ -234,7 +234,7 @@ fn bucket(shape: &Shape, page: &Page, at: u64, value: &[u8], nesting: usize) -> 
         .split_at_checked(BUCKET_HEADER)
         .ok_or("a bucket's value is too short")?;
     let root = match u64_at(header, 0) {
-        0 if inline.len() > shape.page_bytes => return Err("a bucket's inline page is too long"),
+        0 if inline.len() > layout.page_bytes => return Err("a bucket's inline page is too long"),
         0 => BucketRoot::Inline {
             bytes: inline.to_vec(),
             offset: page.start + at + BUCKET_HEADER as u64,
@@ -257,55 +257,55 @@ fn check_key(length: u32) -> Result<(), &'static str> {
     }
 }
 
-/// Where in its page an element lies.
+/// The offset of an element within its page.
 fn element_position(index: u16) -> u64 {
     (PAGE_HEADER + usize::from(index) * ELEMENT) as u64
 }
 
-/// A page, of which a piece is in memory.
+/// A page, of which a part is buffered.
 #[derive(Debug)]
 struct Page {
     id: u64,
     kind: PageKind,
     count: u16,
-    /// Where it lies in the file.
+    /// The offset in the file.
     start: u64,
-    /// Its length, with the pages that belong to it.
+    /// The length, including overflow pages.
     length: u64,
-    /// What is in memory, and where in the page that begins.
-    piece: Vec<u8>,
-    piece_at: u64,
+    /// The buffered bytes, which start at offset `buffer_at` of the page.
+    buffer: Vec<u8>,
+    buffer_at: u64,
 }
 
 impl Page {
-    fn open(shape: &Shape, source: &mut dyn Source, id: u64) -> Result<Page, ReadError> {
-        let start = shape.offset(id);
-        let corrupt = |reason| Err(shape.corrupt(id, start, reason));
-        if !(META_PAGES..shape.pages).contains(&id) {
-            return corrupt("a page lies outside of the file");
+    fn open(layout: &Layout, source: &mut dyn Source, id: u64) -> Result<Page, ReadError> {
+        let start = layout.offset(id);
+        let corrupt = |reason| Err(layout.corrupt(id, start, reason));
+        if !(META_PAGES..layout.pages).contains(&id) {
+            return corrupt("the page ID is out of range");
         }
-        let mut piece = vec![0; shape.page_bytes];
-        shape.read(source, start, &mut piece)?;
-        let header = piece.first_chunk().and_then(PageHeader::decode);
+        let mut buffer = vec![0; layout.page_bytes];
+        layout.read(source, start, &mut buffer)?;
+        let header = buffer.first_chunk().and_then(PageHeader::decode);
         let Some(header) = header.filter(|header| matches!(header.kind, PageKind::Branch | PageKind::Leaf)) else {
-            return corrupt("it is neither branch nor leaf");
+            return corrupt("the page is neither a branch nor a leaf");
         };
         if header.id != id {
-            return corrupt("it has another page's number");
+            return corrupt("the page header has the wrong page ID");
         }
         let pages = 1 + u64::from(header.overflow);
-        if pages > shape.pages - id {
-            return corrupt("it reaches beyond the file");
+        if pages > layout.pages - id {
+            return corrupt("the overflow pages extend past the end of the file");
         }
-        let length = pages * shape.page_bytes as u64;
+        let length = pages * layout.page_bytes as u64;
         let rest = match length <= PAGE_READ_BYTES_MAX as u64 {
-            true => length as usize - piece.len(),
+            true => length as usize - buffer.len(),
             false => 0,
         };
         if rest > 0 {
-            let read = piece.len();
-            piece.resize(read + rest, 0);
-            shape.read(source, start + read as u64, &mut piece[read..])?;
+            let read = buffer.len();
+            buffer.resize(read + rest, 0);
+            layout.read(source, start + read as u64, &mut buffer[read..])?;
         }
         let page = Page {
             id,
@@ -313,17 +313,17 @@ impl Page {
             count: header.count,
             start,
             length,
-            piece,
-            piece_at: 0,
+            buffer,
+            buffer_at: 0,
         };
-        page.checked(shape)
+        page.checked(layout)
     }
 
-    /// The page inside of a bucket's value.
-    fn inside(shape: &Shape, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
+    /// The inline page in a bucket's value.
+    fn inline(layout: &Layout, bytes: Vec<u8>, start: u64, id: u64) -> Result<Page, ReadError> {
         let header = bytes.first_chunk().and_then(PageHeader::decode);
         let Some(header) = header.filter(|header| header.kind == PageKind::Leaf) else {
-            return Err(shape.corrupt(id, start, "a bucket's inline page is no leaf"));
+            return Err(layout.corrupt(id, start, "a bucket's inline page is not a leaf"));
         };
         let page = Page {
             id,
@@ -331,57 +331,57 @@ impl Page {
             count: header.count,
             start,
             length: bytes.len() as u64,
-            piece: bytes,
-            piece_at: 0,
+            buffer: bytes,
+            buffer_at: 0,
         };
-        page.checked(shape)
+        page.checked(layout)
     }
 
-    fn checked(self, shape: &Shape) -> Result<Page, ReadError> {
+    fn checked(self, layout: &Layout) -> Result<Page, ReadError> {
         if self.kind == PageKind::Branch && self.count == 0 {
-            return Err(self.corrupt(shape, 0, "it is a branch without children"));
+            return Err(self.corrupt(layout, 0, "a branch has no children"));
         }
         if element_position(self.count) > self.length {
-            return Err(self.corrupt(shape, 0, "it has more elements than room"));
+            return Err(self.corrupt(layout, 0, "the element count exceeds the page size"));
         }
         Ok(self)
     }
 
-    /// Damage at a place of this page.
-    fn corrupt(&self, shape: &Shape, at: u64, reason: &'static str) -> ReadError {
-        shape.corrupt(self.id, self.start + at, reason)
+    /// A corruption error at offset `at` of this page.
+    fn corrupt(&self, layout: &Layout, at: u64, reason: &'static str) -> ReadError {
+        layout.corrupt(self.id, self.start + at, reason)
     }
 
-    fn element(&mut self, shape: &Shape, source: &mut dyn Source, at: u64) -> Result<[u8; ELEMENT], ReadError> {
-        let bytes = self.bytes(shape, source, at, ELEMENT)?;
-        Ok(*bytes.first_chunk().expect("as many bytes as were asked for"))
+    fn element(&mut self, layout: &Layout, source: &mut dyn Source, at: u64) -> Result<[u8; ELEMENT], ReadError> {
+        let bytes = self.bytes(layout, source, at, ELEMENT)?;
+        Ok(*bytes.first_chunk().expect("`bytes` returns the requested length"))
     }
 
-    fn bytes(&mut self, shape: &Shape, source: &mut dyn Source, at: u64, length: usize) -> Result<&[u8], ReadError> {
-        let place = self.range(shape, source, at, length)?;
-        Ok(&self.piece[place])
+    fn bytes(&mut self, layout: &Layout, source: &mut dyn Source, at: u64, length: usize) -> Result<&[u8], ReadError> {
+        let span = self.range(layout, source, at, length)?;
+        Ok(&self.buffer[span])
     }
 
-    /// Where in the piece these bytes of the page are; another piece is read if they are not in it.
+    /// The range of the buffer that holds these bytes of the page. Refills the buffer if needed.
     fn range(
         &mut self,
-        shape: &Shape,
+        layout: &Layout,
         source: &mut dyn Source,
         at: u64,
         length: usize,
     ) -> Result<std::ops::Range<usize>, ReadError> {
         if at.saturating_add(length as u64) > self.length {
-            return Err(self.corrupt(shape, at, "an element reaches beyond its page"));
+            return Err(self.corrupt(layout, at, "an element extends past the end of its page"));
         }
-        let is_here = at >= self.piece_at && at + length as u64 <= self.piece_at + self.piece.len() as u64;
-        if !is_here {
+        let is_buffered = at >= self.buffer_at && at + length as u64 <= self.buffer_at + self.buffer.len() as u64;
+        if !is_buffered {
             let rest = (self.length - at) as usize;
-            self.piece.clear();
-            self.piece.resize(length.max(shape.page_bytes.min(rest)), 0);
-            self.piece_at = at;
-            shape.read(source, self.start + at, &mut self.piece)?;
+            self.buffer.clear();
+            self.buffer.resize(length.max(layout.page_bytes.min(rest)), 0);
+            self.buffer_at = at;
+            layout.read(source, self.start + at, &mut self.buffer)?;
         }
-        let start = (at - self.piece_at) as usize;
+        let start = (at - self.buffer_at) as usize;
         Ok(start..start + length)
     }
 }

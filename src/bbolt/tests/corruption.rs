@@ -1,4 +1,4 @@
-//! Damaged files: each kind of damage is named with its place, and nothing loops or panics.
+//! Corrupt files: each kind of corruption is reported with its location, and nothing loops or panics.
 
 use super::*;
 use proptest::collection::vec;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 const PAGE: usize = 4096;
 
-fn whole() -> Vec<u8> {
+fn valid() -> Vec<u8> {
     let contents = Contents::from([
         (b"empty".to_vec(), BTreeMap::new()),
         (b"key".to_vec(), records(40_000, |at| (at % 200) as usize)),
@@ -23,63 +23,63 @@ fn put(file: &mut [u8], at: usize, bytes: &[u8]) {
     file[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// The first page that is a branch, and the root of the second bucket, which is one too.
+/// The IDs of the branch pages, in file order.
 fn branches(file: &[u8]) -> Vec<usize> {
     let pages = (3..file.len() / PAGE).filter(|page| {
         let page = &file[page * PAGE..];
         page[8] == 1 && page[9] == 0 && u32::from_le_bytes(page[12..16].try_into().unwrap()) == 0
     });
-    // Pages inside of large values hold other bytes than these.
+    // The page ID check excludes overflow pages of large values.
     pages
         .filter(|page| file[page * PAGE..][..8] == (*page as u64).to_le_bytes())
         .collect()
 }
 
-/// Writes the bytes at the place, and expects an error with this page and reason.
-fn expect(whole: &[u8], at: usize, bytes: &[u8], page: u64, reason: &str) {
-    let mut file = whole.to_vec();
+/// Overwrites bytes at `at`, and expects an error with this page and reason.
+fn expect(valid: &[u8], at: usize, bytes: &[u8], page: u64, reason: &str) {
+    let mut file = valid.to_vec();
     put(&mut file, at, bytes);
     let message = failure(&file);
-    let place = format!("test.db is damaged in page {page}, at offset ");
+    let prefix = format!("test.db is corrupt in page {page}, at offset ");
     assert!(
-        message.starts_with(&place) && message.contains(reason),
+        message.starts_with(&prefix) && message.contains(reason),
         "{message}, not {reason}"
     );
 }
 
 #[test]
-fn damage_of_leaves_is_named_with_its_place() {
-    let whole = whole();
+fn corrupt_leaf_is_reported_with_its_location() {
+    let valid = valid();
     let cases: &[(usize, &[u8], &str)] = &[
-        (0, &[9], "another page's number"),
-        (8, &[0x10], "neither branch nor leaf"),
-        (10, &[0xff; 2], "more elements than room"),
-        (12, &[0xff; 4], "beyond the file"),
-        (16, &[2], "unknown kind"),
+        (0, &[9], "wrong page ID"),
+        (8, &[0x10], "neither a branch nor a leaf"),
+        (10, &[0xff; 2], "element count exceeds"),
+        (12, &[0xff; 4], "past the end of the file"),
+        (16, &[2], "unknown flags"),
         (16, &[1], "value is too short"),
-        (20, &[0xff; 2], "beyond its page"),
+        (20, &[0xff; 2], "past the end of its page"),
         (24, &[0], "a key is empty"),
         (24, &[0xff; 4], "a key is too long"),
         (28, &[0xff; 4], "a value is too long"),
     ];
     for (at, bytes, reason) in cases {
-        expect(&whole, 3 * PAGE + at, bytes, 3, reason);
+        expect(&valid, 3 * PAGE + at, bytes, 3, reason);
     }
 }
 
 #[test]
-fn damage_of_branches_is_named_with_its_place() {
-    let whole = whole();
-    let branches = branches(&whole);
+fn corrupt_branch_is_reported_with_its_location() {
+    let valid = valid();
+    let branches = branches(&valid);
     let (low, top) = (branches[0] as u64, *branches.last().unwrap());
     assert_ne!(branches[0], top, "the tree has three levels");
     let at = branches[0] * PAGE;
-    expect(&whole, at + 10, &[0, 0], low, "without children");
-    let child = |page: u64, reason| expect(&whole, at + 24, &page.to_le_bytes(), page, reason);
-    child(1 << 40, "outside of the file");
-    child(1, "outside of the file");
-    child(low, "not between the keys");
-    child(11, "not between the keys");
+    expect(&valid, at + 10, &[0, 0], low, "has no children");
+    let child = |page: u64, reason| expect(&valid, at + 24, &page.to_le_bytes(), page, reason);
+    child(1 << 40, "page ID is out of range");
+    child(1, "page ID is out of range");
+    child(low, "out of order");
+    child(11, "out of order");
 }
 
 #[test]
@@ -90,13 +90,13 @@ fn keys_have_to_ascend() {
     for last in [b'1', b'0', b'3', b'4'] {
         let mut file = file.clone();
         file[at] = last;
-        assert!(failure(&file).contains("not between the keys"));
+        assert!(failure(&file).contains("out of order"));
     }
 }
 
 /// A branch whose only child is itself violates no order.
 #[test]
-fn a_loop_ends() {
+fn page_cycle_hits_the_depth_limit() {
     let mut file = written(&Contents::from([(b"b".to_vec(), records(400, |_| 90))])).unwrap();
     let branch = branches(&file)[0];
     put(&mut file, branch * PAGE + 10, &[1, 0]);
@@ -105,27 +105,27 @@ fn a_loop_ends() {
 }
 
 #[test]
-fn the_newer_sound_meta_page_counts() {
-    let whole = whole();
-    let wanted = contents(&mut &whole[..]).unwrap();
+fn newest_valid_meta_page_is_used() {
+    let valid = valid();
+    let wanted = contents(&mut &valid[..]).unwrap();
     for page in [0, 1] {
-        let mut file = whole.clone();
+        let mut file = valid.clone();
         file[page * PAGE + 40] ^= 1;
         assert!(contents(&mut &file[..]).unwrap() == wanted, "without meta page {page}");
         let opened = File::open(&mut &file[..], "test.db").unwrap();
         assert_eq!(opened.transaction(), 1 + page as u64);
     }
-    let mut file = whole.clone();
+    let mut file = valid.clone();
     file[PAGE + 40] ^= 1;
     file[16] ^= 1;
     let message = failure(&file);
-    let both = "of meta page 0 it is no bbolt meta page, of meta page 1 its checksum is wrong";
+    let both = "meta page 0: not a bbolt meta page; meta page 1: checksum mismatch";
     assert!(message.contains(both), "{message}");
-    assert!(failure(b"").contains("the file ends before it"));
-    let cut = failure(&whole[..whole.len() - 1]);
+    assert!(failure(b"").contains("past the end of the file"));
+    let truncated = failure(&valid[..valid.len() - 1]);
     assert!(
-        cut.contains("is cut") && cut.contains(&whole.len().to_string()),
-        "{cut}"
+        truncated.contains("is truncated") && truncated.contains(&valid.len().to_string()),
+        "{truncated}"
     );
 }
 
@@ -133,17 +133,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_changed_file_does_no_harm(
+    fn corrupt_file_does_not_panic(
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..6), heads_only in any::<bool>(),
     ) {
-        static WHOLE: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(|| {
+        static VALID: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(|| {
             written(&Contents::from([
                 (b"a".to_vec(), records(900, |at| (at % 90) as usize)),
                 (b"b".to_vec(), records(3, |at| at as usize * 5_000)),
                 (b"c".to_vec(), BTreeMap::new()),
             ])).unwrap()
         });
-        let mut file = WHOLE.clone();
+        let mut file = VALID.clone();
         for (at, byte) in changes {
             let mut at = at.index(file.len());
             if heads_only {
@@ -156,7 +156,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..10_000)) {
+    fn arbitrary_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..10_000)) {
         crate::bbolt::fuzz::file(&bytes);
     }
 }

@@ -1,6 +1,6 @@
-//! Tests of the module: what is written is read again, and nothing that is read does harm.
+//! Tests: written files read back correctly, and no input makes the reader panic.
 
-mod damage;
+mod corruption;
 mod model;
 
 use super::{Content, File, Measure, ReadError, Source, WriteError, Writer};

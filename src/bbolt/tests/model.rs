@@ -1,4 +1,4 @@
-//! Written and read again, against maps.
+//! Round trips through a file, compared with in-memory maps.
 
 use super::*;
 use crate::io::buffer::AlignedBuffer;
@@ -28,13 +28,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn what_is_written_is_read(wanted in buckets()) {
+    fn written_file_reads_back(wanted in buckets()) {
         let file = written(&wanted).unwrap();
         prop_assert_eq!(contents(&mut &file[..]).unwrap(), wanted);
     }
 }
 
-/// Sizes around everything that makes another page or level, and more levels than the property reaches.
+/// Covers the sizes at which a page or level is added, and taller trees than the property test reaches.
 #[test]
 fn trees_of_all_heights_are_read() {
     for count in [0, 1, 2, 3, 100, 101, 12_000, 60_000] {
@@ -51,7 +51,7 @@ fn trees_of_all_heights_are_read() {
     assert!(contents(&mut &written(&wanted).unwrap()[..]).unwrap() == wanted);
 }
 
-/// What stays in memory does not grow with what was put in.
+/// Memory use does not grow with the amount written.
 #[test]
 fn memory_is_bounded_by_a_few_pages() {
     let mut measure = Measure::new();
@@ -64,7 +64,7 @@ fn memory_is_bounded_by_a_few_pages() {
     let mut length = 0;
     for at in 0..200_000u64 {
         writer.put(&at.to_be_bytes(), &[3; 100]).unwrap();
-        // A leaf and a branch of each level can leave at once, behind the first three pages.
+        // At most a leaf and one branch per level are flushed at once, plus the first three pages.
         assert!(writer.ready() <= 16 * 4096, "{} bytes are ready", writer.ready());
         length += writer.take().len();
     }
@@ -72,7 +72,7 @@ fn memory_is_bounded_by_a_few_pages() {
 }
 
 #[test]
-fn what_the_format_does_not_hold_is_refused() {
+fn invalid_keys_values_and_order_are_rejected() {
     let mut measure = Measure::new();
     measure.bucket(b"b").unwrap();
     measure.put(b"k", 0).unwrap();
@@ -102,7 +102,7 @@ fn what_the_format_does_not_hold_is_refused() {
 }
 
 #[test]
-fn a_second_pass_that_differs_is_noticed() {
+fn second_pass_mismatch_is_detected() {
     let mut measure = Measure::new();
     measure.bucket(b"b").unwrap();
     for at in 0..100u64 {
@@ -117,7 +117,7 @@ fn a_second_pass_that_differs_is_noticed() {
         written,
     };
     assert_eq!(writer.finish().unwrap_err(), changed(4));
-    // More: noticed before more bytes are given out than were said.
+    // More than was measured: detected before the writer returns more bytes than planned.
     let mut writer = Writer::new(plan.clone());
     writer.bucket(b"b").unwrap();
     let mut given = writer.take().len() as u64;
@@ -135,7 +135,7 @@ fn a_second_pass_that_differs_is_noticed() {
 }
 
 #[test]
-fn a_file_on_a_disk_is_read_in_pieces() {
+fn disk_file_reads_back_and_detects_truncation() {
     let wanted = Contents::from([(b"key".to_vec(), records(5_000, |at| (at % 700) as usize))]);
     let bytes = written(&wanted).unwrap();
     let mut disk = MemoryDisk::new();
@@ -152,15 +152,15 @@ fn a_file_on_a_disk_is_read_in_pieces() {
     .unwrap();
     let mut whole = crate::bbolt::DiskFile::new(file, bytes.len() as u64);
     assert!(contents(&mut whole.on(&mut disk)).unwrap() == wanted);
-    // One that is said to be longer than it is.
+    // A file that is shorter than its declared length.
     disk.call(Operation::Truncate { file, length: 40_960 }).unwrap();
-    let mut cut = crate::bbolt::DiskFile::new(file, bytes.len() as u64);
-    let error = contents(&mut cut.on(&mut disk)).unwrap_err();
+    let mut truncated = crate::bbolt::DiskFile::new(file, bytes.len() as u64);
+    let error = contents(&mut truncated.on(&mut disk)).unwrap_err();
     assert!(matches!(error, ReadError::Source { .. }), "{error}");
 }
 
 #[test]
-fn little_room_is_left_empty() {
+fn space_overhead_is_at_most_12_percent() {
     for value_length in [100, 1_000, 2_100, 2_500, 5_000, 9_000, 100_000] {
         let mut measure = Measure::new();
         measure.bucket(b"key").unwrap();

@@ -38,11 +38,15 @@ fn damaged_and_foreign_files_are_refused() {
     let unhashed = &sound[..sound.len() - 32];
     check(unhashed, &[], &["missing hash", "--skip-hash-check"]);
     check(&sound[..sound.len() / 2], &[], &["missing hash", "copy it again"]);
-    check(&sound[..sound.len() / 2], &skip, &["is cut", "copy or send it again"]);
+    check(
+        &sound[..sound.len() / 2],
+        &skip,
+        &["is truncated", "copy or send it again"],
+    );
     check(b"", &[], &["missing hash"]);
-    check(b"", &skip, &["is no bbolt file"]);
-    check(&[b'x'; 100_000], &skip, &["is no bbolt file"]);
-    check(b"ringd data directory\n", &skip, &["is no bbolt file"]);
+    check(b"", &skip, &["not a bbolt file"]);
+    check(&[b'x'; 100_000], &skip, &["not a bbolt file"]);
+    check(b"ringd data directory\n", &skip, &["not a bbolt file"]);
     for place in (0..sound.len()).step_by(sound.len() / 40) {
         let mut flipped = sound.clone();
         flipped[place] ^= 1 << (place % 8);
@@ -97,7 +101,7 @@ fn a_target_that_is_in_use_is_refused() {
         &["--mark-compacted required"],
     );
     let beyond = ["--bump-revision=9223372036854775807", "--mark-compacted"];
-    refuses(restore(&at("new"), &beyond), 1, &["can't rise by so much"]);
+    refuses(restore(&at("new"), &beyond), 1, &["the bumped revision is too large"]);
     assert!(!at("new").exists());
     assert_eq!(fs::read_dir(at("full")).expect("a directory").count(), 1);
     // One that is there and empty, as a mounted volume is, is taken; and so is a place for the log alone.
