@@ -145,7 +145,8 @@ fn message_table(
         let (name, json_name) = (field.name(), field.json_name());
         write!(
             infos,
-            "FieldInfo {{ name: {name:?}, json_name: {json_name:?}, kind: Kind::{kind}, is_list: {is_list}, oneof: {oneof:?} }},"
+            "FieldInfo {{ name: {name:?}, json_name: {json_name:?}, kind: Kind::{kind}, \
+             is_list: {is_list}, oneof: {oneof:?} }},"
         )?;
     }
     let table = constant(name);

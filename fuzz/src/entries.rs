@@ -83,7 +83,7 @@ fn requests_in_json(input: &[u8]) {
         };
         let mut text = String::new();
         let mut writer = json::Writer::new(schema, &mut text);
-        writer.take(&message, &mut text);
+        writer.feed(&message, &mut text);
         assert!(writer.end(&mut text));
         assert_eq!(json::to_protobuf(schema, text.as_bytes()), Ok(message));
     }

@@ -1,4 +1,4 @@
-//! The end of a key interval, as etcd's requests spell it.
+//! The end of a key range, as etcd's requests encode it.
 //!
 //! An interval of keys is a start key, included, and a [`RangeEnd`]. Requests, watches, compares and permissions all
 //! use the same two byte strings (`key`, `range_end`); this is the one place that knows what they mean.
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_three_spellings() {
+    fn parses_single_bounded_and_unbounded_ranges() {
         assert_eq!(RangeEnd::from_request(b""), RangeEnd::Single);
         assert_eq!(RangeEnd::from_request(b"\0"), RangeEnd::Unbounded);
         assert_eq!(RangeEnd::from_request(b"\0\0"), RangeEnd::Before(b"\0\0"));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_start_but_not_end() {
+    fn contains_start_but_not_end() {
         assert!(RangeEnd::Single.contains(b"a", b"a") && !RangeEnd::Single.contains(b"a", b"a\0"));
         let end = RangeEnd::Before(b"c");
         assert!(end.contains(b"a", b"a") && end.contains(b"a", b"bzz"));

@@ -1,8 +1,8 @@
 //! The generated protobuf types: the API's, the log's and the peers'.
 //!
-//! The texts are in `proto/`, ours, with the packages, names and numbers of etcd's API. Every `bytes` field is a
-//! [`bytes::Bytes`], so that a message decoded from a `Bytes` shares its memory. prost is built without its recursion
-//! limit: whoever decodes a request bounds its depth first (`state::validate`).
+//! The sources in `proto/` are ringd's own, with the packages, names and numbers of etcd's API. Every `bytes` field is
+//! a [`bytes::Bytes`], so a message decoded from a `Bytes` shares its memory. prost is built without its recursion
+//! limit, so requests must be decoded through `state::depth`, which bounds their depth.
 
 #![allow(missing_docs, clippy::doc_lazy_continuation, clippy::large_enum_variant)]
 
@@ -59,7 +59,7 @@ pub mod reflection {
     include!(concat!(env!("OUT_DIR"), "/grpc.reflection.v1.rs"));
 }
 
-/// Above this size the allocator is slow, and one is allocated for each entry that is applied.
+/// One is allocated for each applied entry, and larger allocations take the allocator's slow path.
 const _: () = assert!(size_of::<etcdserverpb::InternalRaftRequest>() <= 1024);
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     use bytes::Bytes;
     use prost::Message;
 
-    /// The two field numbers of the API that surprise, and the record's byte form against prost's.
+    /// `WatchResponse.events` is field 11, `Compare.range_end` is 64 and `InternalRaftRequest.header` is 100.
     #[test]
     fn surprising_field_numbers() {
         let event = mvccpb::Event {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn record_encoding_is_prosts() {
+    fn record_encoding_matches_prost() {
         let kv = mvccpb::KeyValue {
             key: Bytes::from_static(b"key"),
             create_revision: 2,

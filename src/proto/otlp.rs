@@ -1,8 +1,8 @@
-//! Of OpenTelemetry's protocol what a server says of its spans: `opentelemetry.proto.trace.v1` and what that needs.
+//! The subset of OTLP that is needed to export spans: `opentelemetry.proto.trace.v1` and its dependencies.
 
 use prost::{Message, Oneof};
 
-/// The method that takes spans.
+/// The gRPC method that receives spans.
 pub const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 #[derive(Clone, PartialEq, Message)]
@@ -81,9 +81,9 @@ pub struct Span {
     pub flags: u32,
 }
 
-/// `Span.kind` of a call that a server answers.
+/// `SPAN_KIND_SERVER`.
 pub const KIND_SERVER: i32 = 2;
-/// Bits of `Span.flags` beyond the caller's own: it is known whether the parent is elsewhere, and it is.
+/// Bits of `Span.flags` above the caller's trace flags: whether the parent is remote is known, and it is remote.
 pub const FLAG_KNOWS_REMOTE: u32 = 0x100;
 pub const FLAG_IS_REMOTE: u32 = 0x200;
 

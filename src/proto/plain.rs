@@ -1,66 +1,66 @@
-//! Gets, puts, deletions and flat transactions as clients write them, decoded in one pass.
+//! A single-pass fast path for decoding typical ranges, puts, deletes and flat transactions.
 //!
-//! A message is plain when all its fields are known and of their own types, and no message is given twice or is a
-//! transaction within another. Of such a message the result is prost's. Anything else gives `None`, and is for
-//! `state::depth` to decode or to refuse. Nothing here recurses.
+//! A message is *plain* if all its fields are known and have the right wire type, no singular message field is
+//! repeated, and no transaction is nested. For a plain message the result equals prost's. Anything else returns `None`
+//! and is left to `state::depth` to decode or reject. Nothing here recurses.
 
 use super::etcdserverpb::compare::TargetUnion;
 use super::etcdserverpb::request_op::Request;
 use super::etcdserverpb::{
     Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
-use super::wire::Value::{self, Bytes as Text, Number};
+use super::wire::Value::{self, Bytes as Delimited, Number};
 use super::wire::take_field;
 use bytes::Bytes;
 
-/// A message that is read field by field.
+/// A message that the fast path can decode.
 pub trait Plain: Default {
-    /// Takes a field, whose bytes lie in `whole`; `None` if it is no plain one.
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()>;
+    /// Merges one field, whose bytes are a slice of `whole`. `None` if the field is not plain.
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()>;
 }
 
 /// Decodes a plain message; the bytes fields of the result share `bytes`.
 #[inline]
 pub fn decode<M: Plain>(bytes: &Bytes) -> Option<M> {
-    part(bytes, bytes)
+    decode_part(bytes, bytes)
 }
 
-/// Decodes into an empty message. After `None` it holds some of the fields.
+/// Decodes into an empty message, which may be partly filled if the result is `None`.
 #[inline]
 pub fn fill<M: Plain>(empty: &mut M, bytes: &Bytes) -> Option<()> {
-    take_all(empty, bytes, bytes)
+    merge_all(empty, bytes, bytes)
 }
 
 #[inline]
-fn part<M: Plain>(bytes: &[u8], whole: &Bytes) -> Option<M> {
+fn decode_part<M: Plain>(bytes: &[u8], whole: &Bytes) -> Option<M> {
     let mut message = M::default();
-    take_all(&mut message, bytes, whole)?;
+    merge_all(&mut message, bytes, whole)?;
     Some(message)
 }
 
 #[inline]
-fn take_all<M: Plain>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
+fn merge_all<M: Plain>(message: &mut M, mut bytes: &[u8], whole: &Bytes) -> Option<()> {
     while !bytes.is_empty() {
-        message.take(take_field(&mut bytes)?, whole)?;
+        message.merge_plain(take_field(&mut bytes)?, whole)?;
     }
     Some(())
 }
 
-/// Decodes a field that is a message. A second one would have to be merged with the first.
+/// Decodes a singular message field. A second occurrence would need merging, so it is not plain.
 #[inline]
 fn once<M: Plain>(field: &mut Option<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
     match field {
         Some(_) => None,
-        None => take_all(field.insert(M::default()), bytes, whole),
+        None => merge_all(field.insert(M::default()), bytes, whole),
     }
 }
 
 impl Plain for RangeRequest {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
-            (1, Text(key)) => self.key = whole.slice_ref(key),
-            (2, Text(end)) => self.range_end = whole.slice_ref(end),
+            (1, Delimited(key)) => self.key = whole.slice_ref(key),
+            (2, Delimited(end)) => self.range_end = whole.slice_ref(end),
             (3, Number(limit)) => self.limit = limit as i64,
             (4, Number(revision)) => self.revision = revision as i64,
             (5, Number(order)) => self.sort_order = order as i32,
@@ -76,10 +76,10 @@ impl Plain for RangeRequest {
 
 impl Plain for PutRequest {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
-            (1, Text(key)) => self.key = whole.slice_ref(key),
-            (2, Text(value)) => self.value = whole.slice_ref(value),
+            (1, Delimited(key)) => self.key = whole.slice_ref(key),
+            (2, Delimited(value)) => self.value = whole.slice_ref(value),
             (3, Number(lease)) => self.lease = lease as i64,
             (4, Number(flag)) => self.prev_kv = flag != 0,
             (5, Number(flag)) => self.ignore_value = flag != 0,
@@ -92,10 +92,10 @@ impl Plain for PutRequest {
 
 impl Plain for DeleteRangeRequest {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
-            (1, Text(key)) => self.key = whole.slice_ref(key),
-            (2, Text(end)) => self.range_end = whole.slice_ref(end),
+            (1, Delimited(key)) => self.key = whole.slice_ref(key),
+            (2, Delimited(end)) => self.range_end = whole.slice_ref(end),
             (3, Number(flag)) => self.prev_kv = flag != 0,
             _ => return None,
         }
@@ -105,17 +105,17 @@ impl Plain for DeleteRangeRequest {
 
 impl Plain for Compare {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
             (1, Number(result)) => self.result = result as i32,
             (2, Number(target)) => self.target = target as i32,
-            (3, Text(key)) => self.key = whole.slice_ref(key),
+            (3, Delimited(key)) => self.key = whole.slice_ref(key),
             (4, Number(version)) => self.target_union = Some(TargetUnion::Version(version as i64)),
             (5, Number(revision)) => self.target_union = Some(TargetUnion::CreateRevision(revision as i64)),
             (6, Number(revision)) => self.target_union = Some(TargetUnion::ModRevision(revision as i64)),
-            (7, Text(value)) => self.target_union = Some(TargetUnion::Value(whole.slice_ref(value))),
+            (7, Delimited(value)) => self.target_union = Some(TargetUnion::Value(whole.slice_ref(value))),
             (8, Number(lease)) => self.target_union = Some(TargetUnion::Lease(lease as i64)),
-            (64, Text(end)) => self.range_end = whole.slice_ref(end),
+            (64, Delimited(end)) => self.range_end = whole.slice_ref(end),
             _ => return None,
         }
         Some(())
@@ -124,12 +124,12 @@ impl Plain for Compare {
 
 impl Plain for RequestOp {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         self.request = Some(match field {
             _ if self.request.is_some() => return None,
-            (1, Text(range)) => Request::RequestRange(part(range, whole)?),
-            (2, Text(put)) => Request::RequestPut(part(put, whole)?),
-            (3, Text(delete)) => Request::RequestDeleteRange(part(delete, whole)?),
+            (1, Delimited(range)) => Request::RequestRange(decode_part(range, whole)?),
+            (2, Delimited(put)) => Request::RequestPut(decode_part(put, whole)?),
+            (3, Delimited(delete)) => Request::RequestDeleteRange(decode_part(delete, whole)?),
             _ => return None,
         });
         Some(())
@@ -138,11 +138,11 @@ impl Plain for RequestOp {
 
 impl Plain for TxnRequest {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
-            (1, Text(compare)) => self.compare.push(part(compare, whole)?),
-            (2, Text(operation)) => self.success.push(part(operation, whole)?),
-            (3, Text(operation)) => self.failure.push(part(operation, whole)?),
+            (1, Delimited(compare)) => self.compare.push(decode_part(compare, whole)?),
+            (2, Delimited(operation)) => self.success.push(decode_part(operation, whole)?),
+            (3, Delimited(operation)) => self.failure.push(decode_part(operation, whole)?),
             _ => return None,
         }
         Some(())
@@ -151,10 +151,10 @@ impl Plain for TxnRequest {
 
 impl Plain for RequestHeader {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), _: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), _: &Bytes) -> Option<()> {
         match field {
             (1, Number(id)) => self.id = id,
-            (2, Text(name)) => self.username = str::from_utf8(name).ok()?.to_string(),
+            (2, Delimited(name)) => self.username = str::from_utf8(name).ok()?.to_string(),
             (3, Number(revision)) => self.auth_revision = revision,
             _ => return None,
         }
@@ -164,12 +164,12 @@ impl Plain for RequestHeader {
 
 impl Plain for InternalRaftRequest {
     #[inline]
-    fn take(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
+    fn merge_plain(&mut self, field: (u64, Value<'_>), whole: &Bytes) -> Option<()> {
         match field {
-            (4, Text(put)) => once(&mut self.put, put, whole),
-            (5, Text(delete)) => once(&mut self.delete_range, delete, whole),
-            (6, Text(txn)) => once(&mut self.txn, txn, whole),
-            (100, Text(header)) => once(&mut self.header, header, whole),
+            (4, Delimited(put)) => once(&mut self.put, put, whole),
+            (5, Delimited(delete)) => once(&mut self.delete_range, delete, whole),
+            (6, Delimited(txn)) => once(&mut self.txn, txn, whole),
+            (100, Delimited(header)) => once(&mut self.header, header, whole),
             _ => None,
         }
     }
@@ -187,8 +187,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::fmt::Debug;
 
-    /// Some of a message's fields, in any order and any of them twice.
-    fn drawn(rng: &mut StdRng, schema: &'static Schema, depth: usize) -> Vec<u8> {
+    /// Encodes a random selection of a message's fields, in any order and possibly repeated.
+    fn random_encoding(rng: &mut StdRng, schema: &'static Schema, depth: usize) -> Vec<u8> {
         let mut out = Vec::new();
         for _ in 0..rng.random_range(0..4usize).min(depth) {
             let early = schema.fields().take(if rng.random() { 6 } else { usize::MAX });
@@ -197,7 +197,7 @@ mod tests {
                 break;
             };
             let content = match (field.child(), info.kind) {
-                (Some(child), _) => drawn(rng, child, depth - 1),
+                (Some(child), _) => random_encoding(rng, child, depth - 1),
                 (None, Kind::Bytes | Kind::String) => vec![rng.random_range(0..160); rng.random_range(0..3)],
                 _ => {
                     put_varint(&mut out, u64::from(field.number()) << 3);
@@ -215,7 +215,7 @@ mod tests {
     fn agrees_with_prost<M: Plain + Message + HasSchema + PartialEq + Debug>() {
         let (mut rng, mut plain) = (StdRng::seed_from_u64(1), BTreeSet::new());
         for round in 0..20_000 {
-            let mut bytes = drawn(&mut rng, M::SCHEMA, 5);
+            let mut bytes = random_encoding(&mut rng, M::SCHEMA, 5);
             if round % 2 == 1 && !bytes.is_empty() {
                 let at = rng.random_range(0..bytes.len());
                 bytes[at] ^= 1 << rng.random_range(0..8);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_plain_is_what_prost_decodes() {
+    fn fast_path_matches_prost() {
         agrees_with_prost::<RangeRequest>();
         agrees_with_prost::<PutRequest>();
         agrees_with_prost::<DeleteRangeRequest>();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_of_kubernetes_is_plain_and_a_nested_transaction_is_not() {
+    fn kubernetes_update_is_plain_but_nested_txn_is_not() {
         let key = Bytes::from_static(b"/registry/pods/default/a");
         let operation = |request| RequestOp { request: Some(request) };
         let mut txn = TxnRequest {

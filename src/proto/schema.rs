@@ -1,12 +1,12 @@
-//! Which fields a message has and how each is encoded: what has to be known to go over a message without decoding it,
-//! and to write it in another form. Generated from `proto/` by the build script.
+//! Message schemas, for scanning a message without decoding it and for transcoding it to JSON. Generated from `proto/`
+//! by the build script.
 
 /// The fields of a message.
 #[derive(Debug)]
 pub struct Schema {
     /// In the order of their numbers.
     fields: &'static [Field],
-    /// Of each field; apart, for scans need nothing of them.
+    /// Parallel to `fields`. Stored separately because scans do not need it.
     infos: &'static [FieldInfo],
 }
 
@@ -15,27 +15,26 @@ pub struct Schema {
 pub struct Field {
     number: u32,
     wire_type: u8,
-    /// A repeated number may come as one string of numbers too.
+    /// Whether this is a repeated scalar, which may also be packed.
     packable: bool,
     child: Option<&'static Schema>,
 }
 
-/// What a field is to those who write messages as text.
+/// The names and type of a field, for the JSON mapping.
 #[derive(Debug)]
 pub struct FieldInfo {
-    /// As declared.
+    /// The name in the `.proto` file.
     pub name: &'static str,
-    /// In JSON's spelling.
+    /// The lowerCamelCase name.
     pub json_name: &'static str,
-    /// What a value is.
     pub kind: Kind,
-    /// Whether it has any number of values.
+    /// Whether the field is repeated.
     pub is_list: bool,
-    /// The choice of which it is one, if it is: its place in the message, and its whole name.
+    /// The index and full name of the containing oneof, if any.
     pub oneof: Option<(u32, &'static str)>,
 }
 
-/// What a value is. Messages here have no others.
+/// The type of a field. The messages in `proto/` use no other types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -47,7 +46,7 @@ pub enum Kind {
     String,
     Bytes,
     Message,
-    /// One of several names, which stand for numbers.
+    /// An enum, with the number and name of each value.
     Enum(&'static [(i32, &'static str)]),
 }
 
@@ -65,11 +64,11 @@ impl Schema {
         if let Some(field) = likely.filter(|field| u64::from(field.number) == number) {
             return Some(field);
         }
-        let place = self.fields.binary_search_by_key(&number, |field| field.number.into());
-        place.ok().map(|place| &self.fields[place])
+        let index = self.fields.binary_search_by_key(&number, |field| field.number.into());
+        index.ok().map(|index| &self.fields[index])
     }
 
-    /// Every field with its form.
+    /// Every field with its names and type.
     pub fn fields(&self) -> impl Iterator<Item = (&'static Field, &'static FieldInfo)> {
         self.fields.iter().zip(self.infos)
     }
@@ -81,8 +80,8 @@ impl Schema {
 }
 
 impl Field {
-    /// Whether a value of this wire type can be the field's.
-    pub fn takes(&self, wire_type: u8) -> bool {
+    /// Whether the field accepts this wire type.
+    pub fn accepts(&self, wire_type: u8) -> bool {
         wire_type == self.wire_type || (self.packable && wire_type == 2)
     }
 
@@ -97,10 +96,10 @@ impl Field {
     }
 }
 
-/// The messages that a call takes and gives.
+/// The request and response schemas of a method.
 pub fn call(service: &str, name: &str) -> Option<(&'static Schema, &'static Schema)> {
-    let is_meant = |call: &&(&str, &str, _, _)| (call.0, call.1) == (service, name);
-    CALLS.iter().find(is_meant).map(|call| (call.2, call.3))
+    let is_match = |call: &&(&str, &str, _, _)| (call.0, call.1) == (service, name);
+    CALLS.iter().find(is_match).map(|call| (call.2, call.3))
 }
 
 include!(concat!(env!("OUT_DIR"), "/schema.rs"));

@@ -1,4 +1,4 @@
-//! Protobuf's numbers and fields, for the few places that read or write a message without prost.
+//! Protobuf wire format primitives, for the few places that read or write a message without prost.
 
 use super::etcdserverpb::ResponseHeader;
 use bytes::BufMut;
@@ -26,7 +26,7 @@ pub fn put_varint(out: &mut impl BufMut, mut value: u64) {
     out.put_u8(value as u8);
 }
 
-/// Takes a varint off the front; `None` when it is cut short or has more than 64 bits.
+/// Consumes a varint. `None` if it is truncated or has more than 64 bits.
 #[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (value, length) = match **bytes {
@@ -50,14 +50,14 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     None
 }
 
-/// Takes a length and so many bytes off the front.
+/// Consumes a length-prefixed byte string.
 #[inline]
 pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_varint(bytes)?).ok()?;
     bytes.split_off(..length)
 }
 
-/// What a field holds.
+/// The value of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
     /// A varint.
@@ -66,7 +66,8 @@ pub enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Takes a field off the front, with its number; `None` when it is cut short, or of a type that etcd's API has not.
+/// Consumes a field and returns its number and value. `None` if it is truncated or has a wire type that etcd's API does
+/// not use.
 #[inline(always)]
 pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
     let tag = take_varint(bytes)?;
@@ -78,7 +79,7 @@ pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
     Some((tag >> 3, value))
 }
 
-/// The header of a response, as its field 1. Encoded on the stack: a buffer on the heap checks its room for each byte.
+/// A response header, encoded as field 1. Built on the stack, because a heap buffer checks its capacity for each byte.
 #[derive(Clone, Copy, Debug)]
 pub struct HeaderField {
     bytes: [u8; HEADER_FIELD_BYTES],
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn varints_of_every_length_are_prosts() {
+    fn varints_of_every_length_match_prost() {
         for value in (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits, u64::MAX >> bits]) {
             let (mut ours, mut prosts) = (Vec::new(), Vec::new());
             put_varint(&mut ours, value);
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_header_has_room() {
+    fn longest_header_fits_the_buffer() {
         let header = ResponseHeader {
             cluster_id: u64::MAX,
             member_id: u64::MAX,
@@ -156,18 +157,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_the_varint_that_prost_reads(
-            going_on in prop::collection::vec(0x80..=0xffu8, 0..12),
+        fn varint_decoding_matches_prost_on_any_bytes(
+            continuation in prop::collection::vec(0x80..=0xffu8, 0..12),
             rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..3),
         ) {
-            let bytes = [going_on, rest].concat();
+            let bytes = [continuation, rest].concat();
             let (mut ours, mut prosts) = (&bytes[..], &bytes[..]);
             let taken = take_varint(&mut ours).map(|value| (value, ours));
             prop_assert_eq!(taken, decode_varint(&mut prosts).ok().map(|value| (value, prosts)));
         }
 
         #[test]
-        fn a_header_is_encoded_as_by_prost(numbers in prop::array::uniform4(number())) {
+        fn header_encoding_matches_prost(numbers in prop::array::uniform4(number())) {
             let [cluster_id, member_id, revision, raft_term] = numbers;
             let header = ResponseHeader { cluster_id, member_id, revision: revision as i64, raft_term };
             let expected = PutResponse { header: Some(header), prev_kv: None }.encode_to_vec();

@@ -148,7 +148,7 @@ macro_rules! protobuf_message {
 
         impl protobuf::Message for $message {
             fn descriptor(&self) -> &'static protobuf::reflect::MessageDescriptor {
-                unreachable!("raft asks for no descriptors")
+                unreachable!("raft never requests a descriptor")
             }
 
             fn is_initialized(&self) -> bool {
@@ -194,7 +194,7 @@ macro_rules! protobuf_message {
             }
 
             fn default_instance() -> &'static Self {
-                unreachable!("raft asks for no default instances")
+                unreachable!("raft never requests a default instance")
             }
         }
     )*};

@@ -89,7 +89,7 @@ impl ConfChangeI for ConfChangeV2 {
 }
 
 impl ConfChangeV2 {
-    /// Whether the change goes through joint consensus, and then whether raft leaves it by itself.
+    /// `None` for a simple change. For joint consensus, whether raft leaves it automatically.
     pub fn enter_joint(&self) -> Option<bool> {
         match self.get_transition() {
             ConfChangeTransition::Auto if self.changes.len() <= 1 => None,
@@ -98,13 +98,13 @@ impl ConfChangeV2 {
         }
     }
 
-    /// Whether the change leaves a joint configuration: one that says nothing.
+    /// Whether this is the empty change that leaves a joint configuration.
     pub fn leave_joint(&self) -> bool {
         self.get_transition() == ConfChangeTransition::Auto && self.changes.is_empty()
     }
 }
 
-/// Whether both name the same configuration, in whatever order.
+/// Whether two configurations are equal, ignoring order.
 #[must_use]
 pub fn conf_state_eq(left: &ConfState, right: &ConfState) -> bool {
     let same = |a: &[u64], b: &[u64]| a.iter().collect::<BTreeSet<_>>() == b.iter().collect::<BTreeSet<_>>();
@@ -121,7 +121,7 @@ mod tests {
     use protobuf::Message as _;
 
     #[test]
-    fn steps_survive_their_text() {
+    fn conf_change_text_round_trips() {
         let steps = parse_conf_change("v1 l2 r3").unwrap();
         assert_eq!(stringify_conf_change(&steps), "v1 l2 r3");
         assert!(parse_conf_change("x1").is_err());

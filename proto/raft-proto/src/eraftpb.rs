@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// What an entry carries.
+/// The type of an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum EntryType {
@@ -17,7 +17,7 @@ pub enum EntryType {
 /// One entry of the log.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Entry {
-    /// What `data` is.
+    /// The type of `data`.
     #[prost(enumeration = "EntryType", tag = "1")]
     pub entry_type: i32,
     /// Term of the leader that proposed it.
@@ -29,7 +29,7 @@ pub struct Entry {
     /// The payload.
     #[prost(bytes = "bytes", tag = "4")]
     pub data: Bytes,
-    /// The proposer's own note; never leaves the process.
+    /// Opaque data of the proposer. Never leaves the process.
     #[prost(bytes = "bytes", tag = "6")]
     pub context: Bytes,
     /// Unused.
@@ -37,7 +37,7 @@ pub struct Entry {
     pub sync_log: bool,
 }
 
-/// What a snapshot stands for.
+/// The log position and membership of a snapshot.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotMetadata {
     /// Membership at `index`.
@@ -57,13 +57,13 @@ pub struct Snapshot {
     /// The application's data.
     #[prost(bytes = "bytes", tag = "1")]
     pub data: Bytes,
-    /// What it stands for.
+    /// The log position and membership.
     #[prost(message, optional, tag = "2")]
     pub metadata: Option<SnapshotMetadata>,
 }
 
 impl Snapshot {
-    /// Whether it stands for nothing.
+    /// Whether the snapshot covers no entry.
     pub fn is_empty(&self) -> bool {
         self.get_metadata().index == 0
     }
@@ -128,13 +128,13 @@ pub struct Message {
     /// The snapshot of a MsgSnapshot.
     #[prost(message, optional, tag = "9")]
     pub snapshot: Option<Snapshot>,
-    /// Index from which a snapshot is asked for.
+    /// The index from which a follower requests a snapshot.
     #[prost(uint64, tag = "13")]
     pub request_snapshot: u64,
-    /// Whether a response refuses.
+    /// Whether the response is a rejection.
     #[prost(bool, tag = "10")]
     pub reject: bool,
-    /// Where the refuser's log ends.
+    /// The last log index of the rejecting member.
     #[prost(uint64, tag = "11")]
     pub reject_hint: u64,
     /// Context of a read index or of a leader transfer.
@@ -148,13 +148,13 @@ pub struct Message {
     pub priority: i64,
 }
 
-/// What must survive a crash besides the entries.
+/// The raft state that must be durable, in addition to the entries.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HardState {
     /// Current term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Whom this member voted for in `term`.
+    /// The member that this one voted for in `term`.
     #[prost(uint64, tag = "2")]
     pub vote: u64,
     /// Commit index.
@@ -168,9 +168,9 @@ pub struct HardState {
 pub enum ConfChangeTransition {
     /// Simple when possible, else implicit.
     Auto = 0,
-    /// Joint, left by raft itself.
+    /// Joint consensus, which raft leaves automatically.
     Implicit = 1,
-    /// Joint, left when the application says so.
+    /// Joint consensus, which the application must leave explicitly.
     Explicit = 2,
 }
 
@@ -186,15 +186,15 @@ pub struct ConfState {
     /// Voters of the configuration being left.
     #[prost(uint64, repeated, packed = "false", tag = "3")]
     pub voters_outgoing: Vec<u64>,
-    /// Voters that become learners when it is left.
+    /// Voters that become learners when the joint configuration is left.
     #[prost(uint64, repeated, packed = "false", tag = "4")]
     pub learners_next: Vec<u64>,
-    /// Whether raft leaves it by itself.
+    /// Whether raft leaves the joint configuration automatically.
     #[prost(bool, tag = "5")]
     pub auto_leave: bool,
 }
 
-/// What a change does. raft-rs's numbers: etcd's have 2 for an update and 3 for a learner.
+/// The type of a change, with raft-rs's numbers. etcd uses 2 for an update and 3 for a learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeType {
@@ -209,13 +209,13 @@ pub enum ConfChangeType {
 /// A change of one member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConfChange {
-    /// What is done.
+    /// The type of the change.
     #[prost(enumeration = "ConfChangeType", tag = "2")]
     pub change_type: i32,
-    /// To whom.
+    /// The member that is changed.
     #[prost(uint64, tag = "3")]
     pub node_id: u64,
-    /// The application's part.
+    /// Opaque application data.
     #[prost(bytes = "bytes", tag = "4")]
     pub context: Bytes,
     /// The proposer's id of the change.
@@ -226,10 +226,10 @@ pub struct ConfChange {
 /// One step of a `ConfChangeV2`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConfChangeSingle {
-    /// What is done.
+    /// The type of the change.
     #[prost(enumeration = "ConfChangeType", tag = "1")]
     pub change_type: i32,
-    /// To whom.
+    /// The member that is changed.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
 }
@@ -237,13 +237,13 @@ pub struct ConfChangeSingle {
 /// Several changes at once.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConfChangeV2 {
-    /// How it is passed through.
+    /// Whether and how joint consensus is used.
     #[prost(enumeration = "ConfChangeTransition", tag = "1")]
     pub transition: i32,
     /// The steps.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<ConfChangeSingle>,
-    /// The application's part.
+    /// Opaque application data.
     #[prost(bytes = "bytes", tag = "3")]
     pub context: Bytes,
 }

@@ -1,9 +1,9 @@
-//! Messages as JSON, as etcd's gateway reads and writes them: protobuf's own rules for it, with names as declared.
+//! The protobuf JSON mapping as etcd's gateway uses it, with the original field names.
 //!
-//! Neither way makes a message of Rust's: one form is written while the other is read, by the [`schema`](super::schema)
-//! alone. So a long answer can be written as it comes.
+//! Both directions transcode between JSON and the wire format using only the [`schema`](super::schema), without
+//! building a Rust message. So a long response can be streamed.
 //!
-//! Refusals are in the words of Go's `encoding/json` and `protojson`, which users look for.
+//! Error messages match Go's `encoding/json` and `protojson`, because users search for them.
 
 mod number;
 mod read;
@@ -16,12 +16,12 @@ pub use write::{Writer, write_string};
 use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-/// Why a text is refused, in Go's words.
+/// Invalid JSON input, with Go's error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ParseError(String);
 
-/// Bytes as text: what is written, with padding.
+/// The encoding for output: standard alphabet, with padding.
 static BASE64: GeneralPurpose = base64(&STANDARD, DecodePaddingMode::RequireCanonical);
 static UNPADDED: GeneralPurpose = base64(&STANDARD, DecodePaddingMode::RequireNone);
 static URL: GeneralPurpose = base64(&URL_SAFE, DecodePaddingMode::RequireCanonical);

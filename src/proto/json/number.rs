@@ -1,7 +1,7 @@
-//! Numbers in JSON's forms as whole numbers.
+//! Parses JSON numbers as integers.
 
-/// The whole number that a text stands for, be it by a point or an exponent. `None` when it has a fraction, or more
-/// digits than any field takes.
+/// Parses an integer, which may be written with a decimal point or an exponent. `None` if it has a fractional part or
+/// is too large for any field.
 pub(super) fn integer(text: &str) -> Option<i128> {
     let (mantissa, exponent) = match text.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
@@ -26,7 +26,7 @@ mod tests {
     use super::integer;
 
     #[test]
-    fn every_form_is_read() {
+    fn parses_decimal_and_exponent_notation() {
         let table = [
             ("0", Some(0)),
             ("-0.00e5", Some(0)),

@@ -1,4 +1,4 @@
-//! JSON becomes a message's bytes.
+//! Transcodes JSON to the protobuf wire format.
 
 use super::syntax::{is_blank, is_number, split_value};
 use super::{BASE64, ParseError, UNPADDED, UNPADDED_URL, URL, number};
@@ -8,8 +8,8 @@ use base64::Engine;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use std::borrow::Cow;
 
-/// The message that the first value of a text stands for, an empty one where there is none. Unknown fields are ignored,
-/// and so is what follows the value, as in Go.
+/// Transcodes the first JSON value; blank input gives an empty message. As in Go, unknown fields and anything after the
+/// value are ignored.
 pub fn to_protobuf(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, ParseError> {
     match split_value(text)? {
         Some((value, _)) => message(schema, value),
@@ -17,12 +17,12 @@ pub fn to_protobuf(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, Pars
     }
 }
 
-/// The messages that all values of a text stand for.
+/// Transcodes every value of a sequence of JSON values.
 pub fn all_to_protobuf(schema: &'static Schema, mut text: &[u8]) -> Result<Vec<Vec<u8>>, ParseError> {
     let mut messages = Vec::new();
     while let Some((value, rest)) = split_value(text)? {
         if messages.len() == JSON_VALUES {
-            return Err(ParseError(format!("more than {JSON_VALUES} values in one text")));
+            return Err(ParseError(format!("input has more than {JSON_VALUES} JSON values")));
         }
         messages.push(message(schema, value)?);
         text = rest;
@@ -30,7 +30,7 @@ pub fn all_to_protobuf(schema: &'static Schema, mut text: &[u8]) -> Result<Vec<V
     Ok(messages)
 }
 
-/// The message that a value stands for.
+/// Transcodes one JSON value whose syntax has been checked.
 fn message(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, ParseError> {
     let mut reader = Reader {
         text,
@@ -43,30 +43,30 @@ fn message(schema: &'static Schema, text: &[u8]) -> Result<Vec<u8>, ParseError> 
     Ok(reader.finish())
 }
 
-/// Goes over a text that is known to be JSON.
+/// A reader of JSON whose syntax has been checked.
 struct Reader<'a> {
     text: &'a [u8],
     at: usize,
-    /// The message without the lengths of those inside it, which are known when these are over.
+    /// The output without the length prefixes of nested messages, which are only known at their end.
     out: Vec<u8>,
-    /// Where a length belongs in `out`, and what it is.
+    /// The position in `out` and the value of each length prefix.
     lengths: Vec<(usize, usize)>,
-    /// Bytes of the lengths that are known.
+    /// The encoded size of the length prefixes known so far.
     lengths_bytes: usize,
 }
 
 impl<'a> Reader<'a> {
-    /// Puts the lengths in their places.
+    /// Inserts the length prefixes.
     fn finish(self) -> Vec<u8> {
         if self.lengths.is_empty() {
             return self.out;
         }
         let mut whole = Vec::with_capacity(self.out.len() + self.lengths_bytes);
         let mut done = 0;
-        for (place, length) in self.lengths {
-            whole.extend_from_slice(&self.out[done..place]);
+        for (index, length) in self.lengths {
+            whole.extend_from_slice(&self.out[done..index]);
             encode_varint(length as u64, &mut whole);
-            done = place;
+            done = index;
         }
         whole.extend_from_slice(&self.out[done..]);
         whole
@@ -84,22 +84,22 @@ impl<'a> Reader<'a> {
             let name = self.string(name_at, raw)?;
             let mut infos = schema.fields().enumerate();
             let found = infos.find(|(_, (_, info))| info.json_name == name || info.name == name);
-            let Some((place, (field, info))) = found else {
+            let Some((index, (field, info))) = found else {
                 self.skip();
                 continue;
             };
-            if seen & 1 << place != 0 {
-                return Err(self.refused(name_at, &format!("duplicate field {}", shown(raw))));
+            if seen & 1 << index != 0 {
+                return Err(self.error(name_at, &format!("duplicate field {}", excerpt(raw))));
             }
-            seen |= 1 << place;
+            seen |= 1 << index;
             if self.peek() == b'n' {
                 self.token();
                 continue;
             }
             if let Some((oneof, oneof_name)) = info.oneof {
                 if chosen & 1 << oneof != 0 {
-                    let text = format!("error parsing {}, oneof {oneof_name} is already set", shown(raw));
-                    return Err(self.refused(name_at, &text));
+                    let text = format!("error parsing {}, oneof {oneof_name} is already set", excerpt(raw));
+                    return Err(self.error(name_at, &text));
                 }
                 chosen |= 1 << oneof;
             }
@@ -127,18 +127,18 @@ impl<'a> Reader<'a> {
     fn value(&mut self, field: &'static Field, info: &FieldInfo) -> Result<(), ParseError> {
         if let Some(child) = field.child() {
             encode_key(field.number(), WireType::LengthDelimited, &mut self.out);
-            let (place, start, before) = (self.lengths.len(), self.out.len(), self.lengths_bytes);
+            let (index, start, before) = (self.lengths.len(), self.out.len(), self.lengths_bytes);
             self.lengths.push((start, 0));
             self.message(child)?;
             let length = self.out.len() - start + self.lengths_bytes - before;
-            self.lengths[place].1 = length;
+            self.lengths[index].1 = length;
             self.lengths_bytes += encoded_len_varint(length as u64);
             return Ok(());
         }
         self.peek();
         let at = self.at;
         let raw = self.token();
-        // Zeros are left out where that says the same.
+        // Default values are omitted, except in lists and oneofs.
         let keeps_zero = info.is_list || info.oneof.is_some();
         match info.kind {
             Kind::String | Kind::Bytes => {
@@ -166,7 +166,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The number that stands for a value in bytes.
+    /// Parses a scalar that is encoded as a varint.
     fn number(&self, kind: Kind, at: usize, raw: &[u8]) -> Result<Number, ParseError> {
         let name = match raw {
             b"true" | b"false" => {
@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
         Ok(number.map_or(Number::Invalid, Number::Is))
     }
 
-    /// The next byte that says something. Where commas and colons belong is known to be right.
+    /// The next significant byte. Skips commas and colons too, since the syntax has been checked.
     fn peek(&mut self) -> u8 {
         while is_blank(self.text[self.at]) || matches!(self.text[self.at], b',' | b':') {
             self.at += 1;
@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         &self.text[start..self.at]
     }
 
-    /// Goes behind a whole value.
+    /// Skips a whole value.
     fn skip(&mut self) {
         let mut levels = 0;
         loop {
@@ -241,24 +241,24 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The text that a string stands for.
+    /// Decodes a string token.
     fn string(&self, at: usize, raw: &'a [u8]) -> Result<Cow<'a, str>, ParseError> {
         let inner = &raw[1..raw.len() - 1];
         let Ok(inner) = std::str::from_utf8(inner) else {
-            return Err(self.wrong(at, "invalid UTF-8 in string"));
+            return Err(self.syntax_error(at, "invalid UTF-8 in string"));
         };
         if !inner.contains('\\') {
             return Ok(Cow::Borrowed(inner));
         }
         unescaped(inner)
             .map(Cow::Owned)
-            .ok_or_else(|| self.wrong(at, &format!("invalid escape code in string {}", shown(raw))))
+            .ok_or_else(|| self.syntax_error(at, &format!("invalid escape code in string {}", excerpt(raw))))
     }
 
     fn unexpected(&mut self) -> ParseError {
         let at = self.at;
         let raw = self.token();
-        self.wrong(at, &format!("unexpected token {}", shown(raw)))
+        self.syntax_error(at, &format!("unexpected token {}", excerpt(raw)))
     }
 
     fn invalid(&self, at: usize, info: &FieldInfo, raw: &[u8]) -> ParseError {
@@ -273,15 +273,15 @@ impl<'a> Reader<'a> {
             Kind::Message => "message",
             Kind::Enum(_) => "enum",
         };
-        let (name, raw) = (info.json_name, shown(raw));
-        self.refused(at, &format!("invalid value for {kind} field {name}: {raw}"))
+        let (name, raw) = (info.json_name, excerpt(raw));
+        self.error(at, &format!("invalid value for {kind} field {name}: {raw}"))
     }
 
-    fn wrong(&self, at: usize, text: &str) -> ParseError {
+    fn syntax_error(&self, at: usize, text: &str) -> ParseError {
         ParseError(format!("proto: syntax error {}: {text}", self.position(at)))
     }
 
-    fn refused(&self, at: usize, text: &str) -> ParseError {
+    fn error(&self, at: usize, text: &str) -> ParseError {
         ParseError(format!("proto: {}: {text}", self.position(at)))
     }
 
@@ -293,22 +293,22 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a value is to a field that is a number in bytes.
+/// The result of parsing a varint field.
 enum Number {
     Is(u64),
-    /// A name that is none of the field's, which counts for nothing.
+    /// An unknown enum name, which is ignored.
     Unknown,
     Invalid,
 }
 
-/// The beginning of what a client sent, for its own eyes.
-fn shown(raw: &[u8]) -> String {
+/// A bounded prefix of the client's input, for an error message.
+fn excerpt(raw: &[u8]) -> String {
     let cut = &raw[..raw.len().min(JSON_SHOWN_BYTES)];
     let dots = if cut.len() < raw.len() { "..." } else { "" };
     format!("{}{dots}", String::from_utf8_lossy(cut))
 }
 
-/// The bytes that a text stands for, in either alphabet, with and without padding. Some encoders wrap long lines.
+/// Decodes base64 in either alphabet, with or without padding. Ignores line breaks, which some encoders insert.
 fn bytes(text: &str) -> Option<Vec<u8>> {
     let text = &text.replace(['\r', '\n'], "");
     let engine = match (
@@ -323,7 +323,7 @@ fn bytes(text: &str) -> Option<Vec<u8>> {
     engine.decode(text).ok()
 }
 
-/// A string without its escapes, which are known to be well-formed. `None` if one of them is half a character.
+/// Unescapes a string whose escapes are well-formed. `None` for an unpaired surrogate.
 fn unescaped(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

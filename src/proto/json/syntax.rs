@@ -1,4 +1,4 @@
-//! Whether a text is JSON: one pass without recursion, before anything is made of it.
+//! Checks JSON syntax in one pass without recursion, before transcoding.
 
 use super::ParseError;
 use crate::limits::JSON_LEVELS;
@@ -7,7 +7,7 @@ use std::borrow::Cow;
 /// A value, and what follows it.
 type Split<'t> = (&'t [u8], &'t [u8]);
 
-/// Cuts the first value off a text. `None` when there are only blanks.
+/// Splits off the first JSON value. `None` if the input is only whitespace.
 pub(super) fn split_value(text: &[u8]) -> Result<Option<Split<'_>>, ParseError> {
     let mut scanner = Scanner { text, at: 0 };
     scanner.skip_blanks();
@@ -33,7 +33,7 @@ struct Scanner<'a> {
     at: usize,
 }
 
-/// What a value stands in.
+/// An enclosing container.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Object,
@@ -64,7 +64,7 @@ impl Scanner<'_> {
                 b't' => self.literal("true")?,
                 b'f' => self.literal("false")?,
                 b'n' => self.literal("null")?,
-                _ => return Err(self.wrong("looking for beginning of value")),
+                _ => return Err(self.invalid_character("looking for beginning of value")),
             }
             if !self.leave(&mut levels)? {
                 return Ok(());
@@ -82,7 +82,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// Goes behind all that ends with a value, up to the next one. Whether there is one.
+    /// After a value, closes finished containers and advances to the next value. Returns whether there is one.
     fn leave(&mut self, levels: &mut Vec<Level>) -> Result<bool, ParseError> {
         while let Some(level) = levels.last() {
             self.skip_blanks();
@@ -101,8 +101,8 @@ impl Scanner<'_> {
                     self.at += 1;
                     levels.pop();
                 }
-                (Level::Object, _) => return Err(self.wrong("after object key:value pair")),
-                (Level::Array, _) => return Err(self.wrong("after array element")),
+                (Level::Object, _) => return Err(self.invalid_character("after object key:value pair")),
+                (Level::Array, _) => return Err(self.invalid_character("after array element")),
             }
         }
         Ok(false)
@@ -110,12 +110,12 @@ impl Scanner<'_> {
 
     fn name(&mut self) -> Result<(), ParseError> {
         if self.peek()? != b'"' {
-            return Err(self.wrong("looking for beginning of object key string"));
+            return Err(self.invalid_character("looking for beginning of object key string"));
         }
         self.string()?;
         self.skip_blanks();
         if self.peek()? != b':' {
-            return Err(self.wrong("after object key"));
+            return Err(self.invalid_character("after object key"));
         }
         self.at += 1;
         Ok(())
@@ -141,10 +141,10 @@ impl Scanner<'_> {
                                 self.take(|byte| byte.is_ascii_hexdigit(), "in \\u hexadecimal character escape")?;
                             }
                         }
-                        _ => return Err(self.wrong("in string escape code")),
+                        _ => return Err(self.invalid_character("in string escape code")),
                     }
                 }
-                _ => return Err(self.wrong("in string literal")),
+                _ => return Err(self.invalid_character("in string literal")),
             }
         }
     }
@@ -172,8 +172,8 @@ impl Scanner<'_> {
     }
 
     /// One digit or more.
-    fn digits(&mut self, place: &str) -> Result<(), ParseError> {
-        self.take(|byte| byte.is_ascii_digit(), place)?;
+    fn digits(&mut self, context: &str) -> Result<(), ParseError> {
+        self.take(|byte| byte.is_ascii_digit(), context)?;
         let rest = self.text[self.at..].iter();
         self.at += rest.take_while(|byte| byte.is_ascii_digit()).count();
         Ok(())
@@ -181,18 +181,18 @@ impl Scanner<'_> {
 
     fn literal(&mut self, literal: &str) -> Result<(), ParseError> {
         for expected in literal.bytes() {
-            let place = || format!("in literal {literal} (expecting '{}')", char::from(expected));
+            let context = || format!("in literal {literal} (expecting '{}')", char::from(expected));
             if self.peek()? != expected {
-                return Err(self.wrong(&place()));
+                return Err(self.invalid_character(&context()));
             }
             self.at += 1;
         }
         Ok(())
     }
 
-    fn take(&mut self, is_fine: impl Fn(u8) -> bool, place: &str) -> Result<(), ParseError> {
-        if !is_fine(self.peek()?) {
-            return Err(self.wrong(place));
+    fn take(&mut self, is_valid: impl Fn(u8) -> bool, context: &str) -> Result<(), ParseError> {
+        if !is_valid(self.peek()?) {
+            return Err(self.invalid_character(context));
         }
         self.at += 1;
         Ok(())
@@ -208,10 +208,10 @@ impl Scanner<'_> {
         byte.ok_or_else(|| ParseError("unexpected EOF".to_string()))
     }
 
-    /// The byte that comes next does not belong there.
-    fn wrong(&self, place: &str) -> ParseError {
+    /// An error for the unexpected next byte.
+    fn invalid_character(&self, context: &str) -> ParseError {
         let shown = self.text.get(self.at).map_or(Cow::Borrowed(""), |byte| quoted(*byte));
-        ParseError(format!("invalid character {shown} {place}"))
+        ParseError(format!("invalid character {shown} {context}"))
     }
 }
 
@@ -219,7 +219,7 @@ pub(super) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
-/// A byte as Go shows it.
+/// Quotes a byte like Go.
 fn quoted(byte: u8) -> Cow<'static, str> {
     let escaped = match byte {
         b'\'' => r"'\''",

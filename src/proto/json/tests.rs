@@ -1,4 +1,4 @@
-//! Against `prost-reflect`, which knows JSON's form of messages by itself, and in etcd's words.
+//! Compares the JSON mapping with that of `prost-reflect`, and the error messages with etcd's.
 
 use super::{Writer, all_to_protobuf, to_protobuf, write_string};
 use crate::limits::JSON_VALUES;
@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 fn written(schema: &'static Schema, wire: &[u8], part: usize) -> String {
     let mut out = String::new();
     let mut writer = Writer::new(schema, &mut out);
-    wire.chunks(part).for_each(|part| writer.take(part, &mut out));
+    wire.chunks(part).for_each(|part| writer.feed(part, &mut out));
     assert!(writer.end(&mut out));
     out
 }
@@ -26,7 +26,7 @@ fn json(message: &(impl Message + HasSchema)) -> String {
 }
 
 #[test]
-fn answers_are_in_etcds_form() {
+fn responses_match_etcd_json() {
     let header = pb::ResponseHeader {
         cluster_id: u64::MAX,
         revision: -1,
@@ -67,7 +67,7 @@ fn read<M: Message + Default + HasSchema>(text: &str) -> Result<M, String> {
     Ok(M::decode(&bytes[..]).unwrap())
 }
 
-/// As Python's `codecs` and other encoders for mail write it. Go skips the same two characters.
+/// Python's `codecs` and other MIME encoders insert line breaks. Go skips the same two characters.
 #[test]
 fn base64_may_have_line_breaks() {
     for text in [r"YmFy\n", r"Ym\r\nFy", r"\nYmE=\n", r"YmE\n"] {
@@ -78,7 +78,7 @@ fn base64_may_have_line_breaks() {
 }
 
 #[test]
-fn requests_are_read_in_every_form() {
+fn requests_accept_all_json_spellings() {
     let expected = pb::RangeRequest {
         key: "\u{3ff}~".into(),
         range_end: vec![0].into(),
@@ -99,13 +99,13 @@ fn requests_are_read_in_every_form() {
     assert_eq!(read(" \n"), Ok(pb::RangeRequest::default()));
     let member: pb::MemberAddRequest = read(r#"{"peerURLs":["http:\/\/a","\ud83d\ude00"],"isLearner":true}"#).unwrap();
     assert_eq!(member.peer_ur_ls, ["http://a", "😀"]);
-    // A zero that was chosen is another thing than none.
+    // An explicit zero in a oneof differs from an unset oneof.
     let compare: pb::Compare = read(r#"{"version":"0","key":""}"#).unwrap();
     assert_eq!(compare.target_union, Some(pb::compare::TargetUnion::Version(0)));
 }
 
 #[test]
-fn refusals_are_in_gos_words() {
+fn errors_match_go_messages() {
     let table = [
         (r#"{"key":"Zm9v""#, "unexpected EOF"),
         ("{\"key\"", "unexpected EOF"),
@@ -171,7 +171,7 @@ fn refusals_are_in_gos_words() {
 }
 
 #[test]
-fn a_text_may_hold_several_values() {
+fn input_may_hold_several_values() {
     let read = |text: &str| all_to_protobuf(pb::RangeRequest::SCHEMA, text.as_bytes());
     assert_eq!(read(" \n"), Ok(vec![]));
     assert_eq!(
@@ -198,9 +198,9 @@ fn depth_has_a_bound() {
     assert_eq!(error.to_string(), "exceeded max depth");
 }
 
-/// What is read of a damaged text has to come back from its own.
+/// Corrupt input that still parses must round-trip.
 #[test]
-fn damaged_texts_are_read_or_refused() {
+fn corrupt_input_is_rejected_or_round_trips() {
     let text = r#"{"compare":[{"key":"Zm9v","version":"0"}],
         "success":[{"request_txn":{"success":[]}},{"x":[1.5e3,"\u00e9\""]}],
         "failure":[{"request_range":{"key":"YQ","limit":7,"sort_order":"DESCEND","keys_only":true}}]}"#;
@@ -208,16 +208,16 @@ fn damaged_texts_are_read_or_refused() {
     let letters = b"{}[]\",:\\u0-9.eEtfn \n\x80\xff";
     let mut read = 0;
     for _ in 0..50_000 {
-        let mut damaged = text.as_bytes().to_vec();
+        let mut corrupt = text.as_bytes().to_vec();
         for _ in 0..random.random_range(1..4) {
-            let at = random.random_range(0..damaged.len());
+            let at = random.random_range(0..corrupt.len());
             match random.random_range(0..3) {
-                0 => damaged[at] = letters[random.random_range(0..letters.len())],
-                1 if damaged.len() > 1 => drop(damaged.remove(at)),
-                _ => damaged.truncate(at + 1),
+                0 => corrupt[at] = letters[random.random_range(0..letters.len())],
+                1 if corrupt.len() > 1 => drop(corrupt.remove(at)),
+                _ => corrupt.truncate(at + 1),
             }
         }
-        let Ok(message) = to_protobuf(pb::TxnRequest::SCHEMA, &damaged) else {
+        let Ok(message) = to_protobuf(pb::TxnRequest::SCHEMA, &corrupt) else {
             continue;
         };
         let again = written(pb::TxnRequest::SCHEMA, &message, usize::MAX);
@@ -228,7 +228,7 @@ fn damaged_texts_are_read_or_refused() {
 }
 
 /// A message with some of its fields, at random.
-fn drawn(random: &mut StdRng, descriptor: &MessageDescriptor, levels: usize) -> DynamicMessage {
+fn random_message(random: &mut StdRng, descriptor: &MessageDescriptor, levels: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields().filter(|field| !field.is_map()) {
         if random.random_bool(0.4) || levels == 0 {
@@ -237,17 +237,17 @@ fn drawn(random: &mut StdRng, descriptor: &MessageDescriptor, levels: usize) -> 
         let value = match field.is_list() {
             true => Value::List(
                 (0..random.random_range(0..4))
-                    .map(|_| drawn_value(random, &field, levels))
+                    .map(|_| random_value(random, &field, levels))
                     .collect(),
             ),
-            false => drawn_value(random, &field, levels),
+            false => random_value(random, &field, levels),
         };
         message.set_field(&field, value);
     }
     message
 }
 
-fn drawn_value(random: &mut StdRng, field: &FieldDescriptor, levels: usize) -> Value {
+fn random_value(random: &mut StdRng, field: &FieldDescriptor, levels: usize) -> Value {
     let number: u64 = random.random::<u64>() >> random.random_range(0..64);
     match field.kind() {
         Kind::Bool => Value::Bool(number.is_multiple_of(2)),
@@ -269,13 +269,13 @@ fn drawn_value(random: &mut StdRng, field: &FieldDescriptor, levels: usize) -> V
                 known[number as usize % known.len()]
             })
         }
-        Kind::Message(descriptor) => Value::Message(drawn(random, &descriptor, levels - 1)),
+        Kind::Message(descriptor) => Value::Message(random_message(random, &descriptor, levels - 1)),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn messages_come_back_as_they_were() {
+fn random_messages_round_trip() {
     let descriptors = protox::compile(["rpc.proto"], ["proto"]).unwrap();
     let pool = DescriptorPool::from_file_descriptor_set(descriptors).unwrap();
     let random = &mut StdRng::seed_from_u64(22);
@@ -283,14 +283,14 @@ fn messages_come_back_as_they_were() {
         for method in service.methods() {
             let (request, response) = crate::proto::schema::call(service.full_name(), method.name()).unwrap();
             for (descriptor, schema) in [(method.input(), request), (method.output(), response)] {
-                (0..50).for_each(|_| comes_back(random, &descriptor, schema));
+                (0..50).for_each(|_| check_round_trip(random, &descriptor, schema));
             }
         }
     }
 }
 
-fn comes_back(random: &mut StdRng, descriptor: &MessageDescriptor, schema: &'static Schema) {
-    let message = drawn(random, descriptor, 5);
+fn check_round_trip(random: &mut StdRng, descriptor: &MessageDescriptor, schema: &'static Schema) {
+    let message = random_message(random, descriptor, 5);
     let wire = message.encode_to_vec();
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut expected = Vec::new();

@@ -1,17 +1,17 @@
-//! A message's bytes become JSON.
+//! Transcodes the protobuf wire format to JSON.
 
 use super::BASE64;
 use crate::proto::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
 use std::fmt::Write;
 
-/// Writes a message while its bytes come, which are a server's own: its fields in order, a list's values together, and
-/// no zeros. It holds no field of type message or bytes whole, so a message may have any size.
+/// A streaming transcoder for messages that the server itself encoded: fields in order, repeated values adjacent and no
+/// default values. It never buffers a whole message or bytes field, so a message may have any size.
 pub struct Writer {
     root: Fields,
     /// Nested messages that are not complete, outermost first, with the bytes that are left of each.
     nested: Vec<(Fields, usize)>,
-    /// What is left of a field of type bytes that is not complete.
+    /// The remaining length of an incomplete bytes field.
     bytes_left: usize,
     /// Input that could not be written yet.
     rest: Vec<u8>,
@@ -28,8 +28,8 @@ impl Writer {
         }
     }
 
-    /// Takes the next bytes, and writes as much of them as it can.
-    pub fn take(&mut self, part: &[u8], out: &mut String) {
+    /// Consumes the next bytes of the message and writes as much JSON as possible.
+    pub fn feed(&mut self, part: &[u8], out: &mut String) {
         if self.rest.is_empty() {
             self.rest = self.write(part, out).to_vec();
             return;
@@ -43,7 +43,7 @@ impl Writer {
     fn write<'w>(&mut self, mut wire: &'w [u8], out: &mut String) -> &'w [u8] {
         loop {
             if self.bytes_left > wire.len() {
-                // Base64 continues without padding only behind groups of three.
+                // Base64 can only be continued without padding after a multiple of three bytes.
                 let (groups, rest) = wire.split_at(wire.len() / 3 * 3);
                 BASE64.encode_string(groups, out);
                 self.bytes_left -= groups.len();
@@ -89,7 +89,7 @@ impl Writer {
         }
     }
 
-    /// Ends the message. Whether it was one.
+    /// Ends the message. Returns whether the input was complete.
     #[must_use]
     pub fn end(self, out: &mut String) -> bool {
         self.root.end(out);
@@ -97,10 +97,10 @@ impl Writer {
     }
 }
 
-/// The fields of a message on their way.
+/// The output state of one message.
 struct Fields {
     schema: &'static Schema,
-    /// The number of the last one.
+    /// The number of the last field written.
     last: Option<u32>,
     is_in_list: bool,
 }
@@ -166,13 +166,13 @@ impl Fields {
     }
 }
 
-/// A field's value in bytes.
+/// A wire value.
 enum Value<'w> {
     Number(u64),
     Bytes(&'w [u8]),
 }
 
-/// The first field's number and value, and what follows; `None` when it is not whole.
+/// The first field's number and value, and the remaining input. `None` if the field is incomplete.
 fn split_field(wire: &[u8]) -> Option<(u32, Value<'_>, &[u8])> {
     let (key, rest) = split_varint(wire)?;
     let (number, rest) = split_varint(rest)?;
@@ -196,10 +196,10 @@ fn split_head(wire: &[u8]) -> Option<(u32, usize, &[u8])> {
 
 fn split_varint(wire: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0;
-    for (place, byte) in wire.iter().take(10).enumerate() {
-        number |= u64::from(byte & 0x7f) << (7 * place);
+    for (index, byte) in wire.iter().take(10).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if *byte < 0x80 {
-            return Some((number, &wire[place + 1..]));
+            return Some((number, &wire[index + 1..]));
         }
     }
     None
@@ -232,7 +232,7 @@ fn write_value(field: &Field, info: &FieldInfo, value: &Value<'_>, out: &mut Str
     }
 }
 
-/// What fails here would be the memory, not the writing.
+/// Writing to a `String` cannot fail, so the result is ignored.
 fn write_number(info: &FieldInfo, number: u64, out: &mut String) {
     let _ = match info.kind {
         Kind::Bool => write!(out, "{}", number != 0),

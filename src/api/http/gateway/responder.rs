@@ -79,7 +79,7 @@ pub(super) trait JsonSink {
             // While the client is waited for, the part counts as if it were still queued.
             let _held = self.connections().with(|_, net| net.promise(part.len()));
             for piece in part.chunks(API_PART_BYTES) {
-                writer.take(piece, self.out());
+                writer.feed(piece, self.out());
                 if self.out().len() >= API_PART_BYTES {
                     self.send_part().await?;
                     is_partly_sent = true;
@@ -258,7 +258,7 @@ async fn write_line(
             take(&text).await?;
             text.clear();
         }
-        writer.take(piece, &mut text);
+        writer.feed(piece, &mut text);
     }
     if !writer.end(&mut text) {
         return Err(StreamError::Aborted);
