@@ -1,10 +1,10 @@
-//! Raised alarms: replicated, so that every member refuses the same requests.
+//! Active alarms. They are replicated, so that every member rejects the same requests.
 
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The raised alarms: type, then member.
+/// The raised alarms, ordered by type and then by member ID.
 #[derive(Debug, Default)]
 pub struct Alarms {
     raised: BTreeSet<(i32, u64)>,
@@ -12,7 +12,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Takes over a stored alarm at boot.
+    /// Restores a stored alarm at startup.
     pub fn restore(&mut self, alarm: &AlarmMember) {
         self.raised.insert((alarm.alarm, alarm.member_id));
     }
@@ -30,7 +30,7 @@ impl Alarms {
         self.raised.contains(&(alarm as i32, member))
     }
 
-    /// The alarms of a type; `NONE` asks for all.
+    /// The alarms of one type, or all alarms for `NONE`.
     pub fn list(&self, alarm: i32) -> Vec<AlarmMember> {
         let wanted = self
             .raised
@@ -39,10 +39,10 @@ impl Alarms {
         wanted.map(|(kind, member)| message(*kind, *member)).collect()
     }
 
-    /// Carries out a request and gives the alarms of its response; `None` for an unknown action.
+    /// Applies a request and returns the alarms for its response, or `None` for an unknown action.
     pub(crate) fn apply(&mut self, request: &AlarmRequest) -> Option<Vec<AlarmMember>> {
         let (kind, member) = (request.alarm, request.member_id);
-        let concerned = match AlarmAction::try_from(request.action) {
+        let affected = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => return Some(self.list(kind)),
             Ok(AlarmAction::Activate) if kind == AlarmType::None as i32 => false,
             Ok(AlarmAction::Activate) => {
@@ -52,22 +52,23 @@ impl Alarms {
                 true
             }
             Ok(AlarmAction::Deactivate) => {
-                let lowered = self.raised.remove(&(kind, member));
-                if lowered {
+                let removed = self.raised.remove(&(kind, member));
+                if removed {
                     self.changed.insert(message(kind, member).encode_to_vec(), false);
                 }
-                lowered
+                removed
             }
             Err(_) => return None,
         };
-        Some(if concerned {
+        Some(if affected {
             vec![message(kind, member)]
         } else {
             Vec::new()
         })
     }
 
-    /// What changed since the last call: the alarm as etcd stores it, with an empty value, or none when it is lowered.
+    /// Returns the changes since the last call. As in etcd, the key is the encoded alarm and the value is empty; a
+    /// value of `None` means that the alarm was deactivated.
     pub(crate) fn take_changes(&mut self) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> + use<> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().map(|(key, raised)| (key, raised.then(Vec::new)))

@@ -1,4 +1,4 @@
-//! Applying an entry: which request it holds, and whether the alarms let it through.
+//! Applies a log entry: checks alarms and permissions, then dispatches on the request type.
 
 use crate::access::AccessError;
 use crate::mvcc::index::Tree;
@@ -17,7 +17,7 @@ use crate::state::placeholder::Placeholders;
 use crate::state::plan::{Planner, needed_by_put, needed_by_txn};
 use crate::state::quota;
 use crate::state::read::Records;
-use crate::state::run::txn::{Deciding, TxnRun};
+use crate::state::run::txn::{CompareRecords, TxnRun};
 use crate::state::run::{Deletion, Running, Work, Writing};
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -26,36 +26,37 @@ use std::time::Duration;
 /// A committed entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'e> {
-    /// Its raft index, above that of the entry before.
+    /// The raft index. It must be greater than that of the previous entry.
     pub index: u64,
-    /// Its term.
+    /// The raft term.
     pub term: u64,
-    /// What it asks for; checked by `validate` before it was proposed.
+    /// The request, which `validate` checked before it was proposed.
     pub request: &'e InternalRaftRequest,
-    /// Whether a client of this member waits for the answer. Without one, what only the answer needs is left out.
+    /// Whether a client of this member is waiting for the response. If not, work that only the response needs is
+    /// skipped.
     pub wants_response: bool,
-    /// The time, for the leases of a leader.
+    /// The current time. Only the leader's lease deadlines depend on it.
     pub now: Duration,
 }
 
-/// How far an entry is.
+/// The result of one call of [`State::apply`] or [`State::resume`].
 #[derive(Debug, PartialEq)]
 pub enum Progress {
-    /// Applied.
+    /// The entry is fully applied.
     Done(Outcome),
-    /// The budget is used up: call [`State::resume`] before anything else that applies, publishes or checkpoints.
+    /// The budget is exhausted. Call [`State::resume`] before applying, publishing or checkpointing anything else.
     More,
-    /// Nothing was done: these records are needed.
+    /// Nothing was applied: the caller must fetch these records and retry.
     NeedsRecords(Vec<Revision>),
 }
 
-/// The window's records and the caller's.
-struct Known<'a, R> {
+/// Looks up records in the event window first, then among those that the caller fetched.
+struct LayeredRecords<'a, R> {
     window: &'a WindowView,
     fetched: &'a R,
 }
 
-impl<R: Records> Records for Known<'_, R> {
+impl<R: Records> Records for LayeredRecords<'_, R> {
     fn record(&self, revision: Revision) -> Option<&[u8]> {
         match self.window.get(revision) {
             Some(record) => Some(record.stored()),
@@ -63,13 +64,15 @@ impl<R: Records> Records for Known<'_, R> {
         }
     }
 
-    fn kept(&self, revision: Revision) -> Option<Bytes> {
-        self.window.kept(revision).or_else(|| self.fetched.kept(revision))
+    fn owned_record(&self, revision: Revision) -> Option<Bytes> {
+        self.window
+            .kept(revision)
+            .or_else(|| self.fetched.owned_record(revision))
     }
 }
 
 impl State {
-    /// The records outside of the window that decide about the request if it is applied next.
+    /// The records outside the event window that must be fetched before `request` can be applied as the next entry.
     pub fn required_records(&self, request: &InternalRaftRequest) -> Vec<Revision> {
         let mut needed = match (&request.put, &request.txn) {
             (Some(put), _) => needed_by_put(put, self.keys()).into_iter().collect(),
@@ -83,26 +86,26 @@ impl State {
         needed
     }
 
-    /// What may stand in for those of them whose values are only compared.
+    /// Placeholders for those required records whose values are only compared.
     pub fn placeholders(&self, request: &InternalRaftRequest) -> Placeholders {
         Placeholders::new(request, self.keys())
     }
 
-    /// Applies an entry. `fetched` has what [`State::required_records`] names. `budget` bounds the work of this call: about a
-    /// microsecond each, at least one record.
+    /// Applies an entry. `fetched` must hold the [`State::required_records`]. `budget` bounds the work of this call, in
+    /// units of about a microsecond; at least one record is processed.
     ///
     /// # Panics
-    /// When the entry is not behind the last one, or that one is not done.
+    /// If the entry does not come after the last one, or the last one is still in progress.
     pub fn apply(&mut self, entry: &Entry<'_>, fetched: &impl Records, budget: usize) -> Progress {
         self.assert_follows(entry.index, entry.term);
-        let begun = self.begin(entry, fetched);
-        if let Err(StateError::MissingRecord(_)) = begun {
+        let started = self.begin(entry, fetched);
+        if let Err(StateError::MissingRecord(_)) = started {
             return Progress::NeedsRecords(self.required_records(entry.request));
         }
         (self.applied_index, self.applied_term) = (entry.index, entry.term);
-        match begun {
-            Ok(Begun::Answered(answer)) => self.done(Ok(answer)),
-            Ok(Begun::Work(work)) => self.go_on(
+        match started {
+            Ok(Started::Done(response)) => self.done(Ok(response)),
+            Ok(Started::Work(work)) => self.run_slice(
                 Box::new(Running::new(work, Writing::new(self.revision, entry.wants_response))),
                 budget,
             ),
@@ -110,18 +113,18 @@ impl State {
         }
     }
 
-    /// Goes on with the entry whose last call returned [`Progress::More`].
+    /// Continues the entry whose last call returned [`Progress::More`].
     ///
     /// # Panics
-    /// When there is no such entry.
+    /// If no entry is in progress.
     pub fn resume(&mut self, budget: usize) -> Progress {
         let running = self.running.take().expect("an entry to resume");
-        self.go_on(running, budget)
+        self.run_slice(running, budget)
     }
 
-    fn go_on(&mut self, running: Box<Running>, budget: usize) -> Progress {
+    fn run_slice(&mut self, running: Box<Running>, budget: usize) -> Progress {
         match self.run(running, budget.max(1)) {
-            Ok(answer) => self.done(answer),
+            Ok(response) => self.done(response),
             Err(running) => {
                 self.running = Some(running);
                 Progress::More
@@ -136,14 +139,14 @@ impl State {
         })
     }
 
-    /// In etcd's order, should an entry hold more than one request.
-    fn begin(&mut self, entry: &Entry<'_>, fetched: &impl Records) -> Result<Begun, StateError> {
+    /// If an entry holds more than one request, the first in etcd's dispatch order wins.
+    fn begin(&mut self, entry: &Entry<'_>, fetched: &impl Records) -> Result<Started, StateError> {
         let request = entry.request;
-        if let Some(begun) = self.begin_cluster(request) {
-            return begun;
+        if let Some(started) = self.begin_cluster(request) {
+            return started;
         }
-        if let Some(answer) = self.accounts.apply(request, self.applied_index, entry.now) {
-            return Ok(Begun::Answered(ApplyResponse::Access(answer?)));
+        if let Some(response) = self.accounts.apply(request, self.applied_index, entry.now) {
+            return Ok(Started::Done(ApplyResponse::Access(response?)));
         }
         self.check_alarms(request)?;
         self.check_permission(request)?;
@@ -165,7 +168,7 @@ impl State {
         self.begin_lease_or_alarm(entry)
     }
 
-    fn begin_cluster(&mut self, request: &InternalRaftRequest) -> Option<Result<Begun, StateError>> {
+    fn begin_cluster(&mut self, request: &InternalRaftRequest) -> Option<Result<Started, StateError>> {
         let result = if let Some(version) = &request.cluster_version_set {
             self.members.set_version(version)
         } else if let Some(attributes) = &request.cluster_member_attr_set {
@@ -177,10 +180,10 @@ impl State {
             request.downgrade_version_test.as_ref()?;
             Ok(())
         };
-        Some(result.map(|()| Begun::Answered(ApplyResponse::Cluster)))
+        Some(result.map(|()| Started::Done(ApplyResponse::Cluster)))
     }
 
-    /// What a raised alarm forbids. CORRUPT goes before NOSPACE.
+    /// Rejects requests that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
     fn check_alarms(&self, request: &InternalRaftRequest) -> Result<(), StateError> {
         let writes = request.put.is_some() || request.lease_grant.is_some() || request.txn.is_some();
         let others = request.range.is_some()
@@ -199,7 +202,7 @@ impl State {
         Ok(())
     }
 
-    /// What the user in whose name it was proposed may not do.
+    /// Checks the permissions of the user who proposed the request.
     fn check_permission(&self, request: &InternalRaftRequest) -> Result<(), AccessError> {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
@@ -207,52 +210,59 @@ impl State {
         authz::check_entry(permissions.proposer(request), request, &self.lessor)
     }
 
-    fn begin_range(&self, range: &RangeRequest) -> Result<Begun, StateError> {
+    fn begin_range(&self, range: &RangeRequest) -> Result<Started, StateError> {
         let at_main = self.readable().resolve(range.revision)?;
-        let later = RangeOutcome::Deferred {
+        let deferred = RangeOutcome::Deferred {
             revision: self.revision,
             at_main,
         };
-        Ok(Begun::Answered(ApplyResponse::Range(later)))
+        Ok(Started::Done(ApplyResponse::Range(deferred)))
     }
 
-    fn apply_put(&mut self, put: &PutRequest, fetched: &impl Records, answer: bool) -> Result<Begun, StateError> {
+    fn apply_put(
+        &mut self,
+        put: &PutRequest,
+        fetched: &impl Records,
+        wants_response: bool,
+    ) -> Result<Started, StateError> {
         let window = self.window.view();
-        let known = Known {
+        let records = LayeredRecords {
             window: &window,
             fetched,
         };
-        let kept = self.planner(&known, &RangeCompares::default(), |planner| planner.check_put(put))?;
-        Ok(Begun::Answered(self.run_one_put(put, kept.as_ref(), answer)))
+        let inherited = self.planner(&records, &RangeCompares::default(), |planner| planner.check_put(put))?;
+        Ok(Started::Done(self.run_one_put(put, inherited.as_ref(), wants_response)))
     }
 
-    fn begin_delete(&self, delete: &DeleteRangeRequest) -> Begun {
-        Begun::Work(Work::Delete(Deletion::new(delete, self.revision)))
+    fn begin_delete(&self, delete: &DeleteRangeRequest) -> Started {
+        Started::Work(Work::Delete(Deletion::new(delete, self.revision)))
     }
 
-    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<Begun, StateError> {
+    fn begin_txn(&self, txn: &TxnRequest, fetched: &impl Records) -> Result<Started, StateError> {
         let window = self.window.view();
-        let known = Known {
+        let records = LayeredRecords {
             window: &window,
             fetched,
         };
         let comparing = RangeCompares::new(txn);
         if comparing.is_done() {
-            let steps = self.planner(&known, &comparing, |planner| planner.plan(txn))?;
-            return Ok(Begun::Work(Work::Txn(TxnRun::execute(steps))));
+            let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
+            return Ok(Started::Work(Work::Txn(TxnRun::execute(steps))));
         }
         let mut records = HashMap::new();
         for revision in needed_by_txn(txn, self.keys(), self.revision) {
             if window.get(revision).is_none() {
-                let record = fetched.kept(revision).ok_or(StateError::MissingRecord(revision))?;
+                let record = fetched
+                    .owned_record(revision)
+                    .ok_or(StateError::MissingRecord(revision))?;
                 records.insert(revision, record);
             }
         }
-        let records = Deciding {
+        let records = CompareRecords {
             window,
             fetched: records,
         };
-        Ok(Begun::Work(Work::Txn(TxnRun::compare(txn.clone(), records))))
+        Ok(Started::Work(Work::Txn(TxnRun::compare(txn.clone(), records))))
     }
 
     pub(crate) fn planner<R: Records, T>(
@@ -271,20 +281,20 @@ impl State {
         })
     }
 
-    fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<Begun, StateError> {
+    fn begin_compaction(&mut self, request: &CompactionRequest) -> Result<Started, StateError> {
         self.compaction.schedule(request.revision, self.revision)?;
-        Ok(Begun::Answered(ApplyResponse::Compaction))
+        Ok(Started::Done(ApplyResponse::Compaction))
     }
 
-    fn begin_lease_or_alarm(&mut self, entry: &Entry<'_>) -> Result<Begun, StateError> {
+    fn begin_lease_or_alarm(&mut self, entry: &Entry<'_>) -> Result<Started, StateError> {
         let request = entry.request;
         if let Some(LeaseGrantRequest { id, ttl }) = request.lease_grant {
             let ttl_s = self.lessor.grant(id, ttl, entry.now)?;
-            return Ok(Begun::Answered(ApplyResponse::LeaseGrant { id, ttl_s }));
+            return Ok(Started::Done(ApplyResponse::LeaseGrant { id, ttl_s }));
         }
         if let Some(revoke) = &request.lease_revoke {
             let keys = self.lessor.take_keys(revoke.id).ok_or(StateError::LeaseNotFound)?;
-            return Ok(Begun::Work(Work::Revoke {
+            return Ok(Started::Work(Work::Revoke {
                 id: revoke.id,
                 keys: Box::new(keys),
             }));
@@ -294,16 +304,16 @@ impl State {
                 self.lessor
                     .checkpoint(checkpoint.id, checkpoint.remaining_ttl, entry.now);
             }
-            return Ok(Begun::Answered(ApplyResponse::LeaseCheckpoint));
+            return Ok(Started::Done(ApplyResponse::LeaseCheckpoint));
         }
         if let Some(alarm) = &request.alarm {
-            return Ok(Begun::Answered(ApplyResponse::Alarm(self.alarms.apply(alarm))));
+            return Ok(Started::Done(ApplyResponse::Alarm(self.alarms.apply(alarm))));
         }
         Err(StateError::EmptyRequest { index: entry.index })
     }
 }
 
-enum Begun {
-    Answered(ApplyResponse),
+enum Started {
+    Done(ApplyResponse),
     Work(Work),
 }

@@ -1,6 +1,6 @@
-//! What a user may do with keys and leases: the one rule, for what apply carries out and for what serve cores read.
+//! Authorization of key and lease requests, shared by apply and by reads on the serve cores.
 //!
-//! It refuses exactly what etcd's members refuse when they apply an entry, for all members have to agree.
+//! These checks must reject exactly what etcd rejects at apply time, because all members have to agree.
 
 use crate::access::{AccessError, Asker};
 use crate::proto::etcdserverpb::{
@@ -10,7 +10,7 @@ use crate::state::lease::Lessor;
 
 type Permitted = Result<(), AccessError>;
 
-/// Checks an entry's request about keys or leases.
+/// Checks the key or lease request of a log entry.
 pub(super) fn check_entry(asker: Asker<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> Permitted {
     if let Some(range) = &request.range {
         check_range(asker, range)
@@ -39,7 +39,7 @@ pub fn check_read_txn(asker: Asker<'_>, txn: &TxnRequest) -> Permitted {
 
 fn check_put(asker: Asker<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
     asker.may_write(&put.key, b"")?;
-    // Who may not revoke a lease hangs no key on it.
+    // Attaching a key to a lease requires permission to revoke that lease.
     may_write_lease(asker, put.lease, lessor)?;
     match put.prev_kv {
         true => asker.may_read(&put.key, b""),
@@ -55,7 +55,7 @@ fn check_delete(asker: Asker<'_>, delete: &DeleteRangeRequest) -> Permitted {
     }
 }
 
-/// Both branches count, and so do nested transactions. Recursion is as deep as the request, which `depth` has bounded.
+/// Checks both branches and all nested transactions. `depth` has bounded the nesting, and with it the recursion.
 fn check_txn(asker: Asker<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> Permitted) -> Permitted {
     for compare in &txn.compare {
         asker.may_read(&compare.key, &compare.range_end)?;
@@ -72,12 +72,12 @@ fn check_txn(asker: Asker<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest)
     Ok(())
 }
 
-/// Refuses who may not write all keys of a lease. One that is not there has none.
+/// Requires write permission on every key of the lease. An unknown lease has no keys, so it passes.
 fn may_write_lease(asker: Asker<'_>, id: i64, lessor: &Lessor) -> Permitted {
     check_leases(asker, Some(id), true, lessor)
 }
 
-/// Refuses who may not read, or write, all keys of a lease; without an id, of all leases.
+/// Requires read (or, if `writes`, write) permission on every key of the lease, or of all leases if `id` is `None`.
 pub(super) fn check_leases(asker: Asker<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> Permitted {
     if asker.may_administer().is_ok() {
         return Ok(());

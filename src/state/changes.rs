@@ -1,8 +1,8 @@
-//! Between the state and the page store: what a checkpoint has to write, and taking it over again at boot.
+//! Connects the state to the page store: the changes that a checkpoint writes, and restoring the state at startup.
 //!
-//! The trees hold etcd's keys and values: leases, alarms, members with removed ids, and in the `Meta` tree what etcd
-//! spreads over its buckets `cluster` and `meta`, under the same names. The page store's own commit fields carry
-//! revision, applied index and term.
+//! The trees hold etcd's keys and values: leases, alarms, members and removed member IDs. The `Meta` tree holds what
+//! etcd keeps in its `cluster` and `meta` buckets, under the same keys. The revision, applied index and term are in the
+//! page store's own commit fields.
 
 use crate::access::{Accounts, Change};
 use crate::io::corruption::REMEDY;
@@ -29,7 +29,6 @@ use std::ops::ControlFlow;
 /// One change of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Update {
-    /// Which.
     pub tree: TreeId,
     /// etcd's key.
     pub key: Vec<u8>,
@@ -37,28 +36,28 @@ pub struct Update {
     pub value: Option<Vec<u8>>,
 }
 
-/// An immutable cut of the state at one entry: all that a checkpoint needs.
+/// An immutable snapshot of the state as of one entry, with everything that a checkpoint needs.
 #[derive(Clone, Debug)]
 pub struct Changes {
     /// The store's revision.
     pub revision: i64,
     /// The compact revision; -1 before the first.
     pub compact_revision: i64,
-    /// The last entry contained.
+    /// The index of the last applied entry.
     pub applied_index: u64,
-    /// Its term.
+    /// The term of that entry.
     pub applied_term: u64,
-    /// The records: those behind the last checkpoint are new.
+    /// The event window. Its records after the last checkpoint are new.
     pub window: WindowView,
-    /// Changes of the small trees since the last cut.
+    /// Changes to the small trees since the last [`State::take_changes`].
     pub updates: Vec<Update>,
-    /// Records that compaction removed since the last cut, in order, and whether each was a tombstone. Some may be in
-    /// the window only: those are not to be written at all.
+    /// Records that compaction removed since the last [`State::take_changes`], in order, each with its tombstone flag.
+    /// Some may exist only in the window; those must not be written at all.
     pub removed: Vec<(Revision, bool)>,
 }
 
 impl State {
-    /// Cuts. What is returned is not returned again: it has to become durable, or the process to end.
+    /// Takes the changes for a checkpoint. They are returned only once, so the caller must make them durable or exit.
     ///
     /// # Panics
     /// While an entry is half applied.
@@ -98,8 +97,8 @@ impl State {
             add(tree, key, value);
         }
         if let Some((scheduled, finished)) = self.compaction.take_marks() {
-            add(TreeId::Meta, SCHEDULED_COMPACTION.to_vec(), mark(scheduled));
-            add(TreeId::Meta, FINISHED_COMPACTION.to_vec(), mark(finished));
+            add(TreeId::Meta, SCHEDULED_COMPACTION.to_vec(), encode_revision(scheduled));
+            add(TreeId::Meta, FINISHED_COMPACTION.to_vec(), encode_revision(finished));
         }
         Changes {
             revision: self.revision,
@@ -113,38 +112,36 @@ impl State {
     }
 }
 
-/// A compaction mark as etcd stores it: a revision; nothing for one that never was.
-fn mark(main: i64) -> Option<Vec<u8>> {
+/// Encodes a compaction revision as etcd stores it. `None` if there was no compaction.
+fn encode_revision(main: i64) -> Option<Vec<u8>> {
     let (bytes, length) = Revision::new(main, 0).to_bytes(false);
     (main >= 0).then(|| bytes[..length].to_vec())
 }
 
-/// Why a stored state cannot be taken over. The store is damaged, or written by another version.
+/// Why the stored state cannot be restored. The store is corrupt, or was written by another version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// A record.
+    /// An invalid record.
     #[error(transparent)]
     Record(#[from] index::RestoreError),
-    /// A pair of a tree.
+    /// An invalid key-value pair.
     #[error("tree {tree:?} of the page store has {reason} under key {}; {}", key.escape_ascii(), REMEDY)]
     Pair {
-        /// The tree.
         tree: TreeId,
-        /// The key.
         key: Vec<u8>,
-        /// What is wrong.
         reason: &'static str,
     },
-    /// A revision beyond what a store can reach.
-    #[error("record {0:?} of the page store has an impossible revision; {remedy}", remedy = REMEDY)]
+    /// A revision outside the valid range.
+    #[error("record {0:?} of the page store has an out-of-range revision; {remedy}", remedy = REMEDY)]
     Revision(Revision),
 }
 
-/// A state being taken over from the page store: all pairs of the trees in any order, all records in theirs.
+/// Rebuilds a [`State`] from the page store. Takes the key-value pairs of the trees in any order, then the records in
+/// revision order.
 pub struct Restore {
     root: Root,
     keys: Tree,
-    /// Whether a record has a lease.
+    /// Whether any record has a lease.
     has_leases: bool,
     lessor: Lessor,
     alarms: Alarms,
@@ -152,12 +149,12 @@ pub struct Restore {
     accounts: Accounts,
     scheduled: i64,
     finished: i64,
-    /// Records that a compaction removed and the store still has.
+    /// Records that a compaction removed but that are still in the page store.
     removed: Vec<(Revision, bool)>,
 }
 
 impl Restore {
-    /// Begins at a root.
+    /// Starts a restore of `root`.
     pub fn new(config: LessorConfig, root: &Root) -> Restore {
         Restore {
             root: root.clone(),
@@ -173,18 +170,18 @@ impl Restore {
         }
     }
 
-    /// Takes a pair of a tree.
+    /// Restores one key-value pair of a tree.
     pub fn pair(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
         let result = match tree {
             TreeId::Leases => self.lease(key, value),
             TreeId::Members => self.members.restore_member(key, value),
             TreeId::Alarms => AlarmMember::decode(key)
                 .map(|alarm| self.alarms.restore(&alarm))
-                .map_err(|_| "an alarm that is no AlarmMember"),
+                .map_err(|_| "an invalid AlarmMember"),
             TreeId::Meta => self.meta(key, value),
             TreeId::Users => self.accounts.restore_user(key, value),
             TreeId::Roles => self.accounts.restore_role(key, value),
-            TreeId::Records | TreeId::Dictionaries => Err("a record among pairs"),
+            TreeId::Records | TreeId::Dictionaries => Err("an unexpected record"),
         };
         result.map_err(|reason| RestoreError::Pair {
             tree,
@@ -194,9 +191,9 @@ impl Restore {
     }
 
     fn lease(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let lease = leasepb::Lease::decode(value).map_err(|_| "a lease that is no leasepb.Lease")?;
+        let lease = leasepb::Lease::decode(value).map_err(|_| "an invalid leasepb.Lease")?;
         if key != lease.id.to_be_bytes() || lease.id == 0 {
-            return Err("a lease of another id");
+            return Err("a lease with a zero or mismatched ID");
         }
         self.lessor.restore(&lease);
         Ok(())
@@ -205,7 +202,7 @@ impl Restore {
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let revision = || match Revision::from_bytes(value) {
             Some((revision, false)) if revision.main <= RESTORE_REVISION_MAX => Ok(revision.main),
-            _ => Err("a compaction mark that is no revision"),
+            _ => Err("an invalid compaction revision"),
         };
         match key {
             CLUSTER_VERSION => self.members.restore_version(value)?,
@@ -214,13 +211,13 @@ impl Restore {
             AUTH_REVISION => self.accounts.restore_revision(value)?,
             SCHEDULED_COMPACTION => self.scheduled = revision()?,
             FINISHED_COMPACTION => self.finished = revision()?,
-            // The pairs of others.
+            // Other keys are not part of this state.
             _ => {}
         }
         Ok(())
     }
 
-    /// Takes the next records, sorted. The pairs come before them.
+    /// Restores the next sorted batch of records. All key-value pairs must have been restored first.
     pub fn records(&mut self, batch: &RestoreBatch) -> Result<(), RestoreError> {
         if let Some((first, last)) = batch.span() {
             let possible = 1..=RESTORE_REVISION_MAX;
@@ -233,7 +230,7 @@ impl Restore {
         Ok(self.keys.restore(batch, compact_main, &mut self.removed)?)
     }
 
-    /// The state as of the root, published. No lease expires before [`Lessor::promote`].
+    /// Returns the restored state, already published. No lease expires before [`Lessor::promote`].
     pub fn finish(mut self) -> State {
         self.accounts.restored();
         if self.has_leases {

@@ -1,12 +1,12 @@
-//! Compaction: the revision below which history is gone, and the removal of what nobody can read any more.
+//! Compaction: the compact revision, and the removal of the records that it makes unreadable.
 //!
-//! `apply` only moves the compact revision. The removal follows in slices and may be spread over any number of entries:
-//! it walks the records between the last compaction that was finished and the one that was asked for, both included,
-//! and prunes the key of each. So it costs in proportion to the revisions compacted. The record kept as a tombstone at
-//! exactly the former compact revision is the reason to begin there.
+//! `apply` only advances the compact revision. Removal follows in slices, interleaved with any number of entries. It
+//! scans the records from the last finished compaction to the requested one, both inclusive, and prunes the key of
+//! each, so its cost is proportional to the number of compacted revisions. The scan includes the previous compact
+//! revision because that compaction kept the tombstones at exactly its revision.
 //!
-//! The removed revisions go to the page store with the next checkpoint, together with the mark that says how far the
-//! removal came: a restart goes on from there.
+//! The next checkpoint deletes the removed revisions from the page store and stores the last finished compaction, from
+//! which removal resumes after a restart.
 
 use crate::mvcc::compactions::Compaction as Applied;
 use crate::mvcc::revision::Revision;
@@ -17,50 +17,50 @@ use std::collections::VecDeque;
 /// The main revision of a store's first record.
 const FIRST_MAIN: i64 = 2;
 
-/// How far the removal is.
+/// The result of [`State::compaction_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionProgress {
     /// There is nothing to remove.
     Idle,
-    /// The budget is used up.
+    /// The budget is exhausted.
     More,
-    /// Hand the records from `from` up to and with main revision `through` to [`State::compact_records`], in slices;
-    /// the window does not have them any more.
+    /// The window no longer has these records. Read them from the page store and pass them to
+    /// [`State::compact_records`], in slices.
     NeedsRecords {
-        /// The first.
+        /// The first record needed.
         from: Revision,
-        /// The main revision of the last.
+        /// The last main revision needed, inclusive.
         through: i64,
     },
-    /// The removal for this compact revision is done; a physical compaction is answered now.
+    /// Removal for this compact revision is complete, so a physical compaction can now respond.
     Finished(i64),
 }
 
-/// What is known about compactions.
+/// The compact revision and the progress of removal.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     compact_revision: i64,
-    /// The last one whose removal is done; -1 when there was none.
+    /// The last compaction whose removal is complete, or -1.
     finished: i64,
-    /// Those to do, in order.
+    /// Compactions whose removal is not complete, oldest first.
     pending: VecDeque<i64>,
-    /// Those of which nobody was told yet.
-    untold: Vec<Applied>,
-    /// Where the walk for the first of them is.
+    /// Compactions that [`State::take_compactions`] has not returned yet.
+    unreported: Vec<Applied>,
+    /// The scan position of the first pending compaction.
     position: Revision,
     removed: Vec<(Revision, bool)>,
-    /// Whether the marks changed since the last checkpoint.
+    /// Whether the scheduled or finished revision changed since the last checkpoint.
     changed: bool,
 }
 
 impl Compaction {
-    /// After a restart: the marks of the last checkpoint, -1 where there is none.
+    /// Resumes from the scheduled and finished revisions of the last checkpoint (-1 if absent).
     pub fn restored(scheduled: i64, finished: i64, removed: Vec<(Revision, bool)>) -> Compaction {
         Compaction {
             compact_revision: scheduled.max(finished),
             finished,
             pending: (scheduled > finished).then_some(scheduled).into_iter().collect(),
-            untold: Vec::new(),
+            unreported: Vec::new(),
             position: start(finished),
             removed,
             changed: false,
@@ -80,7 +80,7 @@ impl Compaction {
         }
         let previous = std::mem::replace(&mut self.compact_revision, wanted);
         self.pending.push_back(wanted);
-        self.untold.push(Applied {
+        self.unreported.push(Applied {
             previous,
             revision: wanted,
         });
@@ -88,12 +88,12 @@ impl Compaction {
         Ok(())
     }
 
-    /// The marks, scheduled and finished, if they changed since the last call.
+    /// The scheduled and finished revisions, if they changed since the last call.
     pub fn take_marks(&mut self) -> Option<(i64, i64)> {
         std::mem::take(&mut self.changed).then_some((self.compact_revision, self.finished))
     }
 
-    /// The revisions that went since the last call, and whether each was a tombstone.
+    /// The revisions removed since the last call, each with its tombstone flag.
     pub fn take_removed(&mut self) -> Vec<(Revision, bool)> {
         let mut removed = std::mem::take(&mut self.removed);
         removed.sort_unstable();
@@ -116,21 +116,21 @@ fn start(finished: i64) -> Revision {
 impl State {
     /// The compactions that were applied since the last call.
     pub fn take_compactions(&mut self) -> Vec<Applied> {
-        std::mem::take(&mut self.compaction.untold)
+        std::mem::take(&mut self.compaction.unreported)
     }
 
-    /// The compact revision whose removal is under way or next. It must not begin before every reader has a view of at
-    /// least this revision (rule 10); what older views name would be gone.
+    /// The compact revision whose removal is in progress or next. Removal must not start until every reader has a view
+    /// of at least this revision (rule 10), because older views refer to the records that it removes.
     pub fn compaction_target(&self) -> Option<i64> {
         self.compaction.pending.front().copied()
     }
 
-    /// Whether records were removed since the last cut.
+    /// Whether records were removed since the last [`State::take_changes`].
     pub fn has_removed(&self) -> bool {
         !self.compaction.removed.is_empty()
     }
 
-    /// Walks up to `budget` records of the window. What it removes is seen with the next publication.
+    /// Scans up to `budget` records of the window. Readers see the removals after the next publish.
     pub fn compaction_step(&mut self, budget: usize) -> CompactionProgress {
         assert!(
             self.running.is_none(),
@@ -162,8 +162,9 @@ impl State {
         }
     }
 
-    /// Takes records that [`State::compaction_step`] asked for, by key. `next` is the first that was not handed in;
-    /// (`through` + 1, 0) when that was the last. Records that an earlier removal took may be missing.
+    /// Prunes the keys of the records that [`State::compaction_step`] requested. `next` is the first revision not
+    /// passed in yet, or (`through` + 1, 0) after the last slice. Records that an earlier compaction removed may be
+    /// missing.
     pub fn compact_records<K: AsRef<[u8]>>(&mut self, keys: impl IntoIterator<Item = K>, next: Revision) {
         assert!(
             self.running.is_none(),
@@ -172,7 +173,7 @@ impl State {
         );
         assert!(
             next >= self.compaction.position,
-            "the walk of a compaction goes forward"
+            "the compaction scan must not move backwards"
         );
         let Some(target) = self.compaction_target() else {
             return;

@@ -1,7 +1,7 @@
-//! The compares of a transaction: whether they hold of the state before it.
+//! Evaluates the compares of a transaction against the state before it.
 //!
-//! A compare of one key is a look-up. One of an interval may have to look at every key of the store, so those are
-//! decided beforehand in slices ([`RangeCompares`]).
+//! A single-key compare is one lookup. A range compare may visit every key of the store, so range compares are
+//! evaluated first, in slices ([`RangeCompares`]).
 
 use crate::limits::{APPLY_SLICE_COST, INDEX_SLICE_ENTRIES};
 use crate::mvcc::index::{KeyMeta, KeyReader};
@@ -20,30 +20,30 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-/// The compares of a transaction that look at intervals, nested ones and those of both branches included, being decided
-/// one slice after the other, all at the same revision.
+/// Evaluates all range compares of a transaction, including those of nested transactions in both branches, slice by
+/// slice at one revision.
 #[derive(Clone, Debug, Default)]
 pub struct RangeCompares {
-    /// To do, the next one last.
-    waiting: Vec<Interval>,
-    /// By address: a compare stays where it is in its request.
+    /// The compares left to evaluate; the next one is last.
+    pending: Vec<PendingCompare>,
+    /// Results, keyed by the compare's address, which is stable while the request lives.
     decided: HashMap<usize, bool>,
-    /// Of the last slice.
+    /// The cost of the last slice.
     cost: usize,
 }
 
-/// A compare of an interval.
+/// A range compare in progress.
 #[derive(Clone, Debug)]
-struct Interval {
+struct PendingCompare {
     address: usize,
     compare: Compare,
     next: Bytes,
-    /// Keys looked at so far.
+    /// Keys visited so far.
     seen: usize,
 }
 
 impl RangeCompares {
-    /// Collects them. `request` must live until the transaction was planned.
+    /// Collects the range compares. `request` must outlive the planning of the transaction.
     pub fn new(request: &TxnRequest) -> RangeCompares {
         let mut comparing = RangeCompares::default();
         comparing.collect(request);
@@ -54,7 +54,7 @@ impl RangeCompares {
         for compare in request.compare.iter().filter(|compare| is_sliced(compare)) {
             let next = compare.key.clone();
             let address = address(compare);
-            self.waiting.push(Interval {
+            self.pending.push(PendingCompare {
                 address,
                 compare: compare.clone(),
                 next,
@@ -68,43 +68,43 @@ impl RangeCompares {
         }
     }
 
-    /// Whether all are decided.
+    /// Whether all compares are evaluated.
     pub fn is_done(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 
-    /// Does one slice. True when all are decided. `records` has what
-    /// [`needed_by_txn`](crate::state::plan::needed_by_txn) names; a compare of other values is in a branch that is not
-    /// taken, and is left out.
+    /// Runs one slice and returns true when all compares are evaluated. `records` must hold the result of
+    /// [`needed_by_txn`](crate::state::plan::needed_by_txn). A compare that needs any other value is in a branch that
+    /// is not taken, and is skipped.
     pub fn step(&mut self, keys: &impl KeyReader, at_main: i64, records: &impl Records) -> bool {
-        if let Some(interval) = self.waiting.last_mut() {
-            let before = interval.seen;
-            let decided = interval.step(keys, at_main, records);
+        if let Some(current) = self.pending.last_mut() {
+            let before = current.seen;
+            let decided = current.step(keys, at_main, records);
             let is_last = !matches!(decided, Ok(None));
-            self.cost = slice_cost(&interval.compare, interval.seen - before, is_last);
+            self.cost = slice_cost(&current.compare, current.seen - before, is_last);
             if let Ok(Some(holds)) = decided {
-                self.decided.insert(interval.address, holds);
+                self.decided.insert(current.address, holds);
             }
             if is_last {
-                self.waiting.pop();
+                self.pending.pop();
             }
         }
         self.is_done()
     }
 
-    /// What the last slice cost of apply's budget.
+    /// The cost of the last slice, in units of the apply budget.
     pub(crate) fn cost(&self) -> usize {
         self.cost
     }
 
-    /// Whether a compare holds, if it was decided here.
+    /// The result of `compare`, if it was evaluated here.
     pub(crate) fn decided(&self, compare: &Compare) -> Option<bool> {
         self.decided.get(&address(compare)).copied()
     }
 }
 
-impl Interval {
-    /// Whether it holds, if this slice was the last one.
+impl PendingCompare {
+    /// Runs one slice. Returns the compare's result after the last slice.
     fn step(
         &mut self,
         keys: &impl KeyReader,
@@ -116,7 +116,7 @@ impl Interval {
         let end = RangeEnd::from_request(&compare.range_end);
         let resume = keys.range(&self.next, end, at_main, &mut |_, meta| {
             *seen += 1;
-            holds = holds_of(compare, &meta, records);
+            holds = holds_for_key(compare, &meta, records);
             if holds == Ok(true) {
                 ControlFlow::Continue(())
             } else {
@@ -125,7 +125,7 @@ impl Interval {
         });
         Ok(match resume {
             _ if !holds? => Some(false),
-            None if self.seen == 0 => Some(holds_of_none(&self.compare)),
+            None if self.seen == 0 => Some(holds_for_missing_key(&self.compare)),
             None => Some(true),
             Some(key) => {
                 self.next = key.into();
@@ -135,8 +135,7 @@ impl Interval {
     }
 }
 
-/// What a slice costs that looked at `seen` keys and was the last one or not. A value costs as much as a record
-/// written.
+/// The cost of a slice that visited `seen` keys. Comparing a value costs as much as writing a record.
 fn slice_cost(compare: &Compare, seen: usize, is_last: bool) -> usize {
     match (needs_values(compare), is_last) {
         (true, _) => seen.max(1),
@@ -145,7 +144,7 @@ fn slice_cost(compare: &Compare, seen: usize, is_last: bool) -> usize {
     }
 }
 
-/// Whether the compare is one of those that [`RangeCompares`] decides.
+/// Whether this is a range compare, which [`RangeCompares`] evaluates.
 pub(crate) fn is_sliced(compare: &Compare) -> bool {
     !compare.range_end.is_empty()
 }
@@ -154,12 +153,12 @@ fn address(compare: &Compare) -> usize {
     std::ptr::from_ref(compare) as usize
 }
 
-/// Whether the compare looks at values, for which records are needed.
+/// Whether the compare targets values, and therefore needs records.
 pub(crate) fn needs_values(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
 }
 
-/// Whether `compare` holds at `at_main`: of every key of its interval, or of an absent key if there is none.
+/// Whether `compare` holds at `at_main` for every key in its range or, if the range is empty, for a missing key.
 pub(crate) fn holds(
     compare: &Compare,
     keys: &impl KeyReader,
@@ -170,7 +169,7 @@ pub(crate) fn holds(
     let mut empty = true;
     for_each(keys, &compare.key, &compare.range_end, at_main, |_, meta| {
         empty = false;
-        result = holds_of(compare, &meta, records);
+        result = holds_for_key(compare, &meta, records);
         if result == Ok(true) {
             ControlFlow::Continue(())
         } else {
@@ -178,27 +177,27 @@ pub(crate) fn holds(
         }
     });
     if empty {
-        return Ok(holds_of_none(compare));
+        return Ok(holds_for_missing_key(compare));
     }
     result
 }
 
-/// Whether it holds where there is no key: its numbers are 0, its value compares as false with anything.
-fn holds_of_none(compare: &Compare) -> bool {
-    !needs_values(compare) && judge(compare, compare_number(compare, None))
+/// The result for a missing key: its numeric fields are 0, and every value compare is false.
+fn holds_for_missing_key(compare: &Compare) -> bool {
+    !needs_values(compare) && satisfies(compare, compare_number(compare, None))
 }
 
-fn holds_of(compare: &Compare, meta: &KeyMeta, records: &impl Records) -> Result<bool, StateError> {
+fn holds_for_key(compare: &Compare, meta: &KeyMeta, records: &impl Records) -> Result<bool, StateError> {
     if !needs_values(compare) {
-        return Ok(judge(compare, compare_number(compare, Some(meta))));
+        return Ok(satisfies(compare, compare_number(compare, Some(meta))));
     }
-    Ok(judge(
+    Ok(satisfies(
         compare,
         value_of(records, meta.revision)?.cmp(wanted_value(compare)),
     ))
 }
 
-/// What a value is compared with.
+/// The value that the compare expects.
 pub(crate) fn wanted_value(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,
@@ -214,7 +213,7 @@ pub(crate) fn value_of(records: &impl Records, revision: Revision) -> Result<&[u
         .ok_or(StateError::MissingRecord(revision))
 }
 
-/// How the key's number stands to the wanted one. A target union of another kind than the target counts as 0.
+/// Compares the key's numeric field with the expected one. A target union that does not match the target counts as 0.
 fn compare_number(compare: &Compare, meta: Option<&KeyMeta>) -> Ordering {
     let of = |field: fn(&KeyMeta) -> i64| meta.map_or(0, field);
     let (actual, wanted) = match (CompareTarget::try_from(compare.target), &compare.target_union) {
@@ -250,19 +249,19 @@ fn compare_number(compare: &Compare, meta: Option<&KeyMeta>) -> Ordering {
                 0
             },
         ),
-        // A target outside the enumeration compares as equal.
+        // An unknown target compares as equal.
         (Ok(CompareTarget::Value) | Err(_), _) => (0, 0),
     };
     actual.cmp(&wanted)
 }
 
-fn judge(compare: &Compare, order: Ordering) -> bool {
+fn satisfies(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),
         Ok(CompareResult::NotEqual) => order.is_ne(),
         Ok(CompareResult::Greater) => order.is_gt(),
         Ok(CompareResult::Less) => order.is_lt(),
-        // A result outside the enumeration always holds.
+        // An unknown operator always holds.
         Err(_) => true,
     }
 }

@@ -1,14 +1,14 @@
-//! Decoding requests without ever recursing deeper than a bound.
+//! Decodes requests with bounded recursion depth.
 //!
-//! prost decodes nested messages, and nested groups among unknown fields, by recursion, and is built here without its
-//! limit because nested transactions may be deeper. So a message from outside is first scanned by a loop, unless
-//! `proto::plain` has decoded it. etcd answers a deep transaction by its validation rules, up to the 10 000 levels at
-//! which Go's protobuf gives up. Those rules never look below the level at which the budget of operations is used up,
-//! whence a transaction below that level is overwritten with an unknown field of the same length before prost sees it:
-//! same answer, bounded stack.
+//! prost decodes nested messages, and nested groups in unknown fields, recursively. Its recursion limit is disabled
+//! because valid nested transactions may exceed it. So an untrusted message is first scanned iteratively, unless
+//! `proto::plain` can decode it. etcd responds to a deeply nested transaction according to its validation rules, up to
+//! the 10 000 levels at which Go's protobuf fails. Those rules never look below the level at which the operation budget
+//! runs out. A transaction below that level is therefore overwritten with an unknown field of the same length before
+//! prost sees it, which gives the same response on a bounded stack.
 //!
-//! Go's protobuf takes a known field with a value of another wire type for an unknown one, where prost gives up. What a
-//! client or another member got accepted by etcd must not be refused here, so such fields are renamed to unknown ones.
+//! Go's protobuf treats a known field with the wrong wire type as an unknown field, whereas prost fails. ringd must
+//! accept whatever etcd accepts from a client or a peer, so such fields are renumbered to an unknown field.
 
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
@@ -21,29 +21,29 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use std::ops::Range;
 
-/// Decodes a message; the bytes fields of the result share `bytes`, unless a field of a wrong type had to be renamed.
+/// Decodes a message. Its bytes fields share `bytes`, unless a field with the wrong wire type had to be renumbered.
 pub fn decode<M: Message + Default + HasSchema>(bytes: Bytes) -> Result<M, StateError> {
     let mut message = M::default();
     merge(bytes, &mut message)?;
     Ok(message)
 }
 
-/// As [`decode`], of a message that mostly is plain.
+/// Like [`decode`], but tries the `proto::plain` fast path first.
 #[inline]
 pub fn decode_hot<M: Message + HasSchema + Plain>(bytes: &Bytes) -> Result<M, StateError> {
     plain::decode(bytes).map_or_else(|| decode(bytes.clone()), Ok)
 }
 
 fn merge<M: Message + HasSchema>(bytes: Bytes, message: &mut M) -> Result<(), StateError> {
-    let found = scan(M::SCHEMA, &bytes, usize::MAX)?;
-    if found.txns > MAX_TXN_LEVELS {
+    let scanned = scan(M::SCHEMA, &bytes, usize::MAX)?;
+    if scanned.txns > MAX_TXN_LEVELS {
         return Err(StateError::NestedTooDeep { limit: MAX_TXN_LEVELS });
     }
-    merge_scanned(bytes, &found, message)
+    merge_scanned(bytes, &scanned, message)
 }
 
-/// Decodes a log entry's request into an empty one, since it is too long to be moved. What members of 3.5 write by
-/// etcd's second API is no `InternalRaftRequest`.
+/// Decodes a log entry's request in place, because the type is too large to move cheaply. Also accepts the v2 API
+/// requests that etcd 3.5 members write, which are not `InternalRaftRequest`s.
 pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), StateError> {
     if plain::fill(empty, bytes).is_some() {
         return Ok(());
@@ -57,28 +57,28 @@ pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<()
 
 /// Decodes a `TxnRequest` from a client, for `validate::check_txn` with the same `max_txn_ops`.
 ///
-/// What the check cannot reach may be missing from the result; then the check fails.
+/// Levels that the check never reaches may be missing from the result, in which case the check fails.
 pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, StateError> {
     if let Some(request) = plain::decode(&bytes) {
         return Ok(request);
     }
     let reached = max_txn_ops.saturating_add(1);
-    let found = scan(TxnRequest::SCHEMA, &bytes, reached.saturating_add(1))?;
-    if reached.min(found.txns) > MAX_TXN_LEVELS {
+    let scanned = scan(TxnRequest::SCHEMA, &bytes, reached.saturating_add(1))?;
+    if reached.min(scanned.txns) > MAX_TXN_LEVELS {
         return Err(StateError::TooManyOperations);
     }
     let mut request = TxnRequest::default();
-    merge_scanned(bytes, &found, &mut request)?;
+    merge_scanned(bytes, &scanned, &mut request)?;
     Ok(request)
 }
 
-fn merge_scanned(mut bytes: Bytes, found: &Found, message: &mut impl Message) -> Result<(), StateError> {
-    if !found.misfits.is_empty() || !found.unreached.is_empty() {
+fn merge_scanned(mut bytes: Bytes, scanned: &ScanResult, message: &mut impl Message) -> Result<(), StateError> {
+    if !scanned.mistyped.is_empty() || !scanned.unreached.is_empty() {
         let mut copy = BytesMut::from(&bytes[..]);
-        for key in &found.misfits {
-            rename(&mut copy[key.clone()]);
+        for key in &scanned.mistyped {
+            renumber(&mut copy[key.clone()]);
         }
-        for body in &found.unreached {
+        for body in &scanned.unreached {
             blank(&mut copy[body.clone()]);
         }
         bytes = copy.freeze();
@@ -86,15 +86,15 @@ fn merge_scanned(mut bytes: Bytes, found: &Found, message: &mut impl Message) ->
     let offset = bytes.len();
     message.merge(bytes).map_err(|_| StateError::Malformed {
         offset,
-        reason: "a field is not what it is declared as",
+        reason: "a field does not match its declared type",
     })
 }
 
-/// A field that no message here has.
+/// A field number that none of the messages uses.
 const UNKNOWN_FIELD: u8 = 15;
 
-/// Overwrites a field's key: same wire type and length, a number that no message here has.
-fn rename(key: &mut [u8]) {
+/// Overwrites a field's key with [`UNKNOWN_FIELD`], keeping its wire type and encoded length.
+fn renumber(key: &mut [u8]) {
     let wire_type = key[0] & 7;
     key.fill(0x80);
     key[0] |= UNKNOWN_FIELD << 3 | wire_type;
@@ -105,7 +105,7 @@ fn rename(key: &mut [u8]) {
 /// Overwrites a message's body with varints of the unknown field.
 fn blank(body: &mut [u8]) {
     const KEY: u8 = UNKNOWN_FIELD << 3 | VARINT;
-    debug_assert!(body.len() != 1, "a body of one byte has not passed the scan");
+    debug_assert!(body.len() != 1, "the scan rejects one-byte bodies");
     body.fill(0);
     let mut rest = &mut body[..];
     if rest.len() % 2 == 1 && rest.len() >= 3 {
@@ -117,30 +117,29 @@ fn blank(body: &mut [u8]) {
     }
 }
 
-/// What a scan found.
-struct Found {
-    /// Levels of transactions, 1 for one without nested ones, 0 for other messages.
+struct ScanResult {
+    /// Nesting depth of transactions: 1 for a flat transaction, 0 for a message without one.
     txns: usize,
-    /// Keys of known fields with values of a type that is not theirs.
-    misfits: Vec<Range<usize>>,
-    /// Bodies of the transactions at the asked level, not empty.
+    /// Keys of known fields that have the wrong wire type.
+    mistyped: Vec<Range<usize>>,
+    /// Non-empty bodies of the transactions at `unreached_level`.
     unreached: Vec<Range<usize>>,
 }
 
 #[derive(Clone, Copy)]
 struct Frame {
-    /// None where all is unknown.
+    /// `None` inside a group, where every field is unknown.
     schema: Option<&'static Schema>,
     end: usize,
     group: Option<Group>,
 }
 
-/// A group, which no field here is: all in it is unknown.
+/// A protobuf group. No message declares one, so all of its content is unknown.
 #[derive(Clone, Copy)]
 struct Group {
     field: u64,
-    /// Whether the field is known, as something else.
-    is_misfit: bool,
+    /// Whether the field number is known, with another wire type.
+    is_mistyped: bool,
 }
 
 impl Frame {
@@ -149,31 +148,31 @@ impl Frame {
     }
 }
 
-/// What stands at the reader's place in a message.
+/// The next item of a message.
 enum Item {
     /// A value, which is skipped.
     Value,
-    /// A value that is skipped, of a type that its field has not.
-    Misfit,
+    /// A value with the wrong wire type for its field, which is skipped.
+    Mistyped,
     /// A message or a group begins.
     Begin(Frame),
     /// A group of this field ends.
     GroupEnd(u64),
 }
 
-/// Walks the message by a loop. Fails on what no decoder accepts and on nesting beyond the limits.
-fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result<Found, StateError> {
+/// Scans the message without recursion. Fails on malformed input and on nesting beyond the limits.
+fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result<ScanResult, StateError> {
     let mut frame = Frame {
         schema: Some(schema),
         end: bytes.len(),
         group: None,
     };
-    let mut found = Found {
+    let mut scanned = ScanResult {
         txns: usize::from(frame.is_txn()),
-        misfits: Vec::new(),
+        mistyped: Vec::new(),
         unreached: Vec::new(),
     };
-    let (mut txns, mut groups) = (found.txns, 0);
+    let (mut txns, mut groups) = (scanned.txns, 0);
     let mut parents: Vec<Frame> = Vec::new();
     let mut input = Input {
         bytes,
@@ -183,7 +182,7 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
     loop {
         if input.at == frame.end && frame.group.is_none() {
             let Some(parent) = parents.pop() else {
-                return Ok(found);
+                return Ok(scanned);
             };
             txns -= usize::from(frame.is_txn());
             frame = parent;
@@ -191,24 +190,24 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
         }
         match input.item(&frame)? {
             Item::Value => {}
-            Item::Misfit => found.misfits.push(input.key.clone()),
+            Item::Mistyped => scanned.mistyped.push(input.key.clone()),
             Item::GroupEnd(field) => {
                 let group = frame.group.filter(|group| group.field == field);
                 let (Some(group), Some(parent)) = (group, parents.pop()) else {
-                    return input.fails("a group ends that has not begun");
+                    return input.malformed("end-group tag without a matching start-group tag");
                 };
-                found.misfits.extend(group.is_misfit.then(|| input.key.clone()));
+                scanned.mistyped.extend(group.is_mistyped.then(|| input.key.clone()));
                 groups -= 1;
                 frame = parent;
             }
             Item::Begin(child) => {
-                found
-                    .misfits
-                    .extend(child.group.filter(|group| group.is_misfit).map(|_| input.key.clone()));
+                scanned
+                    .mistyped
+                    .extend(child.group.filter(|group| group.is_mistyped).map(|_| input.key.clone()));
                 groups += usize::from(child.group.is_some());
                 parents.push(frame);
                 if groups > MAX_GROUP_LEVELS {
-                    return input.fails("groups are nested too deep");
+                    return input.malformed("groups are nested too deeply");
                 }
                 if parents.len() >= MAX_MESSAGE_LEVELS {
                     return Err(StateError::NestedTooDeep {
@@ -218,9 +217,9 @@ fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result
                 frame = child;
                 if child.is_txn() {
                     txns += 1;
-                    found.txns = found.txns.max(txns);
+                    scanned.txns = scanned.txns.max(txns);
                     if txns == unreached_level && input.at < child.end {
-                        found.unreached.push(input.at..child.end);
+                        scanned.unreached.push(input.at..child.end);
                     }
                 }
             }
@@ -239,23 +238,23 @@ const FIXED_32: u8 = 5;
 struct Input<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// The place of the key that was read last.
+    /// The byte range of the last key read.
     key: Range<usize>,
 }
 
 impl Input<'_> {
-    fn fails<T>(&self, reason: &'static str) -> Result<T, StateError> {
+    fn malformed<T>(&self, reason: &'static str) -> Result<T, StateError> {
         Err(StateError::Malformed {
             offset: self.at,
             reason,
         })
     }
 
-    /// Goes over the next key, and over the value if it is not looked into.
+    /// Consumes the next key, and also its value unless that is a nested message or group.
     fn item(&mut self, frame: &Frame) -> Result<Item, StateError> {
         let (number, wire_type) = self.key(frame.end)?;
         let field = frame.schema.and_then(|schema| schema.field(number));
-        let is_misfit = field.is_some_and(|field| !field.takes(wire_type));
+        let is_mistyped = field.is_some_and(|field| !field.accepts(wire_type));
         let length = match wire_type {
             VARINT => {
                 self.varint(frame.end)?;
@@ -269,14 +268,14 @@ impl Input<'_> {
                 return Ok(Item::Begin(Frame {
                     schema: None,
                     end: frame.end,
-                    group: Some(Group { field, is_misfit }),
+                    group: Some(Group { field, is_mistyped }),
                 }));
             }
             GROUP_END => return Ok(Item::GroupEnd(number)),
-            _ => return self.fails("an unknown wire type"),
+            _ => return self.malformed("unknown wire type"),
         };
         let end = self.end_of(length, frame.end)?;
-        if let Some(schema) = field.and_then(Field::child).filter(|_| !is_misfit) {
+        if let Some(schema) = field.and_then(Field::child).filter(|_| !is_mistyped) {
             return Ok(Item::Begin(Frame {
                 schema: Some(schema),
                 end,
@@ -284,7 +283,7 @@ impl Input<'_> {
             }));
         }
         self.at = end;
-        Ok(if is_misfit { Item::Misfit } else { Item::Value })
+        Ok(if is_mistyped { Item::Mistyped } else { Item::Value })
     }
 
     /// Reads a key: field number and wire type.
@@ -292,7 +291,7 @@ impl Input<'_> {
         let start = self.at;
         let key = self.varint(end)?;
         if key >> 3 == 0 || key > u64::from(u32::MAX) {
-            return self.fails("a field number out of range");
+            return self.malformed("field number out of range");
         }
         self.key = start..self.at;
         Ok((key >> 3, (key & 7) as u8))
@@ -306,14 +305,14 @@ impl Input<'_> {
                 self.at += before - rest.len();
                 Ok(value)
             }
-            None => self.fails("a number is cut short or too long"),
+            None => self.malformed("truncated or overlong varint"),
         }
     }
 
     fn end_of(&self, length: usize, end: usize) -> Result<usize, StateError> {
         match self.at.checked_add(length) {
             Some(at) if at <= end => Ok(at),
-            _ => self.fails("a field is longer than its message"),
+            _ => self.malformed("field extends past the end of its message"),
         }
     }
 }
@@ -345,42 +344,51 @@ mod tests {
         body.into()
     }
 
-    fn answer(bytes: Bytes, max_txn_ops: usize) -> Result<(), StateError> {
+    fn decode_and_check(bytes: Bytes, max_txn_ops: usize) -> Result<(), StateError> {
         check_txn(&decode_txn(bytes, max_txn_ops)?, max_txn_ops)
     }
 
     #[test]
-    fn deep_transactions_get_the_answer_of_the_rules() {
+    fn deep_txns_get_the_validation_result() {
         for max in [1, 3, 128, LARGEST] {
             assert_eq!(
-                answer(nested(max + 1), max),
+                decode_and_check(nested(max + 1), max),
                 Ok(()),
                 "an empty transaction needs no budget"
             );
-            assert_eq!(answer(nested(max + 2), max), Err(StateError::TooManyOperations));
-            assert_eq!(answer(nested(max + 3), max), Err(StateError::TooManyOperations));
-            assert_eq!(answer(nested(5000), max), Err(StateError::TooManyOperations));
+            assert_eq!(
+                decode_and_check(nested(max + 2), max),
+                Err(StateError::TooManyOperations)
+            );
+            assert_eq!(
+                decode_and_check(nested(max + 3), max),
+                Err(StateError::TooManyOperations)
+            );
+            assert_eq!(decode_and_check(nested(5000), max), Err(StateError::TooManyOperations));
         }
         assert_eq!(
-            answer(nested(5001), 128),
+            decode_and_check(nested(5001), 128),
             Err(StateError::NestedTooDeep {
                 limit: MAX_MESSAGE_LEVELS
             })
         );
         assert_eq!(
-            answer(nested(100_000), 128),
+            decode_and_check(nested(100_000), 128),
             Err(StateError::NestedTooDeep {
                 limit: MAX_MESSAGE_LEVELS
             })
         );
-        assert_eq!(answer(nested(LARGEST + 2), 1 << 40), Err(StateError::TooManyOperations));
+        assert_eq!(
+            decode_and_check(nested(LARGEST + 2), 1 << 40),
+            Err(StateError::TooManyOperations)
+        );
         assert!(decode::<TxnRequest>(nested(MAX_TXN_LEVELS)).is_ok());
         assert!(decode::<TxnRequest>(nested(MAX_TXN_LEVELS + 1)).is_err());
     }
 
-    /// An earlier error wins over the depth, as it does in a walk from the front.
+    /// An error that comes earlier in the request takes precedence over the depth error.
     #[test]
-    fn an_error_before_the_depth_comes_first() {
+    fn earlier_error_takes_precedence_over_depth() {
         let range = |key: &'static [u8]| RequestOp {
             request: Some(Request::RequestRange(RangeRequest {
                 key: Bytes::from_static(key),
@@ -394,12 +402,12 @@ mod tests {
             }
             .encode_to_vec();
             bytes.extend(nested(1000));
-            assert_eq!(answer(bytes.into(), 128), Err(expected));
+            assert_eq!(decode_and_check(bytes.into(), 128), Err(expected));
         }
     }
 
     #[test]
-    fn groups_do_not_recurse_either() {
+    fn group_nesting_is_bounded() {
         let group = vec![15 << 3 | 3; 1_000_000];
         let deep = decode::<RangeRequest>(group.clone().into());
         assert!(matches!(deep, Err(StateError::Malformed { offset, .. }) if offset == MAX_GROUP_LEVELS + 1));
@@ -445,9 +453,9 @@ mod tests {
         assert_eq!(request_of(entry.encode_to_vec().into()), Ok(entry));
     }
 
-    /// What the one pass has taken before it gave up is not there twice.
+    /// Fields that the fast path decoded before it bailed out must not be duplicated.
     #[test]
-    fn an_entry_that_ends_unlike_a_plain_one_is_decoded_anew() {
+    fn fast_path_fallback_does_not_duplicate_fields() {
         let request = Some(Request::RequestPut(PutRequest::default()));
         let entry = InternalRaftRequest {
             txn: Some(TxnRequest {
@@ -460,9 +468,9 @@ mod tests {
         assert_eq!(request_of(bytes.into()), Ok(entry));
     }
 
-    /// A known field of another wire type is an unknown field, on every level; numbers may be packed.
+    /// At every level, a known field with the wrong wire type is an unknown field. Repeated numbers may be packed.
     #[test]
-    fn fields_of_another_type_are_passed_over() {
+    fn fields_with_wrong_wire_type_are_skipped() {
         let put: PutRequest = decode(Bytes::from_static(b"\x08\x01\x1a\x01x\x12\x01v\x0d1234\x0912345678")).unwrap();
         assert_eq!(
             put,
@@ -471,7 +479,7 @@ mod tests {
                 ..Default::default()
             }
         );
-        // A group where the key belongs, with a key inside, and a field number of two bytes.
+        // A group in the `key` field that contains a `key` field, then a field key encoded in two bytes.
         let put: PutRequest = decode(Bytes::from_static(b"\x0b\x0a\x01k\x0c\x8b\x00\x8c\x00\x12\x01v")).unwrap();
         assert_eq!(
             put,
@@ -492,7 +500,8 @@ mod tests {
     }
 
     proptest! {
-        /// What the scan refuses, prost refuses; what it lets through decodes, as no field here is text.
+        /// prost rejects whatever the scan rejects. Whatever the scan accepts decodes, since there are no string
+        /// fields.
         #[test]
         fn scan_and_prost_agree(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             let decoded = TxnRequest::decode(&bytes[..]);

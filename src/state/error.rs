@@ -1,18 +1,18 @@
-//! Why a request is refused, by its form or by the state it meets.
+//! Errors of request validation and apply.
 //!
-//! `Display` gives the text that etcd puts on the wire, so that a table elsewhere only has to add the status code.
-//! Variants that no client of etcd can meet say in their own words what was wrong.
+//! `Display` returns etcd's wire message, so the API layer only adds the status code. Variants that etcd never returns
+//! to a client have messages of their own.
 
 use crate::access::AccessError;
 use crate::mvcc::revision::Revision;
 
-/// A refusal. Equal requests on equal states give equal refusals on every member.
+/// Why a request failed. The same request on the same state fails the same way on every member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     /// A key is empty where one is needed.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// An operation without content, or `ignore_value` / `ignore_lease` on a key that does not exist.
+    /// An empty operation, or `ignore_value` / `ignore_lease` on a key that does not exist.
     #[error("etcdserver: key not found")]
     KeyNotFound,
     /// `ignore_value` together with a value.
@@ -27,7 +27,7 @@ pub enum StateError {
     /// Two writes of one key in one branch of a transaction.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// A sort order or target outside the enumeration.
+    /// An unknown sort order or target.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
     /// `RangeStream` with another order than ascending by key.
@@ -48,7 +48,7 @@ pub enum StateError {
     /// A CORRUPT alarm is active.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// About users, or what one may do.
+    /// An authentication or authorization error.
     #[error(transparent)]
     Access(#[from] AccessError),
     /// No lease has this id.
@@ -60,21 +60,20 @@ pub enum StateError {
     /// A time to live above 9 000 000 000 s.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// This member does not lead, so it does not know how long leases last.
+    /// This member is not the leader, so it does not know lease deadlines.
     #[error("not a primary lessor")]
     NotPrimary,
     /// The message is nested deeper than can be decoded.
     #[error("message is nested more than {limit} levels deep; send a flatter one")]
     NestedTooDeep {
-        /// The deepest that is decoded.
+        /// The maximum depth.
         limit: usize,
     },
-    /// The bytes are no protobuf message.
+    /// The bytes are not a valid protobuf message.
     #[error("malformed message at byte {offset}: {reason}")]
     Malformed {
-        /// Where, in bytes from the start.
+        /// Byte offset from the start of the message.
         offset: usize,
-        /// What is wrong there.
         reason: &'static str,
     },
     /// A log entry with no request in it.
@@ -84,12 +83,12 @@ pub enum StateError {
         index: u64,
     },
     /// Attributes for a member that the cluster does not have.
-    #[error("no member {0:x} to set attributes of")]
+    #[error("cannot set attributes of unknown member {0:x}")]
     UnknownMember(u64),
     /// A cluster version that is not `major.minor.patch`.
     #[error("cluster version {0:?} is not of the form major.minor.patch")]
     BadVersion(String),
-    /// A record that decides was not handed to `apply` although `needs` named it.
+    /// The caller of `apply` did not provide a record that `required_records` returned.
     #[error("apply was not given record {0:?}, which the request depends on")]
     MissingRecord(Revision),
 }

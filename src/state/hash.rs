@@ -1,8 +1,8 @@
 //! Hashes over the stored history, equal to etcd's for equal history (rule 21).
 //!
-//! HashKV covers the records up to the asked revision. Of those at or below the compact revision it takes only what a
-//! compaction at the *asked* revision would keep, and no tombstone at exactly the compact revision. If such a
-//! compaction would keep nothing at all, it takes all that the compaction at the compact revision has kept.
+//! HashKV covers the records up to the requested revision. At or below the compact revision it includes only the
+//! records that a compaction at the *requested* revision would keep, and no tombstone at exactly the compact revision.
+//! If such a compaction would keep nothing, it includes everything that the last actual compaction kept.
 
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::{KeyReader, ResumeKey};
@@ -16,19 +16,19 @@ use std::ops::ControlFlow;
 /// The bucket that holds the history.
 pub(super) const KEY_BUCKET: &[u8] = b"key";
 
-/// A HashKV in progress. Every call takes the index of the same view, pinned anew.
+/// A HashKV in progress. Each call takes a fresh pin of the index for the same view.
 #[derive(Clone, Debug)]
 pub struct KvHasher {
     crc: u32,
     revision: i64,
     compact_revision: i64,
-    /// The revision whose compaction says what counts below the compact revision.
+    /// At or below the compact revision, only records that a compaction at this revision keeps are hashed.
     keep_at: i64,
     probe: Option<ResumeKey>,
 }
 
 impl KvHasher {
-    /// Starts at a view; `wanted` is 0 for its newest revision.
+    /// Starts a hash up to revision `wanted`; 0 means the newest revision.
     pub fn new(wanted: i64, readable: ReadableRevisions) -> Result<KvHasher, StateError> {
         if wanted > readable.revision {
             return Err(StateError::FutureRevision);
@@ -46,18 +46,18 @@ impl KvHasher {
         })
     }
 
-    /// Finds out which rule applies, slice by slice, until it returns true. Comes before `feed`.
+    /// Determines `keep_at`, one slice per call. Call it until it returns true, before `feed`.
     pub fn prepare(&mut self, keys: &impl KeyReader) -> bool {
         let Some(start) = self.probe.take() else {
             return true;
         };
         let mut found = false;
         let resume = keys.range(&start, RangeEnd::Unbounded, self.revision, &mut |key, newest| {
-            // Of a key that the asked revision deleted etcd keeps nothing, though the same revision put it again.
-            let came_again = newest.create_revision == self.revision
+            // etcd keeps nothing of a key that the requested revision deleted, even if that revision put it again.
+            let recreated = newest.create_revision == self.revision
                 && self.revision > self.compact_revision
                 && keys.get(key, self.revision - 1).is_some();
-            if came_again {
+            if recreated {
                 return ControlFlow::Continue(());
             }
             found = true;
@@ -73,8 +73,8 @@ impl KvHasher {
         self.probe.is_none()
     }
 
-    /// Takes the next record in order of revision: its key, whether it is a tombstone, and its bytes as stored. False
-    /// when it and all later ones are beyond the asked revision.
+    /// Adds the next record, in revision order. `stored` is its encoded `KeyValue`. Returns false once the records are
+    /// past the requested revision.
     pub fn feed(
         &mut self,
         keys: &impl KeyReader,
@@ -83,7 +83,7 @@ impl KvHasher {
         key: &[u8],
         stored: &[u8],
     ) -> bool {
-        debug_assert!(self.probe.is_none(), "prepare comes first");
+        debug_assert!(self.probe.is_none(), "prepare must finish before feed");
         if revision.main > self.revision {
             return false;
         }
@@ -98,7 +98,6 @@ impl KvHasher {
         true
     }
 
-    /// The answer.
     pub fn finish(self) -> KvHash {
         KvHash {
             hash: self.crc,

@@ -1,34 +1,34 @@
-//! Which keys the operations of a transaction write, to refuse two writes of one key.
+//! Rejects transactions that write the same key twice.
 //!
-//! etcd's rule to the letter: a put conflicts with another put of the same key and with a delete interval that holds
-//! its key, and deletes never conflict with each other. A branch of a nested transaction is checked by itself first.
-//! Then the puts of both its branches together are checked against this level's deletes and against the puts and
-//! deletes of siblings before it; its deletes count for what follows only. A delete's `range_end` is compared as the
-//! bytes it is, so "from the key on" (one zero byte) holds no key here: a put beside it is let through, as by etcd.
+//! This follows etcd's rule exactly. A put conflicts with another put of the same key and with a delete range that
+//! contains its key; deletes never conflict with each other. Each branch of a nested transaction is first checked on
+//! its own. Then the puts of both its branches are checked against this level's deletes and against the puts and
+//! deletes of earlier siblings; its deletes only affect what follows. As in etcd, a delete's `range_end` is compared as
+//! plain bytes, so an open-ended delete (`range_end` is one zero byte) contains no key here and conflicts with no put.
 
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use crate::state::error::StateError;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Refuses a transaction one of whose branches writes a key twice.
+/// Fails if a branch of the transaction writes a key twice.
 ///
-/// Recursion is as deep as the request, which `depth` has bounded. The cost is O(n log² n) in the number of operations.
+/// `depth` has bounded the nesting, and with it the recursion. The cost is O(n log² n) in the number of operations.
 pub fn check_duplicate_keys(request: &TxnRequest) -> Result<(), StateError> {
-    Footprint::of(&request.success)?;
-    Footprint::of(&request.failure)?;
+    WriteSet::of(&request.success)?;
+    WriteSet::of(&request.failure)?;
     Ok(())
 }
 
-/// What a list of operations writes.
+/// The keys that a list of operations writes.
 #[derive(Default)]
-struct Footprint<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Intervals<'a>,
 }
 
-impl<'a> Footprint<'a> {
-    fn of(operations: &'a [RequestOp]) -> Result<Footprint<'a>, StateError> {
-        let mut level = Footprint::default();
+impl<'a> WriteSet<'a> {
+    fn of(operations: &'a [RequestOp]) -> Result<WriteSet<'a>, StateError> {
+        let mut level = WriteSet::default();
         for operation in operations {
             if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
                 level.deletes.insert(&delete.key, &delete.range_end);
@@ -36,8 +36,8 @@ impl<'a> Footprint<'a> {
         }
         for operation in operations {
             if let Some(Request::RequestTxn(nested)) = &operation.request {
-                let mut branches = Footprint::of(&nested.success)?;
-                branches.merge(Footprint::of(&nested.failure)?);
+                let mut branches = WriteSet::of(&nested.success)?;
+                branches.merge(WriteSet::of(&nested.failure)?);
                 level.absorb(branches)?;
             }
         }
@@ -53,7 +53,7 @@ impl<'a> Footprint<'a> {
     }
 
     /// Adds a nested transaction, whose puts must be new to this level.
-    fn absorb(&mut self, nested: Footprint<'a>) -> Result<(), StateError> {
+    fn absorb(&mut self, nested: WriteSet<'a>) -> Result<(), StateError> {
         let (small, large) = by_size(&self.puts, &nested.puts);
         let twice = small.iter().any(|key| large.contains(key));
         if twice || self.deletes.any_in(&nested.puts) {
@@ -64,7 +64,7 @@ impl<'a> Footprint<'a> {
     }
 
     /// Adds all of `other`, the smaller into the larger, so that a key is moved at most log n times on its way up.
-    fn merge(&mut self, mut other: Footprint<'a>) {
+    fn merge(&mut self, mut other: WriteSet<'a>) {
         if self.puts.len() < other.puts.len() {
             std::mem::swap(&mut self.puts, &mut other.puts);
         }
@@ -201,7 +201,7 @@ mod tests {
         assert!(accepts(vec![delete("a", "c"), delete("b", "d"), delete("b", "")]));
         assert!(
             accepts(vec![delete("a", "\0"), put("b")]),
-            "a delete from the key on holds no key in this check"
+            "an open-ended delete contains no key in this check"
         );
         assert!(accepts(vec![delete("c", "a"), put("b")]));
         let both = TxnRequest {
@@ -231,7 +231,7 @@ mod tests {
         );
         assert!(
             accepts(vec![txn(vec![put("b")], vec![]), txn(vec![delete("a", "c")], vec![])]),
-            "a later sibling's do not"
+            "a later sibling's deletes do not conflict"
         );
         assert!(!accepts(vec![
             txn(vec![delete("a", "c")], vec![]),
@@ -242,10 +242,10 @@ mod tests {
         assert!(!accepts(vec![txn(vec![txn(vec![put("x"), put("x")], vec![])], vec![])]));
     }
 
-    type Found = Result<(HashSet<Bytes>, Vec<(Bytes, Bytes)>), ()>;
+    type NaiveWrites = Result<(HashSet<Bytes>, Vec<(Bytes, Bytes)>), ()>;
 
-    /// The rule spelled out with lists.
-    fn naive(operations: &[RequestOp]) -> Found {
+    /// A naive implementation of the rule.
+    fn naive(operations: &[RequestOp]) -> NaiveWrites {
         let holds = |deletes: &[(Bytes, Bytes)], key: &Bytes| {
             deletes.iter().any(|(start, end)| {
                 if end.is_empty() {
@@ -299,7 +299,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn equals_the_naive_rule(operations in prop::collection::vec(operation(), 0..6)) {
+        fn matches_naive_implementation(operations in prop::collection::vec(operation(), 0..6)) {
             prop_assert_eq!(accepts(operations.clone()), naive(&operations).is_ok());
         }
     }

@@ -1,5 +1,5 @@
-//! What members before 3.7 need, or write: the membership in the form of etcd's second API, which rides with snapshots
-//! and which 3.5 and 3.6 can't do without, and the requests of that API by which 3.5 tells of itself.
+//! v2 store compatibility for members older than 3.7. etcd 3.5 and 3.6 need the membership in v2 store format in every
+//! raft snapshot, and 3.5 publishes member attributes and the cluster version with v2 API requests.
 
 use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use crate::proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
@@ -8,12 +8,12 @@ use prost::Message;
 use serde::Deserialize;
 use serde_json::{Map, Value, json as object};
 
-/// Where members' own words about themselves lie.
+/// The v2 store directory of members.
 const MEMBERS: &str = "/0/members/";
-/// Where the cluster's version lies.
+/// The v2 store key of the cluster version.
 const VERSION: &str = "/0/version";
 
-/// A request of etcd's second API, as far as it still occurs in logs.
+/// The fields of a v2 API request that still occur in logs.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Request {
     #[prost(uint64, tag = "1")]
@@ -27,17 +27,17 @@ struct Request {
 }
 
 #[derive(Deserialize)]
-struct Said {
+struct V2Attributes {
     #[serde(default)]
     name: String,
     #[serde(rename = "clientURLs", default)]
     client_urls: Option<Vec<String>>,
 }
 
-/// What an entry says that is a request of the second API; `None` if it is none that 3.5 writes.
+/// Translates a v2 API entry. `None` if it is not one of the requests that etcd 3.5 writes.
 pub fn request(entry: &[u8]) -> Option<InternalRaftRequest> {
     let request = Request::decode(entry).ok().filter(|request| request.method == "PUT")?;
-    let mut found = InternalRaftRequest {
+    let mut translated = InternalRaftRequest {
         header: Some(RequestHeader {
             id: request.id,
             ..Default::default()
@@ -45,25 +45,25 @@ pub fn request(entry: &[u8]) -> Option<InternalRaftRequest> {
         ..Default::default()
     };
     if request.path == VERSION {
-        found.cluster_version_set = Some(ClusterVersionSetRequest { ver: request.value });
-        return Some(found);
+        translated.cluster_version_set = Some(ClusterVersionSetRequest { ver: request.value });
+        return Some(translated);
     }
     let id = request.path.strip_prefix(MEMBERS)?.strip_suffix("/attributes")?;
-    let said: Said = serde_json::from_str(&request.value).ok()?;
-    found.cluster_member_attr_set = Some(Box::new(ClusterMemberAttrSetRequest {
+    let attributes: V2Attributes = serde_json::from_str(&request.value).ok()?;
+    translated.cluster_member_attr_set = Some(Box::new(ClusterMemberAttrSetRequest {
         member_id: u64::from_str_radix(id, 16).ok()?,
         member_attributes: Some(Attributes {
-            name: said.name,
-            client_urls: said.client_urls.unwrap_or_default(),
+            name: attributes.name,
+            client_urls: attributes.client_urls.unwrap_or_default(),
         }),
     }));
-    Some(found)
+    Some(translated)
 }
 
-/// Go's zero time: what lies here does not end.
-const FOR_EVER: &str = "0001-01-01T00:00:00Z";
+/// Go's zero time, which means no expiry.
+const NO_EXPIRY: &str = "0001-01-01T00:00:00Z";
 
-/// The store of the second API: places are counted as they are made.
+/// Builds v2 store nodes. Each leaf increments the store index.
 struct Store {
     index: u64,
 }
@@ -71,7 +71,7 @@ struct Store {
 impl Store {
     fn node(&self, path: &str, value: &str, children: Value) -> Value {
         object!({
-            "Path": path, "CreatedIndex": self.index, "ModifiedIndex": self.index, "ExpireTime": FOR_EVER,
+            "Path": path, "CreatedIndex": self.index, "ModifiedIndex": self.index, "ExpireTime": NO_EXPIRY,
             "Value": value, "Children": children,
         })
     }
@@ -92,19 +92,19 @@ impl Store {
         let raft = self.leaf(&format!("{path}/raftAttributes"), &text(raft));
         children.insert("raftAttributes".into(), raft);
         if !member.client_urls.is_empty() {
-            let mut said = object!({ "clientURLs": member.client_urls });
+            let mut attributes = object!({ "clientURLs": member.client_urls });
             if !member.name.is_empty() {
-                said["name"] = member.name.clone().into();
+                attributes["name"] = member.name.clone().into();
             }
-            let said = self.leaf(&format!("{path}/attributes"), &text(said));
-            children.insert("attributes".into(), said);
+            let attributes = self.leaf(&format!("{path}/attributes"), &text(attributes));
+            children.insert("attributes".into(), attributes);
         }
         self.node(&path, "", children.into())
     }
 }
 
-/// The members, who was removed and the cluster's version as the store of the second API, in its JSON. What its history
-/// and its counters would be is left out: who reads it keeps its own.
+/// Encodes the members, the removed members and the cluster version as a v2 store in JSON. The watch history and
+/// statistics are omitted; the receiver keeps its own.
 pub fn snapshot(members: &Members) -> Vec<u8> {
     let mut store = Store { index: 0 };
     let mut cluster = Map::new();
@@ -153,18 +153,18 @@ mod tests {
     }
 
     #[test]
-    fn what_3_5_says_of_itself_is_understood() {
-        let said = r#"{"name":"n","clientURLs":["http://h:2379"]}"#;
-        let found = request(&entry("/0/members/8e9e/attributes", said)).unwrap();
-        let attributes = found.cluster_member_attr_set.unwrap();
-        assert_eq!((found.header.unwrap().id, attributes.member_id), (9, 0x8e9e));
+    fn v2_requests_from_3_5_are_translated() {
+        let attributes = r#"{"name":"n","clientURLs":["http://h:2379"]}"#;
+        let translated = request(&entry("/0/members/8e9e/attributes", attributes)).unwrap();
+        let attributes = translated.cluster_member_attr_set.unwrap();
+        assert_eq!((translated.header.unwrap().id, attributes.member_id), (9, 0x8e9e));
         let attributes = attributes.member_attributes.unwrap();
         assert_eq!(
             (&*attributes.name, attributes.client_urls),
             ("n", vec!["http://h:2379".to_string()])
         );
-        let found = request(&entry("/0/version", "3.5.0")).unwrap();
-        assert_eq!(found.cluster_version_set.unwrap().ver, "3.5.0");
+        let translated = request(&entry("/0/version", "3.5.0")).unwrap();
+        assert_eq!(translated.cluster_version_set.unwrap().ver, "3.5.0");
         for (path, value) in [
             ("/1/key", "x"),
             ("/0/members/zz/attributes", "{}"),
@@ -175,9 +175,10 @@ mod tests {
         assert_eq!(request(b"\xff"), None);
     }
 
-    /// As `GetMembershipInfoInV2Format` of etcd 3.7.1 wrote it for a like cluster, without history and counters.
+    /// Compares with the output of etcd 3.7.1's `GetMembershipInfoInV2Format` for a similar cluster, without history
+    /// and statistics.
     #[test]
-    fn a_snapshots_members_are_in_etcds_old_form() {
+    fn snapshot_membership_matches_v2_store_format() {
         let mut members = Members::default();
         members.add(Member {
             id: 0x8e9e,
@@ -197,8 +198,8 @@ mod tests {
         let version = ClusterVersionSetRequest { ver: "3.6.0".into() };
         members.set_version(&version).unwrap();
         let written = snapshot(&members);
-        let told: Value = serde_json::from_slice(&written).unwrap();
-        let at = |path: &str| told.pointer(path).cloned().unwrap_or_default();
+        let store: Value = serde_json::from_slice(&written).unwrap();
+        let at = |path: &str| store.pointer(path).cloned().unwrap_or_default();
         let members = "/Root/Children/0/Children/members/Children";
         assert_eq!(
             at(&format!("{members}/7/Children/raftAttributes/Value")),
@@ -208,7 +209,7 @@ mod tests {
         assert_eq!(
             at(&format!("{members}/8e9e/Children/attributes")),
             object!({
-                "Path": "/0/members/8e9e/attributes", "CreatedIndex": 3, "ModifiedIndex": 3, "ExpireTime": FOR_EVER,
+                "Path": "/0/members/8e9e/attributes", "CreatedIndex": 3, "ModifiedIndex": 3, "ExpireTime": NO_EXPIRY,
                 "Value": r#"{"clientURLs":["http://h:2379"],"name":"a\u003c\u0026\u003e"}"#, "Children": null,
             })
         );

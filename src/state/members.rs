@@ -1,6 +1,6 @@
-//! The members, the cluster's version and its downgrade, in etcd's stored forms.
+//! The members, the cluster version and the downgrade status, in etcd's storage formats.
 //!
-//! Who votes is raft's; this is what members say of themselves and what clients are told.
+//! raft owns the voter configuration. This module holds the attributes that members publish and clients see.
 
 use crate::proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use crate::state::backend::names::REMOVED;
@@ -12,18 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A member, as etcd keeps it in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id.
     pub id: u64,
-    /// Where peers reach it.
     #[serde(rename = "peerURLs", deserialize_with = "list")]
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote.
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
-    /// Its name; empty until it has started.
+    /// Empty until the member has started.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Where clients reach it.
     #[serde(
         rename = "clientURLs",
         default,
@@ -33,33 +29,33 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-/// With whom a cluster begins: their peer URLs by name, and its token.
+/// The initial members of a new cluster, from their peer URLs by name and the cluster token.
 pub fn initial_members(peer_urls: &BTreeMap<String, Vec<String>>, token: &str) -> Vec<Member> {
-    let founder = |(name, urls): (&String, &Vec<String>)| Member {
+    let member = |(name, urls): (&String, &Vec<String>)| Member {
         id: member_id(urls, token),
         peer_urls: urls.clone(),
         name: name.clone(),
         ..Default::default()
     };
-    peer_urls.iter().map(founder).collect()
+    peer_urls.iter().map(member).collect()
 }
 
-/// A list as Go writes it: `null` when there is none. etcd's promotions of learners are such, for they name no URLs.
+/// Reads a list that Go may have written as `null`, as in etcd's learner promotions, which carry no URLs.
 fn list<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(json)?.unwrap_or_default())
 }
 
-/// A downgrade that is under way or was cancelled, as etcd keeps it in JSON.
+/// An active or canceled downgrade, as etcd stores it in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Downgrade {
-    /// The version to go to; empty when there is none.
+    /// Empty if no downgrade is active.
     #[serde(rename = "target-version")]
     pub target_version: String,
-    /// Whether it is under way.
+    /// Whether a downgrade is active.
     pub enabled: bool,
 }
 
-/// The cluster as its members know it.
+/// The replicated cluster membership and version.
 #[derive(Debug, Default)]
 pub struct Members {
     members: BTreeMap<u64, Member>,
@@ -77,7 +73,6 @@ impl Members {
         self.members.values()
     }
 
-    /// A member.
     pub fn get(&self, id: u64) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -87,7 +82,7 @@ impl Members {
         self.removed.contains(&id)
     }
 
-    /// The version that all members have, `major.minor.patch`; `None` until it is set.
+    /// The cluster version as `major.minor.patch`, or `None` until it is set.
     pub fn version(&self) -> Option<&str> {
         self.version.as_deref()
     }
@@ -97,20 +92,20 @@ impl Members {
         self.downgrade.as_ref()
     }
 
-    /// Adds a member or puts another in its place, as a configuration change does.
+    /// Adds or replaces a member, on a configuration change.
     pub fn add(&mut self, member: Member) {
         self.changed.insert(member.id);
         self.members.insert(member.id, member);
     }
 
-    /// Removes a member, as a configuration change does. Its id cannot come back.
+    /// Removes a member, on a configuration change. Its ID cannot be reused.
     pub fn remove(&mut self, id: u64) {
         self.members.remove(&id);
         self.removed.insert(id);
         self.changed.insert(id);
     }
 
-    /// Gives a learner its vote, as a configuration change does.
+    /// Promotes a learner to a voter, on a configuration change.
     pub fn promote(&mut self, id: u64) {
         if let Some(member) = self.members.get_mut(&id) {
             member.is_learner = false;
@@ -118,7 +113,7 @@ impl Members {
         }
     }
 
-    /// Tells where peers reach a member from now on, as a configuration change does.
+    /// Updates a member's peer URLs, on a configuration change.
     pub fn set_peer_urls(&mut self, id: u64, peer_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.peer_urls = peer_urls;
@@ -167,15 +162,15 @@ impl Members {
         self.downgrade_changed = true;
     }
 
-    /// Takes over a stored member or removed id. The error says what is wrong with it.
+    /// Restores a stored member or removed member ID.
     pub(crate) fn restore_member(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let text = std::str::from_utf8(key).map_err(|_| "a member id that is no text")?;
-        let id = u64::from_str_radix(text, 16).map_err(|_| "a member id that is no hexadecimal number")?;
+        let text = std::str::from_utf8(key).map_err(|_| "a member ID that is not UTF-8")?;
+        let id = u64::from_str_radix(text, 16).map_err(|_| "an invalid hexadecimal member ID")?;
         if value == REMOVED {
             self.removed.insert(id);
             return Ok(());
         }
-        let member: Member = serde_json::from_slice(value).map_err(|_| "a member that is not etcd's JSON")?;
+        let member: Member = serde_json::from_slice(value).map_err(|_| "invalid member JSON")?;
         self.members.insert(id, member);
         Ok(())
     }
@@ -183,16 +178,16 @@ impl Members {
     pub(crate) fn restore_version(&mut self, value: &[u8]) -> Result<(), &'static str> {
         let version = std::str::from_utf8(value).ok();
         let version = version.filter(|version| parse_version(version).is_some());
-        self.version = Some(version.ok_or("a cluster version that is none")?.into());
+        self.version = Some(version.ok_or("an invalid cluster version")?.into());
         Ok(())
     }
 
     pub(crate) fn restore_downgrade(&mut self, value: &[u8]) -> Result<(), &'static str> {
-        self.downgrade = Some(serde_json::from_slice(value).map_err(|_| "a downgrade that is not etcd's JSON")?);
+        self.downgrade = Some(serde_json::from_slice(value).map_err(|_| "invalid downgrade JSON")?);
         Ok(())
     }
 
-    /// Members that changed since the last call, by id in hexadecimal: JSON, or [`REMOVED`].
+    /// Members that changed since the last call. The key is the hexadecimal ID, the value is JSON or [`REMOVED`].
     pub(crate) fn take_changes(&mut self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let changed = std::mem::take(&mut self.changed);
         let stored = |id: u64| {
@@ -215,7 +210,7 @@ impl Members {
     }
 }
 
-/// JSON as Go writes it, which escapes what HTML would misunderstand.
+/// Encodes JSON like Go, which escapes `&`, `<` and `>`.
 pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
     let text = serde_json::to_string(value).expect("strings, numbers and lists have a JSON form");
     let escaped = text
@@ -225,7 +220,7 @@ pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
     escaped.into_bytes()
 }
 
-/// The numbers of a version, `major.minor.patch` with anything behind `-` or `+`; `None` if it is none.
+/// Parses `major.minor.patch`, ignoring a suffix that starts with `-` or `+`.
 pub(crate) fn parse_version(text: &str) -> Option<[u32; 3]> {
     let release = text.split(['-', '+']).next()?;
     let mut parts = release.split('.');
@@ -240,7 +235,7 @@ mod tests {
     use crate::proto::membershippb::Attributes;
 
     #[test]
-    fn members_are_stored_as_etcds_json() {
+    fn members_round_trip_through_etcd_json() {
         let mut members = Members::default();
         members.add(Member {
             id: 0x8e9e,
@@ -295,7 +290,7 @@ mod tests {
             restored.restore_member(key, value.as_ref().unwrap()).unwrap();
         }
         assert!(restored.iter().eq(members.iter()) && restored.is_removed(9));
-        // As Go writes a list that is none.
+        // Go writes a nil slice as `null`.
         let json = br#"{"id":1,"peerURLs":null,"clientURLs":null}"#;
         restored.restore_member(b"1", json).unwrap();
         assert_eq!(restored.get(1).unwrap().peer_urls.len(), 0);
@@ -303,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn versions() {
+    fn version_and_downgrade_are_validated_and_stored() {
         let mut members = Members::default();
         for (version, good) in [
             ("3.7.0", true),

@@ -1,13 +1,14 @@
 //! The replicated state machine: a pure function of (state, entry).
 //!
-//! [`State`] is owned by the one writer. `apply` carries out a log entry: it writes the index and the event window and
-//! answers in revisions ([`outcome::Outcome`]); nothing of it is seen by readers before [`State::publish`]. It reads no
-//! clock (time is passed in and decides nothing that is replicated), no disk (records that decide are named by `needs`
-//! and handed in), and nothing else of the member it runs on, so that equal entries make equal states everywhere.
+//! The single writer owns [`State`]. `apply` executes a log entry: it updates the index and the event window, and
+//! returns a result that refers to records by revision ([`outcome::Outcome`]). Readers see nothing before
+//! [`State::publish`]. Apply reads no clock (the time passed in affects nothing replicated), no disk (the caller
+//! fetches the `required_records`) and no member-local state, so the same entries produce the same state on every
+//! member.
 //!
-//! The rest of the module is shared with the cores that serve reads: `validate` and `depth` (requests), `range`, `plan`
-//! and `compare` (evaluation on an index), `hash`, `compaction_hash`. `backend` makes etcd's database of a store, and
-//! a store of that.
+//! The serve cores share the rest of this module: `validate` and `depth` check and decode requests; `range`, `plan` and
+//! `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend` exports the store as an
+//! etcd database file and imports one.
 
 pub mod alarm;
 pub mod apply;
@@ -68,7 +69,7 @@ pub struct State {
     alarms: Alarms,
     members: Members,
     accounts: Accounts,
-    /// The entry whose apply has stopped on its budget.
+    /// The entry that is partly applied because its budget ran out.
     running: Option<Box<Running>>,
 }
 
@@ -78,17 +79,17 @@ impl State {
         Restore::new(config, &Root::empty(Default::default())).finish()
     }
 
-    /// The readers' end of the index.
+    /// The readers' handle to the index.
     pub fn index(&self) -> &Arc<Index<View>> {
         self.index.index()
     }
 
-    /// The keys as of the last entry, unpublished.
+    /// The index as of the last applied entry, including unpublished changes.
     pub fn keys(&self) -> &Tree {
         self.index.tree()
     }
 
-    /// Looks up the keys of the entries that come next, together.
+    /// Prefetches the index entries of the keys that the next log entries write.
     pub fn prefetch(&mut self, keys: &[&[u8]]) {
         self.index.prefetch(keys);
     }
@@ -126,7 +127,7 @@ impl State {
         &self.lessor
     }
 
-    /// The leases, for renewals, expiry and changes of leadership, which are not replicated.
+    /// The lessor, for renewals, expiry and leadership changes, which are not replicated.
     pub fn lessor_mut(&mut self) -> &mut Lessor {
         &mut self.lessor
     }
@@ -151,13 +152,13 @@ impl State {
         &self.accounts
     }
 
-    /// Users and roles, for what is each member's own about them.
+    /// Users and roles, for their member-local state.
     pub fn accounts_mut(&mut self) -> &mut Accounts {
         &mut self.accounts
     }
 
-    /// Whether a user, as of a revision of users and roles, may read or write all keys of a lease; without an id, of
-    /// all leases.
+    /// Checks that `user`, at auth revision `revision`, may read (or, if `writes`, write) every key attached to the
+    /// lease, or to any lease if `id` is `None`.
     pub fn check_lease(&self, user: &str, revision: u64, id: Option<i64>, writes: bool) -> Result<(), AccessError> {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
@@ -165,19 +166,20 @@ impl State {
         authz::check_leases(permissions.asker(user, revision), id, writes, &self.lessor)
     }
 
-    /// Notes that an entry without a request was applied: an empty one of a new leader, or a configuration change.
+    /// Advances the applied index past an entry without a request: a new leader's empty entry or a configuration
+    /// change.
     pub fn skip(&mut self, index: u64, term: u64) {
         self.assert_follows(index, term);
         (self.applied_index, self.applied_term) = (index, term);
     }
 
-    /// Frees some of what readers have let go of. True when there is more.
+    /// Frees some of the index memory that readers have released. Returns true if more remains.
     pub fn collect(&mut self) -> bool {
         self.index.collect()
     }
 
-    /// Makes everything applied so far visible to readers, together with the page store's newest root, and returns the
-    /// view: a clone is what goes out with the outcomes of the batch.
+    /// Makes everything applied so far visible to readers, together with the page store's newest root. Returns the
+    /// view, which is sent along with the outcomes of the batch.
     ///
     /// # Panics
     /// While an entry is half applied.
@@ -204,7 +206,7 @@ impl State {
     fn assert_follows(&self, index: u64, term: u64) {
         assert!(
             self.running.is_none(),
-            "entry {index} came in the middle of entry {}",
+            "entry {index} applied while entry {} is in progress",
             self.applied_index
         );
         assert!(

@@ -1,7 +1,7 @@
-//! What an applied entry answers, in revisions instead of bytes.
+//! The result of applying an entry. It refers to records by revision instead of copying them.
 //!
-//! The core that has the waiting client makes bytes of it from the view that comes with the outcome; members without
-//! that client need none of it. Header fields other than the revision are the answering member's.
+//! The serve core with the waiting client encodes the response from the view that accompanies the outcome; other
+//! members discard it. That member also fills in the header fields other than the revision.
 
 use crate::access;
 use crate::mvcc::revision::Revision;
@@ -14,7 +14,7 @@ use crate::state::range::RangeRun;
 pub struct Outcome {
     /// The store's revision after the entry.
     pub revision: i64,
-    /// The answer, or why the request had no effect.
+    /// The response, or the reason why the request had no effect.
     pub result: Result<ApplyResponse, StateError>,
 }
 
@@ -74,7 +74,7 @@ impl RangeOutcome {
     }
 }
 
-/// An answer by kind of request.
+/// The response to an applied request, by request type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApplyResponse {
     /// `Range`, if it went through the log.
@@ -85,54 +85,49 @@ pub enum ApplyResponse {
     Delete(DeleteOutcome),
     /// `Txn`.
     Txn(TxnOutcome),
-    /// `Compact`; the physical part goes on afterwards.
+    /// `Compact`. Physical removal continues afterwards.
     Compaction,
     /// `LeaseGrant`.
     LeaseGrant {
-        /// The id.
         id: i64,
         /// The time to live granted, in seconds.
         ttl_s: i64,
     },
     /// `LeaseRevoke`.
     LeaseRevoke {
-        /// The id, for those who wait for the end of this lease.
+        /// The lease ID, for requests that are waiting for this revocation.
         id: i64,
-        /// How many keys went with it.
+        /// The number of keys deleted.
         deleted: usize,
     },
     /// `LeaseCheckpoint`.
     LeaseCheckpoint,
-    /// `Alarm`: the alarms of the response. `None` for an action outside the enumeration, which etcd answers with
-    /// nothing.
+    /// `Alarm`: the alarms of the response. `None` for an unknown action, for which etcd returns nothing.
     Alarm(Option<Vec<AlarmMember>>),
-    /// A request about the cluster.
+    /// A cluster version, member attribute or downgrade request.
     Cluster,
-    /// A request about users and roles.
+    /// An auth request.
     Access(access::Answer),
 }
 
-/// What a put did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PutOutcome {
     /// The header's revision.
     pub revision: i64,
-    /// The record before, if `prev_kv` was asked for and there was one.
+    /// The previous record, if `prev_kv` was set and the key existed.
     pub previous: Option<Revision>,
 }
 
-/// What a deletion did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteOutcome {
     /// The header's revision.
     pub revision: i64,
     /// How many keys were deleted.
     pub deleted: i64,
-    /// The deleted records in order of their keys, if `prev_kv` was asked for.
+    /// The deleted records in key order, if `prev_kv` was set.
     pub previous: Vec<Revision>,
 }
 
-/// What a transaction did.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TxnOutcome {
     /// The header's revision; 0 in a nested transaction, whose header is empty.
@@ -143,7 +138,7 @@ pub struct TxnOutcome {
     pub operations: Vec<OperationOutcome>,
 }
 
-/// What an operation of a transaction did.
+/// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperationOutcome {
     /// A range.
@@ -154,24 +149,24 @@ pub enum OperationOutcome {
     Delete(DeleteOutcome),
     /// A nested transaction.
     Txn(TxnOutcome),
-    /// An operation without content.
+    /// An operation without a request.
     Empty,
 }
 
-/// What a range inside a transaction reads.
+/// The result of a range that went through the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeOutcome {
-    /// Run the operation's request on the view that comes with the outcome, as of `at_main` (`RangeRun::resolved`),
-    /// even if that view says that the revision was compacted since.
+    /// The caller runs the request at `at_main` on the view that accompanies the outcome (`RangeRun::resolved`), even
+    /// if that view reports the revision as compacted.
     Deferred {
         /// The header's revision.
         revision: i64,
         /// The revision to read at.
         at_main: i64,
     },
-    /// Read between writes of the same transaction, which only apply could: the run has all rows and wants to be
-    /// finished.
+    /// The range lies between two writes of its transaction, so apply had to run it. All rows are collected; the caller
+    /// finishes the run.
     Evaluated(Box<RangeRun>),
-    /// Nobody waits for it here.
+    /// No client of this member is waiting for the response.
     Skipped,
 }

@@ -1,8 +1,8 @@
-//! What stands in for records whose values a transaction only compares.
+//! Placeholders for records whose values a transaction only compares.
 //!
-//! A compare of an interval may need every record of the store, and they can't all be held. But a value matters only by
-//! how it stands to the values that the request compares with: below the first, equal to one, or between two. So a few
-//! records made of the request's own values, shared by as many revisions as there are, do instead of those fetched.
+//! A range compare may need every record of the store, which cannot all be held in memory. But all that matters about a
+//! value is its order relative to the request's compare values: below the first, equal to one, or between two. So a few
+//! records built from the request's own values, shared by any number of revisions, replace the fetched records.
 
 use crate::mvcc::index::KeyReader;
 use crate::mvcc::record::KeyValueView;
@@ -12,26 +12,27 @@ use crate::state::compare::{needs_values, wanted_value};
 use crate::state::plan::needed_by_put;
 use bytes::Bytes;
 
-/// The stand-ins for one request.
+/// The placeholders for one request.
 #[derive(Debug, Default)]
 pub struct Placeholders {
-    /// The values compared with, ascending, each once; beside each a record of it, and one of the next value there is.
+    /// The distinct compare values in ascending order, each with a record of that value and one of its immediate
+    /// successor.
     wanted: Vec<(Bytes, [Bytes; 2])>,
     below: Bytes,
-    /// Records whose values a put keeps, ascending: nothing stands in for them.
-    kept: Vec<Revision>,
+    /// Records whose values a put inherits, in ascending order. They have no placeholder.
+    inherited: Vec<Revision>,
 }
 
 impl Placeholders {
-    /// For a request that is applied to `keys` next.
+    /// Builds the placeholders for the request that is applied to `keys` next.
     pub fn new(request: &InternalRaftRequest, keys: &impl KeyReader) -> Placeholders {
         let mut values = Vec::new();
-        let mut kept = Vec::new();
-        kept.extend(request.put.as_ref().and_then(|put| needed_by_put(put, keys)));
+        let mut inherited = Vec::new();
+        inherited.extend(request.put.as_ref().and_then(|put| needed_by_put(put, keys)));
         if let Some(txn) = &request.txn {
-            collect(txn, keys, &mut values, &mut kept);
+            collect(txn, keys, &mut values, &mut inherited);
         }
-        kept.sort_unstable();
+        inherited.sort_unstable();
         values.sort_unstable();
         values.dedup();
         let pair = |value: &[u8]| [record(value), record(&[value, b"\0"].concat())];
@@ -41,17 +42,17 @@ impl Placeholders {
                 .map(|value| (Bytes::copy_from_slice(value), pair(value)))
                 .collect(),
             below: record(b""),
-            kept,
+            inherited,
         }
     }
 
-    /// The stand-in for the record of a revision that has this value. `None` when the record itself is needed.
+    /// The placeholder for the record at `revision` with this value. `None` if the real record is needed.
     pub fn of(&self, revision: Revision, value: &[u8]) -> Option<Bytes> {
-        if self.kept.binary_search(&revision).is_ok() {
+        if self.inherited.binary_search(&revision).is_ok() {
             return None;
         }
-        let standing = self.wanted.binary_search_by(|(wanted, _)| wanted[..].cmp(value));
-        Some(match standing {
+        let position = self.wanted.binary_search_by(|(wanted, _)| wanted[..].cmp(value));
+        Some(match position {
             Ok(at) => self.wanted[at].1[0].clone(),
             Err(0) => self.below.clone(),
             Err(above) => self.wanted[above - 1].1[1].clone(),
@@ -59,7 +60,7 @@ impl Placeholders {
     }
 }
 
-/// A stored record of nothing but a value.
+/// An encoded record that has only a value.
 fn record(value: &[u8]) -> Bytes {
     let mut stored = Vec::new();
     let view = KeyValueView {
@@ -70,7 +71,7 @@ fn record(value: &[u8]) -> Bytes {
     stored.into()
 }
 
-fn collect<'a>(txn: &'a TxnRequest, keys: &impl KeyReader, values: &mut Vec<&'a [u8]>, kept: &mut Vec<Revision>) {
+fn collect<'a>(txn: &'a TxnRequest, keys: &impl KeyReader, values: &mut Vec<&'a [u8]>, inherited: &mut Vec<Revision>) {
     values.extend(
         txn.compare
             .iter()
@@ -79,8 +80,8 @@ fn collect<'a>(txn: &'a TxnRequest, keys: &impl KeyReader, values: &mut Vec<&'a 
     );
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
-            Some(Request::RequestPut(put)) => kept.extend(needed_by_put(put, keys)),
-            Some(Request::RequestTxn(nested)) => collect(nested, keys, values, kept),
+            Some(Request::RequestPut(put)) => inherited.extend(needed_by_put(put, keys)),
+            Some(Request::RequestTxn(nested)) => collect(nested, keys, values, inherited),
             _ => {}
         }
     }
@@ -94,9 +95,8 @@ mod tests {
     use crate::state::compare::value_of;
     use std::collections::HashMap;
 
-    /// How a value stands to each of those compared with, its stand-in does.
     #[test]
-    fn a_stand_in_compares_as_the_value_does() {
+    fn placeholder_compares_like_the_real_value() {
         let values: [&[u8]; 9] = [
             b"",
             b"\0",
@@ -124,7 +124,7 @@ mod tests {
             let placeholders = Placeholders::new(&request, &Tree::new());
             for value in values {
                 let revision = Revision::new(2, 0);
-                let placeholder = placeholders.of(revision, value).expect("it is only compared");
+                let placeholder = placeholders.of(revision, value).expect("the value is only compared");
                 let records = HashMap::from([(revision, placeholder)]);
                 let placeholder = value_of(&records, revision).expect("a record");
                 for wanted in &wanted {

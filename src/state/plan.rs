@@ -1,8 +1,8 @@
-//! Deciding a transaction before any of it is done.
+//! Plans a transaction before any of it is executed.
 //!
-//! All compares, nested ones too, look at the state before the transaction, and so do the checks that may refuse it.
-//! Both together turn the tree of a request into the list of steps of the path that is taken; carrying them out cannot
-//! fail. Recursion is as deep as the request, which `depth` has bounded.
+//! All compares, including nested ones, and all checks that can reject the transaction see the state before it.
+//! Planning flattens the request tree into the steps of the branches taken, and executing those steps cannot fail.
+//! `depth` has bounded the nesting, and with it the recursion.
 
 use crate::mvcc::index::{KeyMeta, KeyReader, NEWEST};
 use crate::mvcc::record::KeyValueView;
@@ -18,7 +18,7 @@ use crate::state::read::{NoRecords, Records, for_each};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// One step of the path.
+/// One step of a planned transaction.
 pub(crate) enum Step {
     /// The operations of a (nested) transaction follow, up to the matching `Leave`.
     Enter {
@@ -32,31 +32,32 @@ pub(crate) enum Step {
     },
     Put {
         request: PutRequest,
-        kept: Option<Kept>,
+        inherited: Option<Inherited>,
     },
     Delete(DeleteRangeRequest),
     Empty,
 }
 
-/// What a put with `ignore_value` or `ignore_lease` keeps of the record before.
-pub(crate) struct Kept {
+/// The parts of the previous record that a put with `ignore_value` or `ignore_lease` inherits.
+pub(crate) struct Inherited {
     pub meta: KeyMeta,
-    /// Empty unless the value is kept. Shared with the record before: a transaction may keep many large ones.
+    /// Empty unless `ignore_value` is set. Shares the previous record's memory, since a transaction may inherit many
+    /// large values.
     pub value: Bytes,
 }
 
-/// The state that a plan is made on.
+/// The state against which a transaction is planned.
 pub(crate) struct Planner<'a, K, R> {
     pub keys: &'a K,
     pub readable: ReadableRevisions,
     pub lease_exists: &'a dyn Fn(i64) -> bool,
     pub records: &'a R,
-    /// Compares that are decided already.
+    /// The results of the range compares.
     pub comparing: &'a RangeCompares,
 }
 
 impl<K: KeyReader, R: Records> Planner<'_, K, R> {
-    /// The path of a transaction, or why it has no effect.
+    /// Returns the steps of the transaction, or the error that rejects it.
     pub fn plan(&self, request: &TxnRequest) -> Result<Vec<Step>, StateError> {
         let mut steps = Vec::with_capacity(2 + request.success.len().max(request.failure.len()));
         self.plan_level(request, &mut steps)?;
@@ -104,7 +105,7 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
                 }
             }
             Some(Request::RequestPut(put)) => Step::Put {
-                kept: self.check_put(put)?,
+                inherited: self.check_put(put)?,
                 request: put.clone(),
             },
             Some(Request::RequestDeleteRange(delete)) => Step::Delete(delete.clone()),
@@ -125,8 +126,8 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         }
     }
 
-    /// Whether a put can be done, and what it keeps.
-    pub fn check_put(&self, request: &PutRequest) -> Result<Option<Kept>, StateError> {
+    /// Checks a put and returns what it inherits from the previous record.
+    pub fn check_put(&self, request: &PutRequest) -> Result<Option<Inherited>, StateError> {
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(StateError::LeaseNotFound);
         }
@@ -136,22 +137,22 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         let meta = self.keys.get(&request.key, NEWEST).ok_or(StateError::KeyNotFound)?;
         let value = if request.ignore_value {
             let missing = StateError::MissingRecord(meta.revision);
-            let record = self.records.kept(meta.revision).ok_or(missing.clone())?;
+            let record = self.records.owned_record(meta.revision).ok_or(missing.clone())?;
             let value = KeyValueView::decode(&record).ok_or(missing)?.value;
             record.slice_ref(value)
         } else {
             Bytes::new()
         };
-        Ok(Some(Kept { meta, value }))
+        Ok(Some(Inherited { meta, value }))
     }
 }
 
-/// The records whose values decide about a transaction: a superset of those that [`Planner::plan`] looks at, each once.
-/// `at_main` is the newest revision.
+/// The records whose values the transaction may need, without duplicates: a superset of those that [`Planner::plan`]
+/// reads. `at_main` is the newest revision.
 pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) -> Vec<Revision> {
-    let mut needed = Needed::default();
+    let mut needed = NeededRecords::default();
     collect_needed(request, keys, at_main, &mut needed);
-    let Needed {
+    let NeededRecords {
         mut revisions,
         intervals,
     } = needed;
@@ -166,17 +167,17 @@ pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyReader, at_main: i64) 
     revisions
 }
 
-/// What is needed of records.
+/// The records that a transaction needs.
 #[derive(Default)]
-struct Needed<'a> {
+struct NeededRecords<'a> {
     revisions: Vec<Revision>,
-    /// The newest record of each key in these. Many compares may look at the same keys.
+    /// Key ranges whose newest records are all needed. They are merged first, because many compares may overlap.
     intervals: Vec<Interval<'a>>,
 }
 
 type Interval<'a> = (&'a [u8], RangeEnd<'a>);
 
-/// Intervals that have no key in common, and together have the keys of those given.
+/// Merges intervals into disjoint ones that cover the same keys.
 fn union(mut intervals: Vec<Interval<'_>>) -> Vec<Interval<'_>> {
     intervals.sort_unstable_by_key(|(start, _)| *start);
     let mut disjoint: Vec<Interval<'_>> = Vec::new();
@@ -190,7 +191,7 @@ fn union(mut intervals: Vec<Interval<'_>>) -> Vec<Interval<'_>> {
     disjoint
 }
 
-fn collect_needed<'a>(request: &'a TxnRequest, keys: &impl KeyReader, at_main: i64, needed: &mut Needed<'a>) {
+fn collect_needed<'a>(request: &'a TxnRequest, keys: &impl KeyReader, at_main: i64, needed: &mut NeededRecords<'a>) {
     let (mut may_succeed, mut may_fail) = (true, false);
     for compare in &request.compare {
         if compare::needs_values(compare) {
@@ -203,7 +204,7 @@ fn collect_needed<'a>(request: &'a TxnRequest, keys: &impl KeyReader, at_main: i
                 RangeEnd::Single => needed.revisions.extend(first),
                 end => needed.intervals.extend(first.map(|_| (&compare.key[..], end))),
             }
-            // Without a key it is false, whatever the value.
+            // A value compare on a missing key is always false.
             may_succeed &= first.is_some();
             may_fail = true;
         } else if compare::is_sliced(compare) {
@@ -224,7 +225,7 @@ fn collect_needed<'a>(request: &'a TxnRequest, keys: &impl KeyReader, at_main: i
     }
 }
 
-/// The record whose value a put keeps.
+/// The record whose value a put with `ignore_value` inherits.
 pub fn needed_by_put(request: &PutRequest, keys: &impl KeyReader) -> Option<Revision> {
     let meta = if request.ignore_value {
         keys.get(&request.key, NEWEST)
@@ -234,7 +235,7 @@ pub fn needed_by_put(request: &PutRequest, keys: &impl KeyReader) -> Option<Revi
     meta.map(|meta| meta.revision)
 }
 
-/// A read-only transaction, decided: the ranges of the branch that is taken, to be run and finished one by one.
+/// A planned read-only transaction: the ranges of the branch taken, to be run and finished one by one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReadTxn {
     /// The header's revision.
@@ -245,8 +246,8 @@ pub struct ReadTxn {
     pub ranges: Vec<RangeRun>,
 }
 
-/// Decides a transaction that `validate::is_read_only` holds of, on a pinned index and its view's revisions. `records`
-/// has what [`needed_by_txn`] names. Compares of intervals are made in one go: see [`decide_compared`].
+/// Plans a transaction that passes `validate::is_read_only`, on a pinned index and its view's revisions. `records` must
+/// hold the result of [`needed_by_txn`]. Range compares run without yielding; see [`decide_compared`].
 pub fn decide_read_only(
     request: &TxnRequest,
     keys: &impl KeyReader,
@@ -258,8 +259,8 @@ pub fn decide_read_only(
     decide_compared(request, &comparing, keys, readable, records)
 }
 
-/// As [`decide_read_only`], with the compares of intervals decided before: `comparing` was made of this very `request`,
-/// stepped at the view's revision, and is done.
+/// Plans a read-only transaction whose range compares are already evaluated. `comparing` must have been created from
+/// this same `request` and stepped to completion at the view's revision.
 pub fn decide_compared(
     request: &TxnRequest,
     comparing: &RangeCompares,

@@ -1,15 +1,15 @@
-//! A look at an encoded request before its turn to be applied: which key it is probably about.
+//! Peeks into an encoded request before it is applied, to find the key to prefetch.
 //!
-//! For hints only. What can't be understood has no key here, and is refused where it is decoded.
+//! The result is only a hint. A malformed request has no key here and is rejected later, when it is decoded.
 
 use crate::proto::wire::{Value, take_field};
 use std::ops::RangeInclusive;
 
-/// Field numbers of `InternalRaftRequest`; that of a deletion lies between them.
+/// Field numbers of `InternalRaftRequest`. `delete_range` is field 5, between the two.
 const PUT: u64 = 4;
 const TXN: u64 = 6;
 
-/// The key that a put or a deletion is of, or that of a transaction's first compare or operation.
+/// The key of a put or delete, or of a transaction's first compare or operation.
 pub fn likely_key(entry: &[u8]) -> Option<&[u8]> {
     let (number, request) = first(entry, PUT..=TXN)?;
     let (_, key) = match number {
@@ -23,7 +23,7 @@ pub fn likely_key(entry: &[u8]) -> Option<&[u8]> {
     Some(key)
 }
 
-/// The first field of bytes that has one of these numbers.
+/// The first length-delimited field whose number is in `numbers`.
 #[inline]
 fn first(mut message: &[u8], numbers: RangeInclusive<u64>) -> Option<(u64, &[u8])> {
     loop {
@@ -45,7 +45,7 @@ mod tests {
     use prost::Message;
 
     #[test]
-    fn a_transaction_without_a_compare_has_the_key_of_its_first_operation() {
+    fn txn_without_compare_yields_key_of_first_operation() {
         let put = PutRequest {
             key: "a".into(),
             ..Default::default()
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_a_write_is_found_and_nothing_is_read_past_the_end() {
+    fn finds_key_of_each_write_and_tolerates_corrupt_input() {
         let header = Some(RequestHeader {
             id: 1 << 60,
             ..Default::default()
@@ -124,9 +124,9 @@ mod tests {
             assert_eq!(likely_key(&bytes), key.map(str::as_bytes));
             for end in 0..bytes.len() {
                 let _ = likely_key(&bytes[..end]);
-                let mut damaged = bytes.clone();
-                damaged[end] ^= 0xff;
-                let _ = likely_key(&damaged);
+                let mut corrupt = bytes.clone();
+                corrupt[end] ^= 0xff;
+                let _ = likely_key(&corrupt);
             }
         }
     }

@@ -1,7 +1,7 @@
-//! What a request may add to the database, as etcd estimates it.
+//! The quota cost of a request: etcd's estimate of how much it adds to the database.
 //!
-//! The API compares size and cost with the quota and has an alarm raised. The state machine itself knows the alarm
-//! only, so that members whose files differ in size stay equal.
+//! The API compares size plus cost with the quota and raises the alarm. The state machine only sees the alarm, so
+//! members stay consistent even if their file sizes differ.
 
 use crate::proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
 
@@ -10,7 +10,7 @@ pub const LEASE_BYTES: usize = 64;
 /// Cost of a key's metadata, in bytes.
 const KEY_BYTES: usize = 256;
 
-/// Cost of an entry, in bytes; 0 for what the quota does not hold back.
+/// Cost of an entry, in bytes; 0 for requests that are exempt from the quota.
 pub fn entry_bytes(request: &InternalRaftRequest) -> usize {
     match (&request.put, &request.txn, &request.lease_grant) {
         (Some(put), ..) => put_bytes(put),
@@ -25,7 +25,7 @@ pub fn put_bytes(request: &PutRequest) -> usize {
     KEY_BYTES + request.key.len() + request.value.len()
 }
 
-/// Cost of the dearer branch of a transaction, nested ones included, in bytes. 0 means that no branch puts anything.
+/// Cost of the more expensive branch, including nested transactions, in bytes. 0 means that no branch has a put.
 pub fn txn_bytes(request: &TxnRequest) -> usize {
     let branch = |operations: &[RequestOp]| operations.iter().map(operation_bytes).sum::<usize>();
     branch(&request.success).max(branch(&request.failure))

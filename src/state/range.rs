@@ -1,8 +1,8 @@
-//! A range: which rows a request asks for, by revision and metadata.
+//! Evaluates a range request on the index, producing the revision and metadata of each row.
 //!
-//! Used by serve cores on a pinned index and by apply on the writer's own. The work comes in slices, each seeking again
-//! in the index it is given; records are fetched afterwards by revision. Only a sort by value needs them before it can
-//! say which rows they are.
+//! Serve cores run it on a pinned index, apply on the writer's tree. The work is done in slices, each of which seeks
+//! again in the index that it is given. Records are fetched afterwards, by revision. Only a sort by value needs the
+//! records to select the rows.
 
 use crate::mvcc::index::{KeyMeta, KeyReader};
 use crate::mvcc::revision::Revision;
@@ -27,7 +27,7 @@ pub struct ReadableRevisions {
 }
 
 impl ReadableRevisions {
-    /// The revision that a request for `wanted` reads at; 0 and below mean the newest.
+    /// The revision at which to read for a requested revision; 0 and below mean the newest.
     pub fn resolve(self, wanted: i64) -> Result<i64, StateError> {
         if wanted > self.revision {
             return Err(StateError::FutureRevision);
@@ -40,42 +40,41 @@ impl ReadableRevisions {
     }
 }
 
-/// One row.
+/// One key of a range result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Where its record is; `main` is the mod revision.
+    /// The revision of the record; `main` is the mod revision.
     pub revision: Revision,
     /// Main revision of the key's creation.
     pub create_revision: i64,
-    /// 1 for the first version since.
+    /// 1 for the first version since the key's creation.
     pub version: i64,
-    /// The key, where the row is answered from the index alone.
+    /// The key, if the response is built from the index alone.
     pub key: Option<Box<[u8]>>,
 }
 
-/// What of a record a row shows.
+/// Which fields of a record the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Projection {
-    /// All of it.
+    /// All fields.
     Record,
-    /// All but the value.
+    /// All fields except the value.
     WithoutValue,
-    /// Key, create revision, mod revision and version, all of them in the row: no record is read.
+    /// Key, create revision, mod revision and version. The [`Row`] has them all, so no record is read.
     FromIndex,
 }
 
-/// The rows of an answer.
+/// The result of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeRows {
     /// The header's revision.
     pub revision: i64,
-    /// In the order asked for, limited.
+    /// Sorted and limited as requested.
     pub rows: Vec<Row>,
     /// Whether the limit cut rows off.
     pub more: bool,
-    /// Keys in the interval, whatever filters and limit say.
+    /// The number of keys in the range, regardless of filters and limit.
     pub count: i64,
-    /// What to show of each row.
     pub projection: Projection,
 }
 
@@ -84,11 +83,11 @@ pub struct RangeRows {
 pub struct RangeRun {
     request: RangeRequest,
     at_main: i64,
-    /// Rows after which to stop reading, one more than asked for.
+    /// Stop collecting after this many rows: one more than the limit, to detect `more`.
     stop_after: usize,
     projection: Projection,
     next: Next,
-    /// Rows found so far, those that were taken away included.
+    /// Rows found so far, including those that `take_rows` removed.
     found: usize,
     result: RangeRows,
 }
@@ -109,7 +108,7 @@ impl RangeRun {
         Ok(RangeRun::resolved(request, readable.revision, at_main))
     }
 
-    /// Prepares a range at a revision that was found readable before, as by `outcome::RangeOutcome::Deferred`.
+    /// Prepares a range at a revision that was already validated, as in `outcome::RangeOutcome::Deferred`.
     pub fn resolved(request: &RangeRequest, header_revision: i64, at_main: i64) -> RangeRun {
         let limited = request.limit > 0 && has_default_order(request) && !has_revision_filter(request);
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
@@ -140,7 +139,7 @@ impl RangeRun {
         }
     }
 
-    /// At most how many rows a range would find, were it read now; `at_main` is the newest revision.
+    /// An upper bound on the rows that the range would return now. `at_main` is the newest revision.
     pub fn rows_at_most(request: &RangeRequest, keys: &impl KeyReader, at_main: i64) -> u64 {
         if request.count_only {
             return 0;
@@ -155,7 +154,7 @@ impl RangeRun {
         counted.min(run.stop_after as u64)
     }
 
-    /// The same range from its beginning, which keeps nothing alive of the buffer that the request came in.
+    /// A copy of this range, reset to its start, that does not keep the request's receive buffer alive.
     pub fn restarted(&self) -> RangeRun {
         let request = RangeRequest {
             key: Bytes::copy_from_slice(&self.request.key),
@@ -165,12 +164,12 @@ impl RangeRun {
         RangeRun::resolved(&request, self.result.revision, self.at_main)
     }
 
-    /// Does one slice. True when all rows are found.
+    /// Runs one slice. Returns true when the range is complete.
     pub fn step(&mut self, keys: &impl KeyReader) -> bool {
         self.step_within(keys, usize::MAX)
     }
 
-    /// Does one slice, in which at most `rows_max` rows are found. True when there are no more.
+    /// Runs one slice that collects at most `rows_max` rows. Returns true when the range is complete.
     pub fn step_within(&mut self, keys: &impl KeyReader, rows_max: usize) -> bool {
         match std::mem::replace(&mut self.next, Next::Done) {
             Next::Rows(start) => self.collect(keys, &start, rows_max),
@@ -195,7 +194,7 @@ impl RangeRun {
         let with_key = self.projection == Projection::FromIndex;
         let resume = keys.range(start, end, self.at_main, &mut |key, meta| {
             *count += 1;
-            if passes(request, &meta) {
+            if matches_filters(request, &meta) {
                 rows.push(Row {
                     revision: meta.revision,
                     create_revision: meta.create_revision,
@@ -225,13 +224,13 @@ impl RangeRun {
         self.result.count as usize
     }
 
-    /// Rows found so far and not taken away: what the run holds in memory.
+    /// The rows found so far and not yet taken.
     pub fn rows(&self) -> &[Row] {
         &self.result.rows
     }
 
-    /// Takes away the rows found so far, of a run [in key order](Self::is_in_key_order): they are shown as they come,
-    /// as far as the limit goes.
+    /// Takes the rows found so far, up to the limit, so that they can be streamed. The run must be [in key
+    /// order](Self::is_in_key_order).
     pub fn take_rows(&mut self) -> Vec<Row> {
         debug_assert!(self.is_in_key_order());
         let beyond = self.found.saturating_sub(self.limit().unwrap_or(usize::MAX));
@@ -240,7 +239,7 @@ impl RangeRun {
         rows
     }
 
-    /// Whether rows are shown in the order in which they are found.
+    /// Whether the response lists rows in the order in which they are found.
     pub fn is_in_key_order(&self) -> bool {
         let by_key = !matches!(
             SortTarget::try_from(self.request.sort_target),
@@ -249,12 +248,11 @@ impl RangeRun {
         self.request.count_only || (by_key && self.request.sort_order != SortOrder::Descend as i32)
     }
 
-    /// What is shown of each row.
     pub fn projection(&self) -> Projection {
         self.projection
     }
 
-    /// At most how many rows are shown.
+    /// The request's limit, if it has one.
     fn limit(&self) -> Option<usize> {
         usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0)
     }
@@ -264,7 +262,7 @@ impl RangeRun {
         self.result.revision
     }
 
-    /// The revision that is read at.
+    /// The revision at which the range reads.
     pub fn at_main(&self) -> i64 {
         self.at_main
     }
@@ -274,8 +272,8 @@ impl RangeRun {
         !self.request.count_only && self.request.sort_target == SortTarget::Value as i32
     }
 
-    /// Sorts and cuts. `value` gives the value of a row by its place in [`RangeRun::rows`], and is asked only if
-    /// [`RangeRun::needs_values`] says so. Call it when `step` has returned true.
+    /// Sorts the rows and applies the limit, after `step` has returned true. `value` returns the value of a row by its
+    /// position in [`RangeRun::rows`], and is only called if [`RangeRun::needs_values`].
     pub fn finish<'v>(mut self, value: impl Fn(usize) -> &'v [u8]) -> RangeRows {
         self.sort(value);
         if let Some(limit) = self.limit().filter(|limit| self.found > *limit) {
@@ -285,8 +283,8 @@ impl RangeRun {
         self.result
     }
 
-    /// Rows that are equal in what is sorted by stay in the order of their keys whichever way it goes. etcd's sort
-    /// leaves them so when they are at most twelve, or all equal; else it promises no order.
+    /// Rows that tie stay in key order, in both sort directions. etcd's sort does the same for up to twelve rows or if
+    /// all rows tie, and otherwise guarantees no order.
     fn sort<'v>(&mut self, value: impl Fn(usize) -> &'v [u8]) {
         let descend = self.request.sort_order == SortOrder::Descend as i32;
         let directed = |ascending: Ordering| if descend { ascending.reverse() } else { ascending };
@@ -296,21 +294,21 @@ impl RangeRun {
                 let mut order: Vec<usize> = (0..rows.len()).collect();
                 order.sort_by(|&left, &right| directed(value(left).cmp(value(right))));
                 let mut unsorted: Vec<_> = std::mem::take(rows).into_iter().map(Some).collect();
-                rows.extend(order.into_iter().filter_map(|place| unsorted[place].take()));
+                rows.extend(order.into_iter().filter_map(|position| unsorted[position].take()));
             }
             Ok(SortTarget::Version) => rows.sort_by(|left, right| directed(left.version.cmp(&right.version))),
             Ok(SortTarget::Create) => {
                 rows.sort_by(|left, right| directed(left.create_revision.cmp(&right.create_revision)))
             }
             Ok(SortTarget::Mod) => rows.sort_by(|left, right| directed(left.revision.main.cmp(&right.revision.main))),
-            // The index has them in this order.
+            // The index returns rows in ascending key order.
             Ok(SortTarget::Key) | Err(_) if descend => rows.reverse(),
             Ok(SortTarget::Key) | Err(_) => {}
         }
     }
 }
 
-fn passes(request: &RangeRequest, meta: &KeyMeta) -> bool {
+fn matches_filters(request: &RangeRequest, meta: &KeyMeta) -> bool {
     let (modified, created) = (meta.revision.main, meta.create_revision);
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)

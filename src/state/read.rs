@@ -1,4 +1,4 @@
-//! Reading whole intervals of keys, and records that were fetched before they are read.
+//! Helpers for evaluating requests: iteration over a whole key range, and access to prefetched records.
 
 use crate::mvcc::index::{KeyMeta, KeyReader};
 use crate::mvcc::revision::Revision;
@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-/// Shows every key of an interval, slice after slice, until `visit` breaks.
+/// Visits every key of a range, across slices, until `visit` breaks.
 pub fn for_each(
     keys: &impl KeyReader,
     start: &[u8],
@@ -18,7 +18,7 @@ pub fn for_each(
 ) {
     let end = RangeEnd::from_request(end);
     if end == RangeEnd::Single {
-        // The writer's `get` finds a key that was warmed without going down the tree.
+        // The writer's `get` finds a prefetched key without descending the tree.
         let _ = keys.get(start, at_main).map(|meta| visit(start, meta));
         return;
     }
@@ -39,8 +39,8 @@ pub trait Records {
     /// The stored `mvccpb.KeyValue` of a revision.
     fn record(&self, revision: Revision) -> Option<&[u8]>;
 
-    /// The same, to be kept: shared where that can be.
-    fn kept(&self, revision: Revision) -> Option<Bytes> {
+    /// Like `record`, but owned. Shares the memory where possible.
+    fn owned_record(&self, revision: Revision) -> Option<Bytes> {
         self.record(revision).map(Bytes::copy_from_slice)
     }
 }
@@ -50,12 +50,12 @@ impl Records for HashMap<Revision, Bytes> {
         self.get(&revision).map(|bytes| &bytes[..])
     }
 
-    fn kept(&self, revision: Revision) -> Option<Bytes> {
+    fn owned_record(&self, revision: Revision) -> Option<Bytes> {
         self.get(&revision).cloned()
     }
 }
 
-/// No records: for requests that depend on none.
+/// An empty set of records, for requests that need none.
 pub struct NoRecords;
 
 impl Records for NoRecords {

@@ -1,7 +1,7 @@
-//! Carrying out what was decided: the only code that writes the index and the window.
+//! Executes planned writes. This is the only code that writes records to the index and the event window.
 //!
-//! An entry that changes anything makes one main revision; each key it writes gets the next ordinal in it. Work stops
-//! on a budget, inside a deletion too, and goes on where it was.
+//! An entry that changes anything creates one main revision, and each key that it writes gets the next sub revision.
+//! Execution pauses when the budget runs out, even within a delete range, and resumes at the same point.
 
 pub(super) mod txn;
 
@@ -13,7 +13,7 @@ use crate::proto::interval::RangeEnd;
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
-use crate::state::plan::Kept;
+use crate::state::plan::Inherited;
 use crate::state::run::txn::TxnRun;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -24,17 +24,17 @@ pub(crate) struct Running {
     writing: Writing,
 }
 
-/// The main revision that an entry makes, if it writes anything.
+/// Tracks the main revision that an entry creates if it writes anything.
 pub(crate) struct Writing {
-    /// The revision before it.
+    /// The store revision before the entry.
     pub begin: i64,
     /// Keys written so far.
     changes: u32,
-    /// Whether somebody waits for the answer.
-    pub answer: bool,
+    /// Whether a client of this member is waiting for the response.
+    pub wants_response: bool,
 }
 
-/// What is left to do of an entry.
+/// The remaining work of an entry.
 pub(crate) enum Work {
     Delete(Deletion),
     Txn(TxnRun),
@@ -44,12 +44,12 @@ pub(crate) enum Work {
     },
 }
 
-/// A deletion of an interval, slice by slice.
+/// A delete range in progress.
 pub(crate) struct Deletion {
-    /// The first key that was not looked at; `None` at the end.
+    /// The next key to visit; `None` at the end.
     next: Option<Bytes>,
     end: Bytes,
-    /// The revision that says which keys exist.
+    /// The revision at which the keys to delete are listed.
     at_main: i64,
     with_previous: bool,
     deleted: i64,
@@ -76,39 +76,39 @@ impl Running {
 }
 
 impl Writing {
-    pub fn new(begin: i64, answer: bool) -> Writing {
+    pub fn new(begin: i64, wants_response: bool) -> Writing {
         Writing {
             begin,
             changes: 0,
-            answer,
+            wants_response,
         }
     }
 
-    /// The revision that its reads see and its header shows at this point.
+    /// The revision that reads see and headers report at this point of the entry.
     pub fn revision(&self) -> i64 {
         self.begin + i64::from(self.changes > 0)
     }
 
-    /// The place of its next record.
+    /// Allocates the revision of the next record.
     fn next_record(&mut self) -> Revision {
         let revision = Revision::new(self.begin + 1, self.changes);
         self.changes = self
             .changes
             .checked_add(1)
-            .expect("a request is too small to name 2^32 keys and memory to hold them");
+            .expect("neither a request nor memory can hold 2^32 keys");
         revision
     }
 }
 
 impl State {
-    /// Goes on until the work is done or the budget is used up.
+    /// Runs until the work is done or the budget is exhausted.
     pub(crate) fn run(
         &mut self,
         mut running: Box<Running>,
         mut budget: usize,
     ) -> Result<Result<ApplyResponse, StateError>, Box<Running>> {
         let Running { work, writing } = &mut *running;
-        let answer = match work {
+        let response = match work {
             Work::Delete(deletion) => self
                 .run_deletion(writing, deletion, &mut budget)
                 .map(ApplyResponse::Delete)
@@ -118,29 +118,39 @@ impl State {
                 .map(|outcome| outcome.map(ApplyResponse::Txn)),
             Work::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
         };
-        if answer.is_some() {
+        if response.is_some() {
             self.revision = writing.revision();
         }
-        answer.ok_or(running)
+        response.ok_or(running)
     }
 
-    /// Carries out a put by itself.
-    pub(crate) fn run_one_put(&mut self, request: &PutRequest, kept: Option<&Kept>, answer: bool) -> ApplyResponse {
-        let mut writing = Writing::new(self.revision, answer);
-        let outcome = self.run_put(&mut writing, request, kept);
+    /// Executes a put outside a transaction.
+    pub(crate) fn run_one_put(
+        &mut self,
+        request: &PutRequest,
+        inherited: Option<&Inherited>,
+        wants_response: bool,
+    ) -> ApplyResponse {
+        let mut writing = Writing::new(self.revision, wants_response);
+        let outcome = self.run_put(&mut writing, request, inherited);
         self.revision = writing.revision();
         ApplyResponse::Put(outcome)
     }
 
-    pub(crate) fn run_put(&mut self, writing: &mut Writing, request: &PutRequest, kept: Option<&Kept>) -> PutOutcome {
-        let previous_lease = kept.map_or(0, |kept| kept.meta.lease);
+    pub(crate) fn run_put(
+        &mut self,
+        writing: &mut Writing,
+        request: &PutRequest,
+        inherited: Option<&Inherited>,
+    ) -> PutOutcome {
+        let previous_lease = inherited.map_or(0, |inherited| inherited.meta.lease);
         let lease = if request.ignore_lease {
             previous_lease
         } else {
             request.lease
         };
-        let value = match kept {
-            Some(kept) if request.ignore_value => &kept.value,
+        let value = match inherited {
+            Some(inherited) if request.ignore_value => &inherited.value,
             _ => &request.value,
         };
         let revision = writing.next_record();
@@ -162,11 +172,11 @@ impl State {
         }
         PutOutcome {
             revision: revision.main,
-            previous: previous.filter(|_| request.prev_kv && writing.answer),
+            previous: previous.filter(|_| request.prev_kv && writing.wants_response),
         }
     }
 
-    /// Deletes a key that may exist; tells what it was.
+    /// Deletes a key if it exists, and returns the revision of the deleted version.
     fn run_delete(&mut self, writing: &mut Writing, key: &[u8]) -> Option<Revision> {
         let revision = Revision::new(writing.begin + 1, writing.changes);
         let previous = self.index.delete(key, revision)?;
@@ -205,7 +215,7 @@ impl State {
                     ControlFlow::Break(())
                 }
             });
-            // Looking for keys among deleted ones is work, too.
+            // Skipping over deleted keys also consumes budget.
             let cost = if resume.is_some() { APPLY_SLICE_COST } else { 1 };
             *budget = budget.saturating_sub(keys.len().max(cost));
             for key in keys {
@@ -213,7 +223,7 @@ impl State {
                 deletion.deleted += i64::from(previous.is_some());
                 deletion
                     .previous
-                    .extend(previous.filter(|_| deletion.with_previous && writing.answer));
+                    .extend(previous.filter(|_| deletion.with_previous && writing.wants_response));
             }
             deletion.next = resume.map(Bytes::from);
         }

@@ -1,4 +1,4 @@
-//! The checks of a client's request that need no state, error for error as etcd does them.
+//! Stateless validation of client requests, with the same errors as etcd.
 //!
 //! They run before a request is proposed. `apply` does not repeat them.
 
@@ -20,7 +20,7 @@ pub fn check_range(request: &RangeRequest) -> Result<(), StateError> {
     }
 }
 
-/// Checks a `RangeStream`, which knows one order and no filters.
+/// Checks a `RangeStream`, which supports only ascending key order and no revision filters.
 pub fn check_range_stream(request: &RangeRequest) -> Result<(), StateError> {
     check_range(request)?;
     if !has_default_order(request) {
@@ -51,8 +51,8 @@ pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), StateError> {
 
 /// Checks a `Txn` whose widest level may have `max_txn_ops` compares or operations.
 ///
-/// Recursion ends with the budget, which every level takes at least one from, and with the request, whose depth
-/// `depth::decode_txn` has bounded.
+/// Recursion is bounded by the budget, of which every level consumes at least one, and by the request's depth, which
+/// `depth::decode_txn` has limited.
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), StateError> {
     check_level(request, max_txn_ops)?;
     check_duplicate_keys(request)
@@ -102,14 +102,13 @@ pub(crate) fn has_revision_filter(request: &RangeRequest) -> bool {
     filters != [0, 0] || request.min_create_revision != 0 || request.max_create_revision != 0
 }
 
-/// Whether a transaction can be answered from a view: every operation of both branches is a range. A nested transaction
+/// Whether a transaction can be served from a view: every operation of both branches is a range. A nested transaction
 /// counts as a write.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     operations(request).all(|operation| matches!(operation.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether a transaction needs no agreement before it is read: every operation of both branches is a serializable
-/// range.
+/// Whether a transaction can be served without ReadIndex: every operation of both branches is a serializable range.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let serializable =
         |operation: &RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn single_operations() {
+    fn invalid_single_operations_are_rejected() {
         assert_eq!(check_range(&range("")), Err(StateError::EmptyKey));
         assert_eq!(check_range(&range("k")), Ok(()));
         for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5), (1, -1)] {
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_know_one_order() {
+    fn range_stream_rejects_custom_order_and_filters() {
         let ascend = RangeRequest {
             sort_order: 1,
             ..range("k")
@@ -203,7 +202,7 @@ mod tests {
                 ..range("k")
             }),
             Ok(()),
-            "no order asked"
+            "no sort order requested"
         );
         assert_eq!(
             check_range_stream(&RangeRequest {
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_of_operations() {
+    fn max_txn_ops_counts_nested_levels() {
         let flat = |count| TxnRequest {
             success: ranges(count),
             failure: ranges(count),
@@ -308,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn which_transactions_only_read() {
+    fn txns_are_classified_as_read_only_and_serializable() {
         let serializable = RangeRequest {
             serializable: true,
             ..range("k")

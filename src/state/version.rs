@@ -1,54 +1,54 @@
-//! The cluster's version: the lowest minor version among the members', and how it may change.
+//! The cluster version: the lowest minor version among the members, and the rules for changing it.
 //!
-//! Only the leader decides, from what the members say of themselves. It goes up once all members can follow, and down
-//! by one minor version where a downgrade asks for it; no other way.
+//! The leader decides it from the versions that members report. It rises once all members support the new version, and
+//! only falls during a downgrade, by one minor version.
 
 use crate::config::CLUSTER_VERSION;
 use crate::state::members::{Downgrade, parse_version};
 use std::fmt;
 
-/// Major and minor: what of a version members of a cluster have in common.
+/// A `major.minor` version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MinorVersion {
     major: u32,
     minor: u32,
 }
 
-/// The version of a cluster in which not every member has said what it is.
+/// The cluster version until every member has reported its own.
 pub const LOWEST: MinorVersion = MinorVersion { major: 3, minor: 0 };
-/// The oldest version whose stored form has a number; what came before is told as this.
-const FIRST_STORED: MinorVersion = MinorVersion { major: 3, minor: 5 };
+/// The lowest storage version. Older cluster versions are reported as this one.
+const MIN_STORAGE_VERSION: MinorVersion = MinorVersion { major: 3, minor: 5 };
 
 impl MinorVersion {
-    /// Of a whole version, `major.minor.patch`, with or without what may follow.
+    /// Parses `major.minor.patch`, with an optional suffix.
     pub fn parse(text: &str) -> Option<MinorVersion> {
         let [major, minor, _] = parse_version(text)?;
         Some(MinorVersion { major, minor })
     }
 
-    /// Of a version as people write it: whole, or without its patch.
+    /// Like `parse`, but also accepts `major.minor`.
     pub fn parse_short(text: &str) -> Option<MinorVersion> {
         MinorVersion::parse(text).or_else(|| MinorVersion::parse(&format!("{text}.0")))
     }
 
-    /// This member's.
+    /// This member's version.
     pub fn ours() -> MinorVersion {
-        MinorVersion::parse(CLUSTER_VERSION).expect("our version is one")
+        MinorVersion::parse(CLUSTER_VERSION).expect("CLUSTER_VERSION is a valid version")
     }
 
-    /// The one before, if it is of the same major version.
+    /// The previous minor version of the same major version, if any.
     pub fn previous(self) -> Option<MinorVersion> {
         let minor = self.minor.checked_sub(1)?;
         Some(MinorVersion { minor, ..self })
     }
 
-    /// The one behind.
+    /// The next minor version.
     pub fn next(self) -> MinorVersion {
         let minor = self.minor + 1;
         MinorVersion { minor, ..self }
     }
 
-    /// `major.minor`, as it is told to people.
+    /// Formats as `major.minor`.
     pub fn short(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }
@@ -60,8 +60,8 @@ impl fmt::Display for MinorVersion {
     }
 }
 
-/// The version that the cluster gets next; `None` where it stays. `current` is the one it has; `members` are the
-/// versions of all members, `None` for one that is not known.
+/// The new cluster version, or `None` if `current` stays. `members` has the version of each member, or `None` where it
+/// is unknown.
 pub fn decide(
     current: Option<MinorVersion>,
     members: &[Option<MinorVersion>],
@@ -81,7 +81,7 @@ pub fn decide(
             *target == current || (current.previous() == Some(*target) && lowest.previous() == Some(*target))
         }) else {
             return Err(format!(
-                "a downgrade to {} is under way, and {current} can't become that with members of {lowest}",
+                "cannot downgrade the cluster from {current} to {}: the lowest member version is {lowest}",
                 downgrade.target_version
             ));
         };
@@ -91,43 +91,43 @@ pub fn decide(
     Ok(rises.then_some(lowest))
 }
 
-/// The version of the stored form that goes with a cluster's version.
+/// The storage version for a cluster version.
 pub fn storage_version(cluster: Option<&str>) -> String {
-    let cluster = cluster.and_then(MinorVersion::parse).unwrap_or(FIRST_STORED);
-    cluster.max(FIRST_STORED).to_string()
+    let cluster = cluster.and_then(MinorVersion::parse).unwrap_or(MIN_STORAGE_VERSION);
+    cluster.max(MIN_STORAGE_VERSION).to_string()
 }
 
-/// Why a member of this version can't be in a cluster of that one; `None` if it can.
+/// An error message if the cluster version is newer than this member's version.
 pub fn invalid_downgrade_error(cluster: &str) -> Option<String> {
     let cluster = MinorVersion::parse(cluster)?;
     (cluster > MinorVersion::ours()).then(|| {
         format!(
-            "invalid downgrade; server version is lower than determined cluster version: the cluster is of {}, and \
-             this member of {}",
+            "invalid downgrade; server version is lower than determined cluster version: cluster version {}, \
+            server version {}",
             cluster.short(),
             MinorVersion::ours().short()
         )
     })
 }
 
-/// Whether a member of this version may join a cluster whose members say these cluster versions; those that did not
-/// answer say nothing. One has to say something, and nobody may say a version out of bounds. In a cluster that is being
-/// downgraded only members of the version it goes to join: so etcd has it.
-pub fn check_join(told: &[String], is_downgrading: bool) -> Result<(), String> {
+/// Checks that this member may join a cluster, given the cluster versions that its reachable members reported. At least
+/// one must report a version, and all must be in the supported range. As in etcd, only members of the target version
+/// may join during a downgrade.
+pub fn check_join(reported: &[String], is_downgrading: bool) -> Result<(), String> {
     let ours = MinorVersion::ours();
-    let (least, most) = if is_downgrading {
+    let (min, max) = if is_downgrading {
         (ours.next(), ours.next())
     } else {
         (LOWEST, ours)
     };
     let mut any = false;
-    for text in told {
+    for text in reported {
         let Some(version) = MinorVersion::parse(text) else {
             continue;
         };
-        if version < least || version > most {
+        if version < min || version > max {
             return Err(format!(
-                "a member says the cluster's version is {version}, and this one joins clusters from {least} to {most}"
+                "cluster version of remote member is not compatible: {version} is outside {min} to {max}"
             ));
         }
         any = true;
@@ -135,7 +135,7 @@ pub fn check_join(told: &[String], is_downgrading: bool) -> Result<(), String> {
     if any {
         Ok(())
     } else {
-        Err("no member says which version the cluster has".to_string())
+        Err("no member reported a cluster version".to_string())
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_version_of_all_counts() {
+    fn cluster_version_is_the_lowest_member_version() {
         let decide = |current: Option<&str>, members: &[Option<&str>]| {
             let members: Vec<_> = members
                 .iter()
@@ -172,7 +172,7 @@ mod tests {
             decide(Some("3.6"), &[Some("3.7.4"), Some("3.7.0")]),
             Some("3.7.0".into())
         );
-        // It stays while somebody is silent, and never goes down by itself.
+        // The version stays while any member's version is unknown, and never falls without a downgrade.
         assert_eq!(decide(Some("3.6"), &[Some("3.7.4"), None]), None);
         assert_eq!(decide(Some("3.7"), &all), None);
         assert_eq!(decide(Some("3.6"), &all), None);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_downgrade_goes_down_by_one() {
+    fn downgrade_lowers_the_version_by_one_minor() {
         let new = [Some(minor("3.7"))];
         let target = downgrade("3.6.0");
         assert_eq!(decide(Some(minor("3.7")), &new, Some(&target)), Ok(Some(minor("3.6"))));
@@ -192,15 +192,15 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_knows_the_clusters_version() {
-        let told = |texts: &[&str]| texts.iter().map(|text| text.to_string()).collect::<Vec<_>>();
-        assert_eq!(check_join(&told(&["3.6.0", "not_decided"]), false), Ok(()));
-        assert_eq!(check_join(&told(&["3.7.0"]), false), Ok(()));
+    fn join_requires_a_compatible_cluster_version() {
+        let reported = |texts: &[&str]| texts.iter().map(|text| text.to_string()).collect::<Vec<_>>();
+        assert_eq!(check_join(&reported(&["3.6.0", "not_decided"]), false), Ok(()));
+        assert_eq!(check_join(&reported(&["3.7.0"]), false), Ok(()));
         for texts in [&["3.8.0"][..], &["3.6.0", "3.8.0"], &["2.3.0"], &["not_decided"], &[]] {
-            assert!(check_join(&told(texts), false).is_err(), "{texts:?}");
+            assert!(check_join(&reported(texts), false).is_err(), "{texts:?}");
         }
-        assert!(check_join(&told(&["3.7.0"]), true).is_err());
-        assert!(check_join(&told(&["3.8.0"]), true).is_ok());
+        assert!(check_join(&reported(&["3.7.0"]), true).is_err());
+        assert!(check_join(&reported(&["3.8.0"]), true).is_ok());
         assert!(
             invalid_downgrade_error("3.8.0")
                 .unwrap()
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_follows() {
+    fn storage_version_follows_cluster_version() {
         assert_eq!(storage_version(None), "3.5.0");
         assert_eq!(storage_version(Some("3.0.0")), "3.5.0");
         assert_eq!(storage_version(Some("3.6.0")), "3.6.0");

@@ -1,12 +1,12 @@
-//! A root of the page store as etcd's database file, in chunks.
+//! Exports a root of the page store as an etcd database file, in chunks.
 //!
-//! The root is walked twice (rule 25): with the heads of records only, which gives the file's length, and with
-//! their values, which gives its bytes. Each step does a bounded piece and goes on where the last one stopped, so that
-//! it can run beside everything else a core does; while the export lives it pins the root.
+//! The root is scanned twice (rule 25): first the record heads only, to compute the file's length, then with values, to
+//! produce its bytes. Each step does bounded work and resumes where the last one stopped, so an export can share a core
+//! with other tasks. The export pins the root until it is dropped.
 //!
-//! The file is the state as of the root, that is as of its applied index: what came later is not in it. Records that a
-//! compaction has removed and no checkpoint has deleted yet are in it; whoever opens the file drops them by the
-//! compaction marks, as a restart of ours does.
+//! The file holds the state as of the root's applied index. It includes records that a compaction has removed but no
+//! checkpoint has deleted yet. Whoever opens the file drops them based on the stored compaction revisions, as ringd
+//! does on restart.
 
 use super::names;
 use super::row::{ConfState, Row};
@@ -21,71 +21,71 @@ use crate::pages::{
 use crate::state::members::parse_version;
 use std::ops::ControlFlow;
 
-/// Why an export does not go on.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// A page: a missing one is to be loaded, then the step made again; all else ends the export.
+    /// A page read failed. If the page is only missing from the cache, load it and retry the step; any other failure
+    /// ends the export.
     #[error(transparent)]
     Page(#[from] ReadFailure),
-    /// Something that etcd's file does not hold.
-    #[error("the store can't be written as etcd's database: {0}")]
+    /// The data does not fit the bbolt format.
+    #[error("cannot export the store as an etcd database: {0}")]
     Write(#[from] WriteError),
-    /// The membership of the commit.
+    /// The membership in the commit is invalid.
     #[error("the page file's commit has {0}; {remedy}", remedy = REMEDY)]
     Membership(&'static str),
     /// An earlier step failed.
-    #[error("the export has failed before; begin another")]
+    #[error("the export already failed; start a new one")]
     Failed,
 }
 
-/// What a step of an export came to.
+/// The result of one step of an export.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ExportProgress {
-    /// More of the first walk.
+    /// The first pass is in progress.
     Measuring,
-    /// The first walk is over, and this is the file's length in bytes.
+    /// The first pass is complete. Holds the file's length in bytes.
     Measured(u64),
-    /// The next bytes of the file: at least [`EXPORT_CHUNK_BYTES`], but for the last ones.
+    /// The next bytes of the file: at least [`EXPORT_CHUNK_BYTES`], except for the last chunk.
     Chunk(Vec<u8>),
-    /// More of the second walk; no chunk is full yet.
+    /// The second pass is in progress and no chunk is full yet.
     Writing,
-    /// All bytes were handed out.
+    /// All bytes have been returned.
     End,
 }
 
-/// Where rows go.
+/// The current pass, which receives the rows.
 #[derive(Debug)]
 enum Pass {
     Measure(Measure),
     Measured(Plan),
     Write(Writer),
-    Over,
+    Done,
     Failed,
 }
 
-/// An export under way.
+/// An export in progress.
 #[derive(Debug)]
 pub struct Export {
     root: Root,
     pass: Pass,
-    walk: Walk,
+    position: Position,
     length: Option<u64>,
-    /// For the bytes of one record.
+    /// Reused to encode each record.
     buffer: Vec<u8>,
 }
 
-/// A position in the rows of a root: a bucket, and what of it comes next.
+/// The scan position: a bucket and its remaining rows.
 #[derive(Debug)]
-struct Walk {
+struct Position {
     bucket: usize,
-    /// `None` before the bucket is begun.
+    /// `None` until the bucket is started.
     rows: Option<Rows>,
 }
 
 /// The rows of a bucket that are left.
 #[derive(Debug)]
 enum Rows {
-    /// A small tree, or the part of it whose rows have this answer to: is it the mark of a removed member?
+    /// A small tree. `Some(true)` selects only the removed-member markers, `Some(false)` only the other rows.
     Tree(TreeScan, Option<bool>),
     Records(RecordScan),
     None,
@@ -94,7 +94,7 @@ enum Rows {
 /// A key and a value.
 type Pair = (Vec<u8>, Vec<u8>);
 
-const START: Walk = Walk { bucket: 0, rows: None };
+const START: Position = Position { bucket: 0, rows: None };
 
 impl Export {
     /// Begins an export of this root.
@@ -102,13 +102,12 @@ impl Export {
         Export {
             root,
             pass: Pass::Measure(Measure::new()),
-            walk: START,
+            position: START,
             length: None,
             buffer: Vec::new(),
         }
     }
 
-    /// The root.
     pub fn root(&self) -> &Root {
         &self.root
     }
@@ -118,21 +117,21 @@ impl Export {
         self.length
     }
 
-    /// Goes on by up to `budget` records or rows. After [`ReadFailure::Missing`] it goes on where it was; after other
-    /// errors nothing more comes of it.
+    /// Processes up to `budget` records or rows. The step can be retried after [`ReadFailure::Missing`]; other errors
+    /// are final.
     pub fn step(&mut self, cache: &mut PageCache, budget: usize) -> Result<ExportProgress, ExportError> {
         if let Pass::Measured(plan) = &self.pass {
-            (self.pass, self.walk) = (Pass::Write(Writer::new(plan.clone())), START);
+            (self.pass, self.position) = (Pass::Write(Writer::new(plan.clone())), START);
         }
         match self.pass {
-            Pass::Over => return Ok(ExportProgress::End),
+            Pass::Done => return Ok(ExportProgress::End),
             Pass::Failed => return Err(ExportError::Failed),
             _ => {}
         }
-        if self.walk.bucket < names::BUCKETS.len() {
+        if self.position.bucket < names::BUCKETS.len() {
             self.advance(cache, budget)?;
         }
-        let is_end = self.walk.bucket == names::BUCKETS.len();
+        let is_end = self.position.bucket == names::BUCKETS.len();
         match std::mem::replace(&mut self.pass, Pass::Failed) {
             Pass::Measure(measure) if is_end => {
                 let plan = measure.finish();
@@ -143,7 +142,7 @@ impl Export {
             }
             Pass::Write(writer) if is_end => {
                 let chunk = writer.finish()?;
-                self.pass = Pass::Over;
+                self.pass = Pass::Done;
                 Ok(ExportProgress::Chunk(chunk))
             }
             Pass::Write(mut writer) if writer.ready() >= EXPORT_CHUNK_BYTES => {
@@ -163,18 +162,18 @@ impl Export {
         }
     }
 
-    /// Up to `count` pages that the next steps will read and the cache lacks, to be loaded together.
+    /// Up to `count` uncached pages that the next steps will read, so that they can be loaded together.
     pub fn read_ahead_pages(&self, cache: &mut PageCache, count: usize) -> Vec<PageAddress> {
-        match &self.walk.rows {
+        match &self.position.rows {
             Some(Rows::Records(scan)) => scan.ahead(&self.root, cache, count, matches!(self.pass, Pass::Write(_))),
             _ => Vec::new(),
         }
     }
 
-    /// Visits rows of the current bucket, and begins the next one behind the last.
+    /// Processes rows of the current bucket, and moves to the next bucket after its last row.
     fn advance(&mut self, cache: &mut PageCache, budget: usize) -> Result<(), ExportError> {
-        let name = names::BUCKETS[self.walk.bucket];
-        let Some(rows) = &mut self.walk.rows else {
+        let name = names::BUCKETS[self.position.bucket];
+        let Some(rows) = &mut self.position.rows else {
             return self.begin(cache, name);
         };
         let (pass, buffer, root) = (&mut self.pass, &mut self.buffer, &self.root);
@@ -203,8 +202,8 @@ impl Export {
             return Err(error.into());
         }
         if scanned == Scanned::End {
-            self.walk = Walk {
-                bucket: self.walk.bucket + 1,
+            self.position = Position {
+                bucket: self.position.bucket + 1,
                 rows: None,
             };
         }
@@ -212,14 +211,14 @@ impl Export {
     }
 
     fn begin(&mut self, cache: &mut PageCache, name: &[u8]) -> Result<(), ExportError> {
-        // These can come back for a page, so they are complete before anything is put.
+        // Reading these may fail on a missing page and be retried, so read them all before writing anything.
         let fixed = self.fixed_rows(cache, name)?;
         self.pass.bucket(name)?;
         for (key, value) in fixed {
             self.pass.put(&key, &value)?;
         }
         let tree = |tree, removed| Rows::Tree(TreeScan::new(tree, b""), removed);
-        self.walk.rows = Some(match name {
+        self.position.rows = Some(match name {
             names::ALARM => tree(TreeId::Alarms, None),
             names::AUTH_ROLES => tree(TreeId::Roles, None),
             names::AUTH_USERS => tree(TreeId::Users, None),
@@ -247,7 +246,7 @@ impl Export {
             }
         }
         if name == names::AUTH && !rows.iter().any(|(key, _)| key == names::AUTH_REVISION) {
-            // etcd's before authentication was ever turned on.
+            // etcd's value if auth was never enabled.
             let (_, key, value) = Row::AuthRevision(1).encode();
             rows.push((key, value));
         }
@@ -282,11 +281,11 @@ impl Pass {
         match self {
             Pass::Measure(measure) => measure.bucket(name),
             Pass::Write(writer) => writer.bucket(name),
-            Pass::Measured(_) | Pass::Over | Pass::Failed => unreachable!("nothing is walked"),
+            Pass::Measured(_) | Pass::Done | Pass::Failed => unreachable!("no pass is active"),
         }
     }
 
-    /// Takes a row. Whether the step can go on.
+    /// Adds a row. Returns false once a chunk is full.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<bool, WriteError> {
         match self {
             Pass::Measure(measure) => measure.put(key, value.len()).map(|()| true),
@@ -294,13 +293,13 @@ impl Pass {
                 writer.put(key, value)?;
                 Ok(writer.ready() < EXPORT_CHUNK_BYTES)
             }
-            Pass::Measured(_) | Pass::Over | Pass::Failed => unreachable!("nothing is walked"),
+            Pass::Measured(_) | Pass::Done | Pass::Failed => unreachable!("no pass is active"),
         }
     }
 
     fn measure(&mut self, head: &RecordHead<'_>) -> Result<bool, WriteError> {
         let Pass::Measure(measure) = self else {
-            unreachable!("heads are for measuring")
+            unreachable!("only the first pass reads record heads")
         };
         let value = KeyValueView::of_stored(&RecordView {
             id: head.id,

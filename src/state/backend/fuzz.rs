@@ -1,4 +1,4 @@
-//! Entry points for fuzzers: arbitrary bytes as a pair of etcd's backend, and as a database file that is taken over.
+//! Fuzzer entry points: arbitrary bytes as a key-value pair of etcd's backend, or as a database file to import.
 
 use super::{Import, ImportProgress, Row, names};
 use crate::io::buffer::AlignedBuffer;
@@ -7,8 +7,8 @@ use crate::io::memory::MemoryDisk;
 use crate::pages::{Options, PageStore};
 use std::path::Path;
 
-/// Takes the bytes for a pair: the first says which bucket, the second how long the key is. What is understood has to
-/// come back from its own bytes.
+/// Decodes the bytes as a pair: the first byte selects the bucket, the second is the key length. A row that decodes
+/// must round-trip.
 pub fn row(bytes: &[u8]) {
     let [bucket, key_length, rest @ ..] = bytes else {
         return;
@@ -22,7 +22,7 @@ pub fn row(bytes: &[u8]) {
     }
 }
 
-/// Takes the bytes over. Whether they were a database; then the page file has to be sound.
+/// Imports the bytes and returns whether that succeeded. If so, the resulting page file must be valid.
 pub fn import(bytes: &[u8]) -> bool {
     let mut disk = MemoryDisk::new();
     let [database, pages] = ["/fuzz.db", "/fuzz.ringd"].map(Path::new);
@@ -57,7 +57,7 @@ pub fn import(bytes: &[u8]) -> bool {
         }
     };
     let store = PageStore::open(&mut disk, pages, options()).expect("a page file just made");
-    store.check(&mut disk).expect("a sound page file");
+    store.check(&mut disk).expect("a valid page file");
     assert_eq!(*store.root().fields(), imported.fields);
     true
 }

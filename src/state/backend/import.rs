@@ -1,12 +1,11 @@
-//! etcd's database file taken over into a new page file.
+//! Imports an etcd database file into a new page file.
 //!
-//! The file is read in order, and what is in it goes into the page store in checkpoints of bounded size; it is not
-//! changed. Every pair is checked for what it means. The commits on the way say nothing of the log (applied index 0),
-//! the last one does, and it is made twice, so that both meta pages name the whole. The page file is made under a
-//! temporary name: only when [`ImportProgress::Done`] was returned everything is durable under it, and renaming it is
-//! the caller's (rule 9).
+//! The source is read in order and never modified. Every key-value pair is validated and written to the page store, in
+//! checkpoints of bounded size. Intermediate commits have applied index 0. The final commit has the real one and is
+//! written twice, so that both meta pages refer to the complete store. The page file has a temporary name. It is
+//! durable once [`ImportProgress::Done`] is returned, and the caller then renames it (rule 9).
 //!
-//! Blocking: each step reads and writes a batch. Not for the log core's loop.
+//! Each step blocks while it reads and writes a batch, so this must not run in the log core's loop.
 
 use super::names;
 use super::row::{ConfState, Row};
@@ -24,82 +23,78 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The newest storage version that is read, major and minor.
-const NEWEST: (u32, u32) = (3, 7);
+/// The newest supported storage version, as (major, minor).
+const MAX_STORAGE_VERSION: (u32, u32) = (3, 7);
 
-/// Why a file can't be taken over. The page file is of no use then; the database file is as it was.
+/// Why an import failed. The page file is then unusable; the database file is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// One of the files can't be used.
+    /// An I/O error on either file.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The database file is damaged.
+    /// The database file is corrupt or unreadable.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The page file.
+    /// The page store failed.
     #[error(transparent)]
     Store(#[from] StoreFailure),
-    /// There is no room for the page file.
-    #[error("importing {file}: {source}")]
-    Room {
+    /// There is not enough space for the page file.
+    #[error("failed to import {file}: {source}")]
+    NoSpace {
         /// The database file.
         file: String,
-        /// What was lacking.
+        /// Why the checkpoint was aborted.
         source: Aborted,
     },
     /// It is a bbolt file, but not etcd's.
-    #[error("{file} is not etcd's database: it has no bucket {}", bucket.escape_ascii())]
+    #[error("{file} is not an etcd database: it has no bucket {}", bucket.escape_ascii())]
     NotEtcd {
         /// The database file.
         file: String,
-        /// The bucket that every database of etcd has.
+        /// The required bucket that is missing.
         bucket: &'static [u8],
     },
-    /// It can't become the store of the cluster that was asked for.
-    #[error("{file} can't be restored into this cluster: {reason}")]
+    /// The file cannot be restored into the requested new cluster.
+    #[error("cannot restore {file} into this cluster: {reason}")]
     NewCluster {
         /// The database file.
         file: String,
-        /// Why not.
         reason: &'static str,
     },
-    /// A pair that can't be right, or can't be taken over.
+    /// An invalid or unsupported key-value pair.
     #[error("{file}: bucket {} has {reason} under key {}", bucket.escape_ascii(), key.escape_ascii())]
     Row {
         /// The database file.
         file: String,
-        /// The bucket.
         bucket: Vec<u8>,
-        /// The key.
         key: Vec<u8>,
-        /// What is wrong.
         reason: &'static str,
     },
 }
 
-/// How far an import is.
+/// The result of one step of an import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportProgress {
-    /// There is more; so many records were taken over so far.
+    /// The import continues. Holds the number of records imported so far.
     More(u64),
-    /// All is in the page file, and durable.
+    /// The page file is complete and durable.
     Done(Imported),
 }
 
-/// What was taken over.
+/// A summary of a finished import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
-    /// What the page file's commit says: revision, compact revision, applied index, term, membership.
+    /// The fields of the page file's commit: revision, compact revision, applied index, term and membership.
     pub fields: StateFields,
-    /// Records of the history.
+    /// The number of records imported from the `key` bucket.
     pub records: u64,
-    /// Pairs of other buckets.
+    /// The number of pairs imported from other buckets.
     pub rows: u64,
-    /// The first of the pairs that mean nothing here and were left out: bucket and key.
+    /// Bucket and key of the first few unknown pairs, which were skipped.
     pub skipped: Vec<String>,
 }
 
-/// An import under way.
+/// An import in progress.
 pub struct Import {
     file: bbolt::File,
     source: DiskFile,
@@ -115,13 +110,13 @@ pub struct StoreBuilder {
     /// The file that the pairs come from, for errors.
     name: String,
     store: PageStore,
-    found: Found,
+    metadata: Metadata,
     batch: Batch,
 }
 
-/// What is found beside records and rows of trees.
+/// Metadata collected from the pairs, and the import's options.
 #[derive(Debug, Default)]
-struct Found {
+struct Metadata {
     last: RecordId,
     index: u64,
     term: u64,
@@ -131,10 +126,10 @@ struct Found {
     records: u64,
     rows: u64,
     skipped: Vec<String>,
-    /// Whether the store is for a new cluster: what is said of the old one's members and log counts for nothing.
-    is_of_new_cluster: bool,
-    /// By how much the revision rises in the end.
-    raise: i64,
+    /// Whether the store is for a new cluster, in which case the old members and log position are ignored.
+    is_new_cluster: bool,
+    /// The amount to add to the revision at the end (`--bump-revision`).
+    bump: i64,
 }
 
 /// What goes into the next checkpoint.
@@ -146,7 +141,7 @@ struct Batch {
 }
 
 impl Import {
-    /// Opens a database file and makes an empty page file, over one that may lie there.
+    /// Opens a database file and creates an empty page file, replacing any existing one.
     pub fn new(disk: &mut dyn Disk, database: &Path, pages: &Path, options: Options) -> Result<Import, ImportError> {
         let (file, length) = disk.open(database, OpenMode::ReadOnly)?;
         let mut source = DiskFile::new(file, length);
@@ -192,17 +187,17 @@ impl Import {
             .into_iter()
             .map(|(name, bucket)| (name.to_vec(), bucket))
             .collect();
-        // What may make it unreadable comes first, the long part last.
+        // `meta` first, because it can reject the file early, and the large `key` bucket last.
         buckets.sort_by_key(|(name, _)| (name == names::KEY, name != names::META));
         Ok((file, StoreBuilder::new(disk, database, pages, options)?, buckets))
     }
 
     /// See [`StoreBuilder::bootstrap_cluster`].
-    pub fn bootstrap_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
-        self.builder.bootstrap_cluster(members, raise)
+    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), ImportError> {
+        self.builder.bootstrap_cluster(members, bump)
     }
 
-    /// Takes over a batch. After [`ImportProgress::Done`], and after an error, nothing more is to be done with it.
+    /// Imports one batch. Must not be called again after [`ImportProgress::Done`] or an error.
     pub fn step(&mut self, disk: &mut dyn Disk) -> Result<ImportProgress, ImportError> {
         while !self.builder.is_full() {
             if !self.read(disk)? {
@@ -213,10 +208,10 @@ impl Import {
             }
         }
         self.builder.flush(disk)?;
-        Ok(ImportProgress::More(self.builder.found.records))
+        Ok(ImportProgress::More(self.builder.metadata.records))
     }
 
-    /// Gives up: closes both files and removes the page file.
+    /// Aborts the import: closes both files and removes the page file.
     pub fn abandon(self, disk: &mut dyn Disk) -> Result<(), DiskError> {
         let store = &self.builder.store;
         for file in [self.source.file(), store.file()] {
@@ -226,12 +221,12 @@ impl Import {
         disk.call(Operation::Remove { path }).map(|_| ())
     }
 
-    /// The database file, and where the page file is made.
+    /// The paths of the database file and the page file.
     pub fn paths(&self) -> (&str, &Path) {
         (&self.builder.name, self.builder.store.path())
     }
 
-    /// Takes over the next pair. Whether there was one.
+    /// Imports the next pair. Returns false at the end of the file.
     fn read(&mut self, disk: &mut dyn Disk) -> Result<bool, ImportError> {
         loop {
             let Some((bucket, cursor)) = &mut self.current else {
@@ -247,8 +242,8 @@ impl Import {
             };
             let builder = &mut self.builder;
             let taken = match element.content {
-                Content::Bucket(_) => Err("a bucket inside of a bucket"),
-                Content::Value(value) => builder.batch.take(&mut builder.found, bucket, element.key, value),
+                Content::Bucket(_) => Err("a nested bucket"),
+                Content::Value(value) => builder.batch.take(&mut builder.metadata, bucket, element.key, value),
             };
             taken.map_err(|reason| builder.bad_pair(bucket, element.key, reason))?;
             return Ok(true);
@@ -257,47 +252,47 @@ impl Import {
 }
 
 impl StoreBuilder {
-    /// Makes an empty page file, over one that may lie there, for the pairs of the file `source`.
+    /// Creates an empty page file, replacing any existing one, for the pairs of the file `source`.
     pub fn new(disk: &mut dyn Disk, source: &Path, pages: &Path, options: Options) -> Result<Self, ImportError> {
         Ok(StoreBuilder {
             name: source.display().to_string(),
             store: PageStore::create(disk, pages, options)?,
-            found: Found::default(),
+            metadata: Metadata::default(),
             batch: Batch::default(),
         })
     }
 
-    /// Makes it the store of a new cluster, before the first pair: with these members, whose changes are the log's
-    /// first entries, and without the old ones. If `raise` is above 0 the revision rises by so much, and all before it
-    /// counts as compacted. As etcdutl restores a backup.
-    pub fn bootstrap_cluster(&mut self, members: &[Member], raise: i64) -> Result<(), ImportError> {
+    /// Makes this the store of a new cluster, like `etcdutl snapshot restore`. Call it before the first pair. `members`
+    /// replace the old members, and their configuration changes are the first log entries. If `bump` is positive, the
+    /// revision is increased by it and everything before is marked compacted.
+    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), ImportError> {
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
         let conf_state = ConfState {
             voters,
             ..Default::default()
         };
-        self.found.membership = membership(&conf_state).map_err(|reason| self.not_this_cluster(reason))?;
-        (self.found.index, self.found.term) = (members.len() as u64, 1);
-        (self.found.is_of_new_cluster, self.found.raise) = (true, raise);
+        self.metadata.membership = membership(&conf_state).map_err(|reason| self.new_cluster_error(reason))?;
+        (self.metadata.index, self.metadata.term) = (members.len() as u64, 1);
+        (self.metadata.is_new_cluster, self.metadata.bump) = (true, bump);
         for member in members {
             self.batch.put(TreeId::Members, &Row::Member(member.clone()));
         }
         Ok(())
     }
 
-    fn not_this_cluster(&self, reason: &'static str) -> ImportError {
+    fn new_cluster_error(&self, reason: &'static str) -> ImportError {
         let file = self.name.clone();
         ImportError::NewCluster { file, reason }
     }
 
-    /// Everything was read: the revision rises, if it is to.
-    fn raise_revision(&mut self) -> Result<(), ImportError> {
-        if self.found.raise > 0 {
-            let revision = self.fields().revision.checked_add(self.found.raise);
+    /// Applies the revision bump, after all pairs have been read.
+    fn bump_revision(&mut self) -> Result<(), ImportError> {
+        if self.metadata.bump > 0 {
+            let revision = self.fields().revision.checked_add(self.metadata.bump);
             let revision = revision.filter(|revision| *revision <= RESTORE_REVISION_MAX);
-            let revision = revision.ok_or_else(|| self.not_this_cluster("its revision can't rise by so much"))?;
-            self.found.scheduled = Some(revision);
+            let revision = revision.ok_or_else(|| self.new_cluster_error("the bumped revision is too large"))?;
+            self.metadata.scheduled = Some(revision);
             self.batch.put(TreeId::Meta, &Row::ScheduledCompaction(revision));
         }
         Ok(())
@@ -305,7 +300,7 @@ impl StoreBuilder {
 
     /// Adds a pair. Records have to come in the order of their revisions.
     pub fn put(&mut self, disk: &mut dyn Disk, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), ImportError> {
-        let taken = self.batch.take(&mut self.found, bucket, key, value);
+        let taken = self.batch.take(&mut self.metadata, bucket, key, value);
         taken.map_err(|reason| self.bad_pair(bucket, key, reason))?;
         if self.is_full() {
             self.flush(disk)?;
@@ -315,17 +310,17 @@ impl StoreBuilder {
 
     /// Makes everything durable and closes the page file.
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<Imported, ImportError> {
-        self.raise_revision()?;
+        self.bump_revision()?;
         self.commit(disk, self.fields())?;
-        // Both meta pages name the whole.
+        // Commit again, so that both meta pages refer to the complete store.
         self.commit(disk, self.fields())?;
         let file = self.store.file();
         disk.call(Operation::Close { file })?;
         Ok(Imported {
             fields: self.fields(),
-            records: self.found.records,
-            rows: self.found.rows,
-            skipped: std::mem::take(&mut self.found.skipped),
+            records: self.metadata.records,
+            rows: self.metadata.rows,
+            skipped: std::mem::take(&mut self.metadata.skipped),
         })
     }
 
@@ -343,23 +338,23 @@ impl StoreBuilder {
     }
 
     fn flush(&mut self, disk: &mut dyn Disk) -> Result<(), ImportError> {
-        let on_the_way = StateFields {
-            revision: self.found.last.main,
+        let intermediate = StateFields {
+            revision: self.metadata.last.main,
             compact_revision: -1,
             ..Default::default()
         };
-        self.commit(disk, on_the_way)
+        self.commit(disk, intermediate)
     }
 
     fn fields(&self) -> StateFields {
-        let found = &self.found;
-        let compact_revision = found.scheduled.max(found.finished).unwrap_or(-1);
+        let metadata = &self.metadata;
+        let compact_revision = metadata.scheduled.max(metadata.finished).unwrap_or(-1);
         StateFields {
-            revision: found.last.main.max(compact_revision).max(1),
+            revision: metadata.last.main.max(compact_revision).max(1),
             compact_revision,
-            applied_index: found.index,
-            term: found.term,
-            membership: found.membership.clone(),
+            applied_index: metadata.index,
+            term: metadata.term,
+            membership: metadata.membership.clone(),
         }
     }
 
@@ -369,40 +364,40 @@ impl StoreBuilder {
         cut.records = Box::new(records.into_iter());
         cut.trees = trees;
         let result = self.store.run(disk, cut)?;
-        let room = |source| ImportError::Room {
+        let no_space = |source| ImportError::NoSpace {
             file: self.name.clone(),
             source,
         };
-        result.map(|_| ()).map_err(room)
+        result.map(|_| ()).map_err(no_space)
     }
 }
 
 impl Batch {
-    /// Takes a row that the file does not have.
+    /// Adds a row that does not come from the source file.
     fn put(&mut self, tree: TreeId, row: &Row) {
         let (_, key, value) = row.encode();
         self.trees.entry(tree).or_default().insert(key, Some(value.into()));
     }
 
-    /// Takes a pair. The error says what is wrong with it.
-    fn take(&mut self, found: &mut Found, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+    /// Validates and adds a pair of the source file.
+    fn take(&mut self, metadata: &mut Metadata, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         if bucket == names::KEY {
-            if let Some(record) = found.record(key, value)? {
+            if let Some(record) = metadata.record(key, value)? {
                 self.bytes += record.key.len() + record.value.len() + size_of::<NewRecord>();
                 self.records.push(record);
             }
             return Ok(());
         }
         let Some(row) = Row::decode(bucket, key, value)? else {
-            found.skip(bucket, key);
+            metadata.skip(bucket, key);
             return Ok(());
         };
-        found.rows += 1;
-        let Some(tree) = found.row(row)? else {
+        metadata.rows += 1;
+        let Some(tree) = metadata.row(row)? else {
             return Ok(());
         };
         if key.len() > KEY_MAX_BYTES {
-            return Err("a name that is too long for a page file");
+            return Err("a key that is too long for a page file");
         }
         self.bytes += 2 * key.len() + value.len();
         let value = Some(Bytes::copy_from_slice(value));
@@ -411,14 +406,14 @@ impl Batch {
     }
 }
 
-impl Found {
-    /// Notes what a row says of the whole. The tree that keeps it; `None` if the commit says it.
+impl Metadata {
+    /// Collects the row's metadata. Returns the tree that stores the row, or `None` if no tree does.
     fn row(&mut self, row: Row) -> Result<Option<TreeId>, &'static str> {
-        let is_of_old_cluster = matches!(
+        let describes_old_cluster = matches!(
             row,
             Row::Member(_) | Row::RemovedMember(_) | Row::ConsistentIndex(_) | Row::Term(_) | Row::ConfState(_)
         );
-        if self.is_of_new_cluster && is_of_old_cluster {
+        if self.is_new_cluster && describes_old_cluster {
             return Ok(None);
         }
         Ok(Some(match row {
@@ -449,31 +444,31 @@ impl Found {
                 return Ok(None);
             }
             Row::StorageVersion(version) => match parse_version(&version) {
-                Some([major, minor, _]) if (major, minor) > NEWEST => {
-                    return Err("a storage version newer than 3.7 (etcdutl migrate takes it back)");
+                Some([major, minor, _]) if (major, minor) > MAX_STORAGE_VERSION => {
+                    return Err("a storage version newer than 3.7 (downgrade it with etcdutl migrate)");
                 }
                 _ => return Ok(None),
             },
         }))
     }
 
-    /// Reads a record, which has to follow the last one. `None` for the mark of a raised revision.
+    /// Decodes and validates a record, which must come after the previous one. `None` for a revision bump marker.
     fn record(&mut self, key: &[u8], value: &[u8]) -> Result<Option<NewRecord>, &'static str> {
-        let (revision, tombstone) = Revision::from_bytes(key).ok_or("a record that has no revision")?;
+        let (revision, tombstone) = Revision::from_bytes(key).ok_or("a record whose key is not a revision")?;
         if !(1..=RESTORE_REVISION_MAX).contains(&revision.main) {
-            return Err("a record of an impossible revision");
+            return Err("a record with an out-of-range revision");
         }
         let id = RecordId::new(revision.main, revision.sub);
         if id <= self.last {
-            return Err("a second record of one revision");
+            return Err("a duplicate revision");
         }
         self.last = id;
-        // etcdutl snapshot restore --bump-revision leaves one: nothing but its revision counts.
+        // `etcdutl snapshot restore --bump-revision` writes such a marker. Only its revision matters.
         if value.is_empty() && !tombstone {
             return Ok(None);
         }
-        let fields = KeyValueView::decode(value).ok_or("a record that is no mvccpb.KeyValue")?;
-        let is_whole = match tombstone {
+        let fields = KeyValueView::decode(value).ok_or("an invalid mvccpb.KeyValue")?;
+        let is_consistent = match tombstone {
             true => {
                 fields
                     == KeyValueView {
@@ -487,8 +482,8 @@ impl Found {
                     && fields.version >= 1
             }
         };
-        if !is_whole || fields.key.is_empty() || fields.value.len() > VALUE_MAX_BYTES {
-            return Err("a record that contradicts itself");
+        if !is_consistent || fields.key.is_empty() || fields.value.len() > VALUE_MAX_BYTES {
+            return Err("a record with inconsistent fields");
         }
         self.records += 1;
         Ok(Some(NewRecord {
@@ -512,7 +507,7 @@ impl Found {
 
 fn membership(conf_state: &ConfState) -> Result<Bytes, &'static str> {
     if conf_state.is_joint() {
-        return Err("a membership in the middle of a change of several members");
+        return Err("a joint consensus configuration, which is not supported");
     }
     if conf_state.voters.is_empty() {
         return Err("a membership without voters");

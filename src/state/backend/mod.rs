@@ -1,11 +1,12 @@
-//! etcd's backend: what its database file holds, made from our store and taken over into it.
+//! Conversion between the page store and etcd's backend database.
 //!
-//! [`names`] are the buckets and keys, [`Row`] one pair with its meaning, [`Export`] turns a root of the page store
-//! into such a file, and [`Import`] such a file into a page store. The file's format is that of the module `bbolt`.
+//! [`names`] lists the buckets and keys, and [`Row`] is a decoded key-value pair. [`Export`] writes a root of the page
+//! store as a database file, and [`Import`] builds a page store from one. The `bbolt` module implements the file
+//! format.
 //!
-//! The small trees of the page store hold etcd's own keys and values, so they pass through byte for byte. What the
-//! page store's commit says beside them (applied index, term, membership) and what etcd spreads over its buckets
-//! `auth`, `cluster` and `meta` is put in the other's place here.
+//! The small trees of the page store hold etcd's own keys and values, which are copied byte for byte. The page store's
+//! commit fields (applied index, term, membership) and its `Meta` tree are mapped to and from etcd's `auth`, `cluster`
+//! and `meta` buckets.
 
 mod export;
 pub mod fuzz;

@@ -2,7 +2,7 @@
 
 /// The history, by revision.
 pub const KEY: &[u8] = b"key";
-/// Where the log is in it, and how far compactions came.
+/// The consistent index and term, and the compaction revisions.
 pub const META: &[u8] = b"meta";
 /// Leases by id.
 pub const LEASE: &[u8] = b"lease";
@@ -21,7 +21,7 @@ pub const AUTH_USERS: &[u8] = b"authUsers";
 /// Roles by name.
 pub const AUTH_ROLES: &[u8] = b"authRoles";
 
-/// The buckets that every backend has, as they lie in the file.
+/// The buckets that every backend has, in file order.
 pub const BUCKETS: [&[u8]; 10] = [
     ALARM,
     AUTH,

@@ -1,4 +1,4 @@
-//! One pair of etcd's backend and what it means: pure functions from bytes and to bytes.
+//! Decodes and encodes the key-value pairs of etcd's backend.
 
 use super::names;
 use crate::limits::RESTORE_REVISION_MAX;
@@ -8,27 +8,25 @@ use crate::state::members::{Downgrade, Member, json, parse_version};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-/// raft's membership, as etcd keeps it in JSON and the page store in the membership of a commit.
+/// raft's `ConfState` in etcd's JSON format, which the page store's commits also use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfState {
-    /// Who votes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<u64>,
-    /// Who only follows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub learners: Vec<u64>,
-    /// During a change of several members at once, which neither etcd nor ringd makes: who voted before.
+    /// The previous voters during joint consensus, which neither etcd nor ringd uses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters_outgoing: Vec<u64>,
-    /// And who will only follow after it.
+    /// Voters that become learners when joint consensus ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub learners_next: Vec<u64>,
-    /// And whether it ends by itself.
+    /// Whether raft leaves joint consensus automatically.
     #[serde(default)]
     pub auto_leave: bool,
 }
 
-/// A pair of any bucket but `key`, whose records are [`Row::record`]s.
+/// A decoded pair of any bucket except `key`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Row {
     /// A lease.
@@ -41,45 +39,45 @@ pub enum Row {
     Role(authpb::Role),
     /// Whether authentication is on.
     AuthEnabled(bool),
-    /// How often users and roles have changed.
+    /// The auth revision, which counts changes to users and roles.
     AuthRevision(u64),
     /// A member.
     Member(Member),
     /// The id of a member that was removed.
     RemovedMember(u64),
-    /// The version that all members have.
+    /// The cluster version.
     ClusterVersion(String),
-    /// The downgrade that is under way.
+    /// The downgrade status.
     Downgrade(Downgrade),
-    /// The raft index of the last entry contained.
+    /// The raft index of the last applied entry.
     ConsistentIndex(u64),
-    /// Its term.
+    /// The term of that entry.
     Term(u64),
-    /// raft's membership as of it.
+    /// The raft membership as of that entry.
     ConfState(ConfState),
-    /// The last compaction that was asked for.
+    /// The revision of the last requested compaction.
     ScheduledCompaction(i64),
-    /// The last one whose removal is done.
+    /// The revision of the last compaction whose removal is complete.
     FinishedCompaction(i64),
-    /// The version of etcd whose format this is; without it, 3.5.
+    /// The etcd version whose storage format the file has; 3.5 if absent.
     StorageVersion(String),
 }
 
 impl Row {
-    /// Reads a pair. `None` for one that means nothing here; the error says what is wrong.
+    /// Decodes a pair. `None` if the key is unknown.
     pub fn decode(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<Option<Row>, &'static str> {
         Ok(Some(match (bucket, key) {
             (names::LEASE, _) => lease(key, value)?,
-            (names::ALARM, _) => Row::Alarm(message(key, "an alarm that is no AlarmMember")?),
-            (names::AUTH_USERS, _) => Row::User(message(value, "a user that is no authpb.User")?),
-            (names::AUTH_ROLES, _) => Row::Role(message(value, "a role that is no authpb.Role")?),
+            (names::ALARM, _) => Row::Alarm(message(key, "an invalid AlarmMember")?),
+            (names::AUTH_USERS, _) => Row::User(message(value, "an invalid authpb.User")?),
+            (names::AUTH_ROLES, _) => Row::Role(message(value, "an invalid authpb.Role")?),
             (names::AUTH, names::AUTH_ENABLED) => Row::AuthEnabled(value == [1]),
             (names::AUTH, names::AUTH_REVISION) => Row::AuthRevision(number(value)?),
             (names::MEMBERS, _) => member(key, value)?,
             (names::MEMBERS_REMOVED, _) => Row::RemovedMember(member_id(key)?),
             (names::CLUSTER, names::CLUSTER_VERSION) => Row::ClusterVersion(version(value)?),
             (names::CLUSTER, names::DOWNGRADE) => {
-                Row::Downgrade(serde_json::from_slice(value).map_err(|_| "a downgrade that is not etcd's JSON")?)
+                Row::Downgrade(serde_json::from_slice(value).map_err(|_| "invalid downgrade JSON")?)
             }
             (names::META, names::CONSISTENT_INDEX) => Row::ConsistentIndex(number(value)?),
             (names::META, names::TERM) => Row::Term(number(value)?),
@@ -109,8 +107,8 @@ impl Row {
             Row::ConsistentIndex(index) => fixed(names::META, names::CONSISTENT_INDEX, number(*index)),
             Row::Term(term) => fixed(names::META, names::TERM, number(*term)),
             Row::ConfState(conf_state) => fixed(names::META, names::CONF_STATE, json(conf_state)),
-            Row::ScheduledCompaction(main) => fixed(names::META, names::SCHEDULED_COMPACTION, mark(*main)),
-            Row::FinishedCompaction(main) => fixed(names::META, names::FINISHED_COMPACTION, mark(*main)),
+            Row::ScheduledCompaction(main) => fixed(names::META, names::SCHEDULED_COMPACTION, encode_revision(*main)),
+            Row::FinishedCompaction(main) => fixed(names::META, names::FINISHED_COMPACTION, encode_revision(*main)),
             Row::StorageVersion(version) => fixed(names::META, names::STORAGE_VERSION, version.clone().into()),
         }
     }
@@ -119,15 +117,15 @@ impl Row {
 impl ConfState {
     /// Reads the JSON of etcd or of a commit of the page store.
     pub fn decode(value: &[u8]) -> Result<ConfState, &'static str> {
-        serde_json::from_slice(value).map_err(|_| "a membership that is not etcd's JSON")
+        serde_json::from_slice(value).map_err(|_| "invalid membership JSON")
     }
 
-    /// The membership of a commit of the page store.
+    /// Encodes the membership field of a page store commit.
     pub fn to_membership(&self) -> Vec<u8> {
         json(self)
     }
 
-    /// Whether a change of several members at once is under way.
+    /// Whether this is a joint consensus configuration.
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty() || !self.learners_next.is_empty()
     }
@@ -138,18 +136,18 @@ fn message<M: Message + Default>(bytes: &[u8], reason: &'static str) -> Result<M
 }
 
 fn lease(key: &[u8], value: &[u8]) -> Result<Row, &'static str> {
-    let lease: leasepb::Lease = message(value, "a lease that is no leasepb.Lease")?;
+    let lease: leasepb::Lease = message(value, "an invalid leasepb.Lease")?;
     if key != lease.id.to_be_bytes() || lease.id == 0 {
-        return Err("a lease of another id");
+        return Err("a lease with a zero or mismatched ID");
     }
     Ok(Row::Lease(lease))
 }
 
 fn member(key: &[u8], value: &[u8]) -> Result<Row, &'static str> {
     let id = member_id(key)?;
-    let member: Member = serde_json::from_slice(value).map_err(|_| "a member that is not etcd's JSON")?;
+    let member: Member = serde_json::from_slice(value).map_err(|_| "invalid member JSON")?;
     if member.id != id {
-        return Err("a member of another id");
+        return Err("a member with a mismatched ID");
     }
     Ok(Row::Member(member))
 }
@@ -157,9 +155,9 @@ fn member(key: &[u8], value: &[u8]) -> Result<Row, &'static str> {
 fn member_id(key: &[u8]) -> Result<u64, &'static str> {
     let text = std::str::from_utf8(key).ok();
     let id = text.and_then(|text| u64::from_str_radix(text, 16).ok());
-    // Only as it is written: no sign, no capitals, no zeros in front.
+    // Accept only the canonical form: no sign, upper case or leading zeros.
     id.filter(|id| hexadecimal(*id) == key)
-        .ok_or("a member id that is no hexadecimal number")
+        .ok_or("an invalid hexadecimal member ID")
 }
 
 fn hexadecimal(id: u64) -> Vec<u8> {
@@ -167,7 +165,7 @@ fn hexadecimal(id: u64) -> Vec<u8> {
 }
 
 fn number(value: &[u8]) -> Result<u64, &'static str> {
-    let bytes = value.try_into().map_err(|_| "a number that has not eight bytes")?;
+    let bytes = value.try_into().map_err(|_| "an integer that is not 8 bytes long")?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -175,18 +173,18 @@ fn version(value: &[u8]) -> Result<String, &'static str> {
     let text = std::str::from_utf8(value)
         .ok()
         .filter(|text| parse_version(text).is_some());
-    Ok(text.ok_or("a version that is none")?.into())
+    Ok(text.ok_or("an invalid version")?.into())
 }
 
 fn compaction(value: &[u8]) -> Result<i64, &'static str> {
     match Revision::from_bytes(value) {
         Some((revision, false)) if (0..=RESTORE_REVISION_MAX).contains(&revision.main) => Ok(revision.main),
-        _ => Err("a compaction mark that is no revision"),
+        _ => Err("an invalid compaction revision"),
     }
 }
 
-/// A compaction mark: a revision.
-pub(crate) fn mark(main: i64) -> Vec<u8> {
+/// Encodes a compaction revision.
+pub(crate) fn encode_revision(main: i64) -> Vec<u8> {
     let (bytes, length) = Revision::new(main, 0).to_bytes(false);
     bytes[..length].to_vec()
 }

@@ -7,24 +7,24 @@ use std::collections::BTreeSet;
 
 /// A set of keys, in order.
 #[derive(Debug)]
-pub enum Attached {
+pub enum AttachedKeys {
     /// Sorted.
     Few(Vec<Box<[u8]>>),
-    /// More than fit the list.
+    /// More than [`LEASE_KEYS_IN_LIST`] keys at some point.
     Many(BTreeSet<Box<[u8]>>),
 }
 
-impl Default for Attached {
-    fn default() -> Attached {
-        Attached::Few(Vec::new())
+impl Default for AttachedKeys {
+    fn default() -> AttachedKeys {
+        AttachedKeys::Few(Vec::new())
     }
 }
 
-impl Attached {
+impl AttachedKeys {
     /// Adds a key; nothing happens if it is there.
     pub fn insert(&mut self, key: &[u8]) {
         match self {
-            Attached::Few(list) => {
+            AttachedKeys::Few(list) => {
                 let Err(at) = list.binary_search_by(|other| other[..].cmp(key)) else {
                     return;
                 };
@@ -33,10 +33,10 @@ impl Attached {
                 } else {
                     let mut tree = BTreeSet::from_iter(std::mem::take(list));
                     tree.insert(key.into());
-                    *self = Attached::Many(tree);
+                    *self = AttachedKeys::Many(tree);
                 }
             }
-            Attached::Many(tree) => {
+            AttachedKeys::Many(tree) => {
                 tree.insert(key.into());
             }
         }
@@ -45,45 +45,44 @@ impl Attached {
     /// Removes a key; nothing happens if it is not there.
     pub fn remove(&mut self, key: &[u8]) {
         match self {
-            Attached::Few(list) => {
+            AttachedKeys::Few(list) => {
                 if let Ok(at) = list.binary_search_by(|other| other[..].cmp(key)) {
                     list.remove(at);
                 }
             }
-            Attached::Many(tree) => {
+            AttachedKeys::Many(tree) => {
                 tree.remove(key);
                 if tree.len() <= LEASE_KEYS_IN_LIST / 2 {
-                    *self = Attached::Few(std::mem::take(tree).into_iter().collect());
+                    *self = AttachedKeys::Few(std::mem::take(tree).into_iter().collect());
                 }
             }
         }
     }
 
-    /// How many keys.
     pub fn len(&self) -> usize {
         match self {
-            Attached::Few(list) => list.len(),
-            Attached::Many(tree) => tree.len(),
+            AttachedKeys::Few(list) => list.len(),
+            AttachedKeys::Many(tree) => tree.len(),
         }
     }
 
     /// The keys, in order.
     pub fn iter(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
         match self {
-            Attached::Few(list) => Box::new(list.iter().map(|key| &key[..])),
-            Attached::Many(tree) => Box::new(tree.iter().map(|key| &key[..])),
+            AttachedKeys::Few(list) => Box::new(list.iter().map(|key| &key[..])),
+            AttachedKeys::Many(tree) => Box::new(tree.iter().map(|key| &key[..])),
         }
     }
 }
 
-impl IntoIterator for Attached {
+impl IntoIterator for AttachedKeys {
     type Item = Box<[u8]>;
     type IntoIter = Box<dyn Iterator<Item = Box<[u8]>> + Send>;
 
     fn into_iter(self) -> Self::IntoIter {
         match self {
-            Attached::Few(list) => Box::new(list.into_iter()),
-            Attached::Many(tree) => Box::new(tree.into_iter()),
+            AttachedKeys::Few(list) => Box::new(list.into_iter()),
+            AttachedKeys::Many(tree) => Box::new(tree.into_iter()),
         }
     }
 }
@@ -96,7 +95,7 @@ mod tests {
     proptest! {
         #[test]
         fn is_an_ordered_set(steps in prop::collection::vec((any::<bool>(), 0u8..80), 0..300)) {
-            let (mut attached, mut model) = (Attached::default(), BTreeSet::new());
+            let (mut attached, mut model) = (AttachedKeys::default(), BTreeSet::new());
             for (insert, key) in steps {
                 if insert {
                     attached.insert(&[key]);

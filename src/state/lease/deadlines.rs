@@ -1,16 +1,16 @@
-//! Which lease is due next: a heap in which entries may be out of date.
+//! A min-heap of lease deadlines with lazy deletion.
 //!
-//! A lease has one valid entry here at most, and knows its time. Moving a deadline back, as a renewal does, leaves the
-//! entry where it is; when its time comes the owner sees that the lease is not due and puts it in again. So a renewal
-//! costs nothing here, and what is not renewed costs one push and one pop. Entries of revoked or rescheduled leases are
-//! dropped when they come up, or all at once when they are the greater part.
+//! A lease has at most one valid entry and stores that entry's time. Postponing a deadline, as a renewal does, leaves
+//! the entry in place; when it fires, the lessor sees that the lease is not due and pushes it again. So a renewal costs
+//! nothing here, and a lease that is never renewed costs one push and one pop. Stale entries of revoked or rescheduled
+//! leases are dropped when popped, or all at once when they are the majority.
 
 use crate::limits::LEASE_STALE_ENTRIES_MIN;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-/// The heap. Times count from the clock's origin.
+/// Times are relative to the origin of the lessor's clock.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     heap: BinaryHeap<Reverse<(Duration, i64)>>,
@@ -37,12 +37,12 @@ impl Deadlines {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// An entry popped was out of date.
+    /// Records that a popped entry was stale.
     pub fn popped_stale(&mut self) {
         self.stale = self.stale.saturating_sub(1);
     }
 
-    /// An entry went out of date. Drops all that are once they are the greater part: `is_valid` says which are not.
+    /// Records that an entry became stale. Once stale entries are the majority, drops all that fail `is_valid`.
     pub fn mark_stale(&mut self, is_valid: impl Fn(Duration, i64) -> bool) {
         self.stale += 1;
         if self.stale > LEASE_STALE_ENTRIES_MIN && self.stale > self.heap.len() / 2 {
@@ -56,7 +56,7 @@ impl Deadlines {
         *self = Deadlines::default();
     }
 
-    /// Entries, out-of-date ones included.
+    /// The number of entries, including stale ones.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.heap.len()

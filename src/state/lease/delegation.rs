@@ -1,16 +1,15 @@
-//! When a lease expires, lent to those who renew it without asking the lessor: a keep-alive costs no message to the log
-//! core then.
+//! Delegates the renewal of a lease to the serve cores, so that a keep-alive needs no message to the log core.
 //!
-//! One word holds the time, or that it is not lent. Renewing and taking back are one atomic operation each, so either
-//! the lessor sees a renewal or the renewal fails and is the lessor's to decide. The lessor takes the time back before
-//! it lets a lease expire, and whenever it ends what the time was lent for: leadership without other voters, the lease,
-//! the lessor itself.
+//! One atomic word holds the expiry time, or `NOT_DELEGATED`. Renewing and reclaiming are one atomic operation each, so
+//! either the lessor sees a renewal, or the renewal fails and goes to the lessor. The lessor reclaims the expiry before
+//! it lets the lease expire, and whenever a precondition of delegation ends: leadership as the only voter, the lease,
+//! or the lessor itself.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What the word holds while it is not lent: a time that is always over.
+/// An expiry that is always in the past, so that every renewal fails.
 const NOT_DELEGATED: u64 = 0;
 
 #[derive(Debug)]
@@ -20,11 +19,11 @@ struct Expiry {
     ttl_s: i64,
 }
 
-/// The lessor's end, one for a lease. Takes the time back when it is dropped.
+/// The lessor's handle to the shared expiry of one lease. Reclaims it on drop.
 #[derive(Debug)]
 pub(super) struct Delegation(Arc<Expiry>);
 
-/// Renews one lease, for as long as the lessor lets it.
+/// A serve core's handle, which renews one lease until the lessor reclaims it.
 #[derive(Clone, Debug)]
 pub struct Renewer(Arc<Expiry>);
 
@@ -33,7 +32,7 @@ fn nanoseconds(time: Duration) -> u64 {
 }
 
 impl Delegation {
-    /// For a lease that lives so many seconds from a renewal on. Not lent yet.
+    /// Starts out not delegated.
     pub fn new(ttl_s: i64) -> Delegation {
         Delegation(Arc::new(Expiry {
             at_ns: AtomicU64::new(NOT_DELEGATED),
@@ -41,24 +40,24 @@ impl Delegation {
         }))
     }
 
-    /// Lends the time, unless it is lent already and may have moved on.
+    /// Delegates renewal from `expiry`. If already delegated, keeps the shared expiry, which may be later.
     pub fn delegate(&self, expiry: Duration) -> Renewer {
         let at_ns = &self.0.at_ns;
         let _ = at_ns.compare_exchange(NOT_DELEGATED, nanoseconds(expiry), Ordering::AcqRel, Ordering::Acquire);
         Renewer(self.0.clone())
     }
 
-    /// When the lease expires, as far as it is lent.
+    /// The shared expiry, or `None` if not delegated.
     pub fn expiry(&self) -> Option<Duration> {
-        known(self.0.at_ns.load(Ordering::Acquire))
+        decode_expiry(self.0.at_ns.load(Ordering::Acquire))
     }
 
-    /// As `expiry`, and nobody moves it any more.
+    /// Ends the delegation and returns the last shared expiry.
     pub fn reclaim(&self) -> Option<Duration> {
-        known(self.0.at_ns.swap(NOT_DELEGATED, Ordering::AcqRel))
+        decode_expiry(self.0.at_ns.swap(NOT_DELEGATED, Ordering::AcqRel))
     }
 
-    /// Renews the lease as any other who may; see [`Renewer::renew`].
+    /// See [`Renewer::renew`].
     pub fn renew(&self, now: Duration) -> Option<i64> {
         self.0.renew(now)
     }
@@ -70,7 +69,7 @@ impl Drop for Delegation {
     }
 }
 
-fn known(at_ns: u64) -> Option<Duration> {
+fn decode_expiry(at_ns: u64) -> Option<Duration> {
     (at_ns != NOT_DELEGATED).then(|| Duration::from_nanos(at_ns))
 }
 
@@ -79,7 +78,7 @@ impl Expiry {
         let now_ns = nanoseconds(now);
         let ttl_ns = self.ttl_s.unsigned_abs().saturating_mul(1_000_000_000);
         let until_ns = now_ns.saturating_add(ttl_ns);
-        // Clocks are read at different moments on different cores: a renewal never takes from another.
+        // Cores read the clock at different moments, so never move the expiry backwards.
         let renewed = |at_ns: u64| (at_ns > now_ns).then_some(at_ns.max(until_ns));
         self.at_ns
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, renewed)
@@ -89,8 +88,8 @@ impl Expiry {
 }
 
 impl Renewer {
-    /// Renews the lease from `now` on, by the lessor's clock, and says for how many seconds. `None` if it has expired
-    /// or its time was taken back: only the lessor knows more.
+    /// Renews the lease from `now`, on the lessor's clock, and returns its TTL in seconds. `None` if the lease has
+    /// expired or was reclaimed; the caller must then go to the lessor.
     pub fn renew(&self, now: Duration) -> Option<i64> {
         self.0.renew(now)
     }
@@ -105,25 +104,25 @@ mod tests {
     }
 
     #[test]
-    fn renews_until_it_is_taken_back_or_expires() {
+    fn renews_until_reclaimed_or_expired() {
         let delegation = Delegation::new(10);
         assert_eq!((delegation.expiry(), delegation.renew(at(0))), (None, None));
         let renewer = delegation.delegate(at(10));
         assert_eq!(renewer.renew(at(9)), Some(10));
-        assert_eq!(renewer.renew(at(5)), Some(10), "by a clock read earlier");
+        assert_eq!(renewer.renew(at(5)), Some(10), "with an earlier clock reading");
         assert_eq!(delegation.expiry(), Some(at(19)));
         assert_eq!(delegation.delegate(at(10)).renew(at(19)), None, "it has expired");
         assert_eq!(delegation.reclaim(), Some(at(19)));
         assert_eq!(renewer.renew(at(1)), None);
         delegation.delegate(at(30));
-        assert_eq!(renewer.renew(at(29)), Some(10), "lent again");
+        assert_eq!(renewer.renew(at(29)), Some(10), "delegated again");
         drop(delegation);
         assert_eq!(renewer.renew(at(30)), None);
     }
 
-    /// Two cores renew while the lessor takes the time back over and over: none of their renewals is lost to it.
+    /// Two cores renew while the lessor repeatedly reclaims the expiry.
     #[test]
-    fn no_renewal_that_succeeded_is_lost_to_who_takes_the_time_back() {
+    fn concurrent_reclaim_loses_no_successful_renewal() {
         const TTL_S: u64 = 10;
         let delegation = Delegation::new(TTL_S as i64);
         let newest = &AtomicU64::new(0);
@@ -141,7 +140,7 @@ mod tests {
             });
             while !cores.iter().all(|core| core.is_finished()) {
                 let renewed = newest.load(Ordering::Acquire);
-                let expiry = delegation.reclaim().expect("it is lent");
+                let expiry = delegation.reclaim().expect("renewal is delegated");
                 assert!(
                     expiry >= at(renewed + TTL_S),
                     "{expiry:?} after a renewal at {renewed} s"

@@ -1,10 +1,10 @@
-//! Leases: who has which, which keys hang on it, and when it is due.
+//! The lessor: leases, their attached keys and their expiry.
 //!
-//! What is replicated is a lease's id, its time to live, its checkpointed remainder and its keys; `grant`, `revoke`,
-//! `checkpoint`, `attach` and `detach` are called by `apply` alone and depend on nothing else. When a lease expires is
-//! known by the leader only, between `promote` and `demote`, and never by apply: `expired` names leases that the leader
-//! is to propose revocations for. Time is passed in, as the duration since any fixed moment. While this member decides
-//! alone, serve cores renew leases themselves (`delegation`).
+//! A lease's ID, TTL, checkpointed remaining TTL and keys are replicated. Only `apply` calls `grant`, `revoke`,
+//! `checkpoint`, `attach` and `detach`, and their replicated effects depend on nothing else. Expiry times exist only on
+//! the leader, between `promote` and `demote`, and apply never acts on them: `expired` returns the leases for which the
+//! leader must propose revocations. The caller passes in the time, as a duration since any fixed origin. While this
+//! member is the only voter, serve cores renew leases themselves (`delegation`).
 
 mod attached;
 mod deadlines;
@@ -14,7 +14,7 @@ mod takeover;
 use crate::limits::{LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIMER_BUDGET};
 use crate::proto::leasepb;
 use crate::state::error::StateError;
-use attached::Attached;
+use attached::AttachedKeys;
 use deadlines::Deadlines;
 use delegation::Delegation;
 pub use delegation::Renewer;
@@ -27,13 +27,11 @@ use takeover::Takeover;
 /// The longest time to live that can be granted, in seconds.
 pub const MAX_TTL_S: i64 = 9_000_000_000;
 
-/// What the operator sets.
 #[derive(Clone, Copy, Debug)]
 pub struct LessorConfig {
-    /// The shortest time to live, in seconds; shorter wishes are raised to it. Three half election timeouts, rounded
-    /// up.
+    /// The minimum TTL in seconds; shorter TTLs are raised to it. 1.5 election timeouts, rounded up.
     pub min_ttl_s: i64,
-    /// How often the remainder of a long lease goes through the log; `None` when the feature is off.
+    /// How often the remaining TTL of a long lease is checkpointed through the log; `None` if the feature is off.
     pub checkpoint_interval: Option<Duration>,
 }
 
@@ -50,12 +48,12 @@ impl Default for LessorConfig {
 #[derive(Debug, Default)]
 pub struct Lessor {
     config: LessorConfig,
-    /// By id, and by place, for who goes through them in parts.
+    /// An `IndexMap`, so that the takeover can iterate by position across calls.
     leases: IndexMap<i64, Lease>,
     primary: bool,
-    /// Whether others may renew leases.
+    /// Whether serve cores may renew leases.
     delegating: bool,
-    /// Leases that were there when this member began to lead, until each has an expiry.
+    /// Set from promotion until every lease that existed then has an expiry.
     takeover: Option<Takeover>,
     expiries: Deadlines,
     checkpoints: Deadlines,
@@ -66,20 +64,20 @@ pub struct Lessor {
 #[derive(Debug)]
 struct Lease {
     ttl_s: i64,
-    /// What was left at the last checkpoint, in seconds; 0 when there is none.
+    /// The remaining TTL at the last lease checkpoint, in seconds; 0 if there is none.
     remaining_ttl_s: i64,
-    /// `None` on members that do not lead. While it is lent, [`Lease::expiry`] knows better.
+    /// `None` on followers. May be outdated while renewal is delegated; use [`Lease::expiry`].
     expiry: Option<Duration>,
-    /// Where others renew it, once one has wanted to.
+    /// The expiry shared with the serve cores, created on the first delegation.
     delegation: Option<Delegation>,
-    /// The time of its valid entry among the expiries.
+    /// The time of the lease's valid entry in `Lessor::expiries`.
     wake_at: Option<Duration>,
-    /// The time of its valid entry among the checkpoints.
+    /// The time of the lease's valid entry in `Lessor::checkpoints`.
     checkpoint_at: Option<Duration>,
-    keys: Attached,
+    keys: AttachedKeys,
 }
 
-/// What became of a wish to renew.
+/// The result of [`Lessor::renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
     /// Renewed for this many seconds.
@@ -87,25 +85,25 @@ pub enum Renewal {
         /// The lease's time to live.
         ttl_s: i64,
     },
-    /// Propose a checkpoint with remainder 0 for it, and ask again when that is applied.
+    /// The caller must propose a lease checkpoint with remaining TTL 0, and retry once that is applied.
     ClearCheckpoint,
-    /// It has expired and its revocation is under way. Answer 0 when it is revoked, or `NotPrimary` when leadership
-    /// ends.
+    /// The lease has expired and its revocation is pending. Respond with TTL 0 once it is revoked, or with `NotPrimary`
+    /// if leadership is lost.
     AwaitRevoke,
-    /// There is no such lease: answer 0.
+    /// The lease does not exist. Respond with TTL 0.
     NotFound,
-    /// Only the leader can tell.
+    /// This member is not the leader.
     NotPrimary,
 }
 
-/// What a lease is asked for by `LeaseTimeToLive`.
+/// The result of `LeaseTimeToLive`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
     /// As granted, in seconds.
     pub granted_ttl_s: i64,
-    /// Whole seconds left, cut toward zero, negative between expiry and revocation; `None` on members that do not lead.
+    /// Seconds left, truncated toward zero and negative between expiry and revocation; `None` on followers.
     pub remaining_s: Option<i64>,
-    /// The keys, if asked for.
+    /// The attached keys, if requested.
     pub keys: Vec<Box<[u8]>>,
 }
 
@@ -118,27 +116,27 @@ impl Lease {
             delegation: None,
             wake_at: None,
             checkpoint_at: None,
-            keys: Attached::default(),
+            keys: AttachedKeys::default(),
         }
     }
 
-    /// When it expires; `None` on members that do not lead.
+    /// The expiry, including delegated renewals; `None` on followers.
     fn expiry(&self) -> Option<Duration> {
         self.delegation.as_ref().and_then(Delegation::expiry).or(self.expiry)
     }
 
-    /// Nobody else renews it any more.
+    /// Ends delegated renewal and adopts the shared expiry.
     fn reclaim(&mut self) {
         self.expiry = self.delegation.as_ref().and_then(Delegation::reclaim).or(self.expiry);
     }
 
-    /// How long it runs from a renewal on.
-    fn run(&self) -> Duration {
-        Duration::from_secs(self.run_s().max(0) as u64)
+    /// The checkpointed remaining TTL if there is one, otherwise the granted TTL.
+    fn effective_ttl(&self) -> Duration {
+        Duration::from_secs(self.effective_ttl_s().max(0) as u64)
     }
 
-    /// The same in seconds.
-    fn run_s(&self) -> i64 {
+    /// [`Lease::effective_ttl`] in seconds.
+    fn effective_ttl_s(&self) -> i64 {
         if self.remaining_ttl_s > 0 {
             self.remaining_ttl_s
         } else {
@@ -157,7 +155,7 @@ impl Lease {
 }
 
 impl Lessor {
-    /// No leases yet, and not leading.
+    /// An empty lessor that is not the primary.
     pub fn new(config: LessorConfig) -> Lessor {
         Lessor {
             config,
@@ -165,7 +163,7 @@ impl Lessor {
         }
     }
 
-    /// Takes over a stored lease at boot, before its keys are attached.
+    /// Restores a stored lease at startup, before its keys are attached.
     pub fn restore(&mut self, stored: &leasepb::Lease) {
         let ttl_s = stored.ttl.max(self.config.min_ttl_s);
         self.leases.insert(stored.id, Lease::new(ttl_s, stored.remaining_ttl));
@@ -197,7 +195,7 @@ impl Lessor {
         self.leases.contains_key(&id)
     }
 
-    /// The keys of a lease; none of one that is not there.
+    /// The keys of a lease; empty if it does not exist.
     pub fn keys(&self, id: i64) -> impl Iterator<Item = &[u8]> {
         self.leases.get(&id).into_iter().flat_map(|lease| lease.keys.iter())
     }
@@ -217,7 +215,7 @@ impl Lessor {
         self.leases.is_empty()
     }
 
-    /// The keys of a lease, in order, to be deleted before `revoke`; the lease has none from now on.
+    /// Detaches and returns the keys of a lease, in order. The caller deletes them before `revoke`.
     pub(crate) fn take_keys(&mut self, id: i64) -> Option<impl Iterator<Item = Box<[u8]>> + Send + use<>> {
         self.leases
             .get_mut(&id)
@@ -229,7 +227,7 @@ impl Lessor {
         let Some(lease) = self.leases.swap_remove(&id) else {
             return;
         };
-        debug_assert_eq!(lease.keys.len(), 0, "a lease is revoked after its keys");
+        debug_assert_eq!(lease.keys.len(), 0, "keys are deleted before their lease is revoked");
         self.changed.insert(id);
         let leases = &self.leases;
         if lease.wake_at.is_some() {
@@ -242,7 +240,7 @@ impl Lessor {
         }
     }
 
-    /// Notes how much of a lease was left. An unknown lease is no error.
+    /// Applies a lease checkpoint. Ignores an unknown lease.
     pub fn checkpoint(&mut self, id: i64, remaining_ttl_s: i64, now: Duration) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -255,14 +253,14 @@ impl Lessor {
         }
     }
 
-    /// Hangs a key on a lease. An unknown lease is ignored, as at boot from a store whose key names one that is gone.
+    /// Attaches a key. Ignores an unknown lease, which a restored record may refer to.
     pub fn attach(&mut self, id: i64, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.insert(key);
         }
     }
 
-    /// Takes a key off a lease.
+    /// Detaches a key.
     pub fn detach(&mut self, id: i64, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.remove(key);
@@ -292,15 +290,15 @@ impl Lessor {
         Renewal::Renewed { ttl_s }
     }
 
-    /// Lets others renew leases, or ends that.
+    /// Enables or disables renewal by the serve cores.
     pub fn set_delegating(&mut self, delegating: bool) {
         if std::mem::replace(&mut self.delegating, delegating) && !delegating {
             self.leases.values_mut().for_each(Lease::reclaim);
         }
     }
 
-    /// What the next renewals of a lease can be made with, if others may. What is left of a lease with a checkpoint has
-    /// to go through the log.
+    /// Returns a handle with which a serve core can renew the lease, if delegation is enabled. Leases that use
+    /// checkpoints are never delegated, because their remaining TTL has to go through the log.
     pub fn delegate(&mut self, id: i64) -> Option<Renewer> {
         if !self.delegating || self.config.checkpoint_interval.is_some() {
             return None;
@@ -310,7 +308,7 @@ impl Lessor {
         Some(delegation.delegate(lease.expiry?))
     }
 
-    /// What is left of a lease; `None` when there is no such lease.
+    /// `None` if the lease does not exist.
     pub fn time_to_live(&self, id: i64, with_keys: bool, now: Duration) -> Option<TimeToLive> {
         let lease = self.leases.get(&id)?;
         let remaining_s = self.expiry_of(lease).map(|expiry| match expiry.checked_sub(now) {
@@ -329,7 +327,7 @@ impl Lessor {
         })
     }
 
-    /// All ids, the next to expire first; by id where that does not tell.
+    /// All lease IDs, ordered by expiry and then by ID.
     pub fn ids(&self) -> Vec<i64> {
         let mut ids: Vec<_> = self
             .leases
@@ -340,9 +338,9 @@ impl Lessor {
         ids.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Starts to lead: every lease runs for its whole time, or for what its checkpoint says, plus `extend`; where more
-    /// than the rate of revocations can take would expire within a second, some get more. O(1): the leases get their
-    /// expiries in the next calls of [`expired`](Lessor::expired).
+    /// Makes this lessor the primary. Every lease gets its full TTL, or its checkpointed remaining TTL, plus `extend`.
+    /// If more leases would expire in one second than the revocation rate allows, some are extended further. O(1): the
+    /// following calls of [`expired`](Lessor::expired) assign the expiries.
     pub fn promote(&mut self, now: Duration, extend: Duration) {
         if self.primary {
             self.demote();
@@ -353,21 +351,21 @@ impl Lessor {
         self.takeover = (count > 0).then(|| Takeover::new(now, extend, count, spreads));
     }
 
-    /// Gives some of the leases that were taken over their expiries.
+    /// Assigns expiries to the next batch of leases after a promotion.
     fn take_over(&mut self) {
         let Some(mut takeover) = self.takeover.take() else {
             return;
         };
-        // A lease that goes has the last one take its place, which may be one of those left.
+        // Revoking a lease moves the last one into its position, which may be in the unvisited part.
         takeover.left = takeover.left.min(self.leases.len());
         for _ in 0..LEASE_TIMER_BUDGET.min(takeover.left) {
             takeover.left -= 1;
             let Some((&id, lease)) = self.leases.get_index_mut(takeover.left) else {
                 break;
             };
-            // Who was renewed meanwhile, or granted, has one.
+            // Leases renewed or granted since the promotion already have an expiry.
             if lease.expiry.is_none() {
-                lease.expiry = Some(takeover.assign(lease.run()));
+                lease.expiry = Some(takeover.assign(lease.effective_ttl()));
                 self.schedule_expiry(id);
             }
             self.schedule_checkpoint(id, takeover.began);
@@ -375,13 +373,13 @@ impl Lessor {
         self.takeover = Some(takeover).filter(|takeover| takeover.left > 0);
     }
 
-    /// When a lease expires; `None` on members that do not lead.
+    /// The expiry of a lease, even if the takeover has not reached it; `None` on followers.
     fn expiry_of(&self, lease: &Lease) -> Option<Duration> {
-        let taken_over = || Some(self.takeover.as_ref()?.expiry(lease.run()));
+        let taken_over = || Some(self.takeover.as_ref()?.expiry(lease.effective_ttl()));
         lease.expiry().or_else(taken_over)
     }
 
-    /// Stops to lead: no lease expires here any more.
+    /// Stops being the primary. No lease expires on this member afterwards.
     pub fn demote(&mut self) {
         self.primary = false;
         self.takeover = None;
@@ -393,14 +391,13 @@ impl Lessor {
         }
     }
 
-    /// Whether this member leads, so that renewals and expiry happen here.
+    /// Whether this member is the leader, which handles renewals and expiry.
     pub fn is_primary(&self) -> bool {
         self.primary
     }
 
-    /// At most `max` leases that are due, for the leader to propose revocations of. A lease that is named stays away
-    /// for three seconds, then is named again if it is still there. Bounded work: what is left over comes with the next
-    /// call.
+    /// Returns at most `max` expired leases, for which the leader proposes revocations. A lease that still exists three
+    /// seconds later is returned again. The work per call is bounded; the next call continues it.
     pub fn expired(&mut self, now: Duration, max: usize) -> Vec<i64> {
         self.take_over();
         let mut due = Vec::new();
@@ -439,7 +436,7 @@ impl Lessor {
         }
     }
 
-    /// At most `max` leases whose remainder, in seconds, is due to be checkpointed through the log.
+    /// Returns at most `max` leases that are due for a lease checkpoint, each with its remaining TTL in seconds.
     pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(i64, i64)> {
         let mut due = Vec::new();
         for _ in 0..LEASE_TIMER_BUDGET {
@@ -471,7 +468,7 @@ impl Lessor {
         due
     }
 
-    /// What changed since the last call, by id: the stored form of a lease (key, value), or no value if it is gone.
+    /// The leases that changed since the last call, as stored key and value. The value is `None` for a revoked lease.
     pub(crate) fn take_changes(&mut self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let changed = std::mem::take(&mut self.changed);
         let stored = |id: i64| {
@@ -487,10 +484,10 @@ impl Lessor {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        let expiry = now.saturating_add(lease.run());
+        let expiry = now.saturating_add(lease.effective_ttl());
         lease.expiry = Some(expiry);
         match lease.wake_at {
-            // The entry comes up earlier than needed and is put in again then.
+            // The entry fires early and is pushed again then.
             Some(at) if at <= expiry => {}
             Some(_) => {
                 self.schedule_expiry(id);
@@ -515,7 +512,7 @@ impl Lessor {
         let (Some(interval), Some(lease)) = (self.config.checkpoint_interval, self.leases.get_mut(&id)) else {
             return;
         };
-        if lease.checkpoint_at.is_none() && lease.run_s() > seconds(interval) {
+        if lease.checkpoint_at.is_none() && lease.effective_ttl_s() > seconds(interval) {
             lease.checkpoint_at = Some(now + interval);
             self.checkpoints.push(now + interval, id);
         }

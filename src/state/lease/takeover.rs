@@ -1,64 +1,64 @@
-//! What a new leader gives the leases that it takes over: their whole time, and an expiry of their own.
+//! Assigns expiries to the existing leases when a member becomes leader.
 //!
-//! Leadership begins at once, whatever the number of leases: none of them can expire within the time that all get on
-//! top, and until then the lessor goes through them, a part at a time. Heartbeats go out in between.
+//! Promotion is immediate, however many leases there are. No lease can expire within the extension that all of them
+//! get, so the lessor uses that time to process them in batches, and heartbeats go out in between.
 
 use crate::limits::LEASE_EXPIRIES_PER_SECOND;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// The leases that a leader found, until each has an expiry.
+/// The progress of assigning expiries after a promotion.
 #[derive(Debug)]
 pub(super) struct Takeover {
     /// When leadership began.
     pub began: Duration,
-    /// What every lease gets on top.
+    /// The extension that every lease gets.
     extend: Duration,
-    /// So many leases, the first ones, have none yet.
+    /// The leases at positions below this have not been visited yet.
     pub left: usize,
-    seconds: Option<Seconds>,
+    seconds: Option<ExpiryBuckets>,
 }
 
 impl Takeover {
-    /// Of so many leases; `spreads` keeps more than can be revoked from expiring within one second.
+    /// `spreads` limits the expiries per second, so that they do not exceed the revocation rate.
     pub fn new(began: Duration, extend: Duration, leases: usize, spreads: bool) -> Takeover {
         Takeover {
             began,
             extend,
             left: leases,
-            seconds: spreads.then(Seconds::default),
+            seconds: spreads.then(ExpiryBuckets::default),
         }
     }
 
-    /// When a lease that runs for `run` expires at the earliest.
-    pub fn expiry(&self, run: Duration) -> Duration {
-        self.began.saturating_add(self.extend).saturating_add(run)
+    /// The earliest expiry of a lease with this TTL.
+    pub fn expiry(&self, ttl: Duration) -> Duration {
+        self.began.saturating_add(self.extend).saturating_add(ttl)
     }
 
-    /// When such a lease expires; not within a second that is full.
-    pub fn assign(&mut self, run: Duration) -> Duration {
-        let wanted = run.as_secs();
+    /// Assigns an expiry, postponed to the first second that is not full.
+    pub fn assign(&mut self, ttl: Duration) -> Duration {
+        let wanted = ttl.as_secs();
         let second = self.seconds.as_mut().map_or(wanted, |seconds| seconds.take(wanted));
-        self.expiry(run + Duration::from_secs(second - wanted))
+        self.expiry(ttl + Duration::from_secs(second - wanted))
     }
 }
 
-/// How many expiries fall into each second. One look-up in the mean, as full seconds are passed over together.
+/// Counts the expiries in each second. Runs of full seconds are skipped at once, so a lookup is amortized O(1).
 #[derive(Debug, Default)]
-struct Seconds {
+struct ExpiryBuckets {
     expiries: HashMap<u64, usize>,
-    /// Of a full second, one behind it that may have room.
+    /// Maps a full second to a later one that may have capacity.
     next: HashMap<u64, u64>,
 }
 
-impl Seconds {
-    /// Takes a place in the first second from `wanted` on that has one.
+impl ExpiryBuckets {
+    /// Reserves a slot in the first second from `wanted` on that is not full.
     fn take(&mut self, wanted: u64) -> u64 {
         let mut second = wanted;
         while let Some(next) = self.next.get(&second) {
             second = *next;
         }
-        // Who comes next gets there at once.
+        // Path compression: the next lookup jumps straight there.
         let mut passed = wanted;
         while passed != second {
             passed = self.next.insert(passed, second).unwrap_or(second);

@@ -17,7 +17,7 @@ fn leader() -> Lessor {
 }
 
 #[test]
-fn grants() {
+fn grant_validates_id_and_ttl() {
     let mut lessor = leader();
     assert_eq!(lessor.grant(0, 10, at(0)), Err(StateError::LeaseNotFound));
     assert_eq!(lessor.grant(1, MAX_TTL_S + 1, at(0)), Err(StateError::LeaseTtlTooLarge));
@@ -26,7 +26,7 @@ fn grants() {
     assert_eq!(
         lessor.grant(1, MAX_TTL_S + 1, at(0)),
         Err(StateError::LeaseTtlTooLarge),
-        "the TTL is looked at first"
+        "the TTL is checked first"
     );
     for (id, ttl_s) in [(2, 0), (3, -7), (4, 1), (5, i64::MIN)] {
         assert_eq!(lessor.grant(id, ttl_s, at(0)), Ok(2));
@@ -36,7 +36,7 @@ fn grants() {
 }
 
 #[test]
-fn time_left_is_cut_toward_zero() {
+fn remaining_ttl_is_truncated_toward_zero() {
     let mut lessor = leader();
     lessor.grant(1, 10, at(100)).unwrap();
     let left = |lessor: &Lessor, now: Duration| lessor.time_to_live(1, true, now).unwrap().remaining_s;
@@ -67,7 +67,7 @@ fn expiry_and_renewal() {
     assert_eq!(lessor.expired(at(18), 10), [0; 0]);
     assert_eq!(lessor.expired(at(19), 10), [1]);
     assert_eq!(lessor.renew(1, at(19)), Renewal::AwaitRevoke);
-    assert_eq!(lessor.expired(at(19), 10), [0; 0], "named once");
+    assert_eq!(lessor.expired(at(19), 10), [0; 0], "returned only once");
     assert_eq!(lessor.expired(at(22), 10), [2, 1], "and again after three seconds");
     lessor.revoke(1);
     assert_eq!(lessor.renew(1, at(22)), Renewal::NotFound);
@@ -79,10 +79,10 @@ fn expiry_and_renewal() {
 }
 
 #[test]
-fn what_others_renewed_expires_later_and_what_has_expired_they_do_not_renew() {
+fn delegated_renewal_extends_only_unexpired_leases() {
     let mut lessor = leader();
     lessor.grant(1, 10, at(0)).unwrap();
-    assert!(lessor.delegate(1).is_none(), "others may not renew yet");
+    assert!(lessor.delegate(1).is_none(), "delegation is not enabled yet");
     lessor.set_delegating(true);
     let renewer = lessor.delegate(1).unwrap();
     assert_eq!(renewer.renew(at(9)), Some(10));
@@ -91,14 +91,14 @@ fn what_others_renewed_expires_later_and_what_has_expired_they_do_not_renew() {
     assert_eq!(lessor.expired(at(18), 10), [0; 0]);
     assert_eq!(lessor.next_expiry(), Some(at(19)));
     assert_eq!(lessor.expired(at(19), 10), [1]);
-    assert_eq!(renewer.renew(at(18)), None, "not even by a clock that was read earlier");
+    assert_eq!(renewer.renew(at(18)), None, "not even with an earlier clock reading");
     assert_eq!(lessor.renew(1, at(19)), Renewal::AwaitRevoke);
     assert_eq!(lessor.expired(at(22), 10), [1]);
 }
 
-/// Whatever ends what a lease was lent for, nobody else renews it from then on, and no renewal is forgotten.
+/// Every event that ends a delegation stops the renewer and preserves its last renewal.
 #[test]
-fn leases_are_taken_back() {
+fn ending_a_delegation_stops_the_renewer() {
     let ends: [fn(&mut Lessor); 6] = [
         |lessor| lessor.set_delegating(false),
         Lessor::demote,
@@ -128,20 +128,20 @@ fn leases_are_taken_back() {
 }
 
 #[test]
-fn one_round_names_no_more_than_asked() {
+fn expired_returns_at_most_max_leases() {
     let mut lessor = leader();
     for id in 1..=1200 {
         lessor.grant(id, 5, at(0)).unwrap();
     }
     let rounds: Vec<_> = (0..4).map(|_| lessor.expired(at(5), 500)).collect();
     assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [500, 500, 200, 0]);
-    let mut named = rounds.concat();
-    named.sort_unstable();
-    assert!(named.into_iter().eq(1..=1200));
+    let mut expired = rounds.concat();
+    expired.sort_unstable();
+    assert!(expired.into_iter().eq(1..=1200));
 }
 
 #[test]
-fn a_new_leader_gives_full_time_and_spreads_expiries() {
+fn promote_restores_full_ttl_and_spreads_expiries() {
     let mut lessor = Lessor::new(LessorConfig::default());
     for id in 1..=4000 {
         lessor.grant(id, 10, at(0)).unwrap();
@@ -165,20 +165,20 @@ fn a_new_leader_gives_full_time_and_spreads_expiries() {
     assert!(lessor.expired(at(1009), 10).is_empty());
 }
 
-/// Leases go, come and are renewed while a new leader goes through those it found.
+/// Leases are revoked, granted and renewed during the takeover.
 #[test]
-fn a_leader_takes_over_leases_bit_by_bit() {
+fn takeover_assigns_expiries_in_batches() {
     const COUNT: i64 = 5 * LEASE_TIMER_BUDGET as i64;
     let mut lessor = Lessor::new(LessorConfig::default());
     for id in 1..=COUNT {
         lessor.grant(id, 100 + id % 1000, at(0)).unwrap();
     }
     lessor.promote(at(10), SECOND);
-    let mut turns = 0;
+    let mut calls = 0;
     while lessor.next_expiry() == Some(Duration::ZERO) {
-        turns += 1;
+        calls += 1;
         assert_eq!(lessor.expired(at(10), 10), [0; 0]);
-        for id in (turns..=COUNT).step_by(10) {
+        for id in (calls..=COUNT).step_by(10) {
             if lessor.contains(id) {
                 lessor.revoke(id);
             }
@@ -186,14 +186,14 @@ fn a_leader_takes_over_leases_bit_by_bit() {
             lessor.renew(id + 1, at(12));
         }
     }
-    assert!((4..=5).contains(&turns), "{turns}");
+    assert!((4..=5).contains(&calls), "{calls}");
     for (id, lease) in &lessor.leases {
         let left = lease.expiry.unwrap() - at(10);
-        assert!(left >= SECOND + lease.run(), "{id} has {left:?}");
-        assert!(lease.wake_at <= lease.expiry, "{id} is waited for");
+        assert!(left >= SECOND + lease.effective_ttl(), "{id} has {left:?}");
+        assert!(lease.wake_at <= lease.expiry, "{id} has no timely heap entry");
     }
-    let waited_for = lessor.leases.values().filter(|lease| lease.wake_at.is_some());
-    assert_eq!(waited_for.count(), lessor.len());
+    let scheduled = lessor.leases.values().filter(|lease| lease.wake_at.is_some());
+    assert_eq!(scheduled.count(), lessor.len());
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn checkpoints_keep_the_remainder_across_leaders() {
 }
 
 #[test]
-fn changes_are_etcds_bytes_and_come_back() {
+fn changes_round_trip_in_etcd_format() {
     let mut lessor = leader();
     lessor.grant(7, 60, at(0)).unwrap();
     lessor.grant(8, 60, at(0)).unwrap();
@@ -264,9 +264,8 @@ fn changes_are_etcds_bytes_and_come_back() {
     );
 }
 
-/// Revoked leases with long lives leave no growing heap behind.
 #[test]
-fn revoked_leases_leave_nothing_behind() {
+fn revoked_leases_do_not_grow_the_heap() {
     let mut lessor = leader();
     for id in 1..=50_000 {
         lessor.grant(id, MAX_TTL_S, at(0)).unwrap();
@@ -283,13 +282,13 @@ fn revoked_leases_leave_nothing_behind() {
     assert_eq!(
         lessor.expired(at(50), 10),
         [0; 0],
-        "the entry of the former lease with this id is not its own"
+        "the stale entry of an earlier lease with this ID must be ignored"
     );
 }
 
-/// A million leases renewed for an hour: a turn never looks at more than its budget, and renewing touches no timer.
+/// With a million leases, renewals push no heap entries, and bounded calls of `expired` find every expired lease.
 #[test]
-fn a_million_leases() {
+fn a_million_leases_renew_and_expire_with_bounded_work() {
     let mut lessor = leader();
     for id in 1..=1_000_000 {
         lessor.grant(id, 60 + id % 60, at(0)).unwrap();
@@ -299,14 +298,14 @@ fn a_million_leases() {
         assert_eq!(lessor.renew(id, at(30)), Renewal::Renewed { ttl_s: 60 + id % 60 });
     }
     assert_eq!(lessor.expiries.len(), entries);
-    let (mut turns, mut named) = (0, 0);
+    let (mut calls, mut expired) = (0, 0);
     while lessor.next_expiry().is_some_and(|next| next <= at(91)) {
-        named += lessor.expired(at(91), 500).len();
-        turns += 1;
-        assert!(turns < 2000);
+        expired += lessor.expired(at(91), 500).len();
+        calls += 1;
+        assert!(calls < 2000);
     }
     assert_eq!(
-        named,
+        expired,
         2 * 16_667 - 1,
         "those of 60 and of 61 s, less the one that does not exist"
     );

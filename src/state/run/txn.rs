@@ -1,4 +1,4 @@
-//! A transaction being applied: first its compares of intervals, then the plan, then its steps, each of them in slices.
+//! Applies a transaction in slices: evaluates its range compares, plans it, then executes the steps.
 
 use crate::limits::{APPLY_BYTES_PER_COST, APPLY_SLICE_COST};
 use crate::mvcc::revision::Revision;
@@ -15,26 +15,26 @@ use crate::state::run::{Deletion, Writing};
 use bytes::Bytes;
 use std::collections::HashMap;
 
-/// What is left to do of a transaction.
+/// The remaining work of a transaction.
 pub(crate) enum TxnRun {
-    /// Nothing is written yet, and the checks may still refuse it.
+    /// Nothing is written yet, and the checks may still reject the transaction.
     Compare {
         request: Box<TxnRequest>,
         comparing: RangeCompares,
-        records: Deciding,
+        records: CompareRecords,
     },
-    /// It cannot fail any more.
+    /// The transaction can no longer fail.
     Execute(Executing),
 }
 
-/// The records that decide, kept while they do.
-pub(crate) struct Deciding {
+/// The records that the compares and the plan need, held until planning is done.
+pub(crate) struct CompareRecords {
     pub window: WindowView,
-    /// Those that are not in the window.
+    /// The records that are not in the window.
     pub fetched: HashMap<Revision, Bytes>,
 }
 
-impl Records for Deciding {
+impl Records for CompareRecords {
     fn record(&self, revision: Revision) -> Option<&[u8]> {
         match self.window.get(revision) {
             Some(record) => Some(record.stored()),
@@ -42,28 +42,30 @@ impl Records for Deciding {
         }
     }
 
-    fn kept(&self, revision: Revision) -> Option<Bytes> {
-        self.window.kept(revision).or_else(|| self.fetched.kept(revision))
+    fn owned_record(&self, revision: Revision) -> Option<Bytes> {
+        self.window
+            .kept(revision)
+            .or_else(|| self.fetched.owned_record(revision))
     }
 }
 
-/// The path being carried out.
+/// A plan being executed.
 pub(crate) struct Executing {
     steps: std::vec::IntoIter<Step>,
     /// The (nested) transactions that are not finished, outermost first.
     open: Vec<TxnOutcome>,
-    current: Option<Current>,
+    current: Option<ActiveStep>,
 }
 
 /// A step that takes several slices.
-enum Current {
+enum ActiveStep {
     Deletion(Deletion),
     Range(Box<RangeRun>),
 }
 
 impl TxnRun {
-    /// For a transaction whose compares have to be made.
-    pub fn compare(request: TxnRequest, records: Deciding) -> TxnRun {
+    /// Starts with the range compares.
+    pub fn compare(request: TxnRequest, records: CompareRecords) -> TxnRun {
         let request = Box::new(request);
         let comparing = RangeCompares::new(&request);
         TxnRun::Compare {
@@ -73,7 +75,7 @@ impl TxnRun {
         }
     }
 
-    /// For a transaction that is decided.
+    /// Starts with the execution of a plan.
     pub fn execute(steps: Vec<Step>) -> TxnRun {
         TxnRun::Execute(Executing {
             steps: steps.into_iter(),
@@ -116,18 +118,18 @@ impl State {
     fn run_steps(&mut self, writing: &mut Writing, run: &mut Executing, budget: &mut usize) -> Option<TxnOutcome> {
         loop {
             let outcome = match run.current.take() {
-                Some(Current::Deletion(mut deletion)) => {
+                Some(ActiveStep::Deletion(mut deletion)) => {
                     let Some(outcome) = self.run_deletion(writing, &mut deletion, budget) else {
-                        run.current = Some(Current::Deletion(deletion));
+                        run.current = Some(ActiveStep::Deletion(deletion));
                         return None;
                     };
                     OperationOutcome::Delete(outcome)
                 }
-                Some(Current::Range(mut range)) => {
+                Some(ActiveStep::Range(mut range)) => {
                     while !range.step(self.keys()) {
                         *budget = budget.saturating_sub(APPLY_SLICE_COST);
                         if *budget == 0 {
-                            run.current = Some(Current::Range(range));
+                            run.current = Some(ActiveStep::Range(range));
                             return None;
                         }
                     }
@@ -138,19 +140,19 @@ impl State {
                     let step = run
                         .steps
                         .next()
-                        .expect("a path ends with leaving its outermost transaction");
+                        .expect("a plan ends with the Leave of its outermost transaction");
                     match self.run_step(writing, step, &mut run.open, budget) {
-                        Stepped::Operation(outcome) => outcome,
-                        Stepped::Begun(current) => {
+                        StepResult::Operation(outcome) => outcome,
+                        StepResult::Started(current) => {
                             run.current = Some(current);
                             continue;
                         }
-                        Stepped::Entered => continue,
-                        Stepped::Left(outcome) => return Some(outcome),
+                        StepResult::Entered => continue,
+                        StepResult::Left(outcome) => return Some(outcome),
                     }
                 }
             };
-            let open = run.open.last_mut().expect("an operation is inside of a transaction");
+            let open = run.open.last_mut().expect("every operation is inside a transaction");
             open.operations.push(outcome);
         }
     }
@@ -161,21 +163,21 @@ impl State {
         step: Step,
         open: &mut Vec<TxnOutcome>,
         budget: &mut usize,
-    ) -> Stepped {
+    ) -> StepResult {
         *budget -= 1;
-        Stepped::Operation(match step {
+        StepResult::Operation(match step {
             Step::Enter { succeeded } => {
                 open.push(TxnOutcome {
                     revision: 0,
                     succeeded,
                     operations: Vec::new(),
                 });
-                return Stepped::Entered;
+                return StepResult::Entered;
             }
             Step::Leave => {
-                let left = open.pop().expect("a path leaves what it has entered");
+                let left = open.pop().expect("every Leave has a matching Enter");
                 if open.is_empty() {
-                    return Stepped::Left(TxnOutcome {
+                    return StepResult::Left(TxnOutcome {
                         revision: writing.revision(),
                         ..left
                     });
@@ -183,15 +185,15 @@ impl State {
                 OperationOutcome::Txn(left)
             }
             Step::Delete(request) => {
-                return Stepped::Begun(Current::Deletion(Deletion::new(&request, writing.revision())));
+                return StepResult::Started(ActiveStep::Deletion(Deletion::new(&request, writing.revision())));
             }
             Step::Range { request, writes_follow } => match begin_range(writing, &request, writes_follow) {
                 Ok(outcome) => OperationOutcome::Range(outcome),
-                Err(run) => return Stepped::Begun(Current::Range(run)),
+                Err(run) => return StepResult::Started(ActiveStep::Range(run)),
             },
-            Step::Put { request, kept } => {
+            Step::Put { request, inherited } => {
                 let before = self.window.appended_bytes();
-                let outcome = self.run_put(writing, &request, kept.as_ref());
+                let outcome = self.run_put(writing, &request, inherited.as_ref());
                 let bytes = self.window.appended_bytes() - before;
                 *budget = budget.saturating_sub(bytes as usize / APPLY_BYTES_PER_COST);
                 OperationOutcome::Put(outcome)
@@ -201,18 +203,17 @@ impl State {
     }
 }
 
-/// What a step came to.
-enum Stepped {
+enum StepResult {
     Operation(OperationOutcome),
-    Begun(Current),
+    Started(ActiveStep),
     Entered,
     Left(TxnOutcome),
 }
 
-/// A range reads what is there at its place in the transaction. If no main revision stands for that, between two writes
-/// of the transaction, it has to be run now.
+/// A range sees the state at its position in the transaction. Between two writes no main revision identifies that
+/// state, so such a range has to run now; its run is returned as `Err`.
 fn begin_range(writing: &Writing, request: &RangeRequest, writes_follow: bool) -> Result<RangeOutcome, Box<RangeRun>> {
-    if !writing.answer {
+    if !writing.wants_response {
         return Ok(RangeOutcome::Skipped);
     }
     let revision = writing.revision();

@@ -1,4 +1,4 @@
-//! What compactions hash, next to etcd's own way to it: over every record that it finds in its store.
+//! Compares compaction hashes with etcd's algorithm, which scans every stored record.
 
 use super::harness::Member;
 use crate::mvcc::compactions::KvHash;
@@ -19,8 +19,8 @@ use std::convert::Infallible;
 /// Records in order: whether each is a deletion, and its bytes.
 type History = BTreeMap<Revision, (bool, Bytes)>;
 
-/// A member as a compaction finds it.
-struct Found<'a> {
+/// A member's store, as the hasher reads it.
+struct CountingSource<'a> {
     member: &'a Member,
     /// How many records were read.
     read: Cell<usize>,
@@ -49,7 +49,7 @@ fn stored_bytes(stored: &[u8], revision: Revision) -> StoredBytes<'_> {
     StoredBytes::of_head(&head, crc32c::crc32c(fields.value), &mut Vec::new())
 }
 
-impl HashSource for Found<'_> {
+impl HashSource for CountingSource<'_> {
     type Error = Infallible;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), Infallible> {
@@ -75,7 +75,7 @@ impl HashSource for Found<'_> {
     async fn pause(&self) {}
 }
 
-/// etcd's `scheduleCompaction`, which removes from `store` what it does not keep. Also says whether that is everything.
+/// etcd's `scheduleCompaction`, which removes from `store` what it does not keep. Also returns whether it kept nothing.
 fn compact_as_etcd(store: &mut History, previous: i64, revision: i64) -> (KvHash, bool) {
     let mut newest = BTreeMap::new();
     for (at, (tombstone, stored)) in store.range(..Revision::new(revision + 1, 0)) {
@@ -111,7 +111,7 @@ fn change(member: &mut Member, random: &mut ChaCha8Rng, keys: u32) {
     let key: Bytes = format!("{:03}", random.random_range(0..keys)).into();
     let mut request = InternalRaftRequest::default();
     if random.random_ratio(1, 3) {
-        // Now and then nothing is left.
+        // Occasionally delete every key.
         let range_end = if random.random_ratio(1, 4) { "\0" } else { "" }.into();
         let key = if range_end == "\0" { "\0".into() } else { key };
         request.delete_range = Some(DeleteRangeRequest {
@@ -142,7 +142,7 @@ fn compact(member: &mut Member, revision: i64) {
 }
 
 #[test]
-fn are_etcds() {
+fn compaction_hashes_match_etcd() {
     let (mut compactions, mut emptied) = (0, 0);
     for seed in 0..60 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -166,7 +166,7 @@ fn are_etcds() {
             let revision = random.random_range(previous + 1..=newest);
             compact(&mut member, revision);
             let read = Cell::new(0);
-            let store = Found { member: &member, read };
+            let store = CountingSource { member: &member, read };
             let hashed = futures::executor::block_on(hasher.hash(&store, revision));
             let Ok((next, hash)) = hashed;
             let (expected, keeps_nothing) = compact_as_etcd(&mut etcd, previous, revision);
@@ -179,7 +179,7 @@ fn are_etcds() {
                 member.checkpoint();
             }
             if random.random_ratio(1, 10) {
-                // As a start does, which knows nothing of what the last life hashed.
+                // Simulate a restart, which loses the cached span checksums.
                 hasher = CompactionHasher::with_spans(revision, span_bytes);
             }
         }
@@ -187,9 +187,8 @@ fn are_etcds() {
     assert!(compactions > 500 && emptied > 10, "{compactions}, {emptied}");
 }
 
-/// A compaction that takes little from a large store reads little of it.
 #[test]
-fn read_what_changed() {
+fn small_compaction_of_large_store_reads_few_records() {
     let mut member = Member::new();
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let mut put = |member: &mut Member, key: u32| {
@@ -207,7 +206,7 @@ fn read_what_changed() {
         let revision = member.view.revision;
         compact(&mut member, revision);
         let read = Cell::new(0);
-        let store = Found { member: &member, read };
+        let store = CountingSource { member: &member, read };
         let Ok((next, _)) = futures::executor::block_on(hasher.hash(&store, revision));
         hasher = next;
         reads.push(store.read.get());

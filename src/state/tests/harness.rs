@@ -1,4 +1,4 @@
-//! A member in a test: the state, a page store made of maps, and answers made into responses as a serve core does it.
+//! A test member: the state, a page store built from maps, and response encoding like that of a serve core.
 
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::RestoreBatch;
@@ -27,16 +27,16 @@ use std::time::Duration;
 pub struct Member {
     pub state: State,
     pub index: u64,
-    /// Records written by an apply call at most.
+    /// The budget of each apply call.
     pub budget: usize,
-    pub answers: bool,
+    pub wants_response: bool,
     /// Everything in the page store: records as stored, and the trees.
     records: BTreeMap<Revision, (bool, Bytes)>,
     trees: BTreeMap<(TreeId, Vec<u8>), Vec<u8>>,
     root: Root,
     pub now: Duration,
     pub view: View,
-    /// How often a range had to be read inside of apply, a record was fetched, and an apply was resumed.
+    /// Counts ranges evaluated during apply, record fetches, and resumed applies.
     pub seen: Cell<[usize; 3]>,
 }
 
@@ -49,7 +49,7 @@ impl Member {
             state,
             index: 0,
             budget: usize::MAX,
-            answers: true,
+            wants_response: true,
             records: BTreeMap::new(),
             trees: BTreeMap::new(),
             root,
@@ -59,7 +59,7 @@ impl Member {
         }
     }
 
-    /// Applies and publishes, fetching records as asked.
+    /// Applies and publishes, fetching the required records.
     pub fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
         self.index += 1;
         let needs = self.state.required_records(request);
@@ -68,14 +68,14 @@ impl Member {
             index: self.index,
             term: 1,
             request,
-            wants_response: self.answers,
+            wants_response: self.wants_response,
             now: self.now,
         };
         if !needs.is_empty() {
-            // Records that are only one of several possible needs may be missing without harm; all of them never.
+            // `needs` is a superset, so apply may succeed without the records. If not, it must request them all.
             match self.state.apply(&entry, &fetched, self.budget) {
                 Progress::NeedsRecords(missing) => {
-                    self.saw(1);
+                    self.count(1);
                     assert_eq!(missing, needs);
                 }
                 progress => return self.finish(progress),
@@ -92,7 +92,7 @@ impl Member {
         self.finish(progress)
     }
 
-    fn saw(&self, what: usize) {
+    fn count(&self, what: usize) {
         let mut seen = self.seen.get();
         seen[what] += 1;
         self.seen.set(seen);
@@ -107,10 +107,10 @@ impl Member {
                     return outcome;
                 }
                 Progress::More => {
-                    self.saw(2);
+                    self.count(2);
                     progress = self.state.resume(self.budget);
                 }
-                Progress::NeedsRecords(needs) => panic!("{needs:?} were handed in"),
+                Progress::NeedsRecords(needs) => panic!("{needs:?} were already provided"),
             }
         }
     }
@@ -131,7 +131,7 @@ impl Member {
     /// A plain range on the published view.
     pub fn range(&self, request: &RangeRequest) -> Result<pb::RangeResponse, StateError> {
         let run = RangeRun::new(request, self.readable())?;
-        self.walk_finds_the_same(&run);
+        self.assert_streaming_matches(&run);
         Ok(self.run(run))
     }
 
@@ -209,9 +209,8 @@ impl Member {
         }
     }
 
-    /// A run in key order that gives its rows away a few at a time shows the rows, the count and what is cut off of one
-    /// that keeps them.
-    fn walk_finds_the_same(&self, run: &RangeRun) {
+    /// Streaming a run in key order a few rows at a time gives the same rows, count and `more` as buffering it.
+    fn assert_streaming_matches(&self, run: &RangeRun) {
         if !run.is_in_key_order() {
             return;
         }
@@ -233,10 +232,10 @@ impl Member {
         match range {
             RangeOutcome::Deferred { revision, at_main } => self.run(RangeRun::resolved(request, revision, at_main)),
             RangeOutcome::Evaluated(run) => {
-                self.saw(0);
+                self.count(0);
                 self.run(*run)
             }
-            RangeOutcome::Skipped => panic!("an answer was asked for"),
+            RangeOutcome::Skipped => panic!("a response was requested"),
         }
     }
 
@@ -288,7 +287,7 @@ impl Member {
         pb::ResponseOp { response }
     }
 
-    /// Does the removal of all compactions.
+    /// Runs all pending compactions to completion.
     pub fn compact(&mut self, budget: usize) {
         loop {
             match self.state.compaction_step(budget) {
@@ -324,7 +323,7 @@ impl Member {
             let record = self
                 .records
                 .remove(&removed)
-                .expect("only what exists is removed, and once");
+                .expect("a removed record exists and is removed only once");
             assert_eq!(record.0, tombstone);
         }
         for update in changes.updates {
@@ -343,7 +342,7 @@ impl Member {
         self.root = Root::empty(fields);
     }
 
-    /// Starts again from the last checkpoint; the caller applies what came after.
+    /// Restarts from the last checkpoint. The caller replays the later entries.
     pub fn restart(&mut self) {
         let mut restore = Restore::new(LessorConfig::default(), &self.root);
         for ((tree, key), value) in &self.trees {

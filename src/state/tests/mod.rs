@@ -1,4 +1,4 @@
-//! Tests of the whole room.
+//! Tests of the state machine as a whole.
 
 mod compaction_hashes;
 mod harness;

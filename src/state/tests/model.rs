@@ -1,4 +1,4 @@
-//! etcd's semantics, spelled out on a plain list of records: slow and obvious.
+//! A reference model of etcd's semantics on a plain list of records: slow, but obviously correct.
 
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{
@@ -121,8 +121,8 @@ impl Model {
         };
         let filtered = [request.min_mod_revision, request.max_mod_revision] != [0, 0]
             || [request.min_create_revision, request.max_create_revision] != [0, 0];
-        // The quirk: without an order the limit goes by key, and one more is read. Then comes the sort by target, and
-        // then the cut.
+        // An etcd quirk: without a sort order, limit + 1 rows are read in key order, then sorted by target, then
+        // truncated.
         if request.sort_order == 0 && !filtered {
             kvs.truncate(limit.saturating_add(1));
         }
@@ -159,7 +159,7 @@ impl Model {
         Ok(before)
     }
 
-    /// `kept` is what the put finds before the entry.
+    /// `kept` is the key's version before the entry.
     fn put(&mut self, request: &PutRequest, kept: Option<KeyValue>) -> pb::PutResponse {
         let before = self.get(&request.key, self.current()).cloned();
         let revision = self.next_revision();
@@ -381,7 +381,7 @@ impl Model {
         if wanted > self.revision {
             return Err(StateError::FutureRevision);
         }
-        let asked = if wanted == 0 { self.revision } else { wanted };
+        let requested = if wanted == 0 { self.revision } else { wanted };
         let live = |at_main| -> BTreeSet<Revision> {
             self.kept(at_main)
                 .into_values()
@@ -389,16 +389,16 @@ impl Model {
                 .map(|(at, _)| at)
                 .collect()
         };
-        let (mut keep, stored) = (live(asked), self.stored());
-        // A key that the asked revision deleted counts for nothing, though it put it again.
-        let deleted = |record: &Record| record.tombstone && record.revision.main == asked && asked > compact;
+        let (mut keep, stored) = (live(requested), self.stored());
+        // A key that the requested revision deleted is not kept, even if that revision put it again.
+        let deleted = |record: &Record| record.tombstone && record.revision.main == requested && requested > compact;
         let deleted: BTreeSet<&Bytes> = self
             .history
             .iter()
             .filter(|one| deleted(one))
             .map(|one| &one.kv.key)
             .collect();
-        let kept = self.kept(asked);
+        let kept = self.kept(requested);
         if kept
             .iter()
             .all(|(key, (_, tombstone))| *tombstone || deleted.contains(key))
@@ -412,7 +412,7 @@ impl Model {
                 tombstone,
                 kv,
             } = record;
-            if revision.main > asked
+            if revision.main > requested
                 || (revision.main <= compact && !keep.contains(revision))
                 || (revision.main == compact && *tombstone)
             {
@@ -450,7 +450,7 @@ fn one_holds(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Equal ones stay in the order of their keys, also from the last to the first.
+/// Ties stay in key order, in both directions.
 fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
     let by = |kv: &KeyValue| match request.sort_target {
         1 => (kv.version, Bytes::new()),

@@ -1,4 +1,4 @@
-//! Random requests to the state and to the model: equal answers, equal history, equal hashes.
+//! Sends random requests to the state and the model, and compares responses, history and hashes.
 
 use super::harness::Member;
 use super::model::Model;
@@ -297,14 +297,14 @@ impl Pair {
         self.member.compact(budget);
     }
 
-    /// From the last checkpoint, with the log applied again.
+    /// Restarts from the last checkpoint and replays the log.
     fn restart(&mut self) {
         self.member.restart();
-        self.member.answers = false;
+        self.member.wants_response = false;
         for request in &self.log {
             let _ = self.member.apply_raw(request);
         }
-        self.member.answers = true;
+        self.member.wants_response = true;
         self.compare_all();
     }
 
@@ -365,7 +365,7 @@ impl Pair {
 }
 
 #[test]
-fn equals_the_model() {
+fn random_requests_match_the_model() {
     let mut seen = [0; 3];
     for seed in 0..100 {
         let mut pair = Pair::new(seed);
@@ -379,17 +379,17 @@ fn equals_the_model() {
     }
     assert!(
         seen.iter().all(|times| *times > 50),
-        "the requests lead nowhere special: {seen:?}"
+        "the requests rarely reach the special paths: {seen:?}"
     );
 }
 
-/// Two members, one of them in the smallest slices and without a client, write the same bytes.
+/// Two members write the same bytes, although one uses the smallest budget and builds no responses.
 #[test]
-fn equal_entries_make_equal_members() {
+fn same_entries_produce_the_same_state() {
     for seed in 100..120 {
         let mut pair = Pair::new(seed);
         let mut other = Member::new();
-        (other.budget, other.answers) = (1, false);
+        (other.budget, other.wants_response) = (1, false);
         for _ in 0..150 {
             pair.generator.revision = pair.model.revision;
             pair.generator.compact_revision = pair.model.compact_revision;

@@ -1,4 +1,4 @@
-//! Requests of tests, and members that take them one by one.
+//! Request builders, and shortcuts that apply one request to a test member.
 
 use super::harness::Member;
 use super::model::Answer;
@@ -83,7 +83,7 @@ impl Member {
         }
     }
 
-    pub fn ask_compact(&mut self, revision: i64) -> Result<(), StateError> {
+    pub fn request_compaction(&mut self, revision: i64) -> Result<(), StateError> {
         let compaction = pb::CompactionRequest {
             revision,
             physical: false,

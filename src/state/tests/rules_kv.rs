@@ -1,4 +1,4 @@
-//! One case for each rule of keys and transactions that is easily got wrong.
+//! One test for each subtle rule of keys and transactions.
 
 use super::harness::Member;
 use super::requests::*;
@@ -22,7 +22,10 @@ fn a_new_store_is_at_revision_1() {
     assert_eq!(member.delete(delete("a", "\0")).header.unwrap().revision, 1);
     assert_eq!(member.txn(txn(vec![])).unwrap().header.unwrap().revision, 1);
     member.grant(5, 60).unwrap();
-    assert_eq!(member.view.revision, 1, "neither deletes of nothing nor leases count");
+    assert_eq!(
+        member.view.revision, 1,
+        "empty deletes and lease grants create no revision"
+    );
     assert_eq!(member.put(put("a", "1")).unwrap().header.unwrap().revision, 2);
     let response = member
         .put(PutRequest {
@@ -104,7 +107,7 @@ fn nested_compares_see_the_state_before() {
 }
 
 #[test]
-fn a_refused_operation_undoes_the_whole_transaction() {
+fn rejected_operation_aborts_the_whole_txn() {
     let mut member = Member::new();
     member.put(put("a", "1")).unwrap();
     member.put(put("a", "2")).unwrap();
@@ -141,7 +144,7 @@ fn a_refused_operation_undoes_the_whole_transaction() {
         }),
         StateError::FutureRevision,
     );
-    member.ask_compact(3).unwrap();
+    member.request_compaction(3).unwrap();
     for revision in [2, -1] {
         let old = Request::RequestRange(RangeRequest {
             revision,
@@ -150,7 +153,7 @@ fn a_refused_operation_undoes_the_whole_transaction() {
         assert_eq!(
             member.txn(txn(vec![old.clone()])),
             Err(StateError::Compacted),
-            "in a transaction, -1 is old, too"
+            "in a transaction, revision -1 also counts as compacted"
         );
         let request = TxnRequest {
             success: operations(vec![old]),
@@ -196,7 +199,7 @@ fn compares() {
     assert!(holds(0, 3, "b", "", None), "an unset union is empty");
     assert!(
         !holds(0, 3, "none", "", None) && !holds(3, 3, "none", "", value("x")),
-        "an absent value is never anything"
+        "a value compare on a missing key is always false"
     );
     assert!(holds(0, 0, "none", "", None) && holds(3, 2, "none", "", Some(TargetUnion::ModRevision(1))));
     assert!(holds(0, 0, "a", "c", Some(TargetUnion::Version(1))));
@@ -227,7 +230,7 @@ fn all() -> RangeRequest {
     range("a", "\0")
 }
 
-/// The keys of the answer, whether there are more, and the count.
+/// The response's keys, `more` and `count`.
 fn keys(member: &mut Member, request: RangeRequest) -> (String, bool, i64) {
     let response = member.range(&request).unwrap();
     let keys: Vec<_> = response
@@ -330,7 +333,7 @@ fn sorted_ranges() {
     assert_eq!(
         keys(&mut member, by_value.clone()),
         ("b".into(), true, 3),
-        "no order: the first two keys, sorted, then cut"
+        "without a sort order, the first two keys are sorted and then truncated"
     );
     assert_eq!(
         keys(
@@ -356,9 +359,9 @@ fn sorted_ranges() {
     );
 }
 
-/// As Go's sort leaves a few, or those that are all equal.
+/// Matches Go's sort for short inputs and for inputs that are all equal.
 #[test]
-fn rows_that_are_equal_stay_in_the_order_of_their_keys() {
+fn sort_ties_stay_in_key_order() {
     let mut member = Member::new();
     let puts =
         [("a", "1"), ("b", "2"), ("c", "1"), ("d", "2")].map(|(key, value)| Request::RequestPut(put(key, value)));
@@ -411,7 +414,7 @@ fn keys_only_has_no_lease_unless_sorted_by_value() {
     assert_eq!((kv.lease, &kv.value[..]), (7, &b""[..]));
 }
 
-/// etcd lets a delete "from the key on" stand beside a put of a key in it, and both happen in order.
+/// etcd allows an open-ended delete together with a put of a key in its range, and executes both in order.
 #[test]
 fn a_key_may_be_deleted_and_written_in_one_revision() {
     let mut member = Member::new();
@@ -446,7 +449,7 @@ fn a_key_may_be_deleted_and_written_in_one_revision() {
     );
 }
 
-/// Deleting many keys stops on its budget, sees nothing published in between, and is one revision.
+/// A large delete yields when its budget runs out, stays invisible until it completes, and is one revision.
 #[test]
 fn large_deletions_yield() {
     let mut member = Member::new();
@@ -471,20 +474,20 @@ fn large_deletions_yield() {
         now: Duration::ZERO,
     };
     let mut progress = member.state.apply(&entry, &NoRecords, 1500);
-    let mut turns = 1;
+    let mut calls = 1;
     let done = loop {
         match progress {
             Progress::More => {
                 assert_eq!(member.range(&range("key", "kez")).unwrap().count, 5000);
-                assert!(member.state.window().view().last().sub < 1500 * turns);
+                assert!(member.state.window().view().last().sub < 1500 * calls);
                 progress = member.state.resume(1500);
-                turns += 1;
+                calls += 1;
             }
             Progress::Done(outcome) => break outcome,
             Progress::NeedsRecords(_) => panic!(),
         }
     };
-    assert!(turns >= 4);
+    assert!(calls >= 4);
     let Ok(outcome::ApplyResponse::Delete(deleted)) = done.answer else {
         panic!()
     };
@@ -492,7 +495,7 @@ fn large_deletions_yield() {
 }
 
 #[test]
-fn values_that_decide_are_asked_for() {
+fn apply_requests_records_missing_from_the_window() {
     let mut member = Member::new();
     member.put(put("a", "1")).unwrap();
     member.checkpoint();
@@ -523,7 +526,7 @@ fn values_that_decide_are_asked_for() {
     );
 }
 
-/// Compares of many keys, and ranges that only apply can read, stop on the budget as well.
+/// Range compares, and ranges that must run during apply, also yield when the budget runs out.
 #[test]
 fn long_reads_of_a_transaction_yield() {
     let mut member = Member::new();
@@ -561,7 +564,7 @@ fn long_reads_of_a_transaction_yield() {
     assert!(found == 1 && resumed > 6, "{found} {resumed}");
 }
 
-/// However many compares look at the same values, each is needed once, and the compares are made in slices.
+/// A value is required only once, however many compares cover it, and the compares run in slices.
 #[test]
 fn compares_of_many_values_yield() {
     let mut member = Member::new();

@@ -1,4 +1,4 @@
-//! One case for each rule of compaction, leases, alarms, restarts and hashes that is easily got wrong.
+//! One test for each subtle rule of compaction, leases, alarms, restarts and hashes.
 
 use super::harness::Member;
 use super::requests::*;
@@ -18,16 +18,16 @@ use std::time::Duration;
 fn compaction_rules() {
     let mut member = Member::new();
     assert_eq!(
-        member.ask_compact(0),
+        member.request_compaction(0),
         Ok(()),
         "a fresh store can be compacted at 0 once"
     );
-    assert_eq!(member.ask_compact(0), Err(StateError::Compacted));
+    assert_eq!(member.request_compaction(0), Err(StateError::Compacted));
     for value in ["1", "2", "3"] {
         member.put(put("a", value)).unwrap();
     }
-    assert_eq!(member.ask_compact(5), Err(StateError::FutureRevision));
-    assert_eq!(member.ask_compact(3), Ok(()));
+    assert_eq!(member.request_compaction(5), Err(StateError::FutureRevision));
+    assert_eq!(member.request_compaction(3), Ok(()));
     assert_eq!(member.view.revision, 4);
     assert_eq!(
         member
@@ -56,20 +56,20 @@ fn compaction_rules() {
 
 /// The tombstone at exactly the compact revision stays until the next compaction.
 #[test]
-fn a_tombstone_at_the_compact_revision_stays_once() {
+fn tombstone_at_compact_revision_survives_one_compaction() {
     let mut member = Member::new();
     member.put(put("a", "1")).unwrap();
     member.delete(delete("a", ""));
     member.put(put("b", "1")).unwrap();
-    member.ask_compact(3).unwrap();
+    member.request_compaction(3).unwrap();
     member.compact(1);
     assert_eq!(member.state.take_changes().removed, [(Revision::new(2, 0), false)]);
-    member.ask_compact(4).unwrap();
+    member.request_compaction(4).unwrap();
     member.compact(1);
     assert_eq!(member.state.take_changes().removed, [(Revision::new(3, 0), true)]);
 }
 
-/// A compaction that a crash interrupted goes on after the restart, from the page store's records.
+/// A compaction that a crash interrupted resumes after the restart, from the page store's records.
 #[test]
 fn compaction_survives_a_restart() {
     let mut member = Member::new();
@@ -77,12 +77,12 @@ fn compaction_survives_a_restart() {
         member.put(put("a", value)).unwrap();
         member.put(put("b", value)).unwrap();
     }
-    member.ask_compact(8).unwrap();
+    member.request_compaction(8).unwrap();
     assert_eq!(member.state.compaction_step(1), CompactionProgress::More);
     member.checkpoint();
     member.restart();
     assert_eq!((member.view.revision, member.view.compact_revision), (9, 8));
-    assert_eq!(member.ask_compact(8), Err(StateError::Compacted));
+    assert_eq!(member.request_compaction(8), Err(StateError::Compacted));
     let needed = CompactionProgress::NeedsRecords {
         from: Revision::new(2, 0),
         through: 8,
@@ -102,7 +102,7 @@ fn the_revision_does_not_fall_when_everything_is_compacted() {
     member.delete(delete("a", ""));
     member.put(put("b", "1")).unwrap();
     member.delete(delete("b", ""));
-    member.ask_compact(5).unwrap();
+    member.request_compaction(5).unwrap();
     member.compact(9);
     member.checkpoint();
     member.restart();
@@ -112,7 +112,7 @@ fn the_revision_does_not_fall_when_everything_is_compacted() {
 
 /// The hashes that etcd 3.7.4's store gives for the same history.
 #[test]
-fn hash_kv_is_etcds() {
+fn hash_kv_matches_etcd() {
     let mut member = Member::new();
     let hash = |member: &Member, wanted| member.hash_kv(wanted).map(|hash| (hash.hash, hash.compact_revision));
     assert_eq!(hash(&member, 0), Ok((1084519789, -1)));
@@ -133,25 +133,25 @@ fn hash_kv_is_etcds() {
         member.hash_kv(-1).map(|hash| (hash.hash, hash.revision)),
         Ok((1084519789, -1))
     );
-    member.ask_compact(5).unwrap();
+    member.request_compaction(5).unwrap();
     member.compact(9);
     assert_eq!(hash(&member, 0), Ok((1272172995, 5)));
     assert_eq!(hash(&member, 4), Err(StateError::Compacted));
     assert_eq!(
         hash(&member, 5),
         Ok((68429750, 5)),
-        "what etcd gives when it does not remember the compaction's own"
+        "etcd's result when the compaction hash is not cached"
     );
     assert_eq!(hash(&member, 7), Err(StateError::FutureRevision));
     member.put(put("b", "2")).unwrap();
     assert_eq!(hash(&member, 0), Ok((1869584285, 5)));
     assert_eq!(hash(&member, 6), Ok((1272172995, 5)));
-    member.ask_compact(7).unwrap();
+    member.request_compaction(7).unwrap();
     member.compact(9);
     assert_eq!(hash(&member, 0), Ok((1869584285, 7)));
     member.delete(delete("a", "d"));
     assert_eq!(hash(&member, 0), Ok((3252380523, 7)));
-    member.ask_compact(8).unwrap();
+    member.request_compaction(8).unwrap();
     for _ in 0..2 {
         assert_eq!(hash(&member, 0), Ok((1084519789, 8)), "before the removal and after it");
         member.compact(9);
@@ -247,7 +247,7 @@ fn leases_expire_by_the_leaders_clock_and_the_log() {
     assert_eq!(
         member.state.lessor_mut().expired(member.now, 500),
         [0; 0],
-        "not before it leads"
+        "leases do not expire before promotion"
     );
     let now = member.now;
     member.state.lessor_mut().promote(now, Duration::ZERO);
@@ -289,7 +289,7 @@ fn alarms() {
             .is_ok()
     );
     assert_eq!(member.delete(delete("a", "")).deleted, 1);
-    assert_eq!(member.ask_compact(2), Ok(()));
+    assert_eq!(member.request_compaction(2), Ok(()));
     member.checkpoint();
     member.restart();
     assert_eq!(
@@ -300,7 +300,7 @@ fn alarms() {
     assert_eq!(member.alarm(1, 9, 2), Some(vec![raised(2)]));
     assert_eq!(member.put(put("a", "2")), Err(StateError::Corrupt));
     assert_eq!(member.revoke(1), Err(StateError::Corrupt));
-    assert_eq!(member.ask_compact(3), Err(StateError::Corrupt));
+    assert_eq!(member.request_compaction(3), Err(StateError::Corrupt));
     assert_eq!(member.txn(txn(vec![])), Err(StateError::Corrupt));
     assert_eq!(member.alarm(2, 8, 2), Some(vec![]), "deactivation has to match");
     assert_eq!(member.alarm(2, 9, 2), Some(vec![raised(2)]));
@@ -312,7 +312,7 @@ fn alarms() {
 }
 
 #[test]
-fn requests_about_the_cluster() {
+fn cluster_requests_apply_and_survive_restart() {
     let mut member = Member::new();
     member.state.members_mut().add(ClusterMember {
         id: 9,
@@ -353,7 +353,7 @@ fn requests_about_the_cluster() {
 }
 
 #[test]
-fn damaged_stores_are_refused() {
+fn restore_rejects_corrupt_stores() {
     use crate::pages::{Root, TreeId};
     let root = Root::empty(Default::default());
     let mut restore = Restore::new(Default::default(), &root);

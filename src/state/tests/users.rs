@@ -1,4 +1,4 @@
-//! Users and roles over checkpoints and restarts, and what apply lets them do.
+//! Authorization at apply time, and users and roles across checkpoints and restarts.
 
 use super::harness::Member;
 use super::requests::{delete, nested, put, txn};
@@ -55,8 +55,12 @@ fn member() -> Member {
     member
 }
 
-/// Applies a request in somebody's name.
-fn ask(member: &mut Member, name: &str, request: InternalRaftRequest) -> Result<outcome::ApplyResponse, AccessError> {
+/// Applies a request as the user `name`.
+fn apply_as(
+    member: &mut Member,
+    name: &str,
+    request: InternalRaftRequest,
+) -> Result<outcome::ApplyResponse, AccessError> {
     let header = RequestHeader {
         username: name.into(),
         auth_revision: member.state.accounts().revision(),
@@ -74,27 +78,27 @@ fn ask(member: &mut Member, name: &str, request: InternalRaftRequest) -> Result<
 }
 
 #[test]
-fn apply_refuses_what_a_user_may_not() {
+fn apply_enforces_permissions() {
     let mut member = member();
     let denied = Err(AccessError::PermissionDenied);
-    assert!(ask(&mut member, "ann", entry!(put: put("a", "v"))).is_ok());
-    assert_eq!(ask(&mut member, "ann", entry!(put: put("c", "v"))), denied);
-    assert_eq!(ask(&mut member, "", entry!(put: put("a", "v"))), denied);
-    assert_eq!(ask(&mut member, "nobody", entry!(put: put("a", "v"))), denied);
+    assert!(apply_as(&mut member, "ann", entry!(put: put("a", "v"))).is_ok());
+    assert_eq!(apply_as(&mut member, "ann", entry!(put: put("c", "v"))), denied);
+    assert_eq!(apply_as(&mut member, "", entry!(put: put("a", "v"))), denied);
+    assert_eq!(apply_as(&mut member, "nobody", entry!(put: put("a", "v"))), denied);
     let with_previous = |key| {
         let mut put = put(key, "v");
         put.prev_kv = true;
         put
     };
-    assert_eq!(ask(&mut member, "ann", entry!(put: with_previous("a"))), denied);
-    assert!(ask(&mut member, "ann", entry!(put: with_previous("b"))).is_ok());
-    // A branch that is not taken counts, too, however deep.
+    assert_eq!(apply_as(&mut member, "ann", entry!(put: with_previous("a"))), denied);
+    assert!(apply_as(&mut member, "ann", entry!(put: with_previous("b"))).is_ok());
+    // The branch that is not taken is checked too, at any depth.
     let mut outer = txn(vec![]);
     outer.failure = txn(vec![nested(txn(vec![Request::RequestDeleteRange(delete("a", "d"))]))]).success;
-    assert_eq!(ask(&mut member, "ann", entry!(txn: outer)), denied);
-    // A lease with a key of others is not hers to use, nor to revoke.
+    assert_eq!(apply_as(&mut member, "ann", entry!(txn: outer)), denied);
+    // A user can neither attach to nor revoke a lease that has a key the user cannot write.
     assert!(
-        ask(
+        apply_as(
             &mut member,
             "ann",
             entry!(lease_grant: LeaseGrantRequest { id: 7, ttl: 60 })
@@ -106,11 +110,11 @@ fn apply_refuses_what_a_user_may_not() {
         put.lease = 7;
         put
     };
-    assert!(ask(&mut member, "root", entry!(put: leased("z"))).is_ok());
-    assert_eq!(ask(&mut member, "ann", entry!(put: leased("a"))), denied);
+    assert!(apply_as(&mut member, "root", entry!(put: leased("z"))).is_ok());
+    assert_eq!(apply_as(&mut member, "ann", entry!(put: leased("a"))), denied);
     let revoke = || entry!(lease_revoke: LeaseRevokeRequest { id: 7 });
-    assert_eq!(ask(&mut member, "ann", revoke()), denied);
-    assert!(ask(&mut member, "root", revoke()).is_ok());
+    assert_eq!(apply_as(&mut member, "ann", revoke()), denied);
+    assert!(apply_as(&mut member, "root", revoke()).is_ok());
 }
 
 #[test]
@@ -126,25 +130,25 @@ fn users_survive_a_restart() {
     };
     let index = member.index;
     let token = outcome::ApplyResponse::Access(Answer::Token(format!("abc.{index}")));
-    assert_eq!(ask(&mut member, "", login()), Ok(token));
+    assert_eq!(apply_as(&mut member, "", login()), Ok(token));
     let revision = member.state.accounts().revision();
-    let who = |member: &Member| {
+    let token_user = |member: &Member| {
         let permissions = member.state.accounts().permissions().expect("authentication is on");
         let asker = permissions.token(format!("abc.{index}").as_bytes(), Default::default());
         asker.map(|asker| asker.name.to_string())
     };
-    assert_eq!(who(&member).as_deref(), Some("ann"));
+    assert_eq!(token_user(&member).as_deref(), Some("ann"));
     for _ in 0..2 {
         member.checkpoint();
         member.restart();
         assert_eq!(member.state.accounts().revision(), revision);
-        // Tokens are in memory alone.
-        assert_eq!(who(&member), None);
-        assert!(ask(&mut member, "ann", entry!(put: put("a", "v"))).is_ok());
-        let denied = ask(&mut member, "ann", entry!(put: put("c", "v")));
+        // Tokens are not persisted.
+        assert_eq!(token_user(&member), None);
+        assert!(apply_as(&mut member, "ann", entry!(put: put("a", "v"))).is_ok());
+        let denied = apply_as(&mut member, "ann", entry!(put: put("c", "v")));
         assert_eq!(denied, Err(AccessError::PermissionDenied));
         let roles = entry!(auth_user_get: AuthUserGetRequest { name: "ann".into() });
-        let roles = ask(&mut member, "ann", roles);
+        let roles = apply_as(&mut member, "ann", roles);
         assert_eq!(
             roles,
             Ok(outcome::ApplyResponse::Access(Answer::Names(vec!["role".into()])))

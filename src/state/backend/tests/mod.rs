@@ -1,6 +1,6 @@
 //! Tests of etcd's backend: rows against what etcd stores, and stores that are exported and imported again.
 
-mod refused;
+mod rejected;
 mod round_trip;
 
 use super::*;
@@ -49,7 +49,7 @@ fn store(
     store
 }
 
-/// Calls until a page is not missing any more.
+/// Retries `call`, loading each page that it reports as missing.
 fn loading<T, E>(
     disk: &mut MemoryDisk,
     store: &PageStore,
@@ -92,7 +92,7 @@ fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<V
     }
 }
 
-/// Everything a root holds: pairs of its trees, the records among them as their debug form, and its fields.
+/// The contents of a root, as strings (records, then the pairs of the other trees), and its commit fields.
 fn everything(disk: &mut MemoryDisk, store: &PageStore) -> (Vec<String>, StateFields) {
     let root: &Root = store.root();
     let mut cache = PageCache::new(64 << 10);
@@ -153,7 +153,7 @@ fn put_file(disk: &mut MemoryDisk, path: &str, bytes: &[u8]) {
     disk.call(Operation::Close { file }).unwrap();
 }
 
-/// Takes the database file over.
+/// Imports the database file.
 fn imported(disk: &mut MemoryDisk) -> Result<Imported, ImportError> {
     let mut import = Import::new(disk, Path::new(DATABASE), Path::new(IMPORTED), options())?;
     loop {

@@ -1,4 +1,4 @@
-//! Database files that are not taken over, and what is said of them.
+//! Database files that the import rejects, and their error messages.
 
 use super::*;
 use crate::mvcc::record::KeyValueView;
@@ -12,7 +12,7 @@ fn key(main: i64, tombstone: bool) -> Vec<u8> {
     bytes[..length].to_vec()
 }
 
-/// An otherwise empty database with this pair, taken over.
+/// Imports a database that holds only this pair.
 fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(Imported, StateFields), String> {
     let mut contents: Contents = names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into();
     contents
@@ -31,74 +31,74 @@ fn import_with(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(Imported, Sta
             let names = disk.call(Operation::List { path: "/".into() }).unwrap();
             assert!(
                 !format!("{names:?}").contains("imported"),
-                "what is of no use is removed: {names:?}"
+                "the partial page file must be removed: {names:?}"
             );
             Err(error)
         }
     }
 }
 
-fn refusal(bucket: &[u8], key: &[u8], value: &[u8]) -> String {
+fn import_error(bucket: &[u8], key: &[u8], value: &[u8]) -> String {
     import_with(bucket, key, value).unwrap_err()
 }
 
-/// Expects that a pair is refused with this reason.
+/// Asserts that the pair is rejected for this reason.
 fn expect(bucket: &str, key: &[u8], value: &[u8], reason: &str) {
-    let message = refusal(bucket.as_bytes(), key, value);
-    let place = format!("/snapshot.db: bucket {bucket} has ");
+    let message = import_error(bucket.as_bytes(), key, value);
+    let prefix = format!("/snapshot.db: bucket {bucket} has ");
     let end = format!(" under key {}", key.escape_ascii());
-    assert!(message.starts_with(&place) && message.ends_with(&end), "{message}");
+    assert!(message.starts_with(&prefix) && message.ends_with(&end), "{message}");
     assert!(message.contains(reason), "{message}, not {reason}");
 }
 
 #[test]
-fn records_that_cannot_be_right_are_named() {
+fn invalid_records_are_rejected() {
     let expect = |key: &[u8], value: &[u8], reason| expect("key", key, value, reason);
-    expect(b"x", b"", "a record that has no revision");
-    expect(&key(2, false), b"\x0a", "a record that is no mvccpb.KeyValue");
-    let contradiction = "a record that contradicts itself";
+    expect(b"x", b"", "a record whose key is not a revision");
+    expect(&key(2, false), b"\x0a", "an invalid mvccpb.KeyValue");
+    let contradiction = "a record with inconsistent fields";
     expect(&key(2, false), b"\x0a\x01k\x10\x02\x18\x03\x20\x01", contradiction);
     expect(&key(2, false), b"\x0a\x01k\x10\x03\x18\x02\x20\x01", contradiction);
     expect(&key(2, false), b"\x0a\x01k\x10\x02\x18\x02", contradiction);
     expect(&key(2, false), b"\x10\x02\x18\x02\x20\x01", contradiction);
     expect(&key(2, true), b"\x0a\x01k\x10\x02", contradiction);
     for main in [0, -2, i64::MIN, i64::MAX] {
-        expect(&key(main, true), b"\x0a\x01k", "an impossible revision");
+        expect(&key(main, true), b"\x0a\x01k", "an out-of-range revision");
     }
 }
 
 #[test]
-fn rows_that_cannot_be_right_are_named() {
-    expect("lease", b"\0\0\0\0\0\0\0\x05", b"\x08\x06", "a lease of another id");
-    expect("alarm", b"\xff", b"", "an alarm that is no AlarmMember");
-    let no_id = "a member id that is no hexadecimal number";
+fn invalid_rows_are_rejected() {
+    expect(
+        "lease",
+        b"\0\0\0\0\0\0\0\x05",
+        b"\x08\x06",
+        "a lease with a zero or mismatched ID",
+    );
+    expect("alarm", b"\xff", b"", "an invalid AlarmMember");
+    let no_id = "an invalid hexadecimal member ID";
     expect("members", b"A", b"{\"id\":10,\"peerURLs\":[]}", no_id);
     expect("members", b"0a", b"{\"id\":10,\"peerURLs\":[]}", no_id);
     expect(
         "members",
         b"a",
         b"{\"id\":11,\"peerURLs\":[]}",
-        "a member of another id",
+        "a member with a mismatched ID",
     );
     expect("members_removed", b"+a", b"removed", no_id);
-    expect("cluster", b"clusterVersion", b"3.x", "a version that is none");
-    expect("meta", b"term", b"3", "a number that has not eight bytes");
-    expect(
-        "meta",
-        b"scheduledCompactRev",
-        b"\0",
-        "a compaction mark that is no revision",
-    );
+    expect("cluster", b"clusterVersion", b"3.x", "an invalid version");
+    expect("meta", b"term", b"3", "an integer that is not 8 bytes long");
+    expect("meta", b"scheduledCompactRev", b"\0", "an invalid compaction revision");
     expect("meta", b"storageVersion", b"3.8.0", "a storage version newer than 3.7");
-    expect("authUsers", b"root", b"\x0a\x05root", "a user that is no authpb.User");
+    expect("authUsers", b"root", b"\x0a\x05root", "an invalid authpb.User");
 }
 
 #[test]
-fn memberships_that_cannot_be_taken_over_are_named() {
+fn unsupported_memberships_are_rejected() {
     let expect = |value: &[u8], reason| expect("meta", b"confState", value, reason);
-    expect(b"{", "a membership that is not etcd's JSON");
+    expect(b"{", "invalid membership JSON");
     expect(b"{}", "a membership without voters");
-    expect(b"{\"voters\":[1],\"voters_outgoing\":[1]}", "in the middle of a change");
+    expect(b"{\"voters\":[1],\"voters_outgoing\":[1]}", "joint consensus");
     let many = ConfState {
         voters: (0..2_000).collect(),
         ..Default::default()
@@ -107,7 +107,7 @@ fn memberships_that_cannot_be_taken_over_are_named() {
 }
 
 #[test]
-fn one_revision_has_one_record() {
+fn duplicate_revision_is_rejected() {
     let mut contents: Contents = names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into();
     let records = contents.get_mut(names::KEY).unwrap();
     records.insert(key(2, false), b"\x0a\x01k\x10\x02\x18\x02\x20\x01".into());
@@ -115,11 +115,11 @@ fn one_revision_has_one_record() {
     let mut disk = MemoryDisk::new();
     put_file(&mut disk, DATABASE, &database(&contents));
     let message = imported(&mut disk).unwrap_err().to_string();
-    assert!(message.contains("a second record of one revision"), "{message}");
+    assert!(message.contains("a duplicate revision"), "{message}");
 }
 
 #[test]
-fn files_that_are_not_etcds_are_named() {
+fn non_etcd_files_are_rejected() {
     let mut disk = MemoryDisk::new();
     put_file(
         &mut disk,
@@ -127,7 +127,7 @@ fn files_that_are_not_etcds_are_named() {
         &database(&Contents::from([(b"key".to_vec(), BTreeMap::new())])),
     );
     let message = imported(&mut disk).unwrap_err().to_string();
-    assert_eq!(message, "/snapshot.db is not etcd's database: it has no bucket meta");
+    assert_eq!(message, "/snapshot.db is not an etcd database: it has no bucket meta");
     let mut disk = MemoryDisk::new();
     put_file(&mut disk, DATABASE, b"text");
     assert!(matches!(imported(&mut disk), Err(ImportError::Read(_))));
@@ -135,18 +135,18 @@ fn files_that_are_not_etcds_are_named() {
 }
 
 #[test]
-fn what_means_nothing_is_left_out_and_told() {
+fn unknown_keys_are_skipped_and_reported() {
     let (imported, _) = import_with(b"meta", b"other", b"x").unwrap();
     assert_eq!(imported.skipped, ["meta other"]);
     assert_eq!(imported.fields.revision, 1);
-    // Other buckets are not looked at.
+    // Unknown buckets are not read.
     let (imported, _) = import_with(b"test", b"other", b"x").unwrap();
     assert!(imported.skipped.is_empty());
 }
 
 /// As `etcdutl snapshot restore --bump-revision` leaves it.
 #[test]
-fn a_raised_revision_is_kept() {
+fn bumped_revision_is_preserved() {
     let (imported, fields) = import_with(b"key", &key(1_000_000, false), b"").unwrap();
     assert_eq!(
         (imported.records, imported.fields.revision, fields.revision),
@@ -155,7 +155,7 @@ fn a_raised_revision_is_kept() {
 }
 
 #[test]
-fn rows_come_back_from_their_bytes() {
+fn rows_round_trip() {
     let user = authpb::User {
         name: Bytes::from_static(b"root"),
         roles: vec!["root".into()],
@@ -185,8 +185,8 @@ fn rows_come_back_from_their_bytes() {
     }
 }
 
-/// A sound database: puts and deletions, and a few rows.
-fn sound() -> Vec<u8> {
+/// A valid database with puts, deletions and a few other rows.
+fn valid_database() -> Vec<u8> {
     let mut contents: Contents = names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into();
     let records = contents.get_mut(names::KEY).unwrap();
     for main in 2..400 {
@@ -224,21 +224,21 @@ fn sound() -> Vec<u8> {
 }
 
 #[test]
-fn a_sound_database_is_taken() {
-    assert!(fuzz::import(&sound()));
+fn valid_database_is_imported() {
+    assert!(fuzz::import(&valid_database()));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_changed_database_does_no_harm(
+    fn corrupt_database_does_not_panic(
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..6), in_front in any::<bool>(),
     ) {
-        static SOUND: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(sound);
-        let mut file = SOUND.clone();
+        static VALID: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(valid_database);
+        let mut file = VALID.clone();
         for (at, byte) in changes {
-            // Elements are in front of a page, and its data behind.
+            // Element headers are at the front of a page, followed by the data.
             let at = at.index(file.len());
             file[if in_front { at / 4096 * 4096 + at % 300 } else { at }] = byte;
         }
@@ -246,7 +246,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_rows_do_no_harm(bytes in vec(any::<u8>(), 0..60)) {
+    fn arbitrary_rows_do_not_panic(bytes in vec(any::<u8>(), 0..60)) {
         fuzz::row(&bytes);
     }
 }

@@ -1,4 +1,4 @@
-//! A store that is exported and imported is the same store, and what lies between is what etcd has.
+//! Exporting and importing a store preserves it, and the file in between has etcd's layout.
 
 use super::*;
 use crate::proto::authpb;
@@ -95,7 +95,7 @@ fn rows() -> Vec<(TreeId, Vec<u8>, Vec<u8>)> {
     ];
     let encode = |(tree, row): (TreeId, Row)| {
         let (_, key, value) = row.encode();
-        // In the page store the removed ones lie among the members.
+        // The page store keeps removed members in the members tree.
         (tree, key, value)
     };
     rows.into_iter().chain(access()).map(encode).collect()
@@ -122,7 +122,7 @@ fn tombstone(main: i64, sub: u32, key: &[u8]) -> NewRecord {
 }
 
 #[test]
-fn a_store_becomes_etcds_buckets() {
+fn export_writes_etcd_buckets() {
     let mut disk = MemoryDisk::new();
     let mut leased = live(3, 1, b"k", b"v".to_vec());
     (leased.lease, leased.create_revision, leased.version) = (77, 2, 2);
@@ -194,21 +194,27 @@ fn records() -> impl Strategy<Value = Vec<NewRecord>> {
     );
     vec(record, 0..150).prop_map(|steps| {
         let (mut main, mut sub) = (2, 0);
-        let make =
-            |(ahead, aside, is_tombstone, key_length, value_length, lease): (i64, u32, bool, usize, usize, i64)| {
-                match aside {
-                    0 => (main, sub) = (main + ahead, 0),
-                    _ => sub += aside,
-                }
-                let key = vec![b'a' + key_length as u8 % 26; key_length];
-                match is_tombstone {
-                    true => tombstone(main, sub, &key),
-                    false => NewRecord {
-                        lease,
-                        ..live(main, sub, &key, vec![value_length as u8; value_length])
-                    },
-                }
-            };
+        let make = |(main_step, sub_step, is_tombstone, key_length, value_length, lease): (
+            i64,
+            u32,
+            bool,
+            usize,
+            usize,
+            i64,
+        )| {
+            match sub_step {
+                0 => (main, sub) = (main + main_step, 0),
+                _ => sub += sub_step,
+            }
+            let key = vec![b'a' + key_length as u8 % 26; key_length];
+            match is_tombstone {
+                true => tombstone(main, sub, &key),
+                false => NewRecord {
+                    lease,
+                    ..live(main, sub, &key, vec![value_length as u8; value_length])
+                },
+            }
+        };
         steps.into_iter().map(make).collect()
     })
 }
@@ -217,19 +223,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn what_is_exported_is_imported(records in records(), budget in 1..200usize, rows_wanted in any::<bool>()) {
+    fn export_and_import_round_trip(records in records(), budget in 1..200usize, rows_wanted in any::<bool>()) {
         let mut disk = MemoryDisk::new();
-        let mut said = fields();
-        said.revision = records.last().map_or(4, |record| record.id.main).max(4);
+        let mut commit = fields();
+        commit.revision = records.last().map_or(4, |record| record.id.main).max(4);
         let mut rows = rows();
         if !rows_wanted {
-            // What every database of etcd has is not lacking after an import.
+            // Keep the auth revision, which every export has and the import therefore restores.
             rows.retain(|(_, key, _)| key == names::AUTH_REVISION);
-            said = StateFields { compact_revision: -1, revision: said.revision, ..Default::default() };
-            said.revision = records.last().map_or(1, |record| record.id.main);
+            commit = StateFields { compact_revision: -1, revision: commit.revision, ..Default::default() };
+            commit.revision = records.last().map_or(1, |record| record.id.main);
         }
         let count = records.len() as u64;
-        let store = store(&mut disk, records, &rows, said);
+        let store = store(&mut disk, records, &rows, commit);
         let file = exported(&mut disk, &store, budget).unwrap();
         put_file(&mut disk, DATABASE, &file);
         let imported = imported(&mut disk).unwrap();
@@ -239,9 +245,9 @@ proptest! {
         again.check(&mut disk).unwrap();
         prop_assert_eq!(everything(&mut disk, &again), everything(&mut disk, &store));
         prop_assert_eq!(&imported.fields, again.root().fields());
-        // Both meta pages say so: a start that falls back loses nothing.
+        // Both meta pages have the final commit, so falling back to the older one loses nothing.
         prop_assert_eq!(again.log_needed_after(), imported.fields.applied_index);
-        // And the same store is the same file.
+        // The same store exports to the same bytes.
         prop_assert!(exported(&mut disk, &again, budget).unwrap() == file);
     }
 }
@@ -253,13 +259,13 @@ fn a_large_file_is_imported_in_batches() {
     let records: Vec<_> = (2..502)
         .map(|main| live(main, 0, b"key", vec![main as u8; 100_000]))
         .collect();
-    let said = StateFields {
+    let commit = StateFields {
         revision: 501,
         compact_revision: -1,
         ..Default::default()
     };
     let (_, key, value) = Row::AuthRevision(1).encode();
-    let store = store(&mut disk, records, &[(TreeId::Meta, key, value)], said);
+    let store = store(&mut disk, records, &[(TreeId::Meta, key, value)], commit);
     let file = exported(&mut disk, &store, 10).unwrap();
     put_file(&mut disk, DATABASE, &file);
     let mut import = Import::new(&mut disk, Path::new(DATABASE), Path::new(IMPORTED), options()).unwrap();
@@ -270,7 +276,7 @@ fn a_large_file_is_imported_in_batches() {
             ImportProgress::Done(imported) => break imported,
         }
         steps += 1;
-        // Before it is whole it says nothing of the log.
+        // Intermediate commits have no applied index.
         let unfinished = PageStore::open(&mut disk, Path::new(IMPORTED), options()).unwrap();
         assert_eq!(unfinished.root().fields().applied_index, 0);
     };
