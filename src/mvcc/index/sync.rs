@@ -75,14 +75,14 @@ mod modelled {
         }
 
         /// # Safety
-        /// As the real one; loom reports a race instead.
+        /// Same as the non-loom version; loom reports a race instead.
         pub unsafe fn read(&self) -> T {
             // SAFETY: loom checks the access.
             self.0.with(|value| unsafe { *value })
         }
 
         /// # Safety
-        /// As the real one; loom reports a race instead.
+        /// Same as the non-loom version; loom reports a race instead.
         pub unsafe fn write(&self, value: T) {
             // SAFETY: loom checks the access.
             self.0.with_mut(|place| unsafe { *place = value })
@@ -137,7 +137,7 @@ mod modelled {
     }
 
     /// # Safety
-    /// As the real one.
+    /// Same as the non-loom version.
     pub unsafe fn defer<F: FnOnce()>(_guard: &Guard, release: F) {
         let release: Box<dyn FnOnce() + '_> = Box::new(release);
         // SAFETY: the caller promises that the closure owns what it touches.

@@ -116,18 +116,18 @@ impl Tree {
         self.entry_cache.get(key).or_else(|| self.root().entry(key))
     }
 
-    /// As [`super::Pinned::get`], of the writer's own state.
+    /// Like [`super::Pinned::get`], including unpublished changes.
     pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyMeta> {
         // SAFETY: found in the writer's tree.
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
-    /// As [`super::Pinned::get_before`], of the writer's own state.
+    /// Like [`super::Pinned::get_before`], including unpublished changes.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyMeta> {
         self.root().get_before(key, revision)
     }
 
-    /// As [`super::Pinned::range`], of the writer's own state.
+    /// Like [`super::Pinned::range`], including unpublished changes.
     pub fn range(
         &self,
         start: &[u8],
@@ -138,12 +138,12 @@ impl Tree {
         self.root().range(start, end, at_main, visit)
     }
 
-    /// As [`super::Pinned::count`], of the writer's own state.
+    /// Like [`super::Pinned::count`], including unpublished changes.
     pub fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
         self.root().count(start, end, at_main)
     }
 
-    /// As [`super::Pinned::is_kept`], of the writer's own state.
+    /// Like [`super::Pinned::is_kept`], including unpublished changes.
     pub fn is_kept(&self, key: &[u8], revision: Revision, compact_main: i64) -> bool {
         self.root().is_kept(key, revision, compact_main)
     }
