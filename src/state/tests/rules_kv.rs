@@ -488,7 +488,7 @@ fn large_deletions_yield() {
         }
     };
     assert!(calls >= 4);
-    let Ok(outcome::ApplyResponse::Delete(deleted)) = done.answer else {
+    let Ok(outcome::ApplyResponse::Delete(deleted)) = done.result else {
         panic!()
     };
     assert_eq!((deleted.deleted, deleted.revision, done.revision), (5000, 5002, 5002));
