@@ -14,7 +14,7 @@ use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT};
 use crate::reactor::lookup::dns::Resolver;
 use crate::reactor::lookup::retry_unresolved;
 use crate::state::identity::{cluster_id, member_id};
-use crate::state::members::{Member, founders};
+use crate::state::members::{Member, initial_members};
 use crate::state::version;
 use crate::tls::Security;
 use std::sync::{Arc, mpsc};
@@ -53,7 +53,7 @@ impl Bootstrap {
             let (cluster, advertised) = (&config.initial_cluster, &config.advertise_peer_urls);
             retry_unresolved(|resolve| cluster.check_addresses(&config.name, advertised, resolve))?;
         }
-        let initial_members = founders(&config.initial_cluster.members, &config.cluster_token);
+        let initial_members = initial_members(&config.initial_cluster.members, &config.cluster_token);
         let ids: Vec<u64> = initial_members.iter().map(|member| member.id).collect();
         let identity = Identity {
             cluster_id: cluster_id(&ids),
@@ -223,7 +223,7 @@ fn check_version(list: &MemberList, security: &Arc<Security>, own: Identity) -> 
         responses.into_iter().filter_map(|(_, response)| response).unzip();
     // Any member's response will do.
     let is_downgrading = is_downgrading.into_iter().flatten().next();
-    version::may_join(&versions, is_downgrading.unwrap_or(false)).map_err(|problem| ServerError::Join {
+    version::check_join(&versions, is_downgrading.unwrap_or(false)).map_err(|problem| ServerError::Join {
         problem: format!("incompatible with current running cluster: {problem}"),
     })
 }

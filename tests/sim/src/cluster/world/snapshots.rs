@@ -12,7 +12,7 @@ use ringd::pages::{PageCache, ReadFailure, Root};
 use ringd::peers::messages::{FromPeers, SnapshotDecision, StagingResult};
 use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
 use ringd::peers::transport::validate;
-use ringd::state::backend::{Export, ExportError, Exported};
+use ringd::state::backend::{Export, ExportError, ExportProgress};
 use std::path::PathBuf;
 
 /// How often the log core's decision about a snapshot is polled, in microseconds.
@@ -114,8 +114,8 @@ impl Transfer {
         let disk = disk.ok_or("the sender has no disk")?;
         loop {
             match export.step(cache, SNAPSHOT_STEP_RECORDS) {
-                Ok(Exported::Chunk(chunk)) => return Ok(Some(chunk)),
-                Ok(Exported::End) => return Ok(None),
+                Ok(ExportProgress::Chunk(chunk)) => return Ok(Some(chunk)),
+                Ok(ExportProgress::End) => return Ok(None),
                 Ok(_) => {}
                 Err(ExportError::Page(ReadFailure::Missing(address))) => {
                     let root = export.root().clone();
