@@ -1,35 +1,35 @@
-//! What can be wrong with a log, or with the disk under it.
+//! WAL errors.
 
 use crate::io::corruption::WAL_REMEDY;
 use crate::io::disk::DiskError;
 use std::fmt;
 use std::path::PathBuf;
 
-/// Why a log can't be made, read or written. None of these is survived by trying again.
+/// Why the WAL can't be created, read or written. None of these can be fixed by a retry.
 #[derive(Debug)]
 pub enum Error {
-    /// The disk refused an operation. While serving, this ends the member: what is durable is not known any more.
+    /// A disk operation failed. While serving this is fatal, since it is no longer known what is durable.
     Disk(DiskError),
-    /// Bytes that had been acknowledged are damaged or missing.
+    /// Acknowledged bytes are corrupt or missing.
     Corrupt {
         /// The segment.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset in the segment.
         offset: u64,
         /// What is wrong there.
         reason: String,
     },
-    /// There is no log in the directory.
+    /// The directory has no WAL.
     Missing {
         /// The directory.
         directory: PathBuf,
     },
-    /// There is a log already.
+    /// The directory already has a WAL.
     Exists {
         /// The directory.
         directory: PathBuf,
     },
-    /// The log does not reach back as far as needed.
+    /// The WAL does not reach back far enough.
     Trimmed {
         /// The directory.
         directory: PathBuf,
@@ -43,22 +43,22 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Disk(error) => write!(formatter, "log: {error}"),
+            Error::Disk(error) => write!(formatter, "WAL: {error}"),
             Error::Corrupt { path, offset, reason } => write!(
                 formatter,
-                "log: {} is damaged at offset {offset}: {reason}; what follows had been acknowledged, so the start is \
-                 refused: {WAL_REMEDY}",
+                "WAL segment {} is corrupt at offset {offset}: {reason}; refusing to start without acknowledged \
+                 writes: {WAL_REMEDY}",
                 path.display()
             ),
-            Error::Missing { directory } => write!(formatter, "log: no segment in {}", directory.display()),
-            Error::Exists { directory } => write!(formatter, "log: {} holds a log already", directory.display()),
+            Error::Missing { directory } => write!(formatter, "no WAL segment in {}", directory.display()),
+            Error::Exists { directory } => write!(formatter, "a WAL already exists in {}", directory.display()),
             Error::Trimmed {
                 directory,
                 after,
                 first_index,
             } => write!(
                 formatter,
-                "log: entries after {after} are needed, but {} begins at {first_index}; a segment is missing: \
+                "WAL entries after {after} are needed, but {} begins at {first_index}; a segment is missing: \
                  {WAL_REMEDY}",
                 directory.display()
             ),

@@ -1,15 +1,15 @@
-//! Frames: how records lie in a segment, and the checksum that chains them.
+//! Frames: the layout of records in a WAL segment, and the checksum that chains them.
 //!
 //! A frame is a 64-bit little-endian length field, the record, and zeros up to a multiple of 8. The field's low 56 bits
-//! are the record's length; with padding the top byte is 0x80 | padding, else 0. A field of 0 is the end of what was
-//! written. A record's `crc` is the CRC-32C of the data of all records so far, so a record vouches for all before it;
-//! a checksum record carries the running value and does not change it. Its own data, which etcd's readers ignore, is
-//! used by ringd and told apart by its first byte (`docs/wal.md`):
+//! are the record's length; its top byte is 0x80 | padding if there is padding, else 0. A field of 0 ends the written
+//! data. A record's `crc` is the CRC-32C of the data of all records so far, so each record also verifies those before
+//! it. A checksum record carries the running value without changing it. etcd ignores such a record's data; ringd uses
+//! it, tagged by its first byte (`docs/wal.md`):
 //!
-//! * `F` the **format** record that closes the head of a segment ringd wrote, with the key of its marks;
-//! * `M` the **mark** that opens each batch, with a check over key, segment, offset and running checksum, so that
-//!   nothing a client stores can look like one;
-//! * `P` **padding** to the end of a block.
+//! * `F`: the **format** record, which ends the head of a segment written by ringd and holds the key of its marks.
+//! * `M`: the **mark** that opens each batch. It holds a check value over key, segment, offset and running checksum, so
+//!   that no client data can look like one.
+//! * `P`: **padding** to the end of a block.
 
 use super::record::{RawRecord, RecordKind, varint_length};
 use crate::io::buffer::is_zero;
@@ -18,7 +18,7 @@ use crate::io::buffer::is_zero;
 pub const FRAME_HEADER: usize = 8;
 /// The most a frame adds to a record's data: length field, kind, checksum, length of the data, padding.
 pub const FRAME_OVERHEAD_MAX: usize = FRAME_HEADER + 2 + 6 + 1 + 10 + 7;
-/// Bytes of a sector: what a device writes whole or not at all.
+/// Bytes of a sector, the unit that a device writes atomically.
 pub const SECTOR: usize = 512;
 
 const FORMAT_TAG: u8 = b'F';
@@ -28,7 +28,7 @@ const PADDING_TAG: u8 = b'P';
 /// A mark's record is this long at most: kind, checksum of up to 5 bytes, 5 bytes of data.
 const MARK_RECORD_MAX: u64 = 2 + 6 + 2 + 5;
 
-/// What makes the marks of a segment its own: drawn at random by whoever creates the segment, known to nobody else.
+/// The secret that authenticates a segment's marks, chosen at random by the process that creates the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MarkKey(pub u64);
 
@@ -43,21 +43,21 @@ impl MarkKey {
     }
 }
 
-/// What a checksum record is for.
+/// The purpose of a checksum record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChecksumUse {
-    /// Head of a segment, or a checksum record of someone else's.
+    /// The start of a segment's head, or a checksum record that etcd wrote.
     Plain,
     /// The end of the head of a segment written by ringd.
     Format(MarkKey),
-    /// The opening of a batch.
+    /// The start of a batch.
     Mark([u8; 4]),
     /// Filler.
     Padding,
 }
 
 impl ChecksumUse {
-    /// What the data of a checksum record says; `None` if it says nothing known.
+    /// Parses the data of a checksum record; `None` if the format is unknown.
     pub fn of(data: &[u8]) -> Option<ChecksumUse> {
         match data {
             [] => Some(ChecksumUse::Plain),
@@ -138,7 +138,7 @@ impl<'a> FrameWriter<'a> {
         self.put(RecordKind::Checksum, &[MARK_TAG, a, b, c, d], &[]);
     }
 
-    /// Fills up to a multiple of `block` with padding; the buffer reaches one block further than that.
+    /// Pads to a multiple of `block`. The buffer must extend one block beyond that.
     pub fn pad_to(&mut self, block: usize) {
         let mut gap = self.position.wrapping_neg() % block;
         if gap == 0 {
@@ -148,7 +148,7 @@ impl<'a> FrameWriter<'a> {
         if gap < bare {
             gap += block;
         }
-        // One byte of tag, and what remains of the frame for filler; a few bytes less are made up by the frame itself.
+        // The filler follows a one-byte field tag and its length. The frame's own padding covers a remainder.
         let filler = gap - bare;
         let data_length = match filler {
             0..3 => 0,
@@ -177,14 +177,14 @@ impl<'a> FrameWriter<'a> {
     }
 }
 
-/// What is found at a place in a segment.
+/// The result of reading a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     /// Zeros or the end of the file.
     End,
-    /// A record, and where the next frame begins. Its checksum is not looked at.
+    /// A record, and where the next frame begins. Its checksum is not verified.
     Record { record: RawRecord<'a>, next: usize },
-    /// Something that is no frame. `torn` says whether a write cut short by a power cut explains it.
+    /// Not a valid frame. `torn` is true if a write interrupted by power loss would explain it.
     Invalid { reason: String, torn: bool },
 }
 
@@ -202,7 +202,7 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
             return Frame::End;
         }
         return Frame::Invalid {
-            reason: format!("{} bytes at the end of the file", rest.len()),
+            reason: format!("{} stray bytes at the end of the file", rest.len()),
             torn: false,
         };
     };
@@ -215,13 +215,13 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
     let flag = if padding == 0 { 0 } else { 0x80 | padding };
     if field >> 56 != flag || length == 0 {
         return Frame::Invalid {
-            reason: format!("length field {field:#018x} is not one"),
+            reason: format!("invalid length field {field:#018x}"),
             torn: false,
         };
     }
     if length + padding > rest.len() as u64 {
         return Frame::Invalid {
-            reason: format!("a record of {length} bytes reaches beyond the end of the file"),
+            reason: format!("a record of {length} bytes extends past the end of the file"),
             torn: false,
         };
     }
@@ -232,14 +232,14 @@ pub fn read_frame(bytes: &[u8], position: usize) -> Frame<'_> {
             next: position + FRAME_HEADER + framed.len(),
         },
         Err(malformed) => Frame::Invalid {
-            reason: format!("not a record: {malformed}"),
+            reason: format!("malformed record: {malformed}"),
             torn: is_torn(bytes, position),
         },
     }
 }
 
-/// Whether a part of the frame at `position` that lies in one sector is all zeros, as when its sector was never
-/// written. The frame's length field is sound.
+/// Whether the frame at `position` is all zeros within some sector, as if that sector was never written. The frame's
+/// length field must be valid.
 pub fn is_torn(bytes: &[u8], position: usize) -> bool {
     let Some((field, rest)) = bytes[position..].split_first_chunk::<FRAME_HEADER>() else {
         return false;
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_has_etcds_bytes() {
+    fn frame_encoding_matches_etcd() {
         let (bytes, crc) = written(|writer| writer.put(RecordKind::Entry, b"hel", b"lo"));
         assert_eq!(crc, crc32c::crc32c(b"hello"));
         assert_eq!(crc, 0x9a71_bb4c);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back_and_chains() {
+    fn frames_round_trip_with_a_chained_checksum() {
         for length in 0..40 {
             let data = vec![7; length];
             let (bytes, crc) = written(|writer| {
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_ends_at_a_block_from_every_place() {
+    fn padding_reaches_a_block_boundary_from_every_offset() {
         for crc in [0, 1 << 10, 1 << 17, 1 << 24, u32::MAX] {
             for position in (0..4096).step_by(8) {
                 let mut buffer = vec![0; 3 * 4096];
@@ -362,23 +362,23 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_found_behind_anything_and_only_where_they_belong() {
+    fn mark_is_found_after_garbage_and_only_at_its_own_offset() {
         let mut buffer = vec![0xa5; 8192];
         let mut writer = FrameWriter::new(&mut buffer, 504, 77);
         writer.put_mark(KEY, 3, 504);
         assert_eq!(find_mark(&buffer, 0, 1, KEY, 3), Some(504));
         assert_eq!(find_mark(&buffer, 0, 505, KEY, 3), None);
-        assert_eq!(find_mark(&buffer, 0, 0, KEY, 4), None, "another segment's");
-        assert_eq!(find_mark(&buffer, 0, 0, MarkKey(1), 3), None, "another key's");
+        assert_eq!(find_mark(&buffer, 0, 0, KEY, 4), None, "mark of another segment");
+        assert_eq!(find_mark(&buffer, 0, 0, MarkKey(1), 3), None, "mark with another key");
         let mut moved = vec![0; 8192];
         moved[..4000].copy_from_slice(&buffer[8..4008]);
-        assert_eq!(find_mark(&moved, 0, 0, KEY, 3), None, "a copy at another place");
+        assert_eq!(find_mark(&moved, 0, 0, KEY, 3), None, "copy at another offset");
         buffer[510] ^= 1;
         assert_eq!(find_mark(&buffer, 0, 0, KEY, 3), None);
     }
 
     #[test]
-    fn a_tear_leaves_a_sector_of_zeros_and_rot_does_not() {
+    fn zeroed_sector_is_a_torn_write_and_bit_rot_is_not() {
         let (mut bytes, _) = written(|writer| writer.put(RecordKind::Entry, &[9; 2000], &[]));
         assert!(!is_torn(&bytes, 0));
         bytes[700] ^= 0xff;
@@ -388,27 +388,27 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_named() {
+    fn invalid_frames_report_the_reason() {
         let reason = |bytes: &[u8]| match read_frame(bytes, 0) {
             Frame::Invalid { reason, .. } => reason,
             other => panic!("{other:?}"),
         };
-        assert_eq!(reason(&[1; 3]), "3 bytes at the end of the file");
+        assert_eq!(reason(&[1; 3]), "3 stray bytes at the end of the file");
         assert_eq!(
             reason(&[9, 0, 0, 0, 0, 0, 0, 0x81]),
-            "length field 0x8100000000000009 is not one"
+            "invalid length field 0x8100000000000009"
         );
         assert_eq!(
             reason(&[0, 0, 0, 0, 0, 0, 0, 0x80]),
-            "length field 0x8000000000000000 is not one"
+            "invalid length field 0x8000000000000000"
         );
         assert_eq!(
             reason(&[8, 0, 0, 0, 0, 0, 0, 0]),
-            "a record of 8 bytes reaches beyond the end of the file"
+            "a record of 8 bytes extends past the end of the file"
         );
         assert_eq!(
             reason(&[8, 0, 0, 0, 0, 0, 0, 0, 8, 1, 8, 1, 8, 1, 8, 0x80]),
-            "not a record: a varint without an end"
+            "malformed record: unterminated varint"
         );
         assert_eq!(read_frame(&[0; 5], 0), Frame::End);
     }

@@ -1,5 +1,5 @@
-//! Closing and removing segments that are not needed any more, one operation at a time, and with pauses: a file system
-//! lets other writes wait while it gives room back.
+//! Closes full WAL segments and purges released ones, one operation at a time. Removals are spaced out because a file
+//! system delays other writes while it frees blocks.
 
 use super::Error;
 use crate::io::disk::{Disk, DiskError, FileId, Operation, Outcome};
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The queue of what is to be done.
+/// The queue of background file operations.
 pub struct Housekeeping {
     directory: PathBuf,
     sync: bool,
@@ -17,7 +17,7 @@ pub struct Housekeeping {
     in_flight: bool,
     /// When the next file may be removed.
     remove_at: Duration,
-    /// Whether the files are to go without pauses.
+    /// Whether to remove files without pauses.
     is_urgent: bool,
 }
 
@@ -28,7 +28,7 @@ enum Task {
 }
 
 impl Housekeeping {
-    /// Nothing to do yet.
+    /// Creates an empty queue.
     pub fn new(directory: &Path, sync: bool, token: u64) -> Housekeeping {
         Housekeeping {
             directory: directory.to_path_buf(),
@@ -46,13 +46,13 @@ impl Housekeeping {
         self.in_flight
     }
 
-    /// Has a segment closed that is full. That ends a pause: else a fast log would grow faster than it is trimmed.
+    /// Queues the closing of a full segment. This ends any pause, or a fast WAL would grow faster than it is purged.
     pub fn close(&mut self, file: FileId) {
         self.remove_at = Duration::ZERO;
         self.tasks.push_back(Task::Close(file));
     }
 
-    /// Has a file removed. The directory is synced before the next is, so that a power cut leaves no gap in the log.
+    /// Queues a removal. The directory is synced before the next one, so that power loss leaves no gap in the WAL.
     pub fn remove(&mut self, path: PathBuf) {
         self.tasks.push_back(Task::Remove(path));
         if self.sync {
@@ -60,13 +60,13 @@ impl Housekeeping {
         }
     }
 
-    /// When there is something to do again, if it waits for a pause to end.
+    /// When the current pause ends, if a removal is waiting for it.
     pub fn deadline(&self) -> Option<Duration> {
         let waits = matches!(self.tasks.front(), Some(Task::Remove(_))) && !self.in_flight;
         waits.then_some(if self.is_urgent { Duration::ZERO } else { self.remove_at })
     }
 
-    /// Has what waits to be removed go without pauses.
+    /// Performs the queued removals without pauses.
     pub fn skip_pauses(&mut self) {
         self.is_urgent = !self.tasks.is_empty();
     }
@@ -97,7 +97,7 @@ impl Housekeeping {
         disk.submit(self.token, operation);
     }
 
-    /// Takes the end of the operation in flight.
+    /// Handles the completion of the in-flight operation.
     pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
         assert!(self.in_flight, "a completion although nothing was in flight");
         self.in_flight = false;

@@ -1,10 +1,11 @@
-//! The write-ahead log in etcd's format: frames, segments, group commit, recovery and repair.
+//! The write-ahead log (WAL) in etcd's format: frames, segments, group commit, preallocation, recovery and repair.
 //!
-//! [`create`] makes a log, [`recover`] reads one and hands over what raft and the state machine start from, both with
-//! the [`Writer`] that goes on behind it. The writer is a state machine over [`crate::io::disk::Disk`]: what is
-//! appended gathers while a batch is in flight, and each batch is one aligned durable write. Etcd's own tools read what
-//! is written here, and what etcd wrote is read here. Bytes, invariants and what is assumed of the medium are in
-//! `docs/wal.md`. The module knows nothing of what entries carry, of raft's rules or of the page store.
+//! [`create`] creates a WAL, and [`recover`] reads one and returns what raft and the state machine start from. Both
+//! provide the [`Writer`] that continues it. The writer is a state machine over [`crate::io::disk::Disk`]: appends
+//! queue up while a batch is in flight, and each batch is one aligned, durable write.
+//!
+//! etcd's tools read ringd's WAL, and ringd reads etcd's. `docs/wal.md` describes the format, the invariants and the
+//! assumptions about the disk. This module knows nothing about entry payloads, raft's rules or the page store.
 
 mod error;
 mod frame;
@@ -32,24 +33,24 @@ pub use writer::{Persisted, Ticket, Writer};
 use crate::limits;
 use std::ops::Range;
 
-/// How a log is written. All of it may differ from start to start.
+/// Options of the WAL writer. All of them may change between startups.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Bytes of a segment, a multiple of 4096.
     pub segment_bytes: u64,
-    /// A random number; nobody who can store entries may know it. Segments made from now on carry it.
+    /// A random number stored in new segments. It must be secret from anyone who can write entries.
     pub mark_key: u64,
-    /// How many segments are kept although nothing needs them; 0 keeps all.
+    /// How many segments to keep even if they are not needed; 0 keeps all.
     pub max_wals: usize,
-    /// Nothing is synced: a power cut can lose anything.
+    /// Skips all syncs, so power loss can lose anything.
     pub unsafe_no_fsync: bool,
-    /// Every batch ends at a block, so that no block with acknowledged bytes is ever written again: for media on which
-    /// a power cut can damage the whole block that is being written.
+    /// Pads every batch to a block boundary, so that no block with acknowledged bytes is rewritten. For devices on
+    /// which power loss can corrupt the whole block being written.
     pub pad_batches: bool,
-    /// Bytes of the largest entry. What a batch that was cut may have left behind the log's end is overwritten as far
-    /// as that, and 4 MiB at least.
+    /// Bytes of the largest entry. Recovery zeroes this many bytes after the end of the WAL, and at least 4 MiB, to
+    /// erase the remains of a torn batch.
     pub entry_bytes_max: usize,
-    /// The tokens the writer submits its operations with, at least [`TOKENS`].
+    /// The disk tokens for the writer's operations; at least [`TOKENS`] of them.
     pub tokens: Range<u64>,
 }
 
@@ -57,7 +58,7 @@ pub struct Options {
 pub const TOKENS: u64 = 3;
 
 impl Options {
-    /// The defaults, for a random `mark_key` and the tokens that are the writer's.
+    /// The default options, given a random `mark_key` and the writer's disk tokens.
     pub fn new(mark_key: u64, tokens: Range<u64>) -> Options {
         Options {
             segment_bytes: limits::WAL_SEGMENT_BYTES,
@@ -71,7 +72,7 @@ impl Options {
     }
 }
 
-/// Reads arbitrary bytes as a segment, for fuzzing: must neither panic nor take memory out of proportion.
+/// Fuzz target: reads arbitrary bytes as a segment. It must not panic or allocate out of proportion to the input.
 pub fn fuzz(bytes: &[u8]) {
     let scanned = segment::scan(bytes, 0, None, |_, kind, data| {
         recovery::decode_payload(kind, data).map(|_| ())

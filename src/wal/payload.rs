@@ -1,4 +1,4 @@
-//! A record that waits for its batch, and its encoding.
+//! A record that is queued for a batch, and its encoding.
 
 use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter};
 use super::record::{Entry, HardState, RecordKind, Snapshot};
@@ -9,11 +9,11 @@ pub enum Payload {
     Snapshot(Snapshot),
 }
 
-/// The most bytes of three numbers as fields: all of a hard state, and of an entry but its payload.
+/// The maximum size of three varint fields: a whole hard state, or an entry without its payload.
 const THREE_NUMBERS_MAX: usize = 3 * 11;
 
 impl Payload {
-    /// The most bytes its frame can be.
+    /// An upper bound on the size of its frame.
     pub fn bytes_max(&self) -> usize {
         FRAME_OVERHEAD_MAX
             + match self {

@@ -1,13 +1,13 @@
-//! The next segment, made in the background before it is needed.
+//! WAL segment preallocation: prepares the next segment in the background before it is needed.
 //!
-//! A temporary file is created, its space reserved at once (so that a lack of it shows while the current segment still
-//! has room), zeroed by real writes, one piece at a time, and synced. Writes into blocks that were written before cost
-//! the device half of what writes into reserved ones do. The pieces share the device with the log: they are spread
-//! over time and over the log's own progress, and go at full speed only when the log waits for the segment or space had
-//! run out. Without space the file is given up, the lack is reported and everything tried again a little later.
+//! A temporary file is created, allocated with `fallocate` (so that a full disk shows while the current segment still
+//! has space), zeroed by real writes in chunks, and synced. Overwriting written blocks costs the device half as much as
+//! writing to blocks that are only allocated. Zeroing shares the device with the WAL, so it is paced by time and by the
+//! WAL's progress; it runs at full speed only when the WAL waits for the segment or space had run out. On a full disk
+//! the file is removed, the shortage is reported, and preallocation is retried shortly after.
 //!
-//! Large batches wait for the device's bandwidth, of which zeros would take as much as they do. While they fill the
-//! log, the rest of a segment stays reserved only, which reads as zeros, too.
+//! Large batches are bound by the device's bandwidth, of which zeroing would take as much again. While they fill the
+//! WAL, the rest of the segment is only allocated, which also reads as zeros.
 
 use super::{Error, Options};
 use crate::io::buffer::AlignedBuffer;
@@ -19,25 +19,25 @@ use crate::limits::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The temporary names, as etcd has them: two in turn, because the next segment is begun while the one before is still
-/// getting its name.
+/// etcd's temporary names. They alternate because the next preallocation starts while the previous file is still being
+/// renamed.
 const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing is there; begin at this time.
+    /// No file exists; start at this time.
     Wait(Duration),
     Open,
     Allocate(FileId),
     Zero(FileId),
     Sync(FileId),
     Ready(FileId),
-    /// Giving up after a lack of space.
+    /// Cleaning up after running out of space.
     Close(FileId),
     Remove,
 }
 
-/// The preparation of one segment at a time.
+/// Preallocates one segment at a time.
 pub struct Preallocator {
     directory: PathBuf,
     /// Which of the temporary names is in use.
@@ -49,11 +49,11 @@ pub struct Preallocator {
     in_flight: bool,
     now: Duration,
     zeroed: u64,
-    /// Whether the file has its length and its space without being zeroed.
+    /// Whether `fallocate` succeeded, so that the file has its length and space without being zeroed.
     is_reserved: bool,
     /// When zeroing began.
     began: Duration,
-    /// What the log has written since in small batches, and in large ones.
+    /// Bytes that the WAL has written since then in small batches, and in large ones.
     small_bytes: u64,
     large_bytes: u64,
     /// Whether large batches filled the previous segment quickly.
@@ -63,7 +63,7 @@ pub struct Preallocator {
     chunk: Option<AlignedBuffer>,
 }
 
-/// Turns "the file system can't reserve space" into success: zeroing allocates the blocks as well.
+/// Ignores `EOPNOTSUPP` from `fallocate`: zeroing allocates the blocks as well.
 pub fn tolerate_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
     match result {
         Err(error) if error.source.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
@@ -72,7 +72,7 @@ pub fn tolerate_unsupported(result: Result<(), DiskError>) -> Result<(), DiskErr
 }
 
 impl Preallocator {
-    /// Nothing prepared yet, to begin at once.
+    /// Creates a preallocator that starts at the first `pump`.
     pub fn new(directory: &Path, options: &Options, token: u64) -> Preallocator {
         Preallocator {
             directory: directory.to_path_buf(),
@@ -104,7 +104,7 @@ impl Preallocator {
         self.no_space
     }
 
-    /// There is more space than at the last attempt: the next one need not wait.
+    /// Reports that space was freed, so that the next attempt need not wait.
     pub fn on_space_freed(&mut self) {
         if let Step::Wait(until) = &mut self.step
             && self.no_space
@@ -118,7 +118,7 @@ impl Preallocator {
         self.in_flight
     }
 
-    /// The prepared file and its temporary name, if it is ready; the next one is begun then.
+    /// Takes the preallocated file and its temporary name if it is ready, and starts on the next one.
     pub fn take(&mut self) -> Option<(FileId, PathBuf)> {
         let Step::Ready(file) = self.step else {
             self.urgent = true;
@@ -131,7 +131,7 @@ impl Preallocator {
         Some((file, path))
     }
 
-    /// When there is something to do although nothing completes before.
+    /// When `pump` has work even if no operation completes.
     pub fn deadline(&self) -> Option<Duration> {
         match self.step {
             _ if self.in_flight => None,
@@ -144,7 +144,7 @@ impl Preallocator {
         }
     }
 
-    /// How many bytes may have been zeroed by now, less the one piece that is always allowed.
+    /// How many bytes may have been zeroed by now, not counting the one chunk that is always allowed.
     fn allowance(&self) -> u64 {
         if self.urgent || self.no_space || self.ends_early() {
             return u64::MAX;
@@ -154,7 +154,7 @@ impl Preallocator {
         by_progress.saturating_add(elapsed * (WAL_ZERO_BYTES_PER_SECOND >> 10) / (1_000_000 >> 10))
     }
 
-    /// The log writes a batch of so many bytes.
+    /// Records that the WAL writes a batch of `bytes` bytes.
     pub fn count_batch(&mut self, bytes: u64, entries: u64) {
         let is_large = bytes >= WAL_LARGE_BATCH_BYTES.min(entries.max(1) * WAL_LARGE_ENTRY_BYTES);
         match self.is_reserved && is_large {
@@ -163,7 +163,7 @@ impl Preallocator {
         }
     }
 
-    /// Submits what is due. `now` is the caller's clock, which never goes back.
+    /// Submits the next operation if it is due. `now` must be monotonic.
     pub fn pump<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         self.now = now;
         if self.in_flight {
@@ -193,7 +193,7 @@ impl Preallocator {
         disk.submit(self.token, operation);
     }
 
-    /// Whether the next piece is the last. After a lack of space only writes show that it is over.
+    /// Whether to stop zeroing after the next chunk. Never after a full disk: only writes prove that space is back.
     fn ends_early(&self) -> bool {
         (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space
     }
@@ -213,7 +213,7 @@ impl Preallocator {
         }
     }
 
-    /// Takes the end of the operation in flight. Any failure but a lack of space is the end.
+    /// Handles the completion of the in-flight operation. Any error except a full disk is fatal.
     pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
         assert!(self.in_flight, "a completion although nothing was in flight");
         self.in_flight = false;
@@ -254,7 +254,7 @@ impl Preallocator {
             (Step::Sync(file), _) => Step::Ready(file),
             (Step::Close(_), _) => Step::Remove,
             (Step::Remove, _) => Step::Wait(self.now + WAL_SPACE_RETRY),
-            (step, outcome) => unreachable!("preparing a segment: {step:?} was answered with {outcome:?}"),
+            (step, outcome) => unreachable!("segment preallocation: {step:?} completed with {outcome:?}"),
         };
         if matches!(self.step, Step::Ready(_)) {
             assert!(self.is_reserved || self.zeroed == self.segment_bytes);

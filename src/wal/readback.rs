@@ -1,10 +1,9 @@
-//! Reading entries back from the log while it is written, for followers that lag behind what the log core keeps in
-//! memory.
+//! Reads entries back from the WAL while it is being written, for followers that need entries no longer in memory.
 //!
-//! About once in 64 KiB the writer remembers where an entry begins and what the running checksum was there. A position
-//! stands for the stretch up to the next one. When an entry is appended at an old index, the positions from that index
-//! on are forgotten, so the stretch before them may hold entries that were replaced, and the entries that replaced them
-//! behind: within a stretch the later one counts, and of a stretch only indexes below the next position do.
+//! About every 64 KiB the writer records a position: where an entry begins, and the running checksum there. A position
+//! covers the range up to the next one. Appending at an old index discards the positions from that index on, so the
+//! preceding range may hold both replaced entries and their replacements. Within a range the later entry wins, and only
+//! indexes below the next position's count.
 
 use super::Error;
 use super::frame::{Frame, read_frame};
@@ -23,12 +22,12 @@ struct Position {
     place: FramePosition,
 }
 
-/// Where entries lie, by ascending index.
+/// A sparse index from entry index to WAL offset, in ascending order.
 #[derive(Clone, Debug, Default)]
 pub struct Positions(VecDeque<Position>);
 
 impl Positions {
-    /// Entry `index` is written at `place` or in the batch that begins there.
+    /// Records that entry `index` is written at `place`, or in the batch that begins there.
     pub fn note(&mut self, index: u64, segment: SegmentName, place: FramePosition) {
         while self.0.back().is_some_and(|last| last.index >= index) {
             self.0.pop_back();
@@ -41,14 +40,14 @@ impl Positions {
         }
     }
 
-    /// Forgets where entries below `index` lie.
+    /// Drops the positions of entries below `index`.
     pub fn release_to(&mut self, index: u64) {
         while self.0.get(1).is_some_and(|next| next.index <= index) {
             self.0.pop_front();
         }
     }
 
-    /// Forgets a segment and those before it.
+    /// Drops the positions in segment `oldest` and earlier ones.
     pub fn forget(&mut self, oldest: SegmentName) {
         while self
             .0
@@ -59,8 +58,8 @@ impl Positions {
         }
     }
 
-    /// A reading of the stretch that holds `low`, and of those behind it that are not too long with it. The log is
-    /// durable up to `end` of the segment `active`.
+    /// Plans a read of the range that holds `low`, plus following ranges up to a size limit. The WAL is durable up to
+    /// offset `end` of the `active` segment.
     pub fn read_back(&self, directory: &Path, low: u64, high: u64, active: SegmentName, end: u64) -> Option<ReadBack> {
         let mut next = self.0.partition_point(|position| position.index <= low);
         let position = *self.0.get(next.checked_sub(1)?)?;
@@ -74,7 +73,7 @@ impl Positions {
         let durable = (position.segment == active).then_some(end);
         let end = match next {
             Some(next) if next.segment == position.segment => Some(next.place.offset.min(durable.unwrap_or(u64::MAX))),
-            // To the end of what is durable, or of a segment that is written no more.
+            // Read to the end of the durable data, or to the end of a closed segment.
             _ => durable,
         };
         if end.is_some_and(|end| end <= position.place.offset) {
@@ -101,18 +100,18 @@ enum Step {
     Done,
 }
 
-/// Reads some entries: submit each [`ReadBack::operation`] under a token of your own, hand its end to
-/// [`ReadBack::completed`], until that brings the entries.
+/// A read of some entries. Submit each [`ReadBack::operation`] with your own disk token and pass the result to
+/// [`ReadBack::completed`], until that returns the entries.
 pub struct ReadBack {
     path: PathBuf,
     start: FramePosition,
-    /// Where the stretch ends; `None` at the end of the segment.
+    /// Where the range ends; `None` for the end of the segment.
     end: Option<u64>,
     low: u64,
     high: u64,
     step: Step,
     entries: Vec<Entry>,
-    /// What went wrong, to be said when the file is closed.
+    /// The first error, reported once the file is closed.
     failure: Option<Error>,
 }
 
@@ -142,15 +141,15 @@ impl ReadBack {
         self.start.offset / ALIGNMENT as u64 * ALIGNMENT as u64
     }
 
-    /// Takes the end of the operation. At last it brings the entries from `low` on: at least one, unless entries from
-    /// `low` on were replaced by fewer since.
+    /// Handles a completion. The last one returns the entries from `low` on: at least one, unless the log has since
+    /// been truncated below `low`.
     pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<Vec<Entry>>, Error> {
         let (step, failure) = match (self.step, result) {
             (Step::Open, Ok(Outcome::Opened { file, length })) if length > self.start.offset => {
                 (Step::Read(file, length), None)
             }
             (Step::Open, Ok(Outcome::Opened { file, length })) => {
-                let reason = "the file has become shorter".to_string();
+                let reason = "the file was truncated".to_string();
                 (Step::Close(file), Some(self.corrupt(length, reason)))
             }
             (Step::Read(file, _), Ok(Outcome::Read { buffer, length })) => {
@@ -159,7 +158,7 @@ impl ReadBack {
             (Step::Read(file, _), Err(error)) => (Step::Close(file), Some(error.into())),
             (Step::Close(_), Ok(_)) => (Step::Done, None),
             (Step::Open | Step::Close(_) | Step::Done, Err(error)) => (Step::Done, Some(error.into())),
-            (step, Ok(outcome)) => unreachable!("reading back: {step:?} was answered with {outcome:?}"),
+            (step, Ok(outcome)) => unreachable!("WAL read-back: {step:?} completed with {outcome:?}"),
         };
         self.step = step;
         self.failure = self.failure.take().or(failure);
@@ -190,7 +189,7 @@ impl ReadBack {
             let at = block + position as u64;
             let (record, next) = match read_frame(bytes, position) {
                 Frame::End if self.end.is_none() => return Ok(()),
-                Frame::End => return Err(self.corrupt(at, "a record that was written is gone".to_string())),
+                Frame::End => return Err(self.corrupt(at, "a written record is missing".to_string())),
                 Frame::Invalid { reason, .. } => return Err(self.corrupt(at, reason)),
                 Frame::Record { record, next } => (record, next),
             };

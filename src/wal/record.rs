@@ -1,4 +1,4 @@
-//! What the log's records carry, in etcd's protobuf: `walpb.Record`'s payloads, encoded and decoded by hand.
+//! The payloads of `walpb.Record` in etcd's protobuf format, with hand-written encoders and decoders.
 //!
 //! The messages are proto2: fields that etcd's generated code always sets are always written, zero or not, and in the
 //! order of their numbers. Unknown fields are skipped, as protobuf asks. Sources: etcd 3.7 `walpb/record.proto`,
@@ -37,7 +37,7 @@ impl RecordKind {
     }
 }
 
-/// Whose log it is.
+/// The member and cluster that the WAL belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// The member's id.
@@ -53,9 +53,9 @@ pub struct Entry {
     pub kind: u64,
     /// The term it was proposed in.
     pub term: u64,
-    /// Its place in the log, from 1.
+    /// Its index in the log, from 1.
     pub index: u64,
-    /// The payload; empty for the entry a new leader opens its term with.
+    /// The payload; empty for a new leader's first entry.
     pub data: Bytes,
 }
 
@@ -64,13 +64,13 @@ pub struct Entry {
 pub struct HardState {
     /// The current term.
     pub term: u64,
-    /// Whom the member voted for in this term; 0 for nobody.
+    /// The member's vote in this term; 0 for none.
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
 }
 
-/// Who takes part, as of a snapshot.
+/// The cluster membership as of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
     /// Voters of the (incoming) configuration.
@@ -85,7 +85,7 @@ pub struct ConfState {
     pub auto_leave: bool,
 }
 
-/// A snapshot the log can be read from: everything up to `index` is in the page store.
+/// A snapshot record: everything up to `index` is in the page store, so replay can start there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// The last index the snapshot covers.
@@ -96,7 +96,7 @@ pub struct Snapshot {
     pub conf_state: Option<ConfState>,
 }
 
-/// Why bytes are not the message they should be.
+/// A protobuf decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed(&'static str);
 
@@ -158,7 +158,7 @@ impl Entry {
 }
 
 impl HardState {
-    /// Whether nothing is known yet; etcd writes no record for it.
+    /// Whether all fields are zero; etcd writes no record for such a state.
     pub fn is_empty(&self) -> bool {
         *self == HardState::default()
     }
@@ -256,10 +256,10 @@ impl Snapshot {
     }
 }
 
-/// `walpb.Record` as it lies in the file.
+/// `walpb.Record` as stored in the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RawRecord<'a> {
-    /// The number of a [`RecordKind`], or one nobody knows.
+    /// The number of a [`RecordKind`], possibly an unknown one.
     pub kind: u64,
     /// The running checksum after this record's data; before it for [`RecordKind::Checksum`].
     pub crc: u32,
@@ -308,7 +308,7 @@ fn take_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
     let mut number = 0u64;
     for (position, &byte) in bytes.iter().take(10).enumerate() {
         if position == 9 && byte > 1 {
-            return Err(Malformed("a varint of more than 64 bits"));
+            return Err(Malformed("varint exceeds 64 bits"));
         }
         number |= u64::from(byte & 0x7f) << (7 * position);
         if byte < 0x80 {
@@ -316,14 +316,14 @@ fn take_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
             return Ok(number);
         }
     }
-    Err(Malformed("a varint without an end"))
+    Err(Malformed("unterminated varint"))
 }
 
 /// A field's value.
 enum Value<'a> {
     Number(u64),
     Bytes(&'a [u8]),
-    /// 32 or 64 bits that none of these messages has.
+    /// A fixed 32-bit or 64-bit value, which none of these messages uses.
     Fixed,
 }
 
@@ -341,10 +341,10 @@ impl<'a> Fields<'a> {
             }
             1 => self.skip(8).map(|_| Value::Fixed)?,
             5 => self.skip(4).map(|_| Value::Fixed)?,
-            _ => return Err(Malformed("a field of a wire type that does not exist")),
+            _ => return Err(Malformed("invalid wire type")),
         };
         match key >> 3 {
-            0 => Err(Malformed("a field with number 0")),
+            0 => Err(Malformed("invalid field number 0")),
             number => Ok((number, value)),
         }
     }
@@ -353,7 +353,7 @@ impl<'a> Fields<'a> {
         let length = usize::try_from(length).ok().filter(|length| *length <= self.0.len());
         let (taken, rest) = self
             .0
-            .split_at(length.ok_or(Malformed("a field longer than its message"))?);
+            .split_at(length.ok_or(Malformed("field extends past the end of the message"))?);
         self.0 = rest;
         Ok(taken)
     }
@@ -379,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_have_the_bytes_of_etcds_generated_code() {
+    fn encoding_matches_etcds_generated_code() {
         let mut out = Vec::new();
         HardState {
             term: 1,
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_decodes_to_the_same() {
+    fn messages_round_trip() {
         let entry = Entry {
             kind: 2,
             term: u64::MAX,
@@ -470,31 +470,22 @@ mod tests {
     }
 
     #[test]
-    fn malformed_messages_are_named() {
-        assert_eq!(HardState::decode(&[0x08]), Err(Malformed("a varint without an end")));
-        assert_eq!(
-            HardState::decode(&[0x08, 0x80]),
-            Err(Malformed("a varint without an end"))
-        );
+    fn malformed_messages_report_the_reason() {
+        assert_eq!(HardState::decode(&[0x08]), Err(Malformed("unterminated varint")));
+        assert_eq!(HardState::decode(&[0x08, 0x80]), Err(Malformed("unterminated varint")));
         assert_eq!(
             Entry::decode(&[0x22, 5, 1]),
-            Err(Malformed("a field longer than its message"))
+            Err(Malformed("field extends past the end of the message"))
         );
-        assert_eq!(
-            Entry::decode(&[0x0b]),
-            Err(Malformed("a field of a wire type that does not exist"))
-        );
-        assert_eq!(Entry::decode(&[0x00, 0x00]), Err(Malformed("a field with number 0")));
+        assert_eq!(Entry::decode(&[0x0b]), Err(Malformed("invalid wire type")));
+        assert_eq!(Entry::decode(&[0x00, 0x00]), Err(Malformed("invalid field number 0")));
         let too_long = [0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
-        assert_eq!(
-            HardState::decode(&too_long),
-            Err(Malformed("a varint of more than 64 bits"))
-        );
+        assert_eq!(HardState::decode(&too_long), Err(Malformed("varint exceeds 64 bits")));
         assert!(ConfState::decode(&[0x0d, 1, 2, 3, 4]).is_err());
     }
 
     #[test]
-    fn the_length_of_a_number_is_that_of_its_varint() {
+    fn varint_length_matches_the_encoding() {
         for number in [0, 1, 127, 128, 16383, 16384, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, number);

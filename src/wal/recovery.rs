@@ -1,9 +1,9 @@
-//! Making a log, and reading one at boot.
+//! Creates a WAL, and recovers one at startup.
 //!
-//! Nothing is believed before it has been synced again: the directory, its parent and each segment are synced, then
-//! read. Only the last segment's tail may be cut, and only if no mark lies behind the damage and a write cut short
-//! explains it; the cut is zeroed, and the log's end written again and synced, before the writer exists (`repair`).
-//! Everything else that is wrong refuses the start and names file and offset.
+//! Nothing is trusted until it has been synced again: the directory, its parent and each segment are synced before they
+//! are read. Only the tail of the last segment may be truncated, and only if a torn write explains the corruption and
+//! no mark follows it. That tail is zeroed, and the end of the WAL rewritten and synced, before the writer is created
+//! (`repair`). Any other corruption fails startup with the file and offset.
 
 mod reader;
 pub(super) mod repair;
@@ -22,32 +22,32 @@ use reader::Segment;
 use repair::{Repair, rewrite_tail, torn_tail};
 use std::path::{Path, PathBuf};
 
-/// What a log holds.
+/// The contents of a recovered WAL.
 pub struct Recovered {
-    /// Whose log it is.
+    /// The member and cluster that the WAL belongs to.
     pub metadata: Metadata,
     /// raft's hard state.
     pub hard_state: HardState,
     /// The snapshots recorded in what was read, at or below the commit index, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The index before the first of `entries`: at most the one asked for, unless a snapshot was installed above it.
+    /// The index before the first of `entries`: at most the requested one, unless a later snapshot was installed.
     pub entries_after: u64,
-    /// The term of the entry at `entries_after`, if the log says it.
+    /// The term of the entry at `entries_after`, if the WAL contains it.
     pub term_after: Option<u64>,
     /// The entries after `entries_after`, without gaps. Those that the caller has applied have no data: it is read back
     /// from the disk if a follower needs it.
     pub entries: Vec<Entry>,
     /// The most memory that recovery held, in bytes.
     pub peak_bytes: usize,
-    /// What was cut off, if a power cut had torn the tail.
+    /// The torn tail that was truncated, if any.
     pub repair: Option<Repair>,
-    /// Continues the log.
+    /// The writer that continues the WAL.
     pub writer: Writer,
 }
 
 impl Recovered {
-    /// The first entry at or behind `index` and its term, if it can't be so where the entry `index` is of `term`: then
-    /// this is another member's log.
+    /// The index and term of the first entry at or after `index`, if it is incompatible with entry `index` having
+    /// `term`. In that case this is another member's WAL.
     pub fn contradiction(&self, index: u64, term: u64) -> Option<(u64, u64)> {
         let at = self.entries.partition_point(|entry| entry.index < index);
         let found = self.entries.get(at)?;
@@ -56,7 +56,7 @@ impl Recovered {
     }
 }
 
-/// Whether the directory holds a log.
+/// Whether the directory holds a WAL.
 pub fn exists<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<bool, Error> {
     match disk.list(directory) {
         Ok(names) => Ok(names.iter().any(|name| SegmentName::parse(name).is_some())),
@@ -65,8 +65,8 @@ pub fn exists<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<bool, 
     }
 }
 
-/// Makes a new log: in a temporary directory that is renamed when it is durable, or, when `directory` exists already,
-/// in place, where the segment gets its name last.
+/// Creates a WAL atomically. It is built in a temporary directory that is renamed once durable; if `directory` already
+/// exists, it is built in place and the segment is renamed last.
 pub fn create<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -111,7 +111,7 @@ pub fn create<D: Disk + ?Sized>(
     ))
 }
 
-/// Removes what an earlier attempt left: temporary segments, and with `all` everything.
+/// Removes temporary segments left by an earlier attempt, or every file if `all` is set.
 fn remove_leftovers<D: Disk + ?Sized>(disk: &mut D, directory: &Path, all: bool) -> Result<(), Error> {
     for name in disk.list(directory)? {
         if all || name.ends_with(".tmp") {
@@ -132,7 +132,7 @@ pub(super) fn rename<D: Disk + ?Sized>(disk: &mut D, from: &Path, to: &Path, opt
 
 fn sync_directory<D: Disk + ?Sized>(disk: &mut D, path: &Path, options: &Options) -> Result<(), Error> {
     if !options.unsafe_no_fsync {
-        // What a relative name of one part lies in has no name of its own.
+        // The parent of a single-component relative path is empty.
         let is_here = path.as_os_str().is_empty();
         let path = if is_here { Path::new(".") } else { path }.to_path_buf();
         disk.call(Operation::SyncDirectory { path })?;
@@ -147,7 +147,7 @@ pub(super) fn sync<D: Disk + ?Sized>(disk: &mut D, file: FileId, options: &Optio
     Ok(())
 }
 
-/// Reserves the first `length` bytes of a file where the file system can.
+/// Preallocates the first `length` bytes of a file, if the file system supports it.
 pub(super) fn allocate<D: Disk + ?Sized>(disk: &mut D, file: FileId, length: u64) -> Result<(), Error> {
     let offset = 0;
     let allocated = disk.call(Operation::Allocate { file, offset, length });
@@ -194,8 +194,8 @@ fn write_zeros<D: Disk + ?Sized>(disk: &mut D, file: FileId, from: u64, to: u64)
     Ok(())
 }
 
-/// Reads the log in `directory` and makes it ready for writing. `after` is the last index the caller has durably
-/// applied; index and term of up to `margin` entries before it are returned as well, for raft and its followers.
+/// Reads the WAL in `directory` and prepares it for writing. `after` is the last index that the caller has durably
+/// applied. The index and term of up to `margin` earlier entries are returned too, for raft and its followers.
 pub fn recover<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -226,7 +226,7 @@ pub fn recover<D: Disk + ?Sized>(
     }
     let scanned = read_segment(disk, &mut last, previous, &mut log)?;
     let repair = torn_tail(&last, &scanned, &options)?;
-    // Truncated within its head, a segment of ours has lost the format record and would pass for etcd's.
+    // A ringd segment truncated within its head has lost the format record and would pass for one of etcd's.
     if scanned.key.is_some() || last.length < HEAD_MAX as u64 {
         check_length(&last, &options)?;
     }
@@ -234,7 +234,7 @@ pub fn recover<D: Disk + ?Sized>(
         return Err(Error::Corrupt {
             path: last.path,
             offset: 0,
-            reason: "the log does not say whose it is".to_string(),
+            reason: "the metadata record is missing".to_string(),
         });
     };
     log.finish();
@@ -259,14 +259,14 @@ pub fn recover<D: Disk + ?Sized>(
     })
 }
 
-/// As `recover`, from the first segment on: for who looks at all that a log holds.
+/// Like `recover`, but from the first segment on, for tools that inspect the whole WAL.
 pub fn recover_all<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: Options) -> Result<Recovered, Error> {
     let names = synced_names(disk, directory, &options)?;
     let first = names.get(first_contiguous(&names)).copied().unwrap_or_default();
     recover(disk, directory, options, first.first_index.saturating_sub(1), 0)
 }
 
-/// The segments in order, once the names are durable.
+/// Syncs the directory and returns the segment names in order.
 fn synced_names<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -280,8 +280,7 @@ fn synced_names<D: Disk + ?Sized>(
     Ok(names)
 }
 
-/// Opens the newest segment that holds anything; newer ones that hold nothing at all, not even a head, never
-/// held anything and are removed.
+/// Opens the newest segment that is not blank. Newer ones, which lack even a head, were never used and are removed.
 fn open_last<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -305,7 +304,7 @@ fn open_last<D: Disk + ?Sized>(
                 reason: "the only segment is empty".to_string(),
             });
         }
-        // Without syncs a power cut can leave a name without its file's length.
+        // Without syncs, power loss can leave a directory entry whose file is too short.
         if !options.unsafe_no_fsync {
             check_length(&segment, options)?;
         }
@@ -316,7 +315,7 @@ fn open_last<D: Disk + ?Sized>(
     }
 }
 
-/// The position of the first segment from which none is missing.
+/// The position in `names` after the last gap in the sequence numbers.
 fn first_contiguous(names: &[SegmentName]) -> usize {
     names
         .windows(2)
@@ -335,7 +334,7 @@ fn choose_start(directory: &Path, names: &[SegmentName], after: u64, margin: u64
             first_index,
         });
     }
-    // The segment that holds the entry at `start` itself, too, if there is one: raft wants its term.
+    // Include the segment that holds the entry at `start` itself, if any: raft needs its term.
     let start = after.saturating_sub(margin).max(first_index.min(after));
     let chosen = names.iter().rposition(|name| name.first_index <= start);
     Ok((start, chosen.unwrap_or(contiguous).max(contiguous)))
@@ -368,8 +367,8 @@ fn read_segment<D: Disk + ?Sized>(
     }
 }
 
-/// Refuses a last segment that lacks its end: what is left may look sound or torn, and what followed is lost. One
-/// of ours has its whole length before it gets its name; etcd cuts its own.
+/// Refuses a truncated last segment: the remainder may look valid or torn although later records are lost. ringd's
+/// segments have their full length before they are renamed, whereas etcd truncates its own.
 fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
     let length = segment.length;
     if length >= options.segment_bytes {
@@ -378,10 +377,7 @@ fn check_length(segment: &Segment, options: &Options) -> Result<(), Error> {
     Err(Error::Corrupt {
         path: segment.path.clone(),
         offset: length,
-        reason: format!(
-            "the file ends here, but was made {} bytes long: the rest of it is missing",
-            options.segment_bytes
-        ),
+        reason: format!("the file is truncated; expected {} bytes", options.segment_bytes),
     })
 }
 
@@ -399,7 +395,7 @@ fn corrupt(segment: &Segment, corruption: &Corruption) -> Error {
 
 /// A record's payload.
 pub enum Payload {
-    /// Whose log it is.
+    /// The WAL's owner.
     Metadata(Metadata),
     /// An entry.
     Entry(Entry),
@@ -407,7 +403,7 @@ pub enum Payload {
     State(HardState),
     /// A snapshot.
     Snapshot(Snapshot),
-    /// Nothing the log's reader wants.
+    /// A checksum record, which recovery ignores.
     Checksum,
 }
 
@@ -422,7 +418,7 @@ pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<Payload, Malforme
     })
 }
 
-/// What the records read so far amount to.
+/// The state accumulated from the records read so far.
 struct Replay {
     metadata: Option<Metadata>,
     hard_state: HardState,
@@ -435,8 +431,8 @@ struct Replay {
     peak_bytes: usize,
     last_index: u64,
     positions: Positions,
-    /// A snapshot beyond the commit index, whose own commit index has not come yet. What stands before it is not what
-    /// leads to it, however long it is.
+    /// A snapshot record beyond the commit index, whose own commit index has not been read yet. It supersedes all
+    /// earlier entries, however many there are.
     installed: Option<Snapshot>,
 }
 
@@ -457,7 +453,7 @@ impl Replay {
         }
     }
 
-    /// The log goes on behind a snapshot.
+    /// Discards the entries and continues after a snapshot.
     fn reset_to_snapshot(&mut self, index: u64, term: u64) {
         if index > self.after {
             (self.after, self.term_after) = (index, Some(term));
@@ -475,7 +471,7 @@ impl Replay {
         match decode_payload(kind, data).map_err(|malformed| format!("{kind:?} record: {malformed}"))? {
             Payload::Metadata(metadata) => match self.metadata.replace(metadata) {
                 Some(before) if before != metadata => Err(format!(
-                    "the log belongs to member {:x} of cluster {:x}, this segment to member {:x} of cluster {:x}",
+                    "the WAL belongs to member {:x} of cluster {:x}, this segment to member {:x} of cluster {:x}",
                     before.node_id, before.cluster_id, metadata.node_id, metadata.cluster_id
                 )),
                 _ => Ok(()),
@@ -493,7 +489,7 @@ impl Replay {
                 Ok(())
             }
             Payload::Snapshot(snapshot) => {
-                // A checkpoint holds nothing that is not known to be committed; a snapshot of another member does.
+                // A checkpoint never exceeds the commit index, so this is a snapshot from another member.
                 if snapshot.index > self.hard_state.commit {
                     self.installed = Some(snapshot.clone());
                 }
@@ -508,7 +504,7 @@ impl Replay {
         }
     }
 
-    /// An entry ends the log behind its own index: what was there was never committed.
+    /// Adds an entry. It truncates the log at its index: the entries that it replaces were never committed.
     fn add_entry(&mut self, mut entry: Entry) -> Result<(), String> {
         self.last_index = entry.index;
         if entry.index <= self.after {
@@ -527,7 +523,7 @@ impl Replay {
                 .rev()
                 .find(|snapshot| snapshot.index + 1 == entry.index)
             else {
-                return Err(format!("entry {} follows where {expected} is missing", entry.index));
+                return Err(format!("expected entry {expected}, found entry {}", entry.index));
             };
             self.after = snapshot.index;
             self.term_after = Some(snapshot.term);
@@ -542,7 +538,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Leaves out snapshots nobody committed; an installed one above all entries replaces them.
+    /// Drops uncommitted snapshots. An installed snapshot beyond the last entry replaces all entries.
     fn finish(&mut self) {
         let commit = self.hard_state.commit;
         self.snapshots.retain(|snapshot| snapshot.index <= commit);

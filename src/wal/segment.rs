@@ -1,4 +1,4 @@
-//! A segment: its name, its head, and reading one from its bytes.
+//! WAL segments: their names, their head records, and validating their contents.
 
 use super::frame::{ChecksumUse, Frame, FrameWriter, MarkKey, claimed_length, find_mark, is_mark, is_torn, read_frame};
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
@@ -8,7 +8,7 @@ use crate::io::disk::FileId;
 /// The extension of segments.
 const EXTENSION: &str = ".wal";
 
-/// A segment's place in the log.
+/// The parts of a segment's file name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     /// Counts segments from 0 without gaps.
@@ -23,7 +23,7 @@ impl SegmentName {
         format!("{:016x}-{:016x}{EXTENSION}", self.sequence, self.first_index)
     }
 
-    /// Reads a name; `None` for other files.
+    /// Parses a file name; `None` if it is not a segment's.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, first_index) = name.strip_suffix(EXTENSION)?.split_once('-')?;
         let number = |digits: &str| {
@@ -37,11 +37,11 @@ impl SegmentName {
     }
 }
 
-/// The most bytes a head takes: it lies in the segment's first sector.
+/// The maximum size of a head, which lies within the segment's first sector.
 pub const HEAD_MAX: usize = super::frame::SECTOR;
 
-/// Writes the head of a segment to the start of `block`: the running checksum, whose log it is, the hard state (or, in
-/// the log's first segment, the empty snapshot etcd looks for), and the format record. Returns its length and the
+/// Writes a segment's head to the start of `block`: the running checksum, the metadata, the hard state (or, in the
+/// first segment, the empty snapshot that etcd expects), and the format record. Returns the head's length and the
 /// running checksum.
 pub fn write_head(
     block: &mut [u8],
@@ -74,36 +74,36 @@ pub fn write_head(
 /// Where and why reading a segment stopped before its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
-    /// Where the first record that can't be trusted begins; all before it is sound.
+    /// Where the first invalid record begins; everything before it is valid.
     pub offset: u64,
     /// What is wrong.
     pub reason: String,
-    /// Whether a write cut short by a power cut explains it.
+    /// Whether a write interrupted by power loss would explain it.
     pub torn: bool,
-    /// A genuine mark behind the damage: what was damaged had been acknowledged.
+    /// The offset of a genuine mark after the corruption, which proves that the corrupt bytes were acknowledged.
     pub later_mark: Option<u64>,
     /// Bytes from `offset` through the last one that is not zero.
     pub bytes: u64,
 }
 
-/// What was found in a segment besides its records.
+/// The result of scanning a segment, apart from its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanResult {
-    /// Where the sound part ends.
+    /// Where the valid records end.
     pub end: u64,
     /// The running checksum there.
     pub crc: u32,
-    /// The key of the segment's marks; `None` if someone else wrote it.
+    /// The key of the segment's marks; `None` if etcd wrote the segment.
     pub key: Option<MarkKey>,
-    /// Where the last batch begins that has a sound mark.
+    /// The offset of the last valid mark.
     pub last_mark: Option<u64>,
-    /// Why it ends there, unless only zeros follow.
+    /// Why the valid records end; `None` if only zeros follow.
     pub corruption: Option<Corruption>,
 }
 
-/// What is wrong with a record whose checksum is not the running one.
+/// Describes a record whose checksum differs from the running one.
 pub fn crc_mismatch(found: u32, running: u32) -> String {
-    format!("checksum is {found:#010x}, by the records before it {running:#010x}")
+    format!("crc mismatch: found {found:#010x}, expected {running:#010x}")
 }
 
 /// Where a frame begins, and the running checksum before it.
@@ -173,8 +173,8 @@ impl Scanner {
         self.scanned.last_mark
     }
 
-    /// Calls `visit` with the place, kind and data of each valid record that is not a checksum. Returns true at the end
-    /// of the valid records, and false if it needs a window that reaches further.
+    /// Calls `visit` with the position, kind and data of each valid record that is not a checksum. Returns true at the
+    /// end of the valid records, and false if it needs a window that reaches further.
     pub fn records<E>(
         &mut self,
         window: Window<'_>,
@@ -220,7 +220,7 @@ impl Scanner {
                     }
                     _ => {
                         break (
-                            "a mark that is not this segment's".to_string(),
+                            "batch mark does not belong to this segment".to_string(),
                             is_torn(bytes, position),
                         );
                     }
@@ -253,7 +253,7 @@ impl Scanner {
     pub fn finish(self) -> ScanResult {
         let offset = self.scanned.end;
         let bytes = self.data_end.saturating_sub(offset);
-        let orphaned = || (bytes > 0).then(|| ("a record's beginning is missing".to_string(), true));
+        let orphaned = || (bytes > 0).then(|| ("the start of a record is missing".to_string(), true));
         let corruption = self.invalid.or_else(orphaned).map(|(reason, torn)| Corruption {
             offset,
             reason,
@@ -286,7 +286,7 @@ pub fn scan<E>(
     Ok(scanner.finish())
 }
 
-/// The segment that is written to.
+/// The segment being written.
 pub struct ActiveSegment {
     pub(super) file: FileId,
     pub(super) name: SegmentName,
@@ -296,9 +296,9 @@ pub struct ActiveSegment {
     pub(super) tail: Vec<u8>,
     /// The running checksum at `offset`.
     pub(super) crc: u32,
-    /// The key of its marks; without one the segment is someone else's and only read.
+    /// The key of its marks. A segment without one was written by etcd and is never appended to.
     pub(super) key: Option<MarkKey>,
-    /// Whether there is anything behind the head.
+    /// Whether it holds anything after the head.
     pub(super) used: bool,
 }
 
@@ -325,7 +325,7 @@ impl ActiveSegment {
         }
     }
 
-    /// The same, when there is nothing behind the head.
+    /// Marks the segment as holding only its head.
     pub fn unused(self) -> ActiveSegment {
         ActiveSegment { used: false, ..self }
     }
@@ -343,7 +343,7 @@ mod tests {
     const KEY: MarkKey = MarkKey(99);
 
     #[test]
-    fn names_are_etcds() {
+    fn file_names_match_etcd() {
         let name = SegmentName {
             sequence: 0x1f,
             first_index: 0xabc,
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_segment_is_read_to_its_end() {
+    fn valid_segment_is_read_to_its_end() {
         let (bytes, [_, second, end]) = segment();
         let (kinds, scanned) = read(&bytes, Some(7));
         assert_eq!(
@@ -413,18 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_does_not_continue_the_segment_before_is_broken() {
+    fn crc_that_does_not_continue_the_previous_segment_is_corruption() {
         let (bytes, _) = segment();
         let corruption = read(&bytes, Some(8)).1.corruption.unwrap();
         assert_eq!((corruption.offset, corruption.torn), (0, false));
-        assert_eq!(
-            corruption.reason,
-            "checksum is 0x00000007, by the records before it 0x00000008"
-        );
+        assert_eq!(corruption.reason, "crc mismatch: found 0x00000007, expected 0x00000008");
     }
 
     #[test]
-    fn damage_in_the_first_batch_has_a_mark_behind_it_and_in_the_second_not() {
+    fn only_corruption_before_the_last_batch_has_a_later_mark() {
         let (mut bytes, [head, second, end]) = segment();
         bytes[second - 400] ^= 1;
         let corruption = read(&bytes, Some(7)).1.corruption.unwrap();
@@ -437,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_sector_is_a_tear_wherever_it_lies() {
+    fn zeroed_sector_is_a_torn_write_at_any_offset() {
         let (whole, [head, _, end]) = segment();
         for sector in (head.next_multiple_of(512)..end).step_by(512) {
             let mut bytes = whole.clone();
@@ -464,7 +461,7 @@ mod tests {
         let (valid, _) = records(&whole);
         for bit in 0..end * 8 {
             let at = bit / 8;
-            // The format's own weakness: no checksum covers the kind of a record.
+            // A weakness of etcd's format: no checksum covers the kind of a record.
             if at > 0 && whole[at - 1] == 0x08 && whole[at + 1] == 0x10 {
                 continue;
             }

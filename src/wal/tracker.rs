@@ -40,7 +40,7 @@ pub enum TrackerError {
     },
     /// The segment is truncated or overwritten within its head.
     #[error(
-        "WAL segment {} is damaged at offset {offset}: its head is incomplete (the file has {length} bytes)",
+        "WAL segment {} is corrupt at offset {offset}: its head is incomplete (the file has {length} bytes)",
         path.display()
     )]
     HeadCorrupt { path: PathBuf, offset: u64, length: u64 },
@@ -52,7 +52,7 @@ pub enum TrackerError {
     Foreign { path: PathBuf, metadata: Metadata },
 }
 
-/// What the name of the tracker file says.
+/// The parsed name of the tracker file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Tracked {
     segment: SegmentName,
@@ -156,7 +156,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// Finds the tracker file in `directory`, if any, and checks the WAL against it. Changes nothing; the caller syncs
-    /// `directory` before the writer goes on.
+    /// `directory` before the writer continues.
     pub fn open<D: Disk + ?Sized>(disk: &mut D, directory: &Path, wal: &Path) -> Result<Tracker, TrackerError> {
         let names = list(disk, directory)?;
         // A copy of a running member may have caught two names.
@@ -195,7 +195,7 @@ impl Tracker {
         })
     }
 
-    /// Takes the result of that operation.
+    /// Handles the completion of that operation.
     pub(super) fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
         self.step = match (self.step, result) {
             (Some(Step::Create), Ok(Outcome::Opened { file, .. })) => Some(Step::Close(file)),

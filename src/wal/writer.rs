@@ -1,15 +1,16 @@
-//! The writer: group commit, rotation, trimming.
+//! The WAL writer: group commit, segment rotation and purging.
 //!
-//! What is appended gathers; [`Writer::submit`] starts a batch when none is in flight, with all that has gathered up to
-//! a bound; so the batch grows with the device's latency and a lone append never waits. A batch is one durable write,
-//! aligned to blocks, that begins with the block the log ended in and opens with a mark. When a batch would not fit
-//! into the segment, the log goes on in the one prepared ahead: its head is written durably, it gets its name, the
-//! directory is synced, the [`Tracker`] records it, and only then is the batch written; all of the old segment is
-//! durable by then.
+//! Appends are queued. When no batch is in flight, [`Writer::submit`] writes everything queued, up to a limit, so
+//! batches grow with the device's latency and a single append never waits. A batch is one durable, block-aligned write
+//! that starts at the block in which the WAL ended and opens with a mark.
 //!
-//! The caller routes completions by token to [`Writer::completed`] and calls `submit` again afterwards, and at
-//! [`Writer::deadline`]. An error of `completed` is the end: nothing is known about what is durable, nothing is ever
-//! tried again, and the member has to stop.
+//! When a batch does not fit, the writer rotates to the preallocated segment: it writes the head durably, renames the
+//! file, syncs the directory and updates the [`Tracker`]. Only then is the batch written; by that time the whole
+//! previous segment is durable.
+//!
+//! The caller routes completions by token to [`Writer::completed`], and calls `submit` after each one and at
+//! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the
+//! member must stop.
 
 use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey};
 use super::housekeeping::Housekeeping;
@@ -26,11 +27,11 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Names an append. Appends become durable in the order of their tickets.
+/// Identifies an append. Appends become durable in ticket order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A batch has become durable.
+/// Describes a batch that has become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Persisted {
     /// Every append with this ticket or a lower one is durable.
@@ -43,14 +44,14 @@ pub struct Persisted {
     pub bytes: usize,
 }
 
-/// One record that waits for its batch.
+/// A queued record.
 struct Item {
     payload: Payload,
     /// Set on the last record of an append.
     ticket: Option<Ticket>,
 }
 
-/// What the log itself has in flight.
+/// The writer's in-flight operation, apart from preallocation and housekeeping.
 enum InFlight {
     Idle,
     Batch {
@@ -61,7 +62,7 @@ enum InFlight {
     Rotation {
         step: RotationStep,
         submitted: bool,
-        /// The name the next segment has until it is renamed.
+        /// The next segment's name until it is renamed.
         temporary: PathBuf,
         next: Box<ActiveSegment>,
     },
@@ -77,18 +78,18 @@ enum RotationStep {
     SyncDirectory,
 }
 
-/// Writes a log.
+/// Appends to a WAL.
 pub struct Writer {
     options: Options,
     directory: PathBuf,
     metadata: Metadata,
-    /// All segments, oldest first; the last is the live one.
+    /// All segments, oldest first; the last is the active one.
     segments: VecDeque<SegmentName>,
     active: ActiveSegment,
     current: InFlight,
     queue: VecDeque<Item>,
     queued_bytes: usize,
-    /// The ticket given last, and the last that is durable.
+    /// The last ticket issued, and the last that is durable.
     last_ticket: Ticket,
     durable: Ticket,
     /// As of the last append.
@@ -97,12 +98,12 @@ pub struct Writer {
     written_index: u64,
     written_state: HardState,
     written_bytes: u64,
-    /// Entries below the first are not needed, and those below the second wanted by nobody.
+    /// Entries below `released` are not needed for recovery, and those below `wanted` not by followers either.
     released: u64,
     wanted: u64,
     positions: Positions,
     spare: Option<AlignedBuffer>,
-    /// The room of the live segment's tail before the last batch.
+    /// The buffer of the previous tail, kept for reuse.
     spare_tail: Vec<u8>,
     preallocator: Preallocator,
     housekeeping: Housekeeping,
@@ -154,9 +155,9 @@ impl Writer {
         self.tracker = Some(tracker);
     }
 
-    /// Gathers entries and, behind them, a hard state. The entries follow each other; the first may lie at or below the
-    /// log's last index, which ends the log there. Returns the ticket that says when all of it is durable; with nothing
-    /// to write that is the ticket given last.
+    /// Queues entries, followed by a hard state. The entries must be consecutive; if the first is at or below the last
+    /// index, it truncates the log there. Returns the ticket with which all of it is durable, or the last ticket issued
+    /// if there is nothing to write.
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>, hard_state: Option<&HardState>) -> Ticket {
         for entry in entries {
             assert!(
@@ -173,7 +174,7 @@ impl Writer {
         self.close_append()
     }
 
-    /// Gathers a snapshot record: everything up to its index is, or is about to be, in the page store.
+    /// Queues a snapshot record: everything up to its index is, or is about to be, in the page store.
     pub fn save_snapshot(&mut self, snapshot: &Snapshot) -> Ticket {
         assert!(
             snapshot.index == 0 || snapshot.conf_state.is_some(),
@@ -197,8 +198,8 @@ impl Writer {
         self.last_ticket
     }
 
-    /// Submits what can be: a batch or a step of a rotation if none is in flight, the next step of preparing a segment,
-    /// the next removal. `now` is the caller's clock, which never goes back.
+    /// Submits whatever is ready: a batch or rotation step if none is in flight, the next preallocation step, and the
+    /// next removal. `now` must be monotonic.
     pub fn submit<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         if self.has_failed() {
             return;
@@ -213,7 +214,7 @@ impl Writer {
         (self.options.tokens.start..self.options.tokens.start + TOKENS).contains(&token)
     }
 
-    /// Takes the end of an operation of the writer's.
+    /// Handles the completion of one of the writer's operations.
     pub fn completed(&mut self, token: u64, result: Result<Outcome, DiskError>) -> Result<Option<Persisted>, Error> {
         let outcome = match token - self.options.tokens.start {
             0 => self.log_completed(result),
@@ -231,19 +232,19 @@ impl Writer {
         outcome
     }
 
-    /// When `submit` has something to do even if nothing completes and nothing is appended before.
+    /// When `submit` has work even without a completion or an append.
     pub fn deadline(&self) -> Option<Duration> {
         let deadlines = [self.preallocator.deadline(), self.housekeeping.deadline()];
         deadlines.into_iter().flatten().min().filter(|_| !self.has_failed())
     }
 
-    /// Whether there was no space for the next segment at the last attempt. Writes ought to be refused until it is
-    /// over: the room left in the current segment is needed for what frees space.
+    /// Whether the last preallocation failed for lack of space. Writes should be refused meanwhile: the rest of the
+    /// current segment is needed for the requests that free space.
     pub fn no_space(&self) -> bool {
         self.preallocator.no_space()
     }
 
-    /// Whether an operation has failed for good.
+    /// Whether an operation has failed fatally.
     pub fn has_failed(&self) -> bool {
         matches!(self.current, InFlight::Failed)
     }
@@ -253,28 +254,28 @@ impl Writer {
         self.queue.is_empty() && matches!(self.current, InFlight::Idle | InFlight::Failed)
     }
 
-    /// Operations of the writer's in flight.
+    /// The number of operations in flight.
     pub fn in_flight(&self) -> usize {
         let log = !matches!(self.current, InFlight::Idle | InFlight::Failed);
         usize::from(log) + usize::from(self.preallocator.in_flight()) + usize::from(self.housekeeping.in_flight())
     }
 
-    /// The directory of its segments.
+    /// The WAL directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Whether a batch is on its way to the disk.
+    /// Whether a batch is in flight.
     pub fn is_writing(&self) -> bool {
         matches!(self.current, InFlight::Batch { .. })
     }
 
-    /// Bytes of batches since the log was opened.
+    /// Bytes written in batches since the WAL was opened.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
-    /// Bytes that wait for a batch, at most.
+    /// An upper bound on the bytes queued.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
@@ -289,14 +290,14 @@ impl Writer {
         self.last_index
     }
 
-    /// The segments there are, oldest first.
+    /// The segments, oldest first.
     pub fn segments(&self) -> impl ExactSizeIterator<Item = SegmentName> + '_ {
         self.segments.iter().copied()
     }
 
-    /// Says that entries below `index` are not needed: they lie before durable checkpoints and before what any follower
-    /// may ask for. Those from `wanted` on are of use to some, as long as there is space. Segments that hold nothing
-    /// else go, oldest first, as long as there are more than `max_wals`; when space has run out, all of them.
+    /// Releases the entries below `index`, which durable checkpoints cover. Those from `wanted` on are kept for lagging
+    /// followers while there is space. Segments that hold only unwanted entries are purged, oldest first, down to
+    /// `max_wals` segments; on a full disk all released segments are purged.
     pub fn release_to(&mut self, index: u64, wanted: u64) {
         self.released = self.released.max(index);
         self.wanted = self.wanted.max(wanted.min(index));
@@ -304,8 +305,8 @@ impl Writer {
         self.trim();
     }
 
-    /// Reads entries from `low` on, below `high`, back from the log: `None` if `low` is not in its durable part or not
-    /// known to be. One reading brings at least one entry and ends after about a MiB; go on behind it.
+    /// Plans a read of the entries `low..high` from the WAL; `None` if `low` is not known to be in its durable part.
+    /// One read returns at least one entry and at most about 1 MiB; call again for the rest.
     pub fn read_back(&self, low: u64, high: u64) -> Option<ReadBack> {
         self.positions
             .read_back(&self.directory, low, high, self.active.name, self.active.offset)
@@ -315,7 +316,7 @@ impl Writer {
         self.positions = positions;
     }
 
-    /// The last entry before the newest segments that take at most `bytes` together; the log's last if one takes more.
+    /// The index before the newest segments that fit in `bytes` together; the last index if not even one fits.
     pub fn last_before(&self, bytes: u64) -> u64 {
         let newest = usize::try_from(bytes / self.options.segment_bytes).unwrap_or(usize::MAX);
         let first = self.segments.len().saturating_sub(newest);
@@ -323,7 +324,7 @@ impl Writer {
         first.map_or(self.last_index, |name| name.first_index.saturating_sub(1))
     }
 
-    /// Bytes that stay without being needed (`--max-wals`), but for the segment that what is needed begins in.
+    /// The bytes that `--max-wals` keeps anyway, not counting the segment in which the needed entries begin.
     pub fn bytes_kept(&self) -> u64 {
         match self.options.max_wals {
             0 => u64::MAX,
@@ -331,9 +332,9 @@ impl Writer {
         }
     }
 
-    /// Gives back at once what is not needed, for others have run out of space.
+    /// Purges all released segments immediately, because the disk is full.
     pub fn free_space(&mut self) {
-        // Also when the next segment begins with the first needed entry: while writes are refused, none may follow it.
+        // Purge even if the next segment starts at the first needed entry: while writes are refused, none may follow.
         self.trim_to(1, self.released.saturating_add(1));
         self.housekeeping.skip_pauses();
     }
@@ -379,7 +380,7 @@ impl Writer {
         }
     }
 
-    /// How many of the gathered records the next batch takes, at least one, and the most bytes they can be.
+    /// The number of queued records for the next batch (at least one), and an upper bound on its size.
     fn next_batch(&self) -> (usize, usize) {
         let (mut count, mut bytes) = (0, MARK_BYTES_MAX);
         for item in &self.queue {
@@ -395,7 +396,7 @@ impl Writer {
         (count, bytes)
     }
 
-    /// Whether a batch of at most `bytes` goes into the live segment; an unused one takes anything and grows.
+    /// Whether a batch of at most `bytes` fits in the active segment. An unused segment takes any batch and grows.
     fn fits(&self, bytes: usize) -> bool {
         !self.active.used || self.active.offset + bytes as u64 <= self.options.segment_bytes
     }
@@ -461,7 +462,7 @@ impl Writer {
         disk.submit(self.options.tokens.start, operation);
     }
 
-    /// Goes on in the prepared segment if there is one; else the log waits for it.
+    /// Rotates to the preallocated segment if it is ready; otherwise the WAL waits for it.
     fn rotate<D: Disk + ?Sized>(&mut self, disk: &mut D) {
         let Some((file, temporary)) = self.preallocator.take() else {
             return;
@@ -498,7 +499,7 @@ impl Writer {
             ..
         } = &mut self.current
         else {
-            unreachable!("no rotation is under way");
+            unreachable!("no rotation is in progress");
         };
         assert!(!*submitted);
         *submitted = true;

@@ -41,7 +41,7 @@ impl Segment {
             return Err(Error::Corrupt {
                 path,
                 offset: 0,
-                reason: format!("{length} bytes are no segment; at most {WAL_SEGMENT_READ_BYTES_MAX} are read"),
+                reason: format!("the file has {length} bytes, above the segment limit of {WAL_SEGMENT_READ_BYTES_MAX}"),
             });
         }
         Ok(Segment {

@@ -1,10 +1,12 @@
-//! Before the log goes on: a torn tail is cut off, and the log's end is written again.
+//! WAL repair at startup: truncates a torn tail and rewrites the end of the WAL.
 //!
-//! A sync that succeeds does not vouch for all that a read shows. After a sync that failed, a cache may go on showing
-//! bytes it has dropped, and the next sync succeeds; a start can't know what syncs failed in earlier lives. Were it to
-//! believe such bytes, the next power cut would leave a hole in the middle of the log. So what may never have reached
-//! the medium is written again, with the bytes that were read, and synced: the last batch, because every earlier one
-//! was durable before the one after it was begun, and zeros as far behind it as a batch that was cut may reach.
+//! A successful sync does not prove that everything readable is durable. After a failed sync, the page cache may keep
+//! serving bytes that it never wrote, and the next sync succeeds; startup can't know which syncs failed in earlier
+//! processes. If it trusted such bytes, the next power loss would leave a hole in the middle of the WAL.
+//!
+//! So whatever may not have reached the disk is rewritten from the bytes that were read, and synced. That is the last
+//! batch, since each earlier one was durable before the next began, and zeros after it as far as a torn batch could
+//! reach.
 
 use crate::io::buffer::ALIGNMENT;
 use crate::io::disk::{Disk, FileId, OpenMode, Operation};
@@ -16,30 +18,30 @@ use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// More than what the log adds to an entry's data: mark, frame, the entry's own fields, padding.
+/// An upper bound on what the WAL adds to an entry's data: mark, frame, the entry's own fields and padding.
 const ENTRY_OVERHEAD: usize = 2 * ALIGNMENT;
 
-/// A tail that was cut off.
+/// Describes a torn tail that was truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     /// The segment.
     pub path: PathBuf,
-    /// Where the cut is; zeros from here on.
+    /// Where the tail began; the file is zeroed from here on.
     pub offset: u64,
-    /// How many bytes behind it were not zeros or zeros between such.
+    /// The tail's length, through its last non-zero byte.
     pub bytes: u64,
     /// What was wrong.
     pub reason: String,
 }
 
-/// The torn tail of the last segment, if it has one; an error if its damage is not a torn write.
+/// The torn tail of the last segment, if any. Fails if the corruption is not a torn write.
 pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> Result<Option<Repair>, Error> {
     let Some(corruption) = &scanned.corruption else {
         return Ok(None);
     };
-    // A record without any head before it: the head is synced before the segment gets its name.
+    // A torn write can't explain a missing head, which is synced before the segment is renamed.
     let headless = scanned.end == 0;
-    // Etcd truncates files; a frame that reaches beyond the end of one of its files is a tear like any other.
+    // etcd truncates its files, so there a frame that extends past the end is an ordinary torn write.
     let beyond_end = scanned.key.is_none() && is_torn_at_end(segment.window(), corruption.offset);
     let torn = corruption.torn || beyond_end || options.pad_batches;
     if headless || corruption.later_mark.is_some() || !torn {
@@ -61,7 +63,7 @@ fn is_torn_at_end(window: Window<'_>, offset: u64) -> bool {
     length.is_none_or(|length| offset + length > window.file_length) || is_torn(window.bytes, position)
 }
 
-/// Writes the log's end again and syncs it; afterwards what was read of the last segment is what is on the medium.
+/// Rewrites and syncs the end of the WAL, so that the disk holds exactly what was read from the last segment.
 pub fn rewrite_tail<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
@@ -76,10 +78,10 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     }
     let end = scanned.end as usize;
     let from = match (scanned.key, scanned.last_mark) {
-        // No room for a copy: only what is cut is written. What was synced when it was opened has to do for the rest.
+        // No space for a copy: rewrite only the torn tail. The sync at open has to suffice for the rest.
         _ if options.pad_batches && repair.is_none() => end.next_multiple_of(ALIGNMENT),
         _ if options.pad_batches => end,
-        // A segment of etcd's does not say where its last batch begins.
+        // etcd's segments have no marks, so the start of the last batch is unknown.
         (None, _) | (Some(_), None) => 0,
         (Some(_), Some(mark)) => mark as usize,
     };
@@ -96,8 +98,8 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     sync(disk, segment.file, options)
 }
 
-/// Puts a copy of the segment in its place, since no block with acknowledged bytes may be written again. Whether there
-/// was room for it.
+/// Replaces the segment by a copy, since with `pad_batches` no block with acknowledged bytes may be rewritten. Returns
+/// false if there was no space for it.
 fn copy<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,

@@ -1,9 +1,9 @@
-//! Random logs, cut off everywhere: everything acknowledged is there, nothing is invented, the rest is a prefix.
+//! Crashes random WALs at every step: recovery must return a prefix of the appends that includes all acknowledged ones.
 
 use super::*;
 use crate::wal::record::{ConfState, Snapshot};
 
-/// What is appended, record by record.
+/// An appended record.
 #[derive(Clone, Debug, PartialEq)]
 enum Record {
     Entry(Entry),
@@ -11,7 +11,7 @@ enum Record {
     Snapshot(Snapshot),
 }
 
-/// What a log amounts to after some records.
+/// The expected contents of a WAL after some records.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     entries: Vec<Entry>,
@@ -31,7 +31,7 @@ impl Model {
         }
     }
 
-    /// Whether this is what was recovered with the entries after `after`.
+    /// Whether `recovered` matches this model.
     fn is(&self, recovered: &Recovered) -> bool {
         let after = recovered.entries_after as usize;
         let snapshots: Vec<&Snapshot> = self
@@ -50,7 +50,7 @@ impl Model {
     }
 }
 
-/// A run that knows what it appended and what was acknowledged.
+/// A test run that records what was appended and what was acknowledged.
 struct Run {
     harness: Harness,
     random: Random,
@@ -118,7 +118,7 @@ impl Run {
         }
     }
 
-    /// What a checkpoint does: a snapshot record, and the log may be trimmed behind it.
+    /// Imitates a checkpoint: writes a snapshot record and releases the WAL up to it.
     fn checkpoint(&mut self) {
         let durable = self.durable_model();
         let index = durable.hard_state.commit.min(durable.entries.len() as u64);
@@ -184,7 +184,7 @@ impl Run {
         ))
     }
 
-    /// Looks at some power cuts that could happen now; each recovery must itself survive the next power cut.
+    /// Simulates `cuts` crashes at this point; each recovery must itself survive the next power loss.
     fn check_crashes(&mut self, cuts: u64) -> Result<(), String> {
         for _ in 0..cuts {
             let mut disk = self.harness.disk.clone();
@@ -194,7 +194,7 @@ impl Run {
                 disk.power_cut(self.random.bits());
             }
             if self.random.below(3) == 0 {
-                // Recovery itself is cut off.
+                // Crash during recovery too.
                 disk.set_delay_us(1..10);
                 let mut again = disk.clone();
                 again.add_fault(crate::io::faulty::Fault {
@@ -223,7 +223,7 @@ impl Run {
         Ok(())
     }
 
-    /// Goes on after a power cut, or after the process was killed.
+    /// Restarts after power loss or a kill.
     fn restart(&mut self) -> Result<(), String> {
         let mut disk = self.harness.disk.clone();
         if self.random.coin() {
@@ -244,7 +244,7 @@ impl Run {
     }
 }
 
-/// Runs a log; says how many segments it went through.
+/// Runs one seed and returns the number of segment rotations.
 fn run(seed: u64, options: Options, syncs_lie: bool) -> Result<u64, String> {
     let mut run = Run::new(seed, options);
     run.harness.disk.set_syncs_lie(syncs_lie);
@@ -282,7 +282,7 @@ fn nothing_acknowledged_is_lost_and_nothing_is_invented() {
 }
 
 #[test]
-fn the_same_with_padded_batches() {
+fn padded_batches_lose_and_invent_nothing() {
     for seed in 1000..1010 {
         let options = Options {
             max_wals: 2,
@@ -294,13 +294,13 @@ fn the_same_with_padded_batches() {
 }
 
 #[test]
-fn canary_a_disk_whose_syncs_lie_is_found_out() {
+fn canary_disk_that_ignores_syncs_is_detected() {
     let failures = (0..10).filter(|seed| run(*seed, options(), true).is_err()).count();
     assert!(failures >= 8, "{failures} of 10");
 }
 
 #[test]
-fn canary_a_writer_that_does_not_sync_is_found_out() {
+fn canary_writer_without_syncs_is_detected() {
     let options = Options {
         unsafe_no_fsync: true,
         ..options()

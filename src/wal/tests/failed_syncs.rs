@@ -1,4 +1,4 @@
-//! What a failed sync dropped although reads go on showing it: no later start takes it for durable.
+//! After a failed sync, reads may still return the dropped bytes. No later startup may treat them as durable.
 
 use super::*;
 use crate::io::buffer::AlignedBuffer;
@@ -8,8 +8,8 @@ use crate::wal::frame::{FRAME_HEADER, FrameWriter, MarkKey};
 use crate::wal::record::RecordKind;
 use crate::wal::segment::{SegmentName, write_head};
 
-/// A start that dies of a failed sync, the first behind `skip` of the log's, in its process only: what the sync dropped
-/// still shows.
+/// Fails a recovery at the segment sync after `skip` successful ones. Only the process dies, so the dropped bytes stay
+/// readable in the page cache.
 fn fail_recovery_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed: u64) {
     disk.add_fault(Fault {
         operation: "sync",
@@ -24,8 +24,8 @@ fn fail_recovery_sync(disk: &mut FaultyDisk, options: &Options, skip: u64, seed:
     disk.kill(seed);
 }
 
-/// Writes one more entry behind what a start found, cuts the power, and starts again: what was acknowledged by then,
-/// and what is found.
+/// Appends one entry to a recovered WAL, cuts the power and recovers again. Returns the acknowledged entries and the
+/// recovery's result.
 fn append_and_recover(
     disk: FaultyDisk,
     recovered: Recovered,
@@ -47,7 +47,7 @@ fn append_and_recover(
 }
 
 #[test]
-fn rule_1_what_a_failed_sync_dropped_is_written_again_before_anything_follows_it() {
+fn rule_1_bytes_dropped_by_a_failed_sync_are_rewritten_before_the_next_append() {
     for pad_batches in [false, true] {
         let options = Options {
             pad_batches,
@@ -72,9 +72,9 @@ fn rule_1_what_a_failed_sync_dropped_is_written_again_before_anything_follows_it
     }
 }
 
-/// A tail that was cut by a start whose sync failed does not come back with the next power cut, however long it was.
+/// A torn tail whose truncation failed to sync must not reappear after the next power loss, however long it was.
 #[test]
-fn rule_1_a_cut_that_was_never_durable_is_made_again() {
+fn rule_1_unsynced_truncation_is_repeated() {
     const LARGE: usize = 6 << 20;
     let options = Options {
         segment_bytes: 16 << 20,
@@ -89,7 +89,7 @@ fn rule_1_a_cut_that_was_never_durable_is_made_again() {
         harness.put(1, 2, LARGE);
         harness.submit();
         harness.disk.power_cut(seed);
-        // The first sync is of what is read, the second of what is cut.
+        // The first sync precedes the read; the second follows the repair.
         fail_recovery_sync(&mut harness.disk, &options, 1, seed);
         let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
         if recovered.entries.len() > 1 {
@@ -100,20 +100,23 @@ fn rule_1_a_cut_that_was_never_durable_is_made_again() {
         let inode = harness.disk.volume().resolve(&harness.segment_path(0)).unwrap();
         let mut behind = vec![0; options.segment_bytes as usize];
         harness.disk.volume().contents(inode).unwrap().read(8192, &mut behind);
-        assert!(behind.iter().all(|&byte| byte == 0), "seed {seed}: some of it is back");
+        assert!(
+            behind.iter().all(|&byte| byte == 0),
+            "seed {seed}: part of the torn tail reappeared"
+        );
     }
     assert!(cuts > 5, "{cuts}");
 }
 
 #[test]
-fn rule_1_of_a_segment_of_etcds_all_is_written_again() {
+fn rule_1_etcd_segment_is_rewritten_entirely() {
     for seed in 0..20 {
         let mut harness = Harness::new(FaultyDisk::new(seed), options());
         let name = SegmentName::default();
         let path = harness.segment_path(0);
         let mut bytes = vec![0; SEGMENT as usize];
         let (head, crc) = write_head(&mut bytes, name, 0, &METADATA, &HardState::default(), MarkKey(1));
-        // The head without the format record, then entries that nobody synced.
+        // The head without the format record, followed by unsynced entries.
         let format = head - FRAME_HEADER - 24;
         bytes[format..].fill(0);
         let mut writer = FrameWriter::new(&mut bytes, format, crc);
@@ -153,7 +156,7 @@ fn rule_1_of_a_segment_of_etcds_all_is_written_again() {
 }
 
 #[test]
-fn rule_2_a_cut_whose_sync_failed_is_zeroed_again() {
+fn rule_2_torn_tail_is_zeroed_again_after_a_failed_sync() {
     let mut cut = 0;
     for seed in 0..60 {
         let mut harness = Harness::new(FaultyDisk::new(seed), options());
@@ -178,13 +181,13 @@ fn rule_2_a_cut_whose_sync_failed_is_zeroed_again() {
             .contents(harness.disk.volume().resolve(&path).unwrap())
             .unwrap()
             .to_vec();
-        assert!(durable == bytes, "seed {seed}: what shows is on the medium");
+        assert!(durable == bytes, "seed {seed}: readable bytes are not durable");
     }
     assert!(cut >= 10, "{cut}");
 }
 
 #[test]
-fn on_a_full_disk_a_log_with_padding_starts_without_the_copy() {
+fn padded_wal_recovers_on_a_full_disk_without_a_copy() {
     let options = Options {
         pad_batches: true,
         ..options()

@@ -1,4 +1,4 @@
-//! Bytes, sizes, names, and reading what nobody wrote.
+//! The WAL format: bytes, sizes, file names, and reading arbitrary input.
 
 use super::*;
 use crate::io::disk::Operation;
@@ -6,7 +6,7 @@ use crate::wal::record::{ConfState, Snapshot};
 use crate::wal::segment::SegmentName;
 use proptest::prelude::*;
 
-/// The first 0x40 bytes of a log made by etcd 3.7.1 for member abc of cluster def.
+/// The first 0x40 bytes of a WAL written by etcd 3.7.1 for member abc of cluster def.
 const ETCD_HEAD: [u8; 0x40] = [
     0x04, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x84, 0x08, 0x04, 0x10, 0x00, 0x00, 0x00, 0x00, 0x00, //
     0x10, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x08, 0x01, 0x10, 0xc6, 0xfd, 0xd8, 0x93, 0x0c, //
@@ -31,7 +31,7 @@ fn segment_bytes(harness: &Harness, position: usize) -> Vec<u8> {
 }
 
 #[test]
-fn the_bytes_are_etcds_with_a_format_record_and_marks_between() {
+fn bytes_match_etcd_apart_from_format_record_and_marks() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     let data: Vec<u8> = (0..97u8).map(|place| b'&' + place).collect();
     let entry = Entry {
@@ -73,7 +73,7 @@ fn the_bytes_are_etcds_with_a_format_record_and_marks_between() {
 }
 
 #[test]
-fn a_new_log_is_empty_and_says_whose_it_is() {
+fn new_wal_is_empty_and_records_its_owner() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     assert_eq!(harness.disk.list(Path::new("/")).unwrap(), ["wal"]);
     harness.disk.power_cut(3);
@@ -85,9 +85,9 @@ fn a_new_log_is_empty_and_says_whose_it_is() {
     assert_eq!(recovered.snapshots, [Snapshot::default()]);
     assert!(recovered.entries.is_empty());
     let again = create(&mut harness.disk, Path::new(DIRECTORY), METADATA, options());
-    assert_eq!(again.err().unwrap().to_string(), "log: /wal holds a log already");
+    assert_eq!(again.err().unwrap().to_string(), "a WAL already exists in /wal");
     let missing = recover(&mut harness.disk, Path::new("/other"), options(), 0, 0);
-    assert_eq!(missing.err().unwrap().to_string(), "log: no segment in /other");
+    assert_eq!(missing.err().unwrap().to_string(), "no WAL segment in /other");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn creating_is_atomic_with_and_without_the_directory() {
                 break;
             }
             match crate::wal::exists(&mut disk, Path::new(DIRECTORY)).unwrap() {
-                true => assert!(reopen(&mut disk, 0).is_ok(), "cut off after {skip} operations"),
+                true => assert!(reopen(&mut disk, 0).is_ok(), "interrupted after {skip} operations"),
                 false => drop(create(&mut disk, Path::new(DIRECTORY), METADATA, options()).unwrap()),
             }
         }
@@ -173,7 +173,7 @@ fn segments_are_named_by_the_index_that_follows_and_open_with_the_hard_state() {
 }
 
 #[test]
-fn an_entry_at_an_old_index_ends_the_log_there() {
+fn entry_at_an_old_index_truncates_the_log() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=9 {
         harness.put(1, index, 10);
@@ -194,7 +194,7 @@ fn an_entry_at_an_old_index_ends_the_log_there() {
 }
 
 #[test]
-fn an_installed_snapshot_stands_for_the_entries_below_it() {
+fn installed_snapshot_replaces_earlier_entries() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=5 {
         harness.put(1, index, 10);
@@ -214,7 +214,7 @@ fn an_installed_snapshot_stands_for_the_entries_below_it() {
     assert_eq!(
         (uncommitted.entries_after, uncommitted.entries.len()),
         (0, 5),
-        "nobody knows it to be committed"
+        "the snapshot is not known to be committed"
     );
 
     let mut harness = Harness {
@@ -241,14 +241,14 @@ fn an_installed_snapshot_stands_for_the_entries_below_it() {
 }
 
 #[test]
-fn gathers_while_a_batch_is_in_flight_and_never_waits_when_none_is() {
+fn appends_queue_only_while_a_batch_is_in_flight() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     harness.settle();
     harness.disk.set_delay_us(100..101);
     harness.disk.clear_events();
     let first = harness.put(1, 1, 10);
     harness.submit();
-    assert_eq!(harness.disk.in_flight(), 1, "a lone append is written at once");
+    assert_eq!(harness.disk.in_flight(), 1, "a single append is written immediately");
     for index in 2..=20 {
         harness.put(1, index, 10);
         harness.submit();
@@ -274,7 +274,7 @@ fn gathers_while_a_batch_is_in_flight_and_never_waits_when_none_is() {
     assert_eq!(
         harness.writer.append([], None),
         harness.writer.durable(),
-        "nothing to write is durable"
+        "an empty append is already durable"
     );
 }
 
@@ -330,7 +330,7 @@ proptest! {
     }
 }
 
-/// All entries from `low` on, read back from the log.
+/// All entries from `low` on, read back from the WAL.
 fn read_back(harness: &mut Harness, low: u64) -> Vec<Entry> {
     let mut entries: Vec<Entry> = Vec::new();
     while let Some(mut reading) = harness.writer.read_back(low + entries.len() as u64, u64::MAX) {
@@ -347,7 +347,7 @@ fn read_back(harness: &mut Harness, low: u64) -> Vec<Entry> {
 }
 
 #[test]
-fn entries_are_read_back_as_they_count_now() {
+fn read_back_skips_replaced_entries() {
     let options = Options {
         segment_bytes: 256 << 10,
         ..options()
@@ -412,7 +412,7 @@ fn entries_are_read_back_as_they_count_now() {
 }
 
 #[test]
-fn a_last_segment_that_lacks_its_end_is_refused_wherever_it_ends() {
+fn truncated_last_segment_is_refused_at_any_length() {
     for pad_batches in [false, true] {
         let options = Options {
             pad_batches,

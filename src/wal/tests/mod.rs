@@ -1,4 +1,4 @@
-//! Tests of the whole log on the faulty disk.
+//! Tests of the whole WAL on the fault-injecting disk.
 
 mod crash;
 mod failed_syncs;
@@ -64,7 +64,7 @@ impl Harness {
         Ok(persisted)
     }
 
-    /// Until everything appended is durable.
+    /// Runs until everything appended is durable.
     fn flush(&mut self) -> Ticket {
         for _ in 0..10_000 {
             if self.writer.is_idle() {
@@ -72,10 +72,10 @@ impl Harness {
             }
             self.step().unwrap();
         }
-        panic!("the log does not come to rest");
+        panic!("the WAL never becomes idle");
     }
 
-    /// Until nothing is in flight and the next segment is ready.
+    /// Runs until nothing is in flight and the next segment is preallocated.
     fn settle(&mut self) {
         for _ in 0..1000 {
             self.step().unwrap();

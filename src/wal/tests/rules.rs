@@ -1,4 +1,4 @@
-//! The safety rules of the log, one by one, each by what it prevents.
+//! The WAL's safety rules (`docs/safety.md`), each tested by the failure that it prevents.
 
 use super::*;
 use crate::io::disk::Operation;
@@ -57,7 +57,7 @@ fn position(events: &[Event], from: usize, wanted: impl Fn(&Event) -> bool) -> u
 }
 
 #[test]
-fn rule_1_what_was_only_in_the_cache_is_synced_before_it_is_believed() {
+fn rule_1_cached_data_is_synced_before_recovery_returns_it() {
     let lost = |sync: bool| {
         let options = Options {
             unsafe_no_fsync: !sync,
@@ -77,14 +77,11 @@ fn rule_1_what_was_only_in_the_cache_is_synced_before_it_is_believed() {
         lost
     };
     assert_eq!(lost(true), 0);
-    assert!(
-        lost(false) > 5,
-        "without the sync, entries that raft was shown are gone"
-    );
+    assert!(lost(false) > 5, "without the sync, recovered entries are lost");
 }
 
 #[test]
-fn rule_1_a_name_that_was_only_in_the_cache_is_synced_before_anything_is_acknowledged_under_it() {
+fn rule_1_cached_segment_name_is_synced_before_writes_are_acknowledged() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     harness.disk.set_delay_us(1..50);
     let mut index = 0;
@@ -116,10 +113,10 @@ fn rule_1_a_name_that_was_only_in_the_cache_is_synced_before_anything_is_acknowl
 }
 
 #[test]
-fn rule_2_damage_before_a_mark_refuses_the_start_and_names_file_and_offset() {
+fn rule_2_corruption_before_a_mark_fails_startup_with_file_and_offset() {
     let (harness, starts) = three_batches(2000);
     for batch in 0..2 {
-        // A flipped bit, and a sector of zeros as a tear would leave it.
+        // A flipped bit, and a sector of zeros as a torn write would leave it.
         let changes: [fn(&mut Contents, u64); 2] = [
             |contents, start| flip(contents, start + 1000),
             |contents, start| contents.write((start + 1000) / 512 * 512, &[0; 512]),
@@ -140,7 +137,7 @@ fn rule_2_damage_before_a_mark_refuses_the_start_and_names_file_and_offset() {
 }
 
 #[test]
-fn rule_2_a_lost_mark_with_marks_behind_it_refuses_the_start() {
+fn rule_2_lost_mark_followed_by_marks_fails_startup() {
     let (mut harness, starts) = three_batches(2000);
     harness.disk.tamper(&last_path(&harness), |contents| {
         contents.write(starts[1] / 8 * 8, &[0; 1024])
@@ -148,13 +145,13 @@ fn rule_2_a_lost_mark_with_marks_behind_it_refuses_the_start() {
     let (_, offset, reason) = refusal(&mut harness.disk);
     assert_eq!(offset, starts[1]);
     assert!(
-        reason.starts_with("a record's beginning is missing; a later batch begins"),
+        reason.starts_with("the start of a record is missing; a later batch begins"),
         "{reason}"
     );
 }
 
 #[test]
-fn rule_2_a_torn_tail_is_cut_and_a_rotten_one_is_not() {
+fn rule_2_torn_tail_is_truncated_and_bit_rot_is_refused() {
     let (harness, starts) = three_batches(2000);
     let mut torn = harness.disk.clone();
     torn.tamper(&last_path(&harness), |contents| {
@@ -168,11 +165,11 @@ fn rule_2_a_torn_tail_is_cut_and_a_rotten_one_is_not() {
 
     let mut rotten = harness.disk.clone();
     rotten.tamper(&last_path(&harness), |contents| flip(contents, starts[2] + 1000));
-    assert!(refusal(&mut rotten).2.starts_with("checksum is 0x"));
+    assert!(refusal(&mut rotten).2.starts_with("crc mismatch"));
 }
 
 #[test]
-fn rule_2_the_cut_is_zeroed_to_the_end_and_synced_before_the_first_append() {
+fn rule_2_torn_tail_is_zeroed_and_synced_before_the_first_append() {
     let (mut harness, starts) = three_batches(9_000);
     harness.disk.tamper(&last_path(&harness), |contents| {
         contents.write((starts[1] + 600) / 512 * 512, &[0; 512])
@@ -202,9 +199,9 @@ fn rule_2_the_cut_is_zeroed_to_the_end_and_synced_before_the_first_append() {
 }
 
 #[test]
-fn rule_2_what_clients_store_never_looks_like_a_mark() {
+fn rule_2_client_data_never_looks_like_a_mark() {
     let (mut harness, starts) = three_batches(100);
-    // A client stores what it read of the log itself, at every alignment.
+    // A client stores a copy of the WAL itself, at every alignment.
     let log = contents(&harness.disk, &last_path(&harness)).to_vec();
     let mut data = Vec::new();
     for shift in 0..8 {
@@ -228,7 +225,7 @@ fn rule_2_what_clients_store_never_looks_like_a_mark() {
     assert_eq!(
         recovered.entries.len(),
         3,
-        "torn, and nothing behind it is mistaken for a batch"
+        "torn, and nothing after it is mistaken for a batch"
     );
 }
 
@@ -246,8 +243,8 @@ fn rule_3_the_tail_block_is_rewritten_with_an_identical_prefix() {
     }
 }
 
-/// What is left when power fails on a medium that damages the whole block it was writing, and a block with acknowledged
-/// bytes in it was being written.
+/// Recovers after power loss on a device that corrupts the whole block being written. Without padding, that block holds
+/// acknowledged bytes.
 fn after_a_shorn_block(pad_batches: bool) -> Result<Recovered, Error> {
     let options = Options {
         pad_batches,
@@ -277,14 +274,14 @@ fn after_a_shorn_block(pad_batches: bool) -> Result<Recovered, Error> {
 
 #[test]
 fn rule_3_a_medium_that_shears_blocks_needs_padded_batches() {
-    assert!(after_a_shorn_block(false).is_err(), "refused rather than believed");
+    assert!(after_a_shorn_block(false).is_err(), "corruption must be refused");
     let recovered = after_a_shorn_block(true).unwrap();
     assert_eq!(recovered.entries, [entry(1, 1, 100)]);
     assert!(recovered.repair.is_some());
 }
 
 #[test]
-fn rule_4_a_segment_is_made_zeroed_synced_headed_named_and_synced_before_its_first_batch() {
+fn rule_4_segment_is_preallocated_and_durably_renamed_before_its_first_batch() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     harness.disk.clear_events();
     for index in 1..=12 {
@@ -335,7 +332,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
         let (file, _) = harness.disk.open(&path, mode).unwrap();
         harness.disk.call(Operation::Truncate { file, length }).unwrap();
         if length == 0 {
-            // No crash leaves that, but a copy to a full disk does.
+            // No crash leaves an empty file, but copying to a full disk does.
             assert_eq!(refusal(&mut harness.disk).0, path);
             continue;
         }
@@ -359,7 +356,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
 }
 
 #[test]
-fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
+fn missing_foreign_or_unchained_segment_fails_startup() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     (1..=60).for_each(|index| {
         harness.put(1, index, 2000);
@@ -379,7 +376,7 @@ fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
     assert!(error.to_string().contains(&expected), "{error}");
     assert!(
         reopen(&mut missing, names[2].first_index).is_ok(),
-        "what lies before the gap is not needed"
+        "entries before the gap are not needed"
     );
 
     let mut cut_short = harness.disk.clone();
@@ -401,7 +398,7 @@ fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
     assert_eq!(path, second);
     assert_eq!(
         reason,
-        "the log belongs to member abc of cluster def, this segment to member 1 of cluster def"
+        "the WAL belongs to member abc of cluster def, this segment to member 1 of cluster def"
     );
 
     let mut unchained = harness.disk.clone();
@@ -422,7 +419,7 @@ fn a_segment_that_is_missing_foreign_or_unchained_refuses_the_start() {
 }
 
 #[test]
-fn damage_in_a_segment_that_is_not_the_last_refuses_the_start() {
+fn corruption_in_an_earlier_segment_fails_startup() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     for index in 1..=20 {
         harness.put(1, index, 2500);
@@ -440,7 +437,7 @@ fn damage_in_a_segment_that_is_not_the_last_refuses_the_start() {
 }
 
 #[test]
-fn a_failed_operation_is_fatal_and_nothing_is_tried_again() {
+fn failed_operation_is_fatal_and_never_retried() {
     let cases = [
         ("write", "0000000000000000-0000000000000000.wal", libc::EIO),
         ("write", "0000000000000000-0000000000000000.wal", libc::ENOSPC),
@@ -471,7 +468,7 @@ fn a_failed_operation_is_fatal_and_nothing_is_tried_again() {
         };
         let text = error.to_string();
         assert!(
-            text.starts_with(&format!("log: {operation} ")) && text.contains(path),
+            text.starts_with(&format!("WAL: {operation} ")) && text.contains(path),
             "{text}"
         );
         assert!(text.contains(&format!("os error {errno}")), "{text}");
@@ -488,7 +485,7 @@ fn a_failed_operation_is_fatal_and_nothing_is_tried_again() {
 }
 
 #[test]
-fn leftovers_of_an_earlier_life_are_removed() {
+fn temporary_files_are_removed_at_recovery() {
     let (mut harness, _) = three_batches(100);
     while harness.disk.list(Path::new(DIRECTORY)).unwrap().len() < 2 {
         harness.step().unwrap();

@@ -1,11 +1,11 @@
-//! Space: running out of it, and giving it back by trimming the log.
+//! Disk space: running out of it, preallocation, and purging segments.
 
 use super::*;
 use crate::io::faulty::{Event, Fault};
 use crate::wal::segment::SegmentName;
 
 #[test]
-fn without_space_for_the_next_segment_the_log_says_so_goes_on_and_recovers_by_itself() {
+fn failed_preallocation_is_reported_and_retried_until_space_returns() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     harness.disk.set_capacity(Some(SEGMENT + 8192));
     harness.step().unwrap();
@@ -14,17 +14,17 @@ fn without_space_for_the_next_segment_the_log_says_so_goes_on_and_recovers_by_it
     }
     harness.put(1, 1, 3000);
     harness.flush();
-    assert!(
-        harness.writer.no_space(),
-        "what is in the current segment is still written"
-    );
+    assert!(harness.writer.no_space(), "the current segment still accepts writes");
 
     harness.put_all(2..=20, 3000);
     for _ in 0..100 {
         harness.step().unwrap();
     }
     assert!(!harness.writer.is_idle(), "the rest waits for space");
-    assert!(harness.disk.now() >= 5_000_000, "and is tried again in good time");
+    assert!(
+        harness.disk.now() >= 5_000_000,
+        "preallocation is retried after a pause"
+    );
     let last_written = harness.writer.durable();
     harness.disk.set_capacity(None);
     assert!(harness.flush() > last_written);
@@ -34,7 +34,7 @@ fn without_space_for_the_next_segment_the_log_says_so_goes_on_and_recovers_by_it
 }
 
 #[test]
-fn space_that_runs_out_while_zeroing_is_survived_too() {
+fn full_disk_during_zeroing_is_not_fatal() {
     let mut harness = Harness::new(FaultyDisk::new(1), options());
     harness.disk.clear_events();
     harness.disk.add_fault(Fault {
@@ -67,7 +67,7 @@ fn space_that_runs_out_while_zeroing_is_survived_too() {
 }
 
 #[test]
-fn rule_5_only_what_was_released_is_trimmed_and_max_wals_are_kept() {
+fn rule_5_only_released_segments_beyond_max_wals_are_purged() {
     let mut harness = Harness::new(
         FaultyDisk::new(1),
         Options {
@@ -87,7 +87,7 @@ fn rule_5_only_what_was_released_is_trimmed_and_max_wals_are_kept() {
     assert_eq!(
         harness.writer.segments().next().unwrap().sequence,
         1,
-        "the entry at the index itself stays, and before"
+        "the segment before the released index is kept"
     );
     harness.writer.release_to(third.first_index + 1, u64::MAX);
     harness.settle();
@@ -138,7 +138,7 @@ fn segments_are_removed_one_by_one_so_that_no_gap_can_arise() {
 }
 
 #[test]
-fn without_space_released_segments_go_whatever_max_wals_says() {
+fn full_disk_purges_released_segments_despite_max_wals() {
     let mut harness = Harness::new(
         FaultyDisk::new(1),
         Options {
@@ -163,7 +163,7 @@ fn without_space_released_segments_go_whatever_max_wals_says() {
 }
 
 #[test]
-fn what_is_only_wanted_stays_until_space_runs_out() {
+fn segments_for_followers_are_kept_until_the_disk_is_full() {
     let options = Options {
         max_wals: 1,
         ..options()
@@ -201,8 +201,8 @@ fn a_fast_log_is_trimmed_as_fast_as_it_grows() {
     assert!(taken <= 8, "{taken} segments");
 }
 
-/// Fills three segments with batches of one length, and cuts the power after some of them. Returns how many bytes were
-/// zeroed ahead for each one of the log.
+/// Fills three segments with batches of `length` bytes, checking recovery from power loss on the way. Returns the bytes
+/// zeroed by preallocation per byte of WAL.
 fn preallocation_zeros_ratio(length: usize, fault: Option<Fault>) -> f64 {
     let options = Options {
         segment_bytes: 4 << 20,
@@ -227,7 +227,7 @@ fn preallocation_zeros_ratio(length: usize, fault: Option<Fault>) -> f64 {
 }
 
 #[test]
-fn rule_4_large_batches_go_to_space_that_is_only_reserved_where_there_is_such() {
+fn rule_4_large_batches_skip_zeroing_if_fallocate_is_supported() {
     let unsupported = Fault {
         operation: "allocate",
         path: ".tmp".into(),

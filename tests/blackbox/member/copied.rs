@@ -73,7 +73,7 @@ fn opens(copy: &mut Server, before: &[u64]) -> bool {
     copy.spawn().expect("it is started");
     if copy.wait_until_healthy().is_err() {
         let ended = Ended::of(copy.command(Program::Ringd));
-        let causes = ["is damaged", "log ends at entry", "is missing"];
+        let causes = ["is damaged", "is corrupt", "log ends at entry", "is missing"];
         assert_eq!(ended.code, Some(1), "{}", ended.output);
         assert!(
             causes.iter().any(|cause| ended.output.contains(cause)),

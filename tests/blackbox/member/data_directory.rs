@@ -141,7 +141,7 @@ fn a_log_that_lost_its_entries_is_refused() {
     ended.expect(
         1,
         &[
-            "0000000000000000-0000000000000000.wal is damaged at offset",
+            "0000000000000000-0000000000000000.wal is corrupt at offset",
             "start it with an empty directory",
         ],
     );
@@ -162,7 +162,7 @@ fn a_log_that_was_cut_where_a_record_ends_is_refused() {
     let log = fs::OpenOptions::new().write(true).open(segment).expect("the segment");
     log.set_len(end).expect("the log is cut");
     let ended = Ended::of(server.command(Program::Ringd));
-    let offset = format!("is damaged at offset {end}: the file ends here, but was made 64000000 bytes long");
+    let offset = format!("is corrupt at offset {end}: the file is truncated; expected 64000000 bytes");
     ended.expect(1, &[&offset, "start it with an empty directory"]);
     // With its length it is as it was.
     log.set_len(bytes.len() as u64).expect("the log is as long as before");

@@ -66,7 +66,7 @@ fn damage_in_a_directory_is_named() {
     ringctl(&verify);
     let segment = data.join("member/wal/0000000000000000-0000000000000000.wal");
     flip(&segment, 30_000);
-    refuses(&verify, 1, &[text(&segment), "is damaged at offset"]);
+    refuses(&verify, 1, &[text(&segment), "is corrupt at offset"]);
     flip(&segment, 30_000);
     // Whatever is in use: the large value is most of it.
     let page_file = data.join("member/snap/db.ringd");
