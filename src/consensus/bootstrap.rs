@@ -1,5 +1,5 @@
-//! How a log begins: with the membership changes that add a cluster's founders, as etcd writes them, or with nothing;
-//! and how it goes on after a start, or behind a snapshot of another member.
+//! Sets up the raft log at startup: bootstraps a new cluster as etcd does, resumes from a recovered WAL, or restarts
+//! the WAL from a backup or a snapshot.
 
 use super::convert::{from_wal, to_wal, wal_state};
 use super::position::Position;
@@ -10,7 +10,7 @@ use crate::wal;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
 use std::path::Path;
 
-/// The voters that a log begins with, before anything of it is applied: those whom its first entries, of term 1, add.
+/// The voters before any entry is applied: those added by the log's leading entries of term 1.
 pub(super) fn initial_conf_state(entries: &[wal::Entry]) -> ConfState {
     let initial = entries.iter().zip(1..).map_while(|(entry, index)| {
         (entry.index == index && entry.term == 1)
@@ -23,15 +23,15 @@ pub(super) fn initial_conf_state(entries: &[wal::Entry]) -> ConfState {
     }
 }
 
-/// Whom an entry adds as a voter.
+/// The ID of the voter that `entry` adds, if any.
 pub(super) fn added_by(entry: &wal::Entry) -> Option<u64> {
     let change = (entry.kind == EntryType::EntryConfChange as u64)
         .then(|| <ConfChange as prost::Message>::decode(entry.data.clone()).ok())??;
     (change.change_type == ConfChangeType::AddNode as i32).then_some(change.node_id)
 }
 
-/// The beginning of a new log, as etcd writes it: the membership changes that add the founders, by id, committed in
-/// term 1. Who joins a cluster begins with nothing.
+/// Starts a new log as etcd does: one `ConfChange` per initial member, ordered by ID and committed in term 1. A member
+/// that joins an existing cluster starts with an empty log.
 pub(super) fn bootstrap<D: Disk>(
     disk: &mut D,
     wal: &mut wal::Writer,
@@ -76,7 +76,7 @@ fn bootstrap_entry((member, index): (&InitialMember, u64)) -> Entry {
     }
 }
 
-/// raft's view of a recovered log. The commit index is lifted to what the page store holds (rule 5).
+/// Builds raft's storage from a recovered WAL. The commit index is raised to the page store's applied index (rule 5).
 pub(super) fn from_recovered(recovered: &wal::Recovered, applied: &Applied) -> Result<LogStorage, ReplicaError> {
     let released_term = match recovered.term_after {
         Some(term) => term,
@@ -115,14 +115,14 @@ pub(super) fn from_recovered(recovered: &wal::Recovered, applied: &Applied) -> R
     }
     storage.append(unapplied.iter().map(from_wal));
     if applied.position.index > 0 {
-        // What the page store holds can be sent to who lags, however long the next checkpoint is off.
+        // The page store can serve as a snapshot for lagging followers without waiting for the next checkpoint.
         storage.set_snapshot(applied.position, applied.conf_state.clone());
     }
     Ok(storage)
 }
 
-/// Makes a log that begins behind a state, which is that of a new cluster: a restored backup. Who joins later gets the
-/// state, for no entries lead to it. Durable when this returns.
+/// Creates the WAL of a new cluster that starts from a restored backup. No entries lead to that state, so members that
+/// join later get a snapshot. Durable on return.
 pub fn create_from_backup<D: Disk>(
     disk: &mut D,
     directory: &Path,
@@ -143,8 +143,8 @@ pub fn create_from_backup<D: Disk>(
     write_snapshot_record(disk, writer, &hard_state, applied)
 }
 
-/// Lets the log in `directory` go on behind a snapshot of another member. What it held before is not what led there;
-/// its term and vote stay. Durable when this returns.
+/// Restarts the WAL in `directory` from another member's snapshot. Earlier entries are superseded; the term and vote
+/// are kept unless the snapshot's term is higher. Durable on return.
 pub fn restart_from_snapshot<D: Disk>(
     disk: &mut D,
     directory: &Path,
@@ -162,7 +162,7 @@ pub fn restart_from_snapshot<D: Disk>(
     write_snapshot_record(disk, recovered.writer, &hard_state, applied)
 }
 
-/// Records a state as the log's beginning.
+/// Records `applied` as the start of the log.
 fn write_snapshot_record<D: Disk>(
     disk: &mut D,
     mut writer: wal::Writer,
@@ -174,7 +174,7 @@ fn write_snapshot_record<D: Disk>(
         learners: applied.conf_state.learners.clone(),
         ..Default::default()
     };
-    // One batch: the commit index is what makes the snapshot the log's beginning.
+    // Write both in one batch: the commit index is what makes the snapshot the start of the log.
     writer.save_snapshot(&wal::Snapshot {
         index: applied.position.index,
         term: applied.position.term,
@@ -182,7 +182,7 @@ fn write_snapshot_record<D: Disk>(
     });
     let ticket = writer.append([], Some(&wal_state(hard_state)));
     make_durable(disk, &mut writer, ticket)?;
-    // The disk is left with nothing in flight.
+    // Leave no disk operation in flight.
     let mut completions = Vec::new();
     while writer.in_flight() > 0 {
         disk.wait(&mut completions);

@@ -1,15 +1,15 @@
-//! raft's entries and state as the log keeps them, and back.
+//! Conversions between raft-rs's types and the WAL's records.
 
 use crate::wal;
 use raft::eraftpb::{Entry, HardState};
 
-/// raftpb's numbers of the kinds of changes; raft-rs has another for learners and none for updates.
+/// raftpb's `ConfChangeType` numbers. raft-rs uses a different one for learners and has none for updates.
 pub mod kind {
     /// A voter is added, or a learner promoted.
     pub const ADD: i32 = 0;
-    /// A member goes.
+    /// A member is removed.
     pub const REMOVE: i32 = 1;
-    /// A member gets other peer URLs.
+    /// A member's peer URLs change.
     pub const UPDATE: i32 = 2;
     /// A learner is added.
     pub const ADD_LEARNER: i32 = 3;

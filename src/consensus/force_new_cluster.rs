@@ -1,9 +1,10 @@
-//! `--force-new-cluster`: a member whose fellows are gone for good goes on as the only one, as etcd has it.
+//! `--force-new-cluster`: as in etcd, turns the surviving member of a lost cluster into a single-member cluster.
 //!
-//! Before raft starts everything in the log becomes committed, and then come changes that remove everybody else. etcd
-//! drops what lies behind the commit index that the log has. But after a crash that index lags behind what was
-//! acknowledged, and nobody can say any more by how much: a write that was never answered may take effect, one that was
-//! acknowledged must. Changes of members among these are left out, as all others go and one may remove this member.
+//! Before raft starts, every entry in the WAL is marked committed, followed by changes that remove all other members.
+//! etcd instead drops the entries after the WAL's commit index. But after a crash that index lags behind the
+//! acknowledged writes by an unknown amount, and an unacknowledged write may take effect whereas an acknowledged one
+//! must. Membership changes among those entries are blanked: all other members are removed anyway, and such a change
+//! could remove this one.
 
 use super::bootstrap::initial_conf_state;
 use super::convert::kind;
@@ -15,7 +16,7 @@ use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
 use std::collections::BTreeSet;
 
-/// Makes the member whose log this is the only one; durable when this returns.
+/// Makes this member the only member. The change is durable on return.
 pub(super) fn force<D: Disk>(
     disk: &mut D,
     mut recovered: Recovered,
@@ -25,7 +26,7 @@ pub(super) fn force<D: Disk>(
         .entries
         .last()
         .map_or(recovered.entries_after, |entry| entry.index);
-    // A commit index alone is not always in the log; what was applied was committed.
+    // The WAL's commit index can lag, but every applied entry was committed.
     let commit = recovered.hard_state.commit.max(applied.position.index).min(last);
     let member_id = recovered.metadata.node_id;
     let members = members(&recovered, applied, commit);
@@ -66,7 +67,7 @@ struct Members {
     learners: BTreeSet<u64>,
 }
 
-/// Who is a member at the commit index.
+/// The membership at the commit index.
 fn members(recovered: &Recovered, applied: &Applied, commit: u64) -> Members {
     let is_unapplied = applied.position.index == 0;
     let state = match is_unapplied {
@@ -82,7 +83,7 @@ fn members(recovered: &Recovered, applied: &Applied, commit: u64) -> Members {
         .iter()
         .filter(|entry| entry.index > applied.position.index && entry.index <= commit);
     for entry in later.filter(|entry| entry.kind == EntryType::EntryConfChange as u64) {
-        // One that can't be read ends the start when it is applied.
+        // A malformed change fails startup later, when it is applied.
         let Ok(change) = ConfChange::decode(entry.data.clone()) else {
             continue;
         };

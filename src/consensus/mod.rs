@@ -1,7 +1,7 @@
-//! raft-rs behind a small interface, and its durable log: how members agree on entries.
+//! Raft consensus: raft-rs behind a small interface, with a durable log.
 //!
-//! `node` is raft-rs as a state machine, `replica` a node whose batches go through the write-ahead log. Sans-IO; knows
-//! nothing of what the entries say.
+//! `node` wraps raft-rs as a state machine, and `replica` persists a node's batches in the WAL. The module is sans-IO
+//! and does not interpret the entries' payloads.
 
 pub mod bootstrap;
 pub mod convert;

@@ -1,10 +1,12 @@
 //! The raft node: raft-rs's `RawNode` behind a small sans-IO interface.
 //!
-//! Input: proposals, messages of other members, ticks, "this batch is persisted". Output: batches to persist, messages,
-//! entries to apply, read indexes. No disk, no clock, no randomness of its own. Promises: an entry is handed out for
-//! apply only when it is committed and persisted here, also with one voter; proposals that raft drops
-//! are reported at once; a batch given to the log is acknowledged to raft only by `persisted`, in order; a message that
-//! promises something durable is handed out only after that.
+//! Inputs are proposals, peer messages, ticks and notices that a batch is persisted. Outputs are batches to persist,
+//! messages, entries to apply and read indexes. The node has no disk, clock or randomness of its own. It guarantees:
+//!
+//! * An entry is returned for apply only once it is committed and persisted locally, even with a single voter.
+//! * Proposals that raft drops are reported immediately.
+//! * Batches are acknowledged to raft only by `persisted`, in order.
+//! * A message that implies durable state is released only once that state is persisted.
 
 mod catch_up;
 mod conf_changes;
@@ -21,19 +23,19 @@ use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use std::collections::VecDeque;
 
-/// How many of so many voters are a majority.
+/// The quorum size for `voters` voters.
 pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// What raft asks to be written before it may go on.
+/// What raft needs persisted before it can advance.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// Entries to append to the log.
     pub entries: Vec<Entry>,
     /// The hard state, when it changed.
     pub hard_state: Option<HardState>,
-    /// Whether it must be durable before `persisted` is called; a lone new commit index need not be.
+    /// Whether the batch must be durable before `persisted` is called; a new commit index alone need not be.
     pub must_sync: bool,
 }
 
@@ -48,39 +50,39 @@ pub struct Options {
     pub heartbeat_ticks: usize,
     /// Index of the last entry the state machine holds.
     pub applied: u64,
-    /// Whether elections begin with a round that does not raise the term.
+    /// Whether to use raft's pre-vote phase.
     pub pre_vote: bool,
 }
 
-/// Where proposals went.
+/// What happened to a batch of proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposed {
-    /// Into the log of this member, which leads: the position of the first; the others follow it directly.
+    /// Appended to this leader's log; holds the position of the first of the consecutive entries.
     Appended(Position),
-    /// To the leader, by a message that may be lost.
+    /// Forwarded to the leader in a message that may be lost.
     Forwarded,
-    /// Nowhere: there is no leader, or a transfer of leadership is under way.
+    /// Dropped, because there is no leader or a leadership transfer is in progress.
     Dropped,
 }
 
-/// A confirmed read index: whoever asked before the context was made may read a state that contains it.
+/// A confirmed ReadIndex: reads that arrived before the request was made may use any state that contains `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
     /// The context of the request.
     pub context: Bytes,
-    /// The commit index at which it was asked.
+    /// The commit index at the time of the request.
     pub index: u64,
 }
 
-/// A batch handed out and not reported as persisted.
+/// A batch that was returned by `next_batch` and is not persisted yet.
 struct Unpersisted {
     /// The number of its Ready.
     number: u64,
-    /// Whether it has entries: nobody may campaign before they are persisted (rule 17).
+    /// Whether it has entries; the member must not campaign until they are persisted (rule 17).
     has_entries: bool,
     /// Whether it changes term or vote.
     changes_term: bool,
-    /// What may leave only then.
+    /// Messages to send once the batch is persisted.
     messages: Vec<Message>,
 }
 
@@ -91,17 +93,17 @@ pub struct Node {
     unpersisted: VecDeque<Unpersisted>,
     /// Committed entries not taken yet.
     committed: VecDeque<Entry>,
-    /// Messages that may leave.
+    /// Messages that are ready to send.
     outgoing: Vec<Message>,
     read_indexes: Vec<ReadIndex>,
-    /// Of a leader: changes of the membership that followers have handed on, while another is not applied.
+    /// On a leader: forwarded membership changes that wait for the pending one to be applied.
     deferred_changes: VecDeque<Message>,
     /// Term and vote as of the last batch handed out.
     voted: (u64, u64),
     election_ticks: usize,
-    /// Where election time-outs come from in a simulation.
+    /// The seed for election timeouts in a simulation.
     timeout_seed: Option<u64>,
-    /// For a canary: messages leave before what they promise is persisted.
+    /// An injected bug for canary tests: send messages before their state is persisted.
     sends_early: bool,
 }
 
@@ -140,15 +142,15 @@ impl Node {
         })
     }
 
-    /// Begins an election at once; a sole voter wins it without waiting for its timer.
+    /// Starts an election now, so that a sole voter need not wait for its timeout.
     pub fn campaign(&mut self) -> Result<(), raft::Error> {
         let result = self.raw.campaign();
         self.reset_election_timeout();
         result
     }
 
-    /// Advances raft's clock by one tick. A follower's clock stops before an election while entries are on their way to
-    /// the disk: a sole voter would lead with a log that is not its own yet (rule 17).
+    /// Advances raft's clock by one tick. A follower's clock stops just short of an election while entries are
+    /// unpersisted: otherwise a sole voter would lead with a log that is not durable yet (rule 17).
     pub fn tick(&mut self) {
         let raft = &self.raw.raft;
         let would_campaign =
@@ -164,15 +166,15 @@ impl Node {
         self.reset_election_timeout();
     }
 
-    /// Of a leader: the other voter that is known to have most of the log.
+    /// On a leader: the other voter with the highest match index.
     fn successor(&self) -> Option<u64> {
         let voters = self.conf_state().voters.iter().filter(|id| **id != self.id());
         let known = voters.filter_map(|id| Some((self.progress(*id)?.0, *id)));
         known.max().map(|(_, id)| id)
     }
 
-    /// A leader that has not heard of a majority for too long has stepped down. If the others hear it all the same,
-    /// they have been waiting for nothing, and would wait for an election time-out more: one is told to campaign.
+    /// Tells `id` to campaign, after CheckQuorum made this leader step down. Followers that could still receive its
+    /// heartbeats would otherwise wait a full election timeout.
     fn send_timeout_now(&mut self, id: u64) {
         let mut message = Message {
             from: self.id(),
@@ -184,8 +186,8 @@ impl Node {
         self.outgoing.push(message);
     }
 
-    /// Advances a follower's clock, so that a start needs no whole time-out before its first election. Does nothing on
-    /// a leader.
+    /// Fast-forwards a follower's clock, so that the first election after startup does not take a full timeout. Does
+    /// nothing on a leader.
     pub fn advance_ticks(&mut self, ticks: usize) {
         for _ in 0..ticks {
             let raft = &self.raw.raft;
@@ -196,7 +198,7 @@ impl Node {
         }
     }
 
-    /// Goes on behind the leader of this term, whom this member knew before it was started with another state.
+    /// Resumes following `leader`, which this member knew in this term before it restarted from a snapshot.
     pub fn follow(&mut self, leader: u64, term: u64) {
         if leader != 0 && leader != self.id() && term == self.term() && self.role() == StateRole::Follower {
             self.raw.raft.become_follower(term, leader);
@@ -208,8 +210,7 @@ impl Node {
         self.unpersisted.iter().any(|batch| batch.has_entries) || !self.raw.raft.raft_log.unstable_entries().is_empty()
     }
 
-    /// Takes a message of another member. Messages that can't be right are refused before (`transport::validate`); what
-    /// raft itself ignores, it ignores.
+    /// Steps raft with a peer's message. The caller must have validated it.
     pub fn step(&mut self, message: Message) {
         if message.get_msg_type() == MessageType::MsgAppendResponse {
             self.limit_inflight(message.from);
@@ -218,13 +219,13 @@ impl Node {
             self.deferred_changes.push_back(message);
             return;
         }
-        // Errors say that a message was of no use, which the sender finds out by itself.
+        // An error only means that raft ignored the message, which the sender detects by itself.
         let _ = self.raw.step(message);
         self.reset_election_timeout();
     }
 
-    /// Bounds what is on its way to a follower, for its answer is followed by all that may be. raft counts messages:
-    /// many short ones for who is in step, few for who lags, since those are as long as messages get.
+    /// Bounds the bytes in flight to a follower, since each of its responses triggers as many appends as allowed. raft
+    /// counts messages, so an up-to-date follower gets many small ones and a lagging one few of maximum size.
     fn limit_inflight(&mut self, id: u64) {
         let Some(progress) = self.raw.raft.prs().get(id) else {
             return;
@@ -248,7 +249,7 @@ impl Node {
         self.propose_entries(entries)
     }
 
-    /// Proposes a membership change, in raftpb's form. It goes alone (rule 16).
+    /// Proposes a membership change, encoded as in raftpb, in a message of its own (rule 16).
     pub fn propose_conf_change(&mut self, change: Bytes) -> Proposed {
         self.propose_entries(vec![Entry {
             entry_type: EntryType::EntryConfChange as i32,
@@ -277,9 +278,9 @@ impl Node {
         })
     }
 
-    /// Asks for the commit index, confirmed by a majority. `context` must never have been used before, by anyone: a
-    /// late answer to the first use would pass for one to the second. Without a leader, or before a new leader has
-    /// committed something, raft drops the request without a word: ask again with another context (rule 15).
+    /// Starts a ReadIndex request. `context` must never have been used by any member: a late response to the first use
+    /// would confirm the second. Without a leader, or before a new leader has committed an entry, raft silently drops
+    /// the request; retry with another context (rule 15).
     pub fn read_index(&mut self, context: Bytes) {
         self.raw.read_index(context.to_vec());
     }
@@ -289,22 +290,22 @@ impl Node {
         std::mem::take(&mut self.read_indexes)
     }
 
-    /// Asks the leader, which may be this member, to hand leadership to `id`.
+    /// Asks the leader, which may be this member, to transfer leadership to `id`.
     pub fn transfer_leader(&mut self, id: u64) {
         self.raw.transfer_leader(id);
     }
 
-    /// Whom leadership is being handed to.
+    /// The target of the leadership transfer in progress.
     pub fn transferee(&self) -> Option<u64> {
         self.raw.raft.lead_transferee
     }
 
-    /// A message to `id` was lost on this side.
+    /// Reports that a message to `id` could not be sent.
     pub fn unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
     }
 
-    /// A snapshot was received by `id`, or not.
+    /// Reports whether `id` received its snapshot.
     pub fn snapshot_sent(&mut self, id: u64, received: bool) {
         let status = if received {
             SnapshotStatus::Finish
@@ -314,7 +315,7 @@ impl Node {
         self.raw.report_snapshot(id, status);
     }
 
-    /// Of a leader: the members that snapshots are on their way to, and the entries that these stand for.
+    /// On a leader: (member ID, snapshot index) of each snapshot in flight.
     pub fn snapshots_in_flight(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let progress = self.raw.raft.prs().iter().filter(|_| self.is_leader());
         let in_flight = progress.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
@@ -342,7 +343,7 @@ impl Node {
             context: state.request_ctx.into(),
             index: state.index,
         }));
-        assert!(ready.snapshot().is_empty(), "snapshots are installed beside raft");
+        assert!(ready.snapshot().is_empty(), "snapshots are installed outside raft");
         let storage = self.raw.mut_store();
         storage.append(entries.iter().cloned());
         if let Some(hard_state) = &hard_state {
@@ -376,9 +377,9 @@ impl Node {
         })
     }
 
-    /// Lets an append begin where its entries do. raft-rs joins what it has for a follower in one message, and with an
-    /// append without entries it does so wherever that one ends: after a follower was found to lack more than thought,
-    /// entries would follow on one that they do not follow. etcd's raft ends over such a message.
+    /// Makes an append's previous index and term match its first entry. With `batch_append`, raft-rs merges entries
+    /// into a queued empty append without checking where that one ends. If the follower's next index was lowered in
+    /// between, the entries do not follow the message's index, and such a message crashes etcd's raft.
     fn fix_append_prev_index(&self, message: &mut Message) {
         let Some(first) = message.entries.first().map(|entry| entry.index) else {
             return;
@@ -388,23 +389,23 @@ impl Node {
         }
         match self.term_at(first - 1) {
             Some(term) => (message.index, message.log_term) = (first - 1, term),
-            // What precedes them was released meanwhile: the follower's next answer says what it lacks.
+            // The preceding entry was released meanwhile. The follower's next response shows what it lacks.
             None => message.entries = Default::default(),
         }
     }
 
-    /// The oldest batch that was not yet reported is durable (or did not need to be).
+    /// Reports that the oldest unreported batch is durable, or did not need to be.
     pub fn persisted(&mut self) {
         let mut batch = self.unpersisted.pop_front().expect("a batch was handed out");
         self.outgoing.append(&mut batch.messages);
-        // raft-rs panics when a leader that was removed hears of its own entries. They count for nothing any more;
-        // should it follow once again, the next batch tells of these, too.
+        // raft-rs panics when a removed leader is told that its own entries are persisted. They no longer count toward
+        // a quorum; if the member becomes a follower again, the next batch covers them.
         if !self.is_leader() || self.is_member() {
             self.raw.on_persist_ready(batch.number);
         }
     }
 
-    /// The messages that may leave, each to its `to`. They may be lost, repeated and overtaken by others.
+    /// Takes the messages that are ready to send. The network may lose, duplicate and reorder them.
     pub fn take_messages(&mut self) -> Vec<Message> {
         std::mem::take(&mut self.outgoing)
     }
@@ -414,7 +415,7 @@ impl Node {
         self.committed.pop_front()
     }
 
-    /// Those that [`Node::next_committed`] will give.
+    /// The entries that [`Node::next_committed`] will return.
     pub fn committed(&self) -> impl Iterator<Item = &Entry> {
         self.committed.iter()
     }
@@ -424,15 +425,15 @@ impl Node {
         !self.committed.is_empty()
     }
 
-    /// The state machine holds everything up to `index`.
+    /// Reports that the state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);
         self.raw.mut_store().applied(index);
         self.step_deferred_changes();
     }
 
-    /// A durable checkpoint holds everything up to `position`, with this membership. Of the entries it contains, some
-    /// are `retained` for followers that lag.
+    /// Reports that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
+    /// of its entries stay available to lagging followers.
     pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: Retained) {
         let storage = self.raw.mut_store();
         storage.set_snapshot(position, conf_state);
@@ -454,17 +455,17 @@ impl Node {
         self.raw.store().bytes_after(0)
     }
 
-    /// The oldest entry that a follower that lags can get.
+    /// The oldest entry that a lagging follower can get.
     pub fn first_index(&self) -> u64 {
         self.raw.raft.raft_log.first_index()
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether this member alone decides: it votes and nobody else does.
+    /// Whether this member is the only voter.
     pub fn is_sole_voter(&self) -> bool {
         self.conf_state().voters == [self.raw.raft.id]
     }
@@ -479,22 +480,22 @@ impl Node {
         self.raw.raft.id
     }
 
-    /// Its part in the current term.
+    /// This member's raft role.
     pub fn role(&self) -> StateRole {
         self.raw.raft.state
     }
 
-    /// Whether the membership that raft goes by contains this member.
+    /// Whether raft's current configuration contains this member.
     pub fn is_member(&self) -> bool {
         self.raw.raft.prs().get(self.raw.raft.id).is_some()
     }
 
-    /// Whether it may stand for election now: it is a voter, and nothing of its log is unpersisted.
+    /// Whether this member may campaign: it is a voter and has no unpersisted entries.
     pub fn may_campaign(&self) -> bool {
         self.raw.raft.promotable() && !self.has_unpersisted_entries()
     }
 
-    /// The leader's id, 0 when there is none known.
+    /// The leader's ID; 0 if unknown.
     pub fn leader(&self) -> u64 {
         self.raw.raft.leader_id
     }
@@ -529,8 +530,8 @@ impl Node {
         self.raw.store().conf_state()
     }
 
-    /// Of a leader: the last entry that `id` is known to have, and whether it was heard of in the last election
-    /// time-out. `None` for who is no member, and on others than the leader.
+    /// On a leader: the match index of `id`, and whether it was active within the last election timeout. `None` for a
+    /// non-member, and on a non-leader.
     pub fn progress(&self, id: u64) -> Option<(u64, bool)> {
         if !self.is_leader() {
             return None;
@@ -539,7 +540,7 @@ impl Node {
         Some((progress.matched, progress.recent_active))
     }
 
-    /// Of a leader: one line about what it knows of the others, for simulations.
+    /// On a leader: a one-line summary of the followers' progress, for simulations.
     pub fn describe_progress(&self) -> String {
         let lines = self.raw.raft.prs().iter().map(|(id, progress)| {
             let (state, matched, next) = (progress.state, progress.matched, progress.next_idx);
@@ -552,7 +553,7 @@ impl Node {
         }
     }
 
-    /// For a canary: messages leave from now on without regard to what is persisted.
+    /// Injects a bug for canary tests: messages are sent without waiting for persistence.
     pub fn set_sends_early(&mut self, early: bool) {
         self.sends_early = early;
     }
@@ -563,9 +564,9 @@ impl Node {
     }
 }
 
-/// Whether a message may leave before the batch it came with is persisted. A leader's appends may: that replicates and
-/// persists at the same time. What promises nothing about the log may, once the term it names is persisted, so that
-/// heartbeats never wait behind a write.
+/// Whether a message may be sent before its batch is persisted. A leader's appends may, so that replication and the
+/// local write run in parallel. Messages that promise nothing about the log may once their term is persisted, so that
+/// heartbeats never wait for a write.
 fn may_send_before_persist(message: &Message, term_is_persisted: bool, is_leader: bool) -> bool {
     match message.get_msg_type() {
         MessageType::MsgAppendResponse | MessageType::MsgRequestVoteResponse | MessageType::MsgRequestVote => false,

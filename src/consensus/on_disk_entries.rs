@@ -1,8 +1,8 @@
-//! The raft log's older entries: those that are in memory no more, and in the log on the disk still.
+//! The part of the raft log that has left memory but is still in the WAL.
 //!
-//! They are there for members that lag. raft-rs asks for them as for any others and is told to wait; `read_back` reads
-//! a stretch back, and raft-rs asks again. In memory are only the terms, which change seldom, and the stretch
-//! that was read last. One owner, the log core; a look-up costs O(log t) with t terms.
+//! These entries serve lagging followers. When raft-rs requests one, it gets `LogTemporarilyUnavailable`; `read_back`
+//! reads a range from the WAL, and raft-rs retries. Only the terms, which rarely change, and the range read last are
+//! kept in memory. A lookup costs O(log t) for t terms. Owned by the log core.
 
 use super::position::Position;
 use raft::eraftpb::Entry;
@@ -16,16 +16,16 @@ pub(super) struct OnDiskEntries {
     after: Position,
     /// The last one's index; `after`'s when there are none.
     last: u64,
-    /// Where the terms of entries behind `after` begin.
+    /// The first entry of each term after `after`.
     terms: VecDeque<Position>,
-    /// What was asked for and is not read, by the first entry that is missing.
+    /// The first missing index of each pending request.
     requested: RefCell<BTreeSet<u64>>,
-    /// The stretch that was read last.
+    /// The range that was read last.
     read: Vec<Entry>,
 }
 
 impl OnDiskEntries {
-    /// None, behind `after`.
+    /// An empty range that starts after `after`.
     pub fn new(after: Position) -> OnDiskEntries {
         OnDiskEntries {
             after,
@@ -46,9 +46,9 @@ impl OnDiskEntries {
         self.last
     }
 
-    /// The entry behind the last one left memory.
+    /// Adds the next entry, which has just left memory.
     pub fn push(&mut self, position: Position) {
-        assert_eq!(position.index, self.last + 1, "older entries follow each other");
+        assert_eq!(position.index, self.last + 1, "on-disk entries must be consecutive");
         self.last = position.index;
         if self.terms.back().map_or(self.after.term, |last| last.term) != position.term {
             self.terms.push_back(position);
@@ -84,7 +84,7 @@ impl OnDiskEntries {
         )
     }
 
-    /// The entries from `low` on that are at hand. If there are none it is noted that they are asked for.
+    /// The loaded entries from `low` on. If there are none, records a request for them.
     pub fn from(&self, low: u64) -> &[Entry] {
         let start = self.read.partition_point(|entry| entry.index < low);
         match self.read.get(start) {
@@ -96,21 +96,21 @@ impl OnDiskEntries {
         }
     }
 
-    /// Asks for the entries from `low` on before raft-rs does.
+    /// Requests the entries from `low` on before raft-rs needs them.
     pub fn request(&self, low: u64) {
         if (self.after.index + 1..=self.last).contains(&low) {
             self.requested.borrow_mut().insert(low);
         }
     }
 
-    /// What is to be read: entries from the first of these indexes on, below the second.
+    /// The next range to read, as `(low, high)` with `high` exclusive.
     pub fn requested(&self) -> Option<(u64, u64)> {
         let low = self.requested.borrow().first().copied()?;
         Some((low, self.last + 1))
     }
 
-    /// Takes what was read from `low` on. When that is nothing, the log has not got it any more, and who needs it gets
-    /// a snapshot.
+    /// Stores the entries read from `low` on. An empty result means that the WAL no longer has them, so followers that
+    /// need them get a snapshot.
     pub fn take(&mut self, low: u64, entries: Vec<Entry>) {
         match entries.last() {
             Some(last) => self

@@ -1,6 +1,6 @@
-//! Where in the log.
+//! A position in the raft log.
 
-/// An entry's place in the log. The term is 0 of the start of the log, and where it is not known.
+/// An entry's index and term. The term is 0 at the start of the log, and if it is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// Index of the entry; 0 stands for the start of the log.

@@ -1,4 +1,4 @@
-//! Reading older entries back from the log on the disk, for members that lag.
+//! Reads old entries back from the WAL for lagging followers.
 
 use super::convert::from_wal;
 use super::node::Node;
@@ -6,7 +6,7 @@ use crate::io::disk::{Disk, DiskError, Outcome};
 use crate::wal;
 use raft::eraftpb::Entry;
 
-/// Reads older entries back from the log, one stretch at a time.
+/// Reads one range of entries at a time.
 pub(super) struct WalReader {
     token: u64,
     reading: Option<PendingRead>,
@@ -17,12 +17,12 @@ struct PendingRead {
     /// The first entry that is wanted.
     low: u64,
     read_back: wal::ReadBack,
-    /// Whether an operation of it is in flight.
+    /// Whether a disk operation is in flight.
     is_submitted: bool,
 }
 
 impl WalReader {
-    /// Reads under this token.
+    /// Creates a reader that uses the disk token `token`.
     pub fn new(token: u64) -> WalReader {
         WalReader {
             token,
@@ -36,12 +36,12 @@ impl WalReader {
         token == self.token
     }
 
-    /// Entries that were read.
+    /// The total number of entries read.
     pub fn entries(&self) -> u64 {
         self.entries
     }
 
-    /// Begins to read what is wanted, or goes on.
+    /// Starts reading the next requested range, or submits the next operation of the current one.
     pub fn pump<D: Disk + ?Sized>(&mut self, node: &mut Node, wal: &wal::Writer, disk: &mut D) {
         while self.reading.is_none()
             && let Some((low, high)) = node.pending_disk_read()
@@ -65,7 +65,7 @@ impl WalReader {
         }
     }
 
-    /// Takes the end of an operation. One that fails costs a member a snapshot, no more.
+    /// Handles a disk completion. A failed read is not fatal: the follower gets a snapshot instead.
     pub fn completed(&mut self, node: &mut Node, result: Result<Outcome, DiskError>) {
         let Some(mut reading) = self.reading.take() else {
             return;
@@ -79,7 +79,7 @@ impl WalReader {
             Ok(Some(entries)) => entries.iter().map(from_wal).collect(),
             Err(error) => {
                 let low = reading.low;
-                tracing::warn!(%error, low, "the log could not be read for a member that lags; it gets a snapshot");
+                tracing::warn!(%error, low, "failed to read WAL entries for a lagging follower; sending a snapshot");
                 Vec::new()
             }
         };

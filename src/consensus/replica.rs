@@ -1,9 +1,12 @@
-//! A raft node whose log is durable: the node's batches go through the write-ahead log, and raft hears of them when
-//! they are on the medium.
+//! A raft node with a durable log: the node's batches are written to the WAL and reported to raft once they are
+//! durable.
 //!
-//! Sans-IO: driven by `pump` and `completed` over any `Disk`. Promises: batches become durable in raft's order; an
-//! entry comes out of `next_committed` only when it is committed and durable here; a commit index alone never costs a
-//! write of its own, it rides with the next batch (or with `save_commit`, before a checkpoint: rule 5).
+//! Sans-IO: driven by `pump` and `completed` over any `Disk`. It guarantees:
+//!
+//! * Batches become durable in raft's order.
+//! * `next_committed` returns an entry only once it is committed and durable locally.
+//! * A new commit index alone causes no write. It is written with the next batch, or by `save_commit` before a
+//!   checkpoint (rule 5).
 
 use super::bootstrap::{bootstrap, from_recovered};
 use super::convert::{to_wal, wal_state};
@@ -23,20 +26,20 @@ use std::time::Duration;
 
 pub use super::start::{Applied, Identity, InitialMember, ReplicaError, ReplicaOptions};
 
-/// A node with its durable log.
+/// A raft node and its WAL.
 pub struct Replica {
     identity: Identity,
     node: Node,
     wal: wal::Writer,
-    /// For every batch handed to the log and not reported to raft: when it is durable.
+    /// The WAL ticket of each batch that is not yet reported to raft as persisted.
     waiting: VecDeque<wal::Ticket>,
-    /// A hard state that need not be durable at once and waits for the next batch.
+    /// A hard state that need not be durable yet and is written with the next batch.
     lazy_state: Option<HardState>,
-    /// When the write to the log that is in flight was handed over.
+    /// When the in-flight WAL write was submitted.
     writing_since: Option<Duration>,
-    /// Whether it was said that it is slow.
+    /// Whether that write was logged as slow.
     is_slow: bool,
-    /// When something last became durable, or nothing waited for that.
+    /// When a batch last became durable, or none was waiting.
     progressed_at: Duration,
     group_commits: GroupCommits,
     reader: WalReader,
@@ -44,8 +47,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens the log in `directory`, or makes it with `initial_members` as the voters of a new cluster, none for a member that
-    /// joins one; everything read is durable again before this returns.
+    /// Recovers the WAL in `directory`, or creates it with `initial_members` as the voters of a new cluster (empty when
+    /// joining one). Everything recovered is synced again before this returns.
     pub fn start<D: Disk>(
         disk: &mut D,
         directory: &Path,
@@ -58,14 +61,14 @@ impl Replica {
         let recovery_bytes = recovered.as_ref().map_or(0, |recovered| recovered.peak_bytes);
         let (identity, wal, storage, repair) = match recovered {
             Some(mut recovered) => {
-                // As with etcd, what the command line says of the cluster is for its beginning only.
+                // As in etcd, the cluster flags apply only at bootstrap; afterwards the WAL's metadata counts.
                 let wal::Metadata { node_id, cluster_id } = recovered.metadata;
                 let identity = Identity {
                     cluster_id,
                     member_id: node_id,
                 };
                 let storage = if recovered.writer.last_index() == 0 && applied.position.index == 0 {
-                    // Only the log itself was made before: this is its first start still.
+                    // An earlier startup only created the empty WAL, so bootstrap now.
                     bootstrap(disk, &mut recovered.writer, initial_members)?
                 } else {
                     from_recovered(&recovered, applied)?
@@ -112,7 +115,7 @@ impl Replica {
         ))
     }
 
-    /// Who this member is.
+    /// The cluster and member IDs.
     pub fn identity(&self) -> Identity {
         self.identity
     }
@@ -122,37 +125,37 @@ impl Replica {
         self.recovery_bytes
     }
 
-    /// The raft node, to be looked at.
+    /// The raft node, read-only.
     pub fn node_ref(&self) -> &Node {
         &self.node
     }
 
-    /// The node: its state and its clock.
+    /// The raft node.
     pub fn node(&mut self) -> &mut Node {
         &mut self.node
     }
 
-    /// The log's writer.
+    /// The WAL writer.
     pub fn wal(&mut self) -> &mut wal::Writer {
         &mut self.wal
     }
 
-    /// The log's writer, to be looked at.
+    /// The WAL writer, read-only.
     pub fn wal_ref(&self) -> &wal::Writer {
         &self.wal
     }
 
-    /// Entries that were read back for members that lagged.
+    /// Entries read back from the WAL for lagging followers.
     pub fn entries_read_back(&self) -> u64 {
         self.reader.entries()
     }
 
-    /// When the log has something to do even if nothing completes before.
+    /// When the WAL needs `pump` even if no operation completes.
     pub fn wal_deadline(&self) -> Option<Duration> {
         self.wal.deadline()
     }
 
-    /// Hands raft's batches to the log and what is durable back to raft, until neither has anything to do now.
+    /// Writes raft's batches to the WAL and reports the durable ones back, until neither can make progress.
     pub fn pump<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         self.time_writes(now);
         if self.waiting.is_empty() {
@@ -171,7 +174,7 @@ impl Replica {
                 self.progressed_at = now;
                 self.node.persisted();
             }
-            // What is found to be gone may have raft send a snapshot.
+            // If the entries are no longer in the WAL, raft may now have a snapshot to send.
             self.reader.pump(&mut self.node, &self.wal, disk);
             if self.waiting.len() == before && !self.node.has_batch() {
                 return;
@@ -179,13 +182,13 @@ impl Replica {
         }
     }
 
-    /// Watches writes to the log go by.
+    /// Measures WAL writes and logs slow ones.
     fn time_writes(&mut self, now: Duration) {
         let waited = self.writing_for(now);
         let (is_writing, is_slow) = (self.wal.is_writing(), waited >= LOG_WRITE_SLOW);
         if is_slow && !self.is_slow {
             let directory = self.wal.directory().display();
-            tracing::warn!(%directory, ?waited, "a write to the log takes long; the disk may be overloaded or stalled");
+            tracing::warn!(%directory, ?waited, "WAL write is still in flight; the disk may be overloaded or stalled");
         }
         self.is_slow = is_writing && is_slow;
         if is_writing {
@@ -193,18 +196,18 @@ impl Replica {
         } else if self.writing_since.take().is_some() {
             self.group_commits.took(waited);
             if is_slow {
-                tracing::warn!(took = ?waited, "a write to the log was slow");
+                tracing::warn!(took = ?waited, "expected-duration" = ?LOG_WRITE_SLOW, "slow fdatasync");
             }
         }
     }
 
-    /// For how long the write to the log that is in flight has been there.
+    /// How long the current WAL write has been in flight.
     pub fn writing_for(&self, now: Duration) -> Duration {
         self.writing_since
             .map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 
-    /// For how long the log has made nothing durable of what waits for that: its disk stalls, or has no room for the
+    /// How long batches have waited without any becoming durable, because the disk is stalled or has no space for the
     /// next segment.
     pub fn stalled_for(&self, now: Duration) -> Duration {
         match self.waiting.is_empty() {
@@ -213,7 +216,7 @@ impl Replica {
         }
     }
 
-    /// What was counted of the batches written to the log.
+    /// The statistics of WAL batches.
     pub fn group_commits(&mut self) -> &mut GroupCommits {
         &mut self.group_commits
     }
@@ -233,7 +236,7 @@ impl Replica {
         self.waiting.push_back(self.wal.append(entries, state.as_ref()));
     }
 
-    /// Appends a commit index that waits for company, and says when it is durable.
+    /// Appends the deferred commit index, if any. Returns the ticket with which it is durable.
     pub fn save_commit(&mut self) -> wal::Ticket {
         match self.lazy_state.take() {
             Some(state) => self.wal.append([], Some(&wal_state(&state))),
@@ -241,15 +244,15 @@ impl Replica {
         }
     }
 
-    /// Records that a durable checkpoint holds everything up to `position`, with this membership. Of the entries it
-    /// contains, some are `kept` for followers that lag.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, kept: Retained) -> wal::Ticket {
+    /// Records that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
+    /// of its entries stay available to lagging followers.
+    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: Retained) -> wal::Ticket {
         let recorded = wal::ConfState {
             voters: conf_state.voters.clone(),
             learners: conf_state.learners.clone(),
             ..Default::default()
         };
-        self.node.checkpointed(position, conf_state, kept);
+        self.node.checkpointed(position, conf_state, retained);
         self.wal.save_snapshot(&wal::Snapshot {
             index: position.index,
             term: position.term,
@@ -257,12 +260,12 @@ impl Replica {
         })
     }
 
-    /// Whether the token belongs to the log.
+    /// Whether the disk token belongs to the WAL writer or reader.
     pub fn owns(&self, token: u64) -> bool {
         self.wal.owns(token) || self.reader.owns(token)
     }
 
-    /// Takes the end of a disk operation of the log. An error ends this member's life.
+    /// Handles the completion of a WAL operation. An error is fatal.
     pub fn completed(&mut self, token: u64, result: Result<Outcome, DiskError>) -> Result<(), ReplicaError> {
         if self.reader.owns(token) {
             self.reader.completed(&mut self.node, result);
@@ -273,7 +276,7 @@ impl Replica {
     }
 }
 
-/// The log, if there is one.
+/// Recovers the WAL, if one exists.
 fn recover<D: Disk>(
     disk: &mut D,
     directory: &Path,
@@ -330,13 +333,13 @@ mod tests {
         }]
     }
 
-    /// A leading replica, and what it committed on the way there.
+    /// Starts a replica and makes it leader. Also returns the entries committed on the way.
     fn start(disk: &mut impl Disk, applied: &Applied) -> (Replica, Vec<(u64, Bytes)>) {
         let directory = Path::new("/data/member/wal");
         let (mut replica, _) =
             Replica::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
         settle(&mut replica, disk);
-        // raft-rs lets nobody campaign who has not applied a committed membership change.
+        // raft-rs does not campaign while a committed membership change is unapplied.
         let mut found = committed(&mut replica);
         replica.node().campaign().unwrap();
         settle(&mut replica, disk);
@@ -385,9 +388,9 @@ mod tests {
         }
     }
 
-    /// A log that has no room for its next segment has no write in flight, and stands still all the same.
+    /// Without space for the next segment no write is in flight, but the WAL still counts as stalled.
     #[test]
-    fn a_log_without_room_stands_still() {
+    fn wal_without_space_counts_as_stalled() {
         const SECOND: Duration = Duration::from_secs(1);
         let mut disk = FaultyDisk::new(1);
         make_directories(&mut disk);
@@ -396,7 +399,7 @@ mod tests {
         let capacity = disk.volume().allocated();
         disk.set_capacity(Some(capacity));
         let mut now = 2 * SECOND;
-        // Three times what the segments hold that are there.
+        // Three times the capacity of the existing segments.
         for _ in 0..60 {
             replica.node().propose(vec![vec![b'v'; 100_000].into()]);
             settle_at(&mut replica, &mut disk, now);
@@ -445,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_did_not_lead_to_the_state_is_refused() {
+    fn wal_that_does_not_match_the_state_is_refused() {
         let mut disk = disk();
         let (mut replica, _) = start(&mut disk, &Applied::default());
         replica.node().propose(vec!["a".into(), "b".into()]);
@@ -464,7 +467,7 @@ mod tests {
         };
         for (index, term) in [(1, term + 1), (3, term + 1), (3, term - 1)] {
             let error = refused(index, term, IDENTITY);
-            assert!(error.contains("is not the one that led to the page file"), "{error}");
+            assert!(error.contains("does not match the page file"), "{error}");
         }
         let other = Identity {
             member_id: 0x8,
@@ -472,13 +475,13 @@ mod tests {
         };
         assert_eq!(
             refused(3, term, other),
-            "the write-ahead log is that of member 7 of cluster c, and the page file that of member 8 of cluster c: \
-             name the log that belongs to the page file with --wal-dir"
+            "the WAL belongs to member 7 of cluster c, but the page file to member 8 of cluster c; set --wal-dir to \
+             this page file's WAL"
         );
     }
 
     #[test]
-    fn a_lone_commit_index_costs_no_write() {
+    fn commit_index_alone_causes_no_write() {
         let mut disk = disk();
         let (mut replica, _) = start(&mut disk, &Applied::default());
         replica.node().propose(vec!["a".into()]);
@@ -495,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_says_who_the_member_is() {
+    fn identity_comes_from_the_wal() {
         let mut disk = disk();
         let directory = Path::new("/data/member/wal");
         let begin = |disk: &mut MemoryDisk, identity| {

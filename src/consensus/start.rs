@@ -1,4 +1,4 @@
-//! What a replica starts from, and why it can't.
+//! A replica's startup inputs, options and errors.
 
 use super::position::Position;
 use crate::io::corruption::WAL_REMEDY;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 use std::time::Duration;
 
-/// Who a member is.
+/// The IDs that identify a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
@@ -17,12 +17,12 @@ pub struct Identity {
     pub member_id: u64,
 }
 
-/// A member that a cluster begins with.
+/// A member that a new cluster is bootstrapped with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
     /// Its id.
     pub id: u64,
-    /// The member as etcd's JSON, which its membership change carries.
+    /// The member in etcd's JSON, used as the context of its `ConfChange`.
     pub context: Bytes,
 }
 
@@ -33,12 +33,12 @@ pub struct Applied {
     pub position: Position,
     /// Membership at that entry; empty for a state in which nothing was applied yet.
     pub conf_state: ConfState,
-    /// Whose state it is, where that is known.
+    /// The member that the state belongs to, if recorded.
     pub owner: Option<Identity>,
 }
 
 impl Applied {
-    /// Refuses a log that can't have led to this state.
+    /// Fails if the WAL can't have produced this state.
     pub fn check_wal(&self, log: &wal::Recovered) -> Result<(), ReplicaError> {
         let wal::Metadata { node_id, cluster_id } = log.metadata;
         let found = Identity {
@@ -61,49 +61,49 @@ impl Applied {
     }
 }
 
-/// Why a replica can't start or go on.
+/// Why a replica can't start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// The write-ahead log failed.
+    /// The WAL failed.
     #[error(transparent)]
     Wal(#[from] wal::Error),
-    /// Nobody said who a new member is.
-    #[error("{} is gone since this start began; start again", directory.display())]
+    /// The WAL was expected to exist, so no identity was given, but it is missing.
+    #[error("WAL {} disappeared during startup; restart the member", directory.display())]
     WalMissing {
-        /// The log's directory.
+        /// The WAL directory.
         directory: std::path::PathBuf,
     },
     /// raft-rs refused the state.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
-    /// A member without a vote can't be a cluster.
+    /// `--force-new-cluster` was used on a member that is not a voter.
     #[error(
-        "--force-new-cluster: this member, {member_id:x}, has no vote in its cluster; force another one, or restore a \
+        "--force-new-cluster: member {member_id:x} is not a voter; use the flag on a voting member, or restore a \
          snapshot into a new cluster"
     )]
     NoVoter {
         /// This member.
         member_id: u64,
     },
-    /// The log is another member's.
+    /// The WAL belongs to another member.
     #[error(
-        "the write-ahead log is that of member {:x} of cluster {:x}, and the page file that of member {:x} of cluster \
-         {:x}: name the log that belongs to the page file with --wal-dir",
+        "the WAL belongs to member {:x} of cluster {:x}, but the page file to member {:x} of cluster {:x}; set \
+         --wal-dir to this page file's WAL",
         found.member_id, found.cluster_id, owner.member_id, owner.cluster_id
     )]
     MemberMismatch {
-        /// Whose log it is.
+        /// The WAL's owner.
         found: Identity,
-        /// Whose page file.
+        /// The page file's owner.
         owner: Identity,
     },
-    /// The log did not lead to what the page store holds.
+    /// The WAL's entries contradict the page store's applied index and term.
     #[error(
-        "the write-ahead log is not the one that led to the page file: it has entry {found} in term {found_term}, \
-         and the page file holds entry {applied} of term {applied_term}; is --wal-dir that of another member?"
+        "the WAL does not match the page file: it has entry {found} of term {found_term}, but the page file holds \
+         entry {applied} of term {applied_term}; check that --wal-dir is this member's"
     )]
     WalMismatch {
-        /// An entry of the log.
+        /// The index of the contradicting WAL entry.
         found: u64,
         /// Its term.
         found_term: u64,
@@ -112,24 +112,23 @@ pub enum ReplicaError {
         /// The term of that entry.
         applied_term: u64,
     },
-    /// The page store is ahead of the log by entries nobody has.
+    /// The WAL ends before the page store's applied index.
     #[error(
-        "the write-ahead log ends at entry {last}, before entry {applied} that the page store holds: the end of it was \
-         lost; {}",
+        "the end of the WAL is missing: it ends at entry {last}, but the page file holds entry {applied}; {}",
         WAL_REMEDY
     )]
     WalTooShort {
-        /// The log's last entry.
+        /// The WAL's last index.
         last: u64,
         /// The page store's applied index.
         applied: u64,
     },
 }
 
-/// How a replica keeps time and log.
+/// Options for raft and the WAL.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
-    /// Who a new member is; `None` when its log exists, which says so.
+    /// The identity of a new member; `None` if the WAL exists and records it.
     pub identity: Option<Identity>,
     /// Ticks without a leader before an election.
     pub election_ticks: usize,
@@ -137,17 +136,17 @@ pub struct ReplicaOptions {
     pub heartbeat_ticks: usize,
     /// Whether elections begin with a pre-vote.
     pub pre_vote: bool,
-    /// Entries kept behind the applied ones.
+    /// Applied entries to keep for lagging followers.
     pub catchup_entries: u64,
-    /// Whether the member is to be the only one from now on, whatever its log says.
+    /// Whether to remove all other members (`--force-new-cluster`).
     pub force_new_cluster: bool,
-    /// How the log is written.
+    /// Options for the WAL writer.
     pub wal: wal::Options,
-    /// The token of reads of the log, for members that lag.
+    /// The disk token for reading the WAL for lagging followers.
     pub read_token: u64,
 }
 
-/// Writes until a ticket is durable.
+/// Blocks until `ticket` is durable.
 pub(super) fn make_durable<D: Disk>(
     disk: &mut D,
     wal: &mut wal::Writer,

@@ -1,9 +1,9 @@
-//! The raft log as raft-rs reads it: the newest entries in memory, older ones by way of the log on the disk.
+//! raft-rs's `Storage`: the newest entries in memory, and older ones read back from the WAL.
 //!
-//! Every entry here is also in the write-ahead log, or in the batch on its way there; `wal` is the durable copy, this
-//! is the readable one. What the state machine no longer needs leaves memory, less what is kept for followers that lag
-//! a little; who lags further gets what the disk still has (`on_disk_entries`), and who lags further than that a snapshot.
-//! One owner, the log core. Reads cost O(1) per entry.
+//! Every entry here is also in the WAL or in a batch being written to it; the WAL is the durable copy and this is the
+//! readable one. Checkpointed entries leave memory, except those retained for slightly lagging followers. A follower
+//! that lags further gets entries from the WAL (`on_disk_entries`), and beyond that a snapshot. Reads cost O(1) per
+//! entry. Owned by the log core.
 
 use super::on_disk_entries::OnDiskEntries;
 use super::position::Position;
@@ -16,36 +16,36 @@ use std::collections::VecDeque;
 /// The log, and the state raft-rs starts from.
 #[derive(Debug)]
 pub struct LogStorage {
-    /// What only the disk has, up to the entry before the first one held.
+    /// The entries before `entries` that are only in the WAL.
     on_disk: OnDiskEntries,
-    /// The payload bytes of all entries up to there that were ever held.
+    /// The total payload bytes of the entries that have left memory.
     released_bytes: u64,
     entries: VecDeque<StoredEntry>,
     /// The last entry that was applied.
     applied: u64,
     hard_state: HardState,
     conf_state: ConfState,
-    /// What a durable checkpoint holds: a snapshot that can be sent.
+    /// The newest durable checkpoint, which can be sent as a snapshot.
     snapshot: Option<SnapshotMetadata>,
-    /// Whether somebody needed one, and there was none that would do.
+    /// Whether a follower needed a snapshot and no usable one existed.
     snapshot_wanted: Cell<bool>,
 }
 
 #[derive(Debug)]
 struct StoredEntry {
     entry: Entry,
-    /// As `released_bytes`, up to and including this entry.
+    /// The running total of payload bytes, including this entry.
     bytes: u64,
 }
 
-/// What stays of the entries that a checkpoint contains.
+/// Which checkpointed entries stay available to lagging followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retained {
-    /// So many of the newest in memory,
+    /// How many of the newest stay in memory.
     pub entries: u64,
-    /// within so many bytes together with those behind the checkpoint;
+    /// The byte limit for those together with the entries after the checkpoint.
     pub bytes_max: usize,
-    /// and on the disk those after this one.
+    /// Entries after this index stay available in the WAL.
     pub on_disk_after: u64,
 }
 
@@ -59,7 +59,7 @@ impl Retained {
 }
 
 impl LogStorage {
-    /// A log that continues behind `released` with `entries`, which must follow it without a gap.
+    /// A log whose `entries` follow `released` without a gap.
     pub fn new(
         released: Position,
         entries: impl IntoIterator<Item = Entry>,
@@ -80,7 +80,7 @@ impl LogStorage {
         storage
     }
 
-    /// Appends entries; those already held at the same indexes and behind are replaced (raft's log truncation).
+    /// Appends entries, replacing any at the same or later indexes (raft's log truncation).
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             assert!(
@@ -118,7 +118,7 @@ impl LogStorage {
         &self.conf_state
     }
 
-    /// A durable checkpoint holds everything up to `position`, with this membership.
+    /// Records that a durable checkpoint holds everything up to `position`, with this membership.
     pub fn set_snapshot(&mut self, position: Position, conf_state: ConfState) {
         self.snapshot = Some(SnapshotMetadata {
             conf_state: Some(conf_state),
@@ -127,18 +127,18 @@ impl LogStorage {
         });
     }
 
-    /// Whether a checkpoint is needed for somebody to get a snapshot. Asking again is for the next one.
+    /// Whether a follower needs a new checkpoint as its snapshot. Clears the flag.
     pub fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }
 
-    /// The state machine holds everything up to and including `index`.
+    /// Records that the state machine has applied everything up to and including `index`.
     pub fn applied(&mut self, index: u64) {
         self.applied = self.applied.max(index);
     }
 
-    /// Drops entries up to and including `index`, which the state machine holds, but for those that are `retained`, and
-    /// never the last one held.
+    /// Drops the checkpointed entries up to and including `index` from memory, except the `retained` ones and the last
+    /// entry.
     pub fn release_to(&mut self, index: u64, retained: Retained) {
         self.applied(index.min(self.last()));
         let retained_after = index.saturating_sub(retained.entries);
@@ -154,14 +154,14 @@ impl LogStorage {
             });
         }
         self.on_disk.release_to(retained.on_disk_after);
-        // After many entries their places would take more than those that are left.
+        // After a burst, the empty slots would use more memory than the remaining entries.
         let capacity_max = LOG_ENTRIES_CAPACITY.max(4 * self.entries.len());
         if self.entries.capacity() > capacity_max {
             self.entries.shrink_to(capacity_max / 2);
         }
     }
 
-    /// An entry that is held.
+    /// The entry at `index`, if it is in memory.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.stored(index).map(|stored| &stored.entry)
     }
@@ -171,12 +171,12 @@ impl LogStorage {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Payload bytes held of entries that are not applied.
+    /// Payload bytes of the unapplied entries in memory.
     pub fn unapplied_bytes(&self) -> usize {
         self.bytes_after(self.applied)
     }
 
-    /// Payload bytes held of entries behind `index`.
+    /// Payload bytes of the entries in memory after `index`.
     pub fn bytes_after(&self, index: u64) -> usize {
         (self.bytes_to(self.last()) - self.bytes_to(index.min(self.last()))) as usize
     }
@@ -185,12 +185,12 @@ impl LogStorage {
         self.stored(index).map_or(self.released_bytes, |stored| stored.bytes)
     }
 
-    /// Whether an entry is not in memory any more.
+    /// Whether the entry has left memory.
     pub fn is_on_disk_only(&self, index: u64) -> bool {
         index <= self.on_disk.last()
     }
 
-    /// What only the disk has.
+    /// The entries that are only in the WAL.
     pub(super) fn on_disk(&mut self) -> &mut OnDiskEntries {
         &mut self.on_disk
     }
@@ -238,7 +238,7 @@ impl Storage for LogStorage {
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index <= self.on_disk.last() {
-            // A follower would refuse what follows an entry of term 0; a snapshot it takes.
+            // Term 0 means unknown. A follower would reject an append after it, so make raft send a snapshot.
             let known = self.on_disk.term(index).filter(|term| *term > 0 || index == 0);
             return known.ok_or(raft::Error::Store(StorageError::Compacted));
         }
@@ -256,8 +256,7 @@ impl Storage for LogStorage {
         Ok(self.last())
     }
 
-    /// A member takes only a snapshot in which it is a member: one that joined since the last checkpoint waits for the
-    /// next.
+    /// A member accepts only a snapshot that lists it, so one that joined after the last checkpoint waits for the next.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let is_usable = |metadata: &&SnapshotMetadata| {
             let ConfState { voters, learners, .. } = metadata.get_conf_state();
@@ -275,7 +274,7 @@ impl Storage for LogStorage {
     }
 }
 
-/// The first of these entries, at least one, however large, and no more than `max_size` bytes, as raft-rs asks.
+/// The longest prefix of `entries` within `max_size` bytes, but at least one entry, as raft-rs requires.
 fn limit_size<'a>(entries: impl ExactSizeIterator<Item = &'a Entry>, max_size: u64) -> Vec<Entry> {
     let mut budget = max_size;
     let mut limited = Vec::with_capacity(entries.len().min(1024));
@@ -303,7 +302,7 @@ mod tests {
         }
     }
 
-    /// In memory only.
+    /// Retains entries in memory only.
     fn retained(entries: u64, bytes_max: usize) -> Retained {
         Retained {
             entries,
@@ -323,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_it_holds() {
+    fn returns_stored_entries_and_terms() {
         let storage = storage();
         assert_eq!((storage.first_index().unwrap(), storage.last_index().unwrap()), (5, 7));
         let indexes = |low, high, size: u64| {
@@ -356,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn released_entries_give_their_places_back() {
+    fn release_shrinks_the_entry_buffer() {
         let mut storage = storage();
         let last = 10 * LOG_ENTRIES_CAPACITY as u64;
         storage.append((8..=last).map(|index| entry(index, 2)));
@@ -381,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_left_memory_is_asked_for_and_taken_from_what_was_read() {
+    fn on_disk_entries_are_requested_and_served_once_read() {
         let mut storage = storage();
         storage.append((8..=20).map(|index| entry(index, 2 + index / 12)));
         let on_disk = Retained {
@@ -419,7 +418,7 @@ mod tests {
         assert_eq!(indexes(&storage, 9, u64::MAX, true).unwrap(), [9]);
         assert_eq!(storage.on_disk().requested(), None);
 
-        // One who needs what can't be read gets a snapshot; others go on.
+        // A follower that needs an unreadable entry gets a snapshot; other followers are unaffected.
         assert_eq!(indexes(&storage, 10, u64::MAX, true), wait);
         storage.on_disk().take(10, Vec::new());
         assert_eq!(indexes(&storage, 10, u64::MAX, true), gone);
@@ -431,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn some_entries_are_kept_for_followers_within_a_bound() {
+    fn retained_entries_respect_count_and_byte_limits() {
         let mut storage = storage();
         storage.release_to(6, retained(2, usize::MAX));
         assert_eq!(storage.first_index().unwrap(), 5);
@@ -441,9 +440,10 @@ mod tests {
         assert_eq!(storage.first_index().unwrap(), 7);
     }
 
-    /// A log read from segments that begin behind an entry does not say its term. Of term 0 it would pass for another.
+    /// A recovered WAL may not contain the term of the entry before its first one. Term 0 must not pass for a real
+    /// term.
     #[test]
-    fn an_entry_of_unknown_term_is_not_held() {
+    fn entry_of_unknown_term_counts_as_compacted() {
         let released = Position { index: 4, term: 0 };
         let unknown = LogStorage::new(released, [entry(5, 1)], HardState::default(), ConfState::default());
         let compacted = raft::Error::Store(StorageError::Compacted);
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_followers_is_not_unapplied() {
+    fn retained_entries_do_not_count_as_unapplied() {
         let mut storage = storage();
         assert_eq!(storage.unapplied_bytes(), 30);
         storage.applied(6);
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_a_checkpoint_that_what_is_held_continues() {
+    fn snapshot_must_be_recent_and_list_the_receiver() {
         let mut storage = storage();
         assert!(storage.snapshot(0, 1).is_err());
         assert!(storage.take_snapshot_wanted());
@@ -483,7 +483,7 @@ mod tests {
         assert!(storage.snapshot(0, 3).is_ok());
         assert!(
             storage.snapshot(0, 4).is_err(),
-            "it would not be taken by one who is no member in it"
+            "a member rejects a snapshot that does not list it"
         );
         assert!(storage.take_snapshot_wanted());
     }

@@ -1,11 +1,11 @@
-//! What a leader does for members that need entries which only the disk has.
+//! Lets followers catch up from entries that are only in the leader's WAL.
 
 use super::Node;
 use raft::ProgressState;
 use raft::eraftpb::Entry;
 
 impl Node {
-    /// Entries that a member needs and only the disk has: from the first index on, below the second.
+    /// The next range to read from the WAL for a follower, as `(low, high)` with `high` exclusive.
     pub(in crate::consensus) fn pending_disk_read(&mut self) -> Option<(u64, u64)> {
         if !self.is_leader() {
             return None;
@@ -13,8 +13,8 @@ impl Node {
         self.raw.mut_store().on_disk().requested()
     }
 
-    /// Takes entries from `low` on that were read back from the log, and sends them to those who need them. When there
-    /// are none they are gone, and a snapshot is sent.
+    /// Stores the entries read from `low` on and sends them to the followers that need them. If there are none, they
+    /// are gone and a snapshot is sent instead.
     pub(in crate::consensus) fn complete_disk_read(&mut self, low: u64, entries: Vec<Entry>) {
         let next = entries.last().map_or(low + 1, |last| last.index + 1);
         self.raw.mut_store().on_disk().take(low, entries);
@@ -29,7 +29,7 @@ impl Node {
             .collect();
         for id in waiting {
             self.raw.raft.send_append(id);
-            // The next stretch is on its way while the member takes this one.
+            // Read the next range while the follower processes this one.
             let progress = self.raw.raft.prs().get(id);
             let replicating =
                 progress.filter(|progress| progress.state == ProgressState::Replicate && !progress.is_paused());

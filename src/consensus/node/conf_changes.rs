@@ -1,12 +1,12 @@
-//! Changes of the membership on their way through raft: one at a time.
+//! Passes membership changes through raft one at a time.
 
 use super::Node;
 use crate::limits::{FORWARDED_CHANGE_BYTES_MAX, FORWARDED_CHANGES_MAX};
 use raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, Message, MessageType};
 
 impl Node {
-    /// A leader's raft appends nothing in the place of a change that comes while another is not applied, and who asked
-    /// for it through a follower would wait in vain.
+    /// Whether to defer a forwarded membership change. raft replaces a change by an empty entry while another is
+    /// pending, and the follower's client would then wait until it times out.
     pub(super) fn must_defer(&self, message: &Message) -> bool {
         let is_change = |entry: &Entry| entry.get_entry_type() == EntryType::EntryConfChange;
         message.get_msg_type() == MessageType::MsgPropose
@@ -26,7 +26,7 @@ impl Node {
         }
     }
 
-    /// Whether a membership change may be in the log and is not applied.
+    /// Whether this leader's log may hold an unapplied membership change.
     pub fn has_pending_conf_change(&self) -> bool {
         self.is_leader() && self.raw.raft.has_pending_conf()
     }

@@ -1,19 +1,20 @@
-//! When a member stands for election.
+//! Election timeouts, staggered by member ID.
 //!
-//! raft has each member draw between one and two election time-outs, so that those who lose their leader seldom stand
-//! at once. Members that know who led need not draw: they stand in turn, in the order of their ids from the leader's
-//! on. The first one does so as soon as the others may answer it, the later ones only if that comes to nothing. Whoever
-//! knows of no leader (at a start, or after an election that nobody won) draws as raft does. Promises: no earlier than
-//! raft would; who may win and who may vote is raft's affair alone.
+//! raft randomizes each timeout between one and two election timeouts, so that followers rarely campaign at once.
+//! Followers that know the leader need no randomness: they campaign in ID order, starting after the leader's ID. The
+//! first does so as soon as the others may grant their votes, and later ones only if it fails. A member that knows no
+//! leader (at startup, or after a split vote) uses raft's random timeout.
+//!
+//! No member campaigns earlier than raft allows, and the rules for voting and winning are unchanged.
 
 use super::Node;
 
-/// Ticks from one turn to the next. Members' ticks fall at different moments, so that up to one of them is lost; what
-/// is left is time for the first to be heard of.
+/// Ticks between consecutive candidates. Members tick at different moments, which can cost up to one tick; the rest is
+/// time for the earlier candidate's messages to arrive.
 const STAGGER_TICKS: usize = 2;
 
 impl Node {
-    /// Sets the election time-out. To be called after whatever may have made raft draw one, or have changed the leader.
+    /// Sets the election timeout. Call it after anything that may have made raft re-randomize it or changed the leader.
     pub(super) fn reset_election_timeout(&mut self) {
         let ticks = match (self.staggered_timeout(), self.timeout_seed) {
             (Some(ticks), _) => ticks,
@@ -23,23 +24,23 @@ impl Node {
         self.raw.raft.set_randomized_election_timeout(ticks);
     }
 
-    /// Ticks after the leader's last sign of life at which this member stands; `None` if it is to draw.
+    /// Ticks after the leader's last message at which this member campaigns; `None` to use a random timeout.
     fn staggered_timeout(&self) -> Option<usize> {
         let (own, leader) = (self.id(), self.leader());
         let voters = &self.conf_state().voters;
         if leader == 0 || leader == own || !voters.contains(&own) {
             return None;
         }
-        // Ids in a circle.
+        // IDs wrap around.
         let distance = |id: u64| id.wrapping_sub(leader);
         let rank = voters
             .iter()
             .filter(|id| (1..distance(own)).contains(&distance(**id)))
             .count();
-        // One tick more than that for which voters stand by a leader they heard of: they heard of it at the same time,
-        // but tick later.
+        // One tick more than the leader lease during which voters reject candidates: they last heard from the leader at
+        // the same time, but may tick later.
         let ticks = self.election_ticks + 1 + STAGGER_TICKS * rank;
-        // raft takes none longer than those it draws.
+        // raft only accepts timeouts within its own random range.
         (ticks < 2 * self.election_ticks).then_some(ticks)
     }
 
@@ -48,13 +49,13 @@ impl Node {
         self.election_ticks + (mixed >> 32) as usize % self.election_ticks
     }
 
-    /// Sets the election time-out until raft draws the next, or a leader is known.
+    /// Overrides the election timeout until raft next randomizes it or a leader is known.
     pub fn set_election_timeout(&mut self, ticks: usize) {
         self.raw.raft.set_randomized_election_timeout(ticks);
     }
 
-    /// Draws election time-outs from `seed` from now on, another in every term. raft-rs draws them from a generator of
-    /// the thread, with which no simulation would repeat.
+    /// Derives election timeouts from `seed` and the term. raft-rs uses a thread-local random generator, which would
+    /// make simulations nondeterministic.
     pub fn seed_election_timeouts(&mut self, seed: u64) {
         self.timeout_seed = Some(seed);
         self.reset_election_timeout();

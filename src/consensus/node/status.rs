@@ -8,11 +8,11 @@ use raft::{ProgressState, StateRole};
 pub struct RaftStatus {
     /// This member.
     pub id: u64,
-    /// Whom it has voted for in this term; 0 for nobody.
+    /// Its vote in this term; 0 for none.
     pub vote: u64,
     /// Its role.
     pub role: StateRole,
-    /// To whom it is transferring leadership; 0 for nobody.
+    /// The target of its leadership transfer; 0 for none.
     pub transferee: u64,
     /// On a leader: the replication to each member.
     pub progress: Vec<Progress>,

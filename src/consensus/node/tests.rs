@@ -1,4 +1,4 @@
-//! The node alone: what it promises about persistence, and what it makes of raft-rs's messages.
+//! Tests of the node without a WAL: its persistence guarantees and its handling of raft-rs's messages.
 
 use crate::consensus::node::{Node, Options, Proposed};
 use crate::consensus::position::Position;
@@ -33,7 +33,7 @@ fn drain(node: &mut Node) -> Vec<u64> {
     batches
 }
 
-/// What member 8 answers to member 7.
+/// A response from member 8 to member 7.
 fn response(kind: MessageType, index: u64) -> Message {
     let mut message = Message {
         from: 8,
@@ -76,10 +76,10 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
     assert_eq!(node.term_at(2), Some(node.term()));
 }
 
-/// The way there: what is behind a follower's last entry is thought to be on its way, is said to be committed, and
-/// then turns out to be lost, all before messages are taken.
+/// Before any message is taken, the entries after the follower's last one are in flight, then an empty append announces
+/// a commit, and then the follower rejects because the entries were lost.
 #[test]
-fn appends_begin_where_their_entries_do() {
+fn append_prev_index_matches_its_first_entry() {
     let mut node = node(&[7, 8]);
     node.campaign().unwrap();
     drain(&mut node);
@@ -105,15 +105,15 @@ fn appends_begin_where_their_entries_do() {
     assert_eq!(begins, [(2, 3)], "{messages:?}");
 }
 
-/// What members pass on to a leader that commits nothing, again and again, is bounded.
+/// Followers keep forwarding proposals to a leader that can't commit.
 #[test]
-fn a_leader_holds_so_much_that_is_not_committed() {
+fn uncommitted_bytes_on_a_leader_are_bounded() {
     let mut node = node(&[7, 8]);
     node.campaign().unwrap();
     drain(&mut node);
     node.step(response(MessageType::MsgRequestVoteResponse, 0));
     drain(&mut node);
-    // All share these bytes.
+    // All entries share this buffer.
     let entry = Entry {
         data: vec![b'v'; 1 << 20].into(),
         ..Default::default()
@@ -133,14 +133,14 @@ fn a_leader_holds_so_much_that_is_not_committed() {
     assert!(node.last_index() << 20 <= RAFT_UNCOMMITTED_BYTES_MAX + (2 << 20));
 }
 
-/// Of a long log a follower that lags gets a part, and the next one when it has answered.
+/// A lagging follower gets part of a long log, and the next part after it responds.
 #[test]
-fn a_follower_that_lags_gets_so_much_at_once() {
+fn bytes_in_flight_to_a_lagging_follower_are_bounded() {
     let mut node = node(&[7, 8]);
     node.campaign().unwrap();
     drain(&mut node);
     node.step(response(MessageType::MsgRequestVoteResponse, 0));
-    // All share these bytes.
+    // All entries share this buffer.
     let value = bytes::Bytes::from(vec![b'v'; 1 << 16]);
     let entries = 8 * RAFT_INFLIGHT_BYTES_MAX / value.len();
     for _ in 0..entries {
@@ -160,7 +160,7 @@ fn a_follower_that_lags_gets_so_much_at_once() {
         responses += 1;
     }
     assert_eq!(has, 1 + entries as u64);
-    assert!(responses <= 10, "{responses}: it gets less than it may");
+    assert!(responses <= 10, "{responses}: too many round trips");
 }
 
 #[test]
@@ -170,9 +170,9 @@ fn proposals_without_a_leader_are_dropped() {
     assert_eq!(node.last_index(), 0);
 }
 
-/// Raft would put an entry without content in the place of each that comes too early.
+/// raft would replace each change that arrives too early by an empty entry.
 #[test]
-fn changes_that_followers_hand_on_wait_for_each_other() {
+fn forwarded_conf_changes_are_proposed_one_at_a_time() {
     let mut node = node(&[7]);
     node.campaign().unwrap();
     drain(&mut node);
