@@ -1,4 +1,4 @@
-//! What the log core counts for the metrics. It travels in a member's `Status`.
+//! The log core's counters for the metrics. They reach the serve cores in `Status`.
 
 use crate::consensus::group_commit::{GroupCommits, disk_times};
 use crate::metrics::{Histogram, exponential};
@@ -7,37 +7,37 @@ use crate::state::outcome::{ApplyResponse, OperationOutcome, Outcome, TxnOutcome
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// etcd's bounds for what leases live, in seconds.
+/// etcd's histogram buckets for lease TTLs, in seconds.
 static TTL_BOUNDS: [f64; 24] = exponential(1.0, 2.0);
 
-/// etcd's bounds for whole compactions, in milliseconds.
+/// etcd's histogram buckets for compaction durations, in milliseconds.
 static COMPACTION_BOUNDS_MS: [f64; 14] = exponential(100.0, 2.0);
 
-/// Numbers since the process started.
+/// Totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Counters {
-    /// Leaders seen, one after the other.
+    /// Leader changes seen.
     pub leader_changes: u64,
-    /// Rounds of read indexes that were not confirmed in time to those who waited.
+    /// ReadIndex rounds in which a waiter timed out.
     pub reads_timed_out: u64,
-    /// Rounds of read indexes whose leader was gone before it confirmed them.
+    /// ReadIndex rounds abandoned because the leader changed.
     pub reads_failed: u64,
-    /// Heartbeats of this leader that left later than twice the interval after the one before to the same member.
+    /// Heartbeats sent more than two intervals after the previous one to the same member.
     pub heartbeats_late: u64,
-    /// Learners promoted while this member led.
+    /// Learners promoted while this member was the leader.
     pub promotions: u64,
-    /// Promotions refused while this member led, by etcd's reason.
+    /// Promotions refused while this member was the leader, by etcd's reason.
     pub promotions_refused: BTreeMap<&'static str, u64>,
     /// Puts applied.
     pub puts: u64,
     /// Bytes of their keys and values.
     pub put_bytes: u64,
-    /// Deletions applied, whatever they deleted.
+    /// Delete operations applied, regardless of how many keys they deleted.
     pub deletes: u64,
-    /// Reads that entries made: ranges and compares of transactions, records before a put. Of compares that
-    /// were not all true all are counted, where etcd counts those up to the first that was false.
+    /// Reads made by entries: ranges and compares of transactions, and previous values of puts. All compares are
+    /// counted, whereas etcd stops at the first false one.
     pub ranges: u64,
-    /// Entries that did more than one of these, and once more those that compared more than once.
+    /// Entries with more than one put, delete or range, plus entries with more than one compare.
     pub txns: u64,
     /// Leases granted.
     pub leases_granted: u64,
@@ -45,23 +45,23 @@ pub struct Counters {
     pub leases_revoked: u64,
     /// Leases renewed.
     pub leases_renewed: u64,
-    /// Leases whose time was up.
+    /// Leases expired.
     pub leases_expired: u64,
     /// Records removed by compactions.
     pub records_compacted: u64,
-    /// When the compaction that is under way was first worked on.
+    /// When the running compaction started.
     pub compaction_began: Option<Duration>,
     /// When the last compaction was done.
     pub compacted_at: Option<Duration>,
-    /// Times from the first piece of a compaction to its end, in milliseconds.
+    /// Compaction durations from the first slice to the end, in milliseconds.
     pub compactions_ms: Histogram,
-    /// Bytes written to the log.
+    /// Bytes written to the WAL.
     pub log_bytes: u64,
-    /// Batches written to the log.
+    /// Batches written to the WAL.
     pub group_commits: GroupCommits,
-    /// Of each checkpoint, what its last write took and how long writes waited for it.
+    /// Per checkpoint, the duration of its final write plus the time that writes were blocked by it.
     pub commits: Histogram,
-    /// Times that leases were granted for, in seconds.
+    /// TTLs of granted leases, in seconds.
     pub lease_ttls: Histogram,
 }
 
@@ -95,7 +95,7 @@ impl Default for Counters {
     }
 }
 
-/// What one entry did.
+/// The operations of one entry.
 #[derive(Default)]
 struct EntryCounts {
     puts: u64,
@@ -140,12 +140,12 @@ impl EntryCounts {
 }
 
 impl Counters {
-    /// A compaction is worked on.
+    /// Records a slice of compaction work.
     pub fn compacting(&mut self, now: Duration) {
         self.compaction_began.get_or_insert(now);
     }
 
-    /// A compaction is done.
+    /// Records the end of a compaction.
     pub fn compacted(&mut self, now: Duration) {
         let took = now.saturating_sub(self.compaction_began.take().unwrap_or(now));
         self.compactions_ms.observe(took.as_millis() as f64);
@@ -172,7 +172,7 @@ impl Counters {
                 self.leases_revoked += 1;
                 counts.deletes = *deleted as u64;
             }
-            // etcd reads the revision for its answer.
+            // etcd reads the revision for its response.
             ApplyResponse::Compaction => counts.ranges = 1,
             ApplyResponse::LeaseCheckpoint
             | ApplyResponse::Alarm(_)
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_count_for_what_they_did() {
+    fn only_successful_operations_are_counted() {
         let mut counters = Counters::default();
         let entry = InternalRaftRequest {
             put: Some(put(false)),

@@ -1,39 +1,39 @@
-//! Why a member ends without being asked to.
+//! Errors that stop the log core.
 
 use crate::consensus::start::ReplicaError;
 use crate::mvcc::revision::Revision;
 use crate::pages::{ReadFailure, StoreFailure};
 
-/// Why the member can't go on. The process ends; nothing acknowledged is lost by that.
+/// Why the log core can't continue. Except for `Installed`, the process exits. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
-    /// The log or raft.
+    /// The WAL or raft failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// The page store.
+    /// The page store failed.
     #[error(transparent)]
     Pages(#[from] StoreFailure),
-    /// A record that decides about an entry can't be had.
+    /// A record that an entry depends on can't be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// A snapshot of another member took the place of this one's state: the log core is to be started again, and to
-    /// go on with what this one leaves ([`Handoff`](super::core::Inheritance)).
-    #[error("the state of another member was installed; the member goes on with it")]
+    /// A snapshot has replaced this member's state. The caller must start a new log core and pass it this one's
+    /// [`Handoff`](super::core::Handoff).
+    #[error("installed a snapshot; restarting the log core on it")]
     Installed,
-    /// Nobody knows whether it did: the member can't go on with either.
-    #[error("the state of another member may have been installed or not: {0}; start the member again")]
+    /// It is unknown whether the snapshot has replaced the state, so neither can be used.
+    #[error("failed to complete snapshot installation: {0}; restart the member")]
     HalfInstalled(String),
-    /// The log is not what it was.
+    /// The WAL has lost acknowledged entries.
     #[error(transparent)]
     LogLost(#[from] LogLost),
     /// The member was removed from its cluster.
     #[error("this member was removed from the cluster; its data directory can be deleted")]
     Removed,
-    /// The cluster has a version that is not this member's yet.
+    /// The cluster version is newer than this release supports.
     #[error("{0}; start a newer version on this data directory")]
     TooOld(String),
-    /// An entry of the log that can't be applied.
-    #[error("entry {index} of the log can't be applied: {reason}")]
+    /// A log entry can't be applied.
+    #[error("failed to apply raft entry {index}: {reason}")]
     Entry {
         /// Its index.
         index: u64,
@@ -45,22 +45,22 @@ pub enum Fatal {
 /// Why records can't be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// A page is damaged.
-    #[error("a record of the page file that a request or a compaction depends on is damaged: {0}")]
+    /// A page is corrupt.
+    #[error("failed to load a record from the page file: {0}")]
     Corrupt(crate::pages::Corrupt),
     /// A page can't be read.
-    #[error("a record that a request or a compaction depends on can't be read: {source}, at byte offset {offset}")]
+    #[error("failed to read the page file at byte offset {offset}: {source}")]
     Disk {
-        /// Where.
+        /// The page's byte offset.
         offset: u64,
-        /// The system's answer.
+        /// The I/O error.
         source: crate::io::disk::DiskError,
     },
     /// The index names a record that the page store does not have.
-    #[error("the record {0:?} that a request depends on is missing from the page store")]
+    #[error("record {0:?} is in the index but missing from the page file")]
     Missing(Revision),
     /// The log core's own root was expired.
-    #[error("the page store's newest state was expired while it was read")]
+    #[error("the page store's newest root expired during a read")]
     Expired,
 }
 
@@ -74,12 +74,12 @@ impl From<ReadFailure> for LoadError {
     }
 }
 
-/// Entries are gone that this member had acknowledged.
+/// This member's raft log lacks entries that it has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this member's log has lost entries that it had acknowledged: the log ends at {last}, and the leader {leader:x} \
-     knows that entry {index} was in it; remove the member (`etcdctl member remove`), add it again (`etcdctl member \
-     add`) and start it with an empty directory"
+    "this member's log has lost entries that it had acknowledged: the last index is {last}, but leader \
+     {leader:x} reports entry {index} as acknowledged; remove the member (`etcdctl member remove`), add it again \
+     (`etcdctl member add`) and start it with an empty directory"
 )]
 pub struct LogLost {
     pub(super) leader: u64,

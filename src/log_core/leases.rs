@@ -1,5 +1,5 @@
-//! What the leader does about leases: it renews them and tells what is left of them, revokes those that have run out,
-//! and writes down what is left of long ones.
+//! The leader's lease work: renewals, revoking expired leases, and lease checkpoints, which persist the remaining TTL
+//! of long leases.
 
 use super::counters::Counters;
 use super::mailbox::messages::Reply;
@@ -15,17 +15,17 @@ use crate::state::lease::{Lessor, Renewal};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who waits for something about leases.
+/// Pending lease requests.
 #[derive(Default)]
 pub(super) struct Leases {
-    /// Renewals that wait for a lease's revocation, or for a checkpoint of it.
+    /// Renewals that wait for their lease's revocation or checkpoint to be applied.
     renewals: Vec<(i64, Waiter)>,
-    /// Who asked for the list of leases in this turn.
+    /// Requests for the list of leases in this loop iteration.
     lists: Vec<Waiter>,
 }
 
 impl Leases {
-    /// Renews a lease: this member is known to lead still, or not to. What is returned only the leader may propose.
+    /// Renews a lease; the caller has confirmed leadership where needed. May return a leader-only proposal.
     pub fn renew(
         &mut self,
         id: i64,
@@ -47,7 +47,7 @@ impl Leases {
                 return None;
             }
             Renewal::ClearCheckpoint => {
-                // What is left at the last checkpoint must not outlive the renewal; asked again when that is applied.
+                // The checkpointed TTL must not outlive the renewal. The renewal is retried once this is applied.
                 self.renewals.push((id, waiter));
                 return Some(checkpoints(vec![(id, 0)]));
             }
@@ -57,8 +57,8 @@ impl Leases {
         None
     }
 
-    /// Revokes what had run out while this member was known to lead, and writes down what is left of long ones.
-    /// `root_header`: the name under which that is asked, without which members of etcd would keep the keys.
+    /// Revokes leases that expired while leadership was confirmed, and proposes lease checkpoints that are due.
+    /// `root_header` identifies the revocations as root's; without it etcd members would keep the keys.
     pub fn expire(
         lessor: &mut Lessor,
         root_header: Option<RequestHeader>,
@@ -68,7 +68,7 @@ impl Leases {
         counters: &mut Counters,
         now: Duration,
     ) {
-        // What has run out was not renewed by another leader if this one led until after that (rule 20).
+        // No other leader can have renewed a lease if this member was still the leader after it expired (rule 20).
         let led_until = reads.led_until(node, now).min(now);
         let next = lessor.next_expiry();
         if next.is_some_and(|next| next <= now && next > led_until) {
@@ -89,13 +89,13 @@ impl Leases {
         }
     }
 
-    /// Takes out the renewals that waited for these checkpoints: they are to be asked for again.
+    /// Removes and returns the renewals that waited for these checkpoints, so that the caller can retry them.
     pub fn take_written(&mut self, written: &LeaseCheckpointRequest) -> Vec<(i64, Waiter)> {
         let is_written = |id: i64| written.checkpoints.iter().any(|checkpoint| checkpoint.id == id);
         self.renewals.extract_if(.., |(id, _)| is_written(*id)).collect()
     }
 
-    /// A lease is no more: answers who wanted to renew it.
+    /// Replies to the renewals that waited for the revocation of `lease`.
     pub fn revoked(&mut self, lease: i64, replies: &mut Replies) {
         for (_, Waiter { core, token }) in self.renewals.extract_if(.., |(id, _)| *id == lease) {
             let (ttl_s, renewer) = (Some(0), None);
@@ -103,8 +103,8 @@ impl Leases {
         }
     }
 
-    /// Leadership is over: renewals that waited for an entry of its own are the next leader's to answer. What was
-    /// proposed may never be applied.
+    /// Fails the waiting renewals when leadership is lost, since the entries they wait for may never be applied. They
+    /// are retried on the next leader.
     pub fn fail_renewals(&mut self, replies: &mut Replies) {
         for (_, Waiter { core, token }) in self.renewals.drain(..) {
             let (ttl_s, renewer) = (None, None);
@@ -112,12 +112,12 @@ impl Leases {
         }
     }
 
-    /// Adds one who wants the list of leases.
+    /// Queues a request for the list of leases.
     pub fn list_for(&mut self, waiter: Waiter) {
         self.lists.push(waiter);
     }
 
-    /// Answers all who asked for the list by one list: a turn makes at most one, however many ask.
+    /// Replies to all queued list requests with one shared list, so each loop iteration builds at most one.
     pub fn reply_to_lists(&mut self, lessor: &Lessor, replies: &mut Replies) {
         if self.lists.is_empty() {
             return;
@@ -130,7 +130,7 @@ impl Leases {
     }
 }
 
-/// The request that says of each lease so many seconds are left.
+/// Builds a lease checkpoint request from (lease ID, remaining TTL in seconds) pairs.
 fn checkpoints(remaining: Vec<(i64, i64)>) -> InternalRaftRequest {
     let checkpoints = remaining
         .into_iter()

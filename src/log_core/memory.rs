@@ -1,4 +1,4 @@
-//! What the log core may take of the member's memory, and takes.
+//! The log core's memory limits and usage.
 
 use crate::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES, RESERVE_WRITES_BYTES_MAX};
 use crate::limits::{
@@ -12,21 +12,21 @@ pub const BUDGET_PARTS: u64 = 32;
 /// The parts for the index and leases.
 pub const INDEX_PARTS: u64 = 7;
 
-/// The log core's part of `--memory-budget`, in bytes. The default is the most of everything.
+/// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     /// The event window after a checkpoint. Until the next one it may grow by what is not stored yet.
     pub window: usize,
-    /// Entries behind the page store that call for a checkpoint.
+    /// Unstored bytes that trigger a checkpoint.
     pub checkpoint_at: u64,
-    /// Entries behind the page store at which apply waits for a checkpoint. They are held twice: as entries, and as
-    /// records in the window.
+    /// Unstored bytes at which apply waits for a checkpoint. They are held twice: as entries, and as records in the
+    /// window.
     pub unstored_max: u64,
     /// Proposals that are not applied yet.
     pub pending_max: usize,
-    /// Page cache for records that decide about entries; the page store's own has the same size.
+    /// The page cache for records that entries depend on; the page store's own cache has the same size.
     pub cache: usize,
-    /// Index and leases, above which writes that add to them are refused as by the quota.
+    /// The limit for index and leases. Above it, writes that add to them are refused with NOSPACE.
     pub index_max: usize,
 }
 
@@ -89,12 +89,12 @@ impl Default for Memory {
     }
 }
 
-/// What the log core takes of its shares now, in bytes.
+/// The log core's current memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
     /// The event window, with what is not stored yet.
     pub window: usize,
-    /// Entries behind the page store.
+    /// Applied entries that no durable checkpoint contains.
     pub unstored: u64,
     /// Payloads of the raft log in memory: unstored and unapplied entries, and those kept for lagging followers.
     pub entries: usize,
@@ -106,7 +106,7 @@ pub struct MemoryUse {
     pub cache: CacheUse,
     /// The resident set of pages, which all cores read.
     pub resident: CacheUse,
-    /// What each may take.
+    /// The limit of each share.
     pub limits: Memory,
 }
 

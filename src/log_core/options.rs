@@ -1,38 +1,37 @@
-//! What the log core is told at its start.
+//! The log core's configuration.
 
 use super::memory::Memory;
 use crate::config::values::AutoCompaction;
 use crate::limits::PROPOSAL_TIMEOUT;
 use std::time::Duration;
 
-/// How the log core works.
+/// Options of the log core, fixed at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Length of a raft tick.
     pub tick: Duration,
-    /// How long followers wait for a leader's sign of life, at least.
+    /// The minimum time that a follower waits for the leader before it campaigns.
     pub election_timeout: Duration,
-    /// The member's own requests are counted from here: a number that no other member and no earlier life of this one
-    /// comes near.
+    /// The first ID for internal requests, far from those of other members and of this member's earlier processes.
     pub first_id: u64,
-    /// Learners that a cluster may have.
+    /// The most learners that the cluster may have.
     pub learners_max: usize,
-    /// Whether changes of the membership that endanger the quorum are refused.
+    /// Whether membership changes that endanger the quorum are refused.
     pub strict_reconfiguration: bool,
-    /// Entries kept behind a checkpoint.
+    /// Entries kept after a checkpoint for lagging followers (`--snapshot-catchup-entries`).
     pub catchup_entries: u64,
     /// Bytes of data at which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
-    /// What it may take of the member's memory.
+    /// The log core's shares of the memory budget.
     pub memory: Memory,
-    /// How long users' tokens live from their last use.
+    /// The TTL of auth tokens, counted from their last use.
     pub token_life: Duration,
-    /// How history is compacted without being asked.
+    /// The auto compaction mode and retention.
     pub auto_compaction: AutoCompaction,
 }
 
 impl Options {
-    /// How long a proposal is waited for, as with etcd: its leader may fail, and the next one, too.
+    /// The proposal timeout. As in etcd, it allows for two leader elections.
     pub fn proposal_timeout(&self) -> Duration {
         PROPOSAL_TIMEOUT + 2 * self.election_timeout
     }

@@ -1,44 +1,45 @@
-//! When history is compacted without being asked, as etcd does it: by age or by number of revisions.
+//! Auto compaction as in etcd: periodic (by age) or by revision count.
 //!
-//! A state machine on a clock that is passed in; it runs on every member and names a revision only on the leader. By
-//! age, the store's revision is noted ten times per retention (of an hour at most), and what was the newest a retention
-//! (and up to one such interval) ago is compacted: for the first time when a whole retention has gone by, then every
-//! retention or every hour, whichever is shorter. By number, all but so many revisions are compacted every five
-//! minutes. What was noted is not kept over a restart.
+//! A state machine driven by the caller's clock. It runs on every member, but only the leader proposes.
+//!
+//! * Periodic mode samples the store's revision ten times per retention period (or per hour, if that is shorter). It
+//!   compacts to the revision that was newest one period ago, plus at most one sample interval: first after a whole
+//!   period, then every period or every hour, whichever is shorter. Samples do not survive a restart.
+//! * Revision mode compacts all but the configured number of revisions every five minutes.
 
 use crate::config::values::AutoCompaction;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The longest time between two compactions by age.
+/// The longest time between two periodic compactions.
 const HOUR: Duration = Duration::from_secs(3600);
-/// Looks at the clock per retention, or per hour.
+/// Samples per retention period, or per hour if that is shorter.
 const SAMPLES_PER_PERIOD: u32 = 10;
-/// The shortest time between two looks, whatever the retention.
+/// The shortest time between two polls, whatever the retention.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// Time between two compactions by number.
+/// The time between two compactions in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// What the compactor has to know of the member at a moment.
+/// The member's state, as input to the compactor.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// The time.
+    /// The log core's time.
     pub now: Duration,
     /// The store's revision.
     pub revision: i64,
-    /// The revision that is compacted already.
+    /// The current compact revision.
     pub compact_revision: i64,
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub is_leader: bool,
 }
 
-/// A compactor.
+/// Decides when to compact, and to which revision.
 #[derive(Debug)]
 pub struct Compactor {
     mode: Mode,
-    /// Time between two looks.
+    /// The time between two polls.
     interval: Duration,
-    /// When to look next; `None` before the first call.
+    /// When the next poll is due; `None` before the first call.
     next: Option<Duration>,
     /// The last revision that was compacted.
     last: i64,
@@ -50,10 +51,10 @@ pub struct Compactor {
 enum Mode {
     Periodic {
         period: Duration,
-        /// Revisions noted, the oldest first: at most `samples_max`.
+        /// Sampled revisions, oldest first; at most `samples_max`.
         samples: VecDeque<i64>,
         samples_max: usize,
-        /// Time since the last success before which nothing is compacted.
+        /// The minimum time between the last success and the next compaction.
         wait: Duration,
         last_success: Duration,
     },
@@ -63,7 +64,7 @@ enum Mode {
 }
 
 impl Compactor {
-    /// `None` when there is nothing to compact by.
+    /// Returns `None` if auto compaction is off.
     pub fn new(settings: AutoCompaction) -> Option<Compactor> {
         let (mode, interval) = match settings {
             AutoCompaction::Off => return None,
@@ -89,12 +90,12 @@ impl Compactor {
         })
     }
 
-    /// When to call `poll` if nothing happens before.
+    /// When the next `poll` is due.
     pub fn deadline(&self) -> Option<Duration> {
         self.next
     }
 
-    /// Looks at the clock and at what became of the last proposal; the revision to propose a compaction of.
+    /// Checks the result of the last proposal, and returns the revision to compact to if a compaction is due.
     pub fn poll(&mut self, observation: Observation) -> Option<i64> {
         self.check_success(observation);
         let Some(next) = self.next else {
@@ -109,7 +110,7 @@ impl Compactor {
         if let Some(revision) = due {
             tracing::info!(revision, mode = self.mode.name(), "starting auto compaction");
             self.proposed = Some((revision, observation.now));
-            // One that is compacted already, say by a client, is done.
+            // The revision may be compacted already, for example by a client.
             self.check_success(observation);
         }
         self.sample(observation.revision);
@@ -146,7 +147,7 @@ impl Compactor {
         }
     }
 
-    /// The revision that may go now.
+    /// The revision to compact to now, if any.
     fn due(&mut self, observation: Observation) -> Option<i64> {
         let revision = match &mut self.mode {
             Mode::Revision { retention } => observation.revision - *retention,
@@ -184,7 +185,7 @@ impl Compactor {
 }
 
 impl Mode {
-    /// As etcd's flag has it.
+    /// The value of etcd's `--auto-compaction-mode`.
     fn name(&self) -> &'static str {
         match self {
             Mode::Periodic { .. } => "periodic",
@@ -199,12 +200,11 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// A member whose revision is the minute: what is compacted at which minute, until `end`.
+    /// A member that writes one revision per minute. `run` returns each compaction as (minute, revision).
     struct Member {
         compactor: Compactor,
         compact_revision: i64,
         is_leader: bool,
-        /// Whether proposals come to anything.
         proposals_succeed: bool,
     }
 
@@ -233,7 +233,7 @@ mod tests {
                 found.push((minute, revision));
                 if self.proposals_succeed {
                     self.compact_revision = revision;
-                    // The entry is applied in the same turn.
+                    // The entry is applied in the same loop iteration.
                     let applied = Observation {
                         compact_revision: revision,
                         ..observation
@@ -245,29 +245,29 @@ mod tests {
         }
     }
 
-    /// Figures by etcd's own rule: revisions are noted every 6 minutes after the look, and 11 of them kept, so that the
-    /// oldest is 66 minutes old from the second look after an hour on.
+    /// The expected values follow etcd's rule: a revision is sampled every 6 minutes, after the check, and 11 samples
+    /// are kept. So from the second poll after the first hour, the oldest sample is 66 minutes old.
     #[test]
-    fn an_hour_is_kept_and_compacted_every_hour() {
+    fn one_hour_retention_compacts_hourly() {
         let mut member = Member::new(AutoCompaction::Periodic(HOUR));
         assert_eq!(member.run(0..60), []);
         assert_eq!(member.run(60..200), [(60, 1), (120, 55), (180, 115)]);
     }
 
     #[test]
-    fn more_than_an_hour_is_kept_and_compacted_every_hour() {
+    fn longer_retention_compacts_hourly() {
         let mut member = Member::new(AutoCompaction::Periodic(3 * HOUR));
         assert_eq!(member.run(0..330), [(180, 1), (240, 55), (300, 115)]);
     }
 
     #[test]
-    fn less_than_an_hour_is_kept_and_compacted_as_often() {
+    fn shorter_retention_compacts_once_per_period() {
         let mut member = Member::new(AutoCompaction::Periodic(10 * MINUTE));
         assert_eq!(member.run(0..35), [(10, 1), (20, 10), (30, 20)]);
     }
 
     #[test]
-    fn who_does_not_lead_takes_notes_and_compacts_when_leading() {
+    fn follower_samples_and_compacts_once_it_is_leader() {
         let mut member = Member::new(AutoCompaction::Periodic(HOUR));
         member.is_leader = false;
         assert_eq!(member.run(0..90), []);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_tried_again_at_the_next_look() {
+    fn failed_compaction_is_retried_at_the_next_poll() {
         let mut member = Member::new(AutoCompaction::Periodic(HOUR));
         member.proposals_succeed = false;
         assert_eq!(member.run(0..68), [(60, 1), (66, 1)]);
@@ -285,14 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_else_compacted_is_not_proposed() {
+    fn already_compacted_revision_is_not_proposed() {
         let mut member = Member::new(AutoCompaction::Periodic(HOUR));
         member.compact_revision = 40;
         assert_eq!(member.run(0..150), [(120, 55)]);
     }
 
     #[test]
-    fn a_store_that_does_not_change_is_compacted_once() {
+    fn idle_store_is_compacted_once() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(HOUR)).unwrap();
         let mut compact_revision = -1;
         let mut proposed = Vec::new();
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_revisions_are_kept_every_five_minutes() {
+    fn revision_mode_compacts_every_five_minutes() {
         let mut member = Member::new(AutoCompaction::Revision(10));
         assert_eq!(member.run(0..22), [(10, 1), (15, 6), (20, 11)]);
         assert!(Compactor::new(AutoCompaction::Off).is_none());

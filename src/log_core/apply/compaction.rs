@@ -1,5 +1,5 @@
-//! Compactions of history: proposing those that nobody asks for, removing in slices what one leaves, and answering who
-//! waits until that is done.
+//! History compaction: proposes auto compactions, removes compacted records in slices, and replies to physical
+//! compactions when the removal is done.
 
 use super::auto_compaction::{Compactor, Observation};
 use super::loader::Loader;
@@ -16,30 +16,30 @@ use crate::state::outcome::Outcome;
 use crate::state::{CompactionProgress, State};
 use std::time::Duration;
 
-/// What a slice led to.
+/// The result of one slice of compaction.
 pub enum CompactionStep {
     /// There is nothing to do now.
     Idle,
-    /// Some was removed, and there may be more.
+    /// Some records were removed, and more may remain.
     More,
-    /// All was removed, and these can be answered behind the next view.
+    /// The compaction is done. These requests get their replies after the next view is published.
     Finished(Vec<(Waiter, Outcome)>),
-    /// A page that is needed is damaged, as described.
+    /// A required page is corrupt; holds the description.
     Corrupt(String),
 }
 
-/// The compaction under way, if there is one.
+/// The state of the running compaction, if any.
 pub struct Compaction {
-    /// Says when to begin one.
+    /// `None` if auto compaction is off.
     compactor: Option<Compactor>,
-    /// Physical compactions whose askers wait, with the compact revision.
+    /// Physical compaction requests that wait for the removal, each with its compact revision.
     waiting: Vec<(i64, Waiter, Outcome)>,
-    /// When one that could not read a page goes on.
+    /// When to resume after a page could not be read.
     retry_at: Duration,
 }
 
 impl Compaction {
-    /// None yet.
+    /// Creates an idle instance.
     pub fn new(settings: AutoCompaction) -> Compaction {
         Compaction {
             compactor: Compactor::new(settings),
@@ -48,12 +48,12 @@ impl Compaction {
         }
     }
 
-    /// Goes on for a log core before this one.
+    /// Takes over the auto compactor of the previous log core.
     pub fn inherit(&mut self, previous: Compaction) {
         self.compactor = previous.compactor;
     }
 
-    /// Looks at the clock; what only the leader may propose, if it is time for one.
+    /// Polls the auto compactor. Returns a leader-only proposal if a compaction is due.
     pub fn begin_if_due(&mut self, state: &State, is_leader: bool, now: Duration) -> Option<InternalRaftRequest> {
         let compactor = self.compactor.as_mut()?;
         let readable = state.readable();
@@ -73,27 +73,27 @@ impl Compaction {
         })
     }
 
-    /// When to call that if nothing happens before.
+    /// When `begin_if_due` should be called next.
     pub fn deadline(&self) -> Option<Duration> {
         self.compactor.as_ref()?.deadline()
     }
 
-    /// Keeps the answer to a compaction until what it leaves is removed.
+    /// Holds the reply to a physical compaction until its records are removed.
     pub fn reply_when_done(&mut self, revision: i64, waiter: Waiter, outcome: Outcome) {
         self.waiting.push((revision, waiter, outcome));
     }
 
-    /// Takes out who waits.
+    /// Removes and returns all waiters.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
         self.waiting.drain(..).map(|(_, waiter, _)| waiter)
     }
 
-    /// The revision below which nobody may read before the next slice.
+    /// The compact revision if a slice is due. The slice must wait until no reader is below that revision.
     pub fn target(&self, state: &State, now: Duration) -> Option<i64> {
         state.compaction_target().filter(|_| now >= self.retry_at)
     }
 
-    /// Removes a slice.
+    /// Removes one slice of records.
     pub fn step<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -126,8 +126,8 @@ impl Compaction {
         }
     }
 
-    /// Takes the keys of records that only the page store has. What can't be read is tried again later: nobody waits
-    /// for what is only to be removed.
+    /// Compacts the keys of records that are only in the page store. A failed read is retried later, since removal is
+    /// not urgent.
     fn compact_keys(
         &mut self,
         keys: Result<Option<(Vec<bytes::Bytes>, Revision)>, LoadError>,
@@ -148,7 +148,7 @@ impl Compaction {
                 self.retry_at = now + COMPACTION_RETRY;
                 match error {
                     LoadError::Disk { .. } => {
-                        tracing::error!("a compaction waits: {error}");
+                        tracing::error!(%error, "failed to read records for compaction; retrying later");
                         CompactionStep::Idle
                     }
                     corrupt => CompactionStep::Corrupt(format!("page file {}: {corrupt}", store.path().display())),
@@ -158,7 +158,7 @@ impl Compaction {
     }
 }
 
-/// The records that went since the index had `before` revisions.
+/// How many records were removed since the index held `before` revisions.
 fn removed(before: usize, state: &State) -> u64 {
     before.saturating_sub(state.keys().revisions()) as u64
 }

@@ -1,7 +1,7 @@
-//! Applying one entry at a time: fetch what decides, then run it on the state.
+//! Applies one entry at a time: loads the stored records that it depends on, then runs it on the state machine.
 //!
-//! In slices: an entry may stop on its budget and go on in the next turn, and an entry whose deciding records are not
-//! in memory waits for them, while everything else goes on (rule 18).
+//! Apply never blocks the log core (rule 18). An entry that uses up its work budget resumes in the next loop iteration,
+//! and one whose records are not in memory waits while everything else continues.
 
 use super::loader::{Fetch, Loader};
 use crate::consensus::position::Position;
@@ -21,34 +21,34 @@ use prost::Message;
 use raft::eraftpb::EntryType;
 use std::time::Duration;
 
-/// Where apply is.
+/// The progress of apply within the current entry.
 #[derive(Default)]
 pub struct Applier {
-    /// The entry under way: waiting for records or stopped on its budget.
+    /// The partly applied entry: it waits for records or has used up its budget.
     current: Option<Current>,
-    /// When the commit index is durable for which the next entry waits.
+    /// The WAL ticket of the commit index that must be durable before the next entry, a membership change, is applied.
     commit_ticket: Option<Ticket>,
-    /// An empty request. For each piece as long as this the allocator would tidy up all of its small ones.
+    /// Reused across entries: an allocation this large makes malloc consolidate its small free chunks.
     spare: Option<Box<InternalRaftRequest>>,
 }
 
-/// A request of the log, decoded.
+/// A decoded log entry.
 pub struct Decoded {
-    /// Where it stands.
+    /// The entry's index and term.
     pub position: Position,
-    /// In a place of its own, for it is long and this is moved.
+    /// Boxed because it is large and this struct is moved.
     pub request: Box<InternalRaftRequest>,
-    /// How long its entry is.
+    /// The length of the entry's payload, in bytes.
     pub length: usize,
-    /// Who waits for it.
+    /// The request that waits for the outcome.
     pub waiter: Option<Waiter>,
 }
 
 struct Current {
     entry: Decoded,
-    /// Bytes of the records that it has made.
+    /// Bytes of the records that the entry has written so far.
     record_bytes: u64,
-    /// What of it was counted for the next checkpoint.
+    /// Bytes already counted toward the next checkpoint.
     counted_bytes: u64,
     stage: Stage,
 }
@@ -56,23 +56,23 @@ struct Current {
 enum Stage {
     /// Records are being fetched.
     Loading,
-    /// Begun, and stopped on its budget.
+    /// Started, and paused because its budget is used up.
     Begun,
 }
 
 impl Applier {
-    /// Whether no entry is half applied.
+    /// Whether no entry is partly applied.
     pub fn is_idle(&self) -> bool {
         self.current.is_none()
     }
 
-    /// Who waits for what is half applied.
+    /// Abandons the partly applied entry and returns its waiter.
     pub fn take_waiter(&mut self) -> Option<Waiter> {
         self.current.take()?.entry.waiter
     }
 
-    /// Whether the next entry may be applied: a change of the membership once it is durable here that it is committed.
-    /// A member that forgot that would need the votes of those that are gone since.
+    /// Whether the next entry may be applied. A membership change waits until its commit index is durable in the WAL: a
+    /// member that forgot the commit after a crash would need the votes of members that have since been removed.
     pub fn may_begin_next(&mut self, replica: &mut Replica) -> bool {
         let next = replica.node_ref().committed().next();
         if next.is_none_or(|next| next.get_entry_type() == EntryType::EntryNormal) {
@@ -85,23 +85,23 @@ impl Applier {
         replica.wal().durable() >= ticket
     }
 
-    /// A change of the membership is applied: the next one has a commit index of its own.
+    /// Call when a membership change is applied: the next one must wait for its own commit index.
     pub fn reset_commit_ticket(&mut self) {
         self.commit_ticket = None;
     }
 
-    /// A request to decode into.
+    /// An empty request to decode into.
     pub fn empty_request(&mut self) -> Box<InternalRaftRequest> {
         self.spare.take().unwrap_or_default()
     }
 
-    /// Takes back a request that was applied.
+    /// Keeps an applied request's allocation for the next entry.
     pub fn reuse(&mut self, mut request: Box<InternalRaftRequest>) {
         request.clear();
         self.spare = Some(request);
     }
 
-    /// Begins with a request.
+    /// Starts applying an entry.
     pub fn begin(&mut self, entry: Decoded, state: &State, checkpoints: &Checkpoints, loader: &mut Loader) {
         let needed = state.required_records(&entry.request);
         if !needed.is_empty() {
@@ -116,7 +116,7 @@ impl Applier {
         });
     }
 
-    /// Goes on with the entry under way. `None` when it has to wait or its budget is used up.
+    /// Continues the current entry. Returns `None` if it waits for records or has used up its budget.
     pub fn step<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -125,7 +125,7 @@ impl Applier {
         loader: &mut Loader,
         now: Duration,
     ) -> Result<Option<(Decoded, Outcome)>, Fatal> {
-        let current = self.current.as_mut().expect("an entry is under way");
+        let current = self.current.as_mut().expect("an entry is being applied");
         let written = state.window().appended_bytes();
         let progress = match current.stage {
             Stage::Loading => {
@@ -143,7 +143,7 @@ impl Applier {
             }
             Stage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
-        // An entry may be longer than the records that it makes, or far shorter, as of a put that keeps a value.
+        // An entry can be longer than the records that it writes, or far shorter, as with `ignore_value` puts.
         current.record_bytes += state.window().appended_bytes() - written;
         let unstored = current.record_bytes.max(current.entry.length as u64);
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));
@@ -159,13 +159,13 @@ impl Applier {
                 Ok(None)
             }
             Progress::Done(outcome) => {
-                let current = self.current.take().expect("an entry is under way");
+                let current = self.current.take().expect("an entry is being applied");
                 Ok(Some((current.entry, outcome)))
             }
         }
     }
 
-    /// Whether more could be applied at once.
+    /// Whether more can be applied without waiting.
     pub fn has_more(&mut self, replica: &mut Replica, checkpoints: &Checkpoints, loader: &Loader) -> bool {
         match &self.current {
             Some(current) => matches!(current.stage, Stage::Begun) || !loader.is_reading(),
@@ -177,7 +177,7 @@ impl Applier {
     }
 }
 
-/// Looks up the keys of the entries that come next.
+/// Prefetches the index nodes for the keys of the next committed entries.
 pub fn prefetch_committed_keys(replica: &Replica, state: &mut State) {
     let mut keys: [&[u8]; TOGETHER] = [&[]; TOGETHER];
     let mut count = 0;

@@ -1,7 +1,7 @@
-//! Old records that decide about an entry, fetched from the page store before it is applied.
+//! Loads from the page store the old records that an entry needs, such as the values for a compare.
 //!
-//! The log core never waits for a read: it stops applying, goes on with everything else, and applies when the records
-//! are here.
+//! The log core never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
+//! arrived.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Completion, Disk, FileId, Operation, Outcome};
@@ -21,35 +21,34 @@ pub struct Loader {
     /// One for each read that may be in flight.
     tokens: Range<u64>,
     cache: PageCache,
-    /// Most bytes read together, so that they fit the cache.
+    /// The most bytes in one batch of reads, so that the batch fits the cache.
     read_batch_bytes: usize,
     root: Option<Root>,
     /// Ascending, fetched from the end.
     wanted: Vec<Revision>,
     placeholders: Placeholders,
     found: HashMap<Revision, Bytes>,
-    /// By token.
+    /// The pages being read, by disk token.
     in_flight: HashMap<u64, PageAddress>,
-    /// Whether something was found since pages were last read.
+    /// Whether a record was found since the last batch of reads.
     made_progress: bool,
-    /// How the first read that failed did, until somebody asks for what it was to bring.
+    /// The first read error, returned by the next `step` or `keys`.
     failed: Option<LoadError>,
 }
 
-/// How far a fetch is.
+/// The progress of a fetch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fetch {
-    /// Everything wanted is there.
+    /// All records are loaded.
     Done,
-    /// More can be done at once.
+    /// More work is ready.
     More,
     /// Pages are being read.
     Reading,
 }
 
 impl Loader {
-    /// A loader that reads `file` through a cache of `cache_bytes`, as many pages together as there are `tokens` for
-    /// its operations.
+    /// Creates a loader that reads `file` through a cache of `cache_bytes`, with at most one read in flight per token.
     pub fn new(file: FileId, tokens: Range<u64>, cache_bytes: usize) -> Loader {
         assert!(!tokens.is_empty(), "a read needs a token");
         Loader {
@@ -67,7 +66,7 @@ impl Loader {
         }
     }
 
-    /// Starts to fetch records from `root`. Of those that have one only the stand-in is kept.
+    /// Starts fetching records from `root`. For a record that has a stand-in, only the stand-in is kept.
     pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: Placeholders) {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());
@@ -76,32 +75,32 @@ impl Loader {
         self.found.clear();
     }
 
-    /// What its page cache holds and did.
+    /// Statistics of the loader's page cache.
     pub fn cache_use(&self) -> CacheUse {
         self.cache.usage()
     }
 
-    /// Whether the token is the loader's.
+    /// Whether the disk token belongs to the loader.
     pub fn owns(&self, token: u64) -> bool {
         self.tokens.contains(&token)
     }
 
-    /// Whether a read is under way: one fetch at a time.
+    /// Whether a read is in flight. Only one fetch runs at a time.
     pub fn is_reading(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// What was fetched.
+    /// The records fetched so far.
     pub fn found(&self) -> &HashMap<Revision, Bytes> {
         &self.found
     }
 
-    /// Goes on, with up to a slice of records.
+    /// Continues the fetch, by at most one slice of records.
     pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<Fetch, LoadError> {
         if self.is_reading() {
             return Ok(Fetch::Reading);
         }
-        // A failure that nothing is wanted after is a compaction's.
+        // If no record is wanted, any stored error belongs to a compaction.
         if self.wanted.is_empty() {
             self.root = None;
             return Ok(Fetch::Done);
@@ -109,7 +108,7 @@ impl Loader {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
-        let root = self.root.clone().expect("what is wanted is wanted of a root");
+        let root = self.root.clone().expect("a fetch has a root");
         let mut kept_bytes = 0;
         for _ in 0..APPLY_SLICE_RECORDS {
             let Some(revision) = self.wanted.last().copied() else {
@@ -142,8 +141,8 @@ impl Loader {
         Ok(Fetch::More)
     }
 
-    /// Reads the page that is missing, and with it those that the records wanted next miss. Once nothing was found
-    /// after such a round, the cache could not hold it: then that page alone.
+    /// Reads the missing page together with the pages that the next records need. If the previous batch yielded no
+    /// record, the cache could not hold it, so only the missing page is read.
     fn read_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, root: &Root, first: PageAddress) {
         let mut bytes = first.length();
         let mut batch = vec![first];
@@ -153,7 +152,7 @@ impl Loader {
                 if batch.len() == tokens || bytes >= self.read_batch_bytes {
                     break;
                 }
-                // Any other failure is met when it is this record's turn.
+                // Any other error is reported when the fetch reaches this record.
                 let Err(ReadFailure::Missing(address)) = root.record(&mut self.cache, id_of(*revision)) else {
                     continue;
                 };
@@ -175,7 +174,7 @@ impl Loader {
         self.in_flight.insert(token, address);
     }
 
-    /// Takes the end of a read. A failed one is the answer to the next `step` or `keys`.
+    /// Handles a read completion. An error is returned by the next `step` or `keys`.
     pub fn completed(&mut self, completion: Completion) {
         let address = self.in_flight.remove(&completion.token).expect("a read was in flight");
         let root = self.root.as_ref().expect("reading for a root");
@@ -185,7 +184,7 @@ impl Loader {
                 let inserted = root.insert(&mut self.cache, &address, &buffer[..length]);
                 inserted.map_err(LoadError::from)
             }
-            Ok(other) => unreachable!("a read answered {other:?}"),
+            Ok(other) => unreachable!("a read completed with {other:?}"),
             Err(source) => Err(LoadError::Disk {
                 offset: address.offset(),
                 source,
@@ -202,7 +201,7 @@ fn id_of(revision: Revision) -> RecordId {
     }
 }
 
-/// The stored form of a record: the encoded `KeyValue`, of a tombstone the key alone.
+/// The stored form of a record: the encoded `KeyValue`, with only the key for a tombstone.
 pub fn stored_bytes(record: &crate::pages::RecordView<'_>) -> Bytes {
     let mut bytes = Vec::new();
     KeyValueView::of_stored(record).encode(&mut bytes);
@@ -210,8 +209,8 @@ pub fn stored_bytes(record: &crate::pages::RecordView<'_>) -> Bytes {
 }
 
 impl Loader {
-    /// Keys of up to `budget` records of `root` from `from` through main revision `through`, and the first revision
-    /// that was not looked at. `None` while a page is being read: call again with the same arguments.
+    /// Returns the keys of up to `budget` records of `root`, from `from` through main revision `through`, and the first
+    /// revision not scanned. `None` while a page is being read: call again with the same arguments.
     pub fn keys<D: Disk + ?Sized>(
         &mut self,
         disk: &mut D,
@@ -226,7 +225,7 @@ impl Loader {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
-        // A root that is kept without need keeps its pages from being used again.
+        // Holding a root keeps its pages from being reused.
         self.root = None;
         let mut keys = Vec::new();
         let mut scan = RecordScan::new(id_of(from));

@@ -1,4 +1,4 @@
-//! Answers about applied entries that no published view shows yet.
+//! Outcomes of applied entries, held back until a published view contains them.
 
 use crate::log_core::mailbox::messages::{Dropped, MemberError, Reply};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
@@ -9,41 +9,41 @@ use crate::state::outcome::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Those of a batch, in the order of their entries.
+/// The outcomes of the current apply batch, in log order.
 #[derive(Default)]
 pub struct PendingOutcomes {
     outcomes: Vec<(Waiter, Outcome)>,
-    /// About changed members.
+    /// Replies to membership changes.
     members: Vec<(usize, Reply)>,
-    /// Since when there is something to do that was not answered.
+    /// When the current batch started.
     busy_since: Option<Duration>,
-    /// What answers that were given will still read in the index.
+    /// Revisions that replies already sent still read from the index; compaction must keep them.
     holds: Holds,
 }
 
 impl PendingOutcomes {
-    /// There is an entry to apply.
+    /// Starts timing the batch, unless it has started already.
     pub fn begin(&mut self, now: Duration) {
         self.busy_since.get_or_insert(now);
     }
 
-    /// Keeps what an entry did.
+    /// Queues the outcome of an entry.
     pub fn push(&mut self, waiter: Waiter, outcome: Outcome) {
         self.outcomes.push((waiter, outcome));
     }
 
-    /// Keeps what became of a change of the membership.
+    /// Queues the result of a membership change.
     pub fn push_members(&mut self, waiter: Option<Waiter>, result: Result<Vec<Member>, MemberError>) {
         self.members
             .extend(waiter.map(|Waiter { core, token }| (core, Reply::Members { token, result })));
     }
 
-    /// Whether entries wait to be answered.
+    /// Whether any outcome is queued.
     pub fn has_outcomes(&self) -> bool {
         !self.outcomes.is_empty()
     }
 
-    /// Gives all answers, behind the view that was just published.
+    /// Sends all queued replies. Call it right after publishing a view.
     pub fn send_all(&mut self, state: &State, replies: &mut Replies, now: Duration) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
         let apply_time = self
@@ -51,13 +51,12 @@ impl PendingOutcomes {
             .take()
             .map_or(Duration::ZERO, |since| now.saturating_sub(since));
         self.send_outcomes(&mut outcomes, apply_time, state, replies);
-        // Kept for its room, which is large.
+        // Reuse the allocation, which is large.
         self.outcomes = outcomes;
         replies.append(&mut self.members);
     }
 
-    /// Gives answers that were kept elsewhere, behind the view that was just published. `apply_time`: for how long apply
-    /// had had them to do.
+    /// Sends replies for `outcomes`. Call it right after publishing a view. `apply_time` is how long their batch took.
     pub fn send_outcomes(
         &mut self,
         outcomes: &mut Vec<(Waiter, Outcome)>,
@@ -84,12 +83,12 @@ impl PendingOutcomes {
         }
     }
 
-    /// The lowest revision that answers which were given will still read.
+    /// The lowest revision that replies already sent still read.
     pub fn lowest_hold(&mut self) -> i64 {
         self.holds.lowest()
     }
 
-    /// Ends: what entries did was not published, and may never be here.
+    /// Fails the queued outcomes when the log core stops: their entries were not published here, and may never be.
     pub fn abort(&mut self, replies: &mut Replies) {
         let waiting = self.outcomes.drain(..).map(|(waiter, _)| waiter);
         replies.fail_all(waiting, Dropped::TimedOut);

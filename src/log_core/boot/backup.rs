@@ -1,8 +1,8 @@
-//! A member's directory made of a backup: that of a founder of a new cluster, which begins with the backup's state.
+//! Restores a backup into the data directory of an initial member of a new cluster.
 //!
-//! The directory is as a member leaves it that has applied the founders' membership changes. All founders restore the
-//! same backup and hold the same, members of etcd's that etcdutl restored among them. Nothing refers to where it lies,
-//! so the caller makes it under another name and renames it when it is whole.
+//! The result looks like the directory of a member that has applied the bootstrap membership changes. All initial
+//! members restore the same backup and so hold the same state, including etcd members restored with etcdutl. No file
+//! records its own path, so the caller can build the directory under a temporary name and rename it when complete.
 
 use super::directory::{PAGE_FILE, make_guard};
 use crate::consensus::bootstrap::create_from_backup;
@@ -18,39 +18,39 @@ use crate::wal;
 use raft::eraftpb::ConfState;
 use std::path::PathBuf;
 
-/// What a member's directory is made of.
+/// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The backup: etcd's database file, or the file that the pairs of [`Restore`] come from.
+    /// The backup: an etcd database file, or the file that the pairs given to [`Restore`] come from.
     pub database: PathBuf,
-    /// What becomes `member` in the data directory. The directory around it exists.
+    /// The future `member` directory of the data directory. Its parent must exist.
     pub directory: PathBuf,
-    /// Where the log is made. The directory around it exists, or is made with `directory`.
+    /// The WAL directory. Its parent must exist or be created with `directory`.
     pub wal_directory: PathBuf,
     /// The new cluster's members.
     pub initial_members: Vec<Member>,
-    /// Which of them this one is.
+    /// The ID of this member, one of `initial_members`.
     pub member_id: u64,
-    /// By how much the revision rises; all before it counts as compacted then. 0 leaves it as it is.
+    /// How much to add to the revision; all earlier revisions then count as compacted. 0 leaves it unchanged.
     pub raise_revision: i64,
 }
 
-/// Why a backup makes no member.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// A directory or file can't be used.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The backup can't be taken over.
+    /// The backup can't be imported.
     #[error(transparent)]
     Import(#[from] ImportError),
-    /// The log can't be made.
+    /// The WAL can't be created.
     #[error(transparent)]
     Log(#[from] ReplicaError),
 }
 
-/// Makes the directory, durable when this returns, and tells how many records were taken over on the way. After an
-/// error it is of no use.
+/// Creates the directory, which is durable on return. `progress` receives the number of records imported. After an
+/// error the directory is unusable.
 pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(u64)) -> Result<Imported, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = Import::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
@@ -64,7 +64,7 @@ pub fn restore<D: Disk>(disk: &mut D, backup: &Backup, mut progress: impl FnMut(
     complete(disk, backup, imported)
 }
 
-/// As [`restore`], of pairs that the caller reads: those of a page file whose WAL is lost.
+/// Like [`restore`], for key-value pairs that the caller supplies: those of a page file whose WAL is lost.
 pub struct Restore<'a, D> {
     disk: &'a mut D,
     backup: &'a Backup,
@@ -72,7 +72,7 @@ pub struct Restore<'a, D> {
 }
 
 impl<'a, D: Disk> Restore<'a, D> {
-    /// Makes the directory with an empty page file.
+    /// Creates the directory with an empty page file.
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
         let mut builder = StoreBuilder::new(disk, &backup.database, &pages, Options::new(0..OPERATIONS as u64))?;
@@ -111,7 +111,7 @@ fn complete<D: Disk>(disk: &mut D, backup: &Backup, imported: Imported) -> Resul
     Ok(imported)
 }
 
-/// Makes the log, which begins behind what the page file holds.
+/// Creates a WAL that starts after the page file's applied index.
 fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, fields: &StateFields) -> Result<(), ReplicaError> {
     let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
     let identity = Identity {

@@ -1,9 +1,11 @@
-//! The data directory at start: whose it is, what may be opened in it, and the file that keeps etcd out of it.
+//! Checks and prepares the data directory at startup, including the guard file that keeps etcd out of it.
 //!
-//! Promises: a directory with etcd's data, or with a log and without our page file, is refused before anything in it is
-//! made, changed or synced. A directory of ours holds [`GUARD_FILE`] under the name of etcd's database from before its
-//! first log record on: any etcd opens that file first, finds no database, and ends with an error that names it.
-//! Without it, etcd would replay or skip our log and serve what it made of that.
+//! A directory that holds etcd's data, or a WAL without ringd's page file, is refused before anything in it is created,
+//! changed or synced.
+//!
+//! From before its first WAL record, a ringd directory holds [`GUARD_FILE`] under the name of etcd's database. etcd
+//! opens that file first, finds no database, and exits with an error that names it. Without the guard, etcd would
+//! replay or skip ringd's WAL and serve the result.
 
 use super::{Boot, BootError};
 use crate::consensus::replica::ReplicaError;
@@ -16,19 +18,19 @@ use std::path::{Path, PathBuf};
 
 /// The page file's name in `member/snap`.
 pub const PAGE_FILE: &str = "db.ringd";
-/// The name of etcd's database in `member/snap`; in a directory of ours the guard's.
+/// The name of etcd's database in `member/snap`, which ringd uses for the guard file.
 pub const GUARD_FILE: &str = "db";
 /// The guard while it is being written.
 const GUARD_TEMPORARY: &str = "db.guard";
-/// How a guard begins.
+/// The first line of the guard file.
 const GUARD_MARK: &str = "ringd data directory\n";
-/// The rest of it.
+/// The rest of the guard file.
 const GUARD_TEXT: &str = "
 This is not an etcd database. The data is in db.ringd beside this file and in the write-ahead log, and it belongs to
 ringd: start ringd on this directory, not etcd. This file is here so that an etcd started by mistake ends with an error
 instead of beginning with an empty store. Do not remove it.
 ";
-/// Its length: two pages of bbolt, whose first look then is at their contents and not at their number.
+/// The guard's length: two bbolt pages, so that bbolt rejects the file for its contents and not for its size.
 const GUARD_BYTES: usize = 8192;
 
 /// Checks that the WAL reaches the last segment that the member wrote to. Changes nothing.
@@ -43,7 +45,7 @@ pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wa
     })
 }
 
-/// Opens the page store, making directory, guard and page file where there is nothing yet.
+/// Opens the page store, creating the directories, the guard and the page file if they are missing.
 pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore, BootError> {
     let member = boot.data_directory.join("member");
     let snap = member.join("snap");
@@ -87,20 +89,20 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &Boot) -> Result<PageStore
     Ok(store)
 }
 
-/// What a data directory holds.
+/// The files found in a data directory.
 struct DirectoryContents {
-    /// The file that keeps etcd out.
+    /// The guard file exists.
     guard: bool,
-    /// A database under the guard's name.
+    /// A file with the guard's name exists and is not the guard.
     etcd_data: bool,
-    /// Our page file.
+    /// ringd's page file exists.
     pages: bool,
-    /// Segments of a log.
+    /// WAL segments exist.
     log: bool,
 }
 
 impl DirectoryContents {
-    /// Looks without changing anything.
+    /// Changes nothing on disk.
     fn inspect<D: Disk>(disk: &mut D, snap: &Path, wal: &Path) -> Result<DirectoryContents, BootError> {
         let names = match disk.list(snap) {
             Err(error) if error.is_not_found() => Vec::new(),
@@ -117,7 +119,7 @@ impl DirectoryContents {
     }
 }
 
-/// Whether a file is the guard, and so no database.
+/// Whether the file is ringd's guard rather than a database.
 pub fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
     let (file, _) = disk.open(path, OpenMode::ReadOnly)?;
     let read = disk.read(file, 0, crate::io::buffer::ALIGNMENT);
@@ -126,7 +128,7 @@ pub fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
     Ok(buffer[..length].starts_with(GUARD_MARK.as_bytes()))
 }
 
-/// Makes the guard, durable under its name before this returns.
+/// Creates the guard file; its contents and name are durable on return.
 pub(super) fn make_guard<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
     let text = [GUARD_MARK, GUARD_TEXT].concat();
     let mut buffer = AlignedBuffer::zeroed(GUARD_BYTES);
@@ -136,7 +138,7 @@ pub(super) fn make_guard<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskE
     disk.call(Operation::SyncDirectory { path }).map(|_| ())
 }
 
-/// Makes the names of the directories durable, at every start: the one that made them may have died before it did.
+/// Syncs the directories at every startup: the process that created them may have crashed before it synced them.
 fn sync_directories<D: Disk>(disk: &mut D, data: &Path, member: &Path, snap: &Path) -> Result<(), DiskError> {
     for directory in [snap, member, data] {
         let path = directory.to_path_buf();
@@ -148,7 +150,7 @@ fn sync_directories<D: Disk>(disk: &mut D, data: &Path, member: &Path, snap: &Pa
         None => return Ok(()),
     };
     match disk.call(Operation::SyncDirectory { path }) {
-        // A directory that we may not open is not one that we have made the data directory in and must answer for.
+        // If ringd may not open the parent, it did not create the data directory there and need not sync it.
         Err(error) if error.source.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
         other => other.map(|_| ()),
     }

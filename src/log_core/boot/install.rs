@@ -1,7 +1,7 @@
-//! A snapshot of another member in place of what this one holds (rule 9).
+//! Completes the installation of a snapshot from another member (rule 9).
 //!
-//! `snapshot_install` has the order of what happens. A start does the last two steps of it: it lets the log begin anew
-//! behind the snapshot, and puts its page file in the place of the old one.
+//! `replication::snapshot_install` lists the steps. Startup performs the last two: it restarts the WAL from the
+//! snapshot, and renames the snapshot's page file over the old one.
 
 use super::directory::PAGE_FILE;
 use super::{Boot, BootError, applied};
@@ -11,7 +11,7 @@ use crate::pages::PageStore;
 use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use std::path::Path;
 
-/// Finishes an installation that the last life of the member began.
+/// Finishes an installation that the previous log core began, and removes snapshots that were only received.
 pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &Boot) -> Result<(), BootError> {
     let snap = boot.data_directory.join("member").join("snap");
     let names = match disk.list(&snap) {
@@ -27,8 +27,8 @@ pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &Boot) -> Result<
     if !names.iter().any(|name| name == INSTALLING_FILE) {
         return Ok(());
     }
-    // The last life may have died before the name was durable, and without it the log must not begin anew (rule
-    // 1).
+    // The previous process may have crashed before the rename was durable, and the WAL must not restart from the
+    // snapshot until it is (rule 1).
     disk.call(Operation::SyncDirectory { path: snap.clone() })?;
     let path = snap.join(INSTALLING_FILE);
     let store = PageStore::open(disk, &path, boot.pages.clone())?;
@@ -38,11 +38,11 @@ pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &Boot) -> Result<
     disk.call(Operation::Close { file })?;
     restart_from_snapshot(disk, &boot.wal_directory, &boot.replica, &applied)?;
     rename_durably(disk, &path, &snap.join(PAGE_FILE))?;
-    tracing::info!(index = applied.position.index, "installed a snapshot of another member");
+    tracing::info!(index = applied.position.index, "applied snapshot");
     Ok(())
 }
 
-/// Gives a file another name, durably.
+/// Renames a file and syncs its directory.
 fn rename_durably<D: Disk + ?Sized>(disk: &mut D, from: &Path, to: &Path) -> Result<(), DiskError> {
     let (from, to) = (from.to_path_buf(), to.to_path_buf());
     let path = to.parent().unwrap_or(Path::new("/")).to_path_buf();

@@ -1,7 +1,7 @@
-//! Starting a log core: page store, index, log, and the replay of what the page store lacks.
+//! Log core startup: opens the page store, rebuilds the index, recovers the WAL and replays the unapplied entries.
 //!
-//! Blocking: nothing is served before this is over. What is read is made durable again before raft sees it (rule 1); a
-//! log without our page file, or etcd's own data, is refused untouched.
+//! Startup blocks; nothing is served until it completes. Everything read is synced again before raft sees it (rule 1).
+//! A WAL without ringd's page file, or etcd's own data, is refused and left untouched.
 
 pub mod backup;
 pub mod directory;
@@ -34,42 +34,42 @@ use std::time::{Duration, Instant};
 
 pub use crate::consensus::replica::Applied;
 
-/// Everything a log core starts from.
+/// Everything needed to start a log core.
 #[derive(Clone, Debug)]
 pub struct Boot {
     /// The data directory.
     pub data_directory: PathBuf,
-    /// The log's directory.
+    /// The WAL directory.
     pub wal_directory: PathBuf,
-    /// How the replica works.
+    /// Options for raft and the WAL.
     pub replica: ReplicaOptions,
-    /// How the page store works.
+    /// Options for the page store.
     pub pages: pages::Options,
-    /// Threads that decode the page store's records during the start; 0 decodes them between the reads.
+    /// Threads that decode the page store's records at startup; with 0 the calling thread decodes between reads.
     pub decoders: usize,
-    /// The tokens of the log core's own reads, as many as may be in flight.
+    /// Disk tokens for the log core's own page reads, one per read in flight.
     pub loader_tokens: Range<u64>,
-    /// How the log core works.
+    /// Options for the log core.
     pub options: Options,
-    /// Leases.
+    /// Options for leases.
     pub lessor: LessorConfig,
-    /// This member as it is told to others.
+    /// This member, as published to the cluster.
     pub member: Member,
-    /// With whom a new cluster begins, this member among them; empty for a member that joins one. A log that exists has
-    /// its own beginning.
+    /// The members of a new cluster, including this one; empty when joining a cluster. Ignored if the WAL has entries.
     pub initial_members: Vec<Member>,
-    /// Ticks that count as gone when the member has heard of two others, for a first election without a whole time-out:
-    /// if there is a leader, they let it be heard first.
+    /// Ticks by which to fast-forward the first election timeout once two peers are connected
+    /// (`--initial-election-tick-advance`). The remaining ticks let an existing leader be heard first.
     pub initial_tick_advance: usize,
     /// The cluster version to set when there is none.
     pub cluster_version: String,
-    /// What serve cores read.
+    /// The revisions that the serve cores are reading.
     pub readers: Readers,
 }
 
 impl Boot {
-    /// For another log core in the same process, with the state that was installed: its log says who it is, it leaves
-    /// its cluster at most once, and nobody waits for it as for a member that starts.
+    /// Adjusts the options for restarting the log core in the same process after a snapshot was installed: the identity
+    /// comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since the
+    /// serve cores are running.
     pub fn prepare_restart(&mut self) {
         self.replica.identity = None;
         self.replica.force_new_cluster = false;
@@ -78,7 +78,7 @@ impl Boot {
     }
 }
 
-/// The time during startup, which blocks. Any function that returns the time is one.
+/// The clock used during startup, which blocks. Implemented for any function that returns the time.
 pub trait StartupClock {
     /// The log core's time.
     fn now(&self) -> Duration;
@@ -95,7 +95,7 @@ impl<F: Fn() -> Duration> StartupClock for F {
     }
 }
 
-/// Why the start failed.
+/// Why startup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// A directory or file can't be used.
@@ -103,21 +103,21 @@ pub enum BootError {
     Disk(#[from] DiskError),
     /// The directory holds etcd's data.
     #[error(
-        "{path} is etcd's own data; ringd does not touch it: choose another --data-dir; `ringctl snapshot restore` \
-         makes one of a backup of that data"
+        "{path} is etcd's own data, which ringd cannot open: choose another --data-dir, or import a backup of that \
+         data with `ringctl snapshot restore`"
     )]
     EtcdData {
         /// The file found.
         path: PathBuf,
     },
-    /// There is a log but no page file.
+    /// There is a WAL but no page file.
     #[error(
-        "{wal} holds a write-ahead log but {pages} is missing: it is etcd's directory, or the page file was lost; \
+        "{wal} holds a WAL but {pages} is missing: it is etcd's directory, or the page file was lost; \
          ringd leaves it untouched: choose another --data-dir; if the file was lost, {}",
         REMEDY
     )]
     LogWithoutPages {
-        /// The log's directory.
+        /// The WAL directory.
         wal: PathBuf,
         /// The page file.
         pages: PathBuf,
@@ -135,10 +135,10 @@ pub enum BootError {
         /// The page file.
         pages: PathBuf,
     },
-    /// The page store.
+    /// The page store failed.
     #[error(transparent)]
     Pages(#[from] StoreFailure),
-    /// A page needed for the start.
+    /// A page needed for startup is unreadable or invalid.
     #[error("{path}: {reason}; {}", REMEDY)]
     Page {
         /// The page file.
@@ -146,19 +146,19 @@ pub enum BootError {
         /// Which page and what is wrong.
         reason: String,
     },
-    /// What the page store holds makes no state.
+    /// The page store's contents are not a valid state.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The log or raft.
+    /// The WAL or raft failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// Replaying the log.
+    /// Replaying the WAL failed.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
 
-/// Starts a log core. A sole voter leads when this returns, has applied an entry of its own term and has published
-/// itself; any other has applied what it knows to be committed, and does the rest as it goes on.
+/// Starts a log core. On return a sole voter is the leader, has applied an entry of its own term and has published its
+/// attributes. Any other member has applied what it knows to be committed, and does the rest while serving.
 pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
@@ -188,7 +188,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
     if let Some(repair) = repair {
         tracing::warn!(
             file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,
-            "cut the torn tail of the write-ahead log; nothing acknowledged was in it"
+            "repaired the WAL: truncated a torn write that was never acknowledged"
         );
     }
     // On a full disk the WAL makes space for its next segment by removing those it no longer needs.
@@ -213,24 +213,24 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
     tracing::info!(
         from = restored,
         to = core.state().applied_index(),
-        leads = core.is_leader(),
+        is_leader = core.is_leader(),
         took = ?began.elapsed(),
         peak_memory = core.startup_bytes(),
-        "replayed the write-ahead log"
+        "replayed the WAL"
     );
     space::log_write_blockers(core.state(), &boot.options.memory);
     Ok(core)
 }
 
-/// Whether a start makes a state of what a page file holds, for who checks one without a start, and what its log has to
-/// fit.
+/// Checks offline that startup could restore the state from a page file. Returns the position that the WAL must
+/// continue.
 pub fn check_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<Applied, BootError> {
     let applied = applied(store.root(), store.path())?;
     restore(disk, store, LessorConfig::default(), 0)?;
     Ok(applied)
 }
 
-/// A member that a cluster begins with: it has published nothing of itself yet.
+/// The bootstrap entry for `member`. Name and client URLs are empty until the member publishes them.
 fn initial_member(member: &Member) -> InitialMember {
     let context = serde_json::to_vec(&Member {
         name: String::new(),
@@ -274,12 +274,12 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
         let last = core.last_index();
         core.is_published() && core.state().applied_index() == last && core.is_drained()
     })?;
-    // Nobody asked for anything yet.
+    // No client request exists yet, so the replies have no recipient.
     core.take_replies();
     Ok(())
 }
 
-/// Turns the core until `done`.
+/// Runs the log core's loop until `done` returns true.
 fn run_until<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,

@@ -1,8 +1,8 @@
-//! Taking the state over from the page store at boot.
+//! Rebuilds the state from the page store at startup.
 //!
-//! The small trees first, then all records' heads: this thread reads and writes the index, other threads, which live no
-//! longer than that, verify, decode and sort. What is under way between them is bounded: a batch of leaves for each
-//! thread, two waiting, one being read. The disk sees the same operations however many threads there are.
+//! The small trees are read first, then the heads of all records. The calling thread reads pages and builds the index;
+//! scoped threads verify, decode and sort. The work in flight is bounded: one batch of leaves per thread, two queued
+//! and one being read. The disk sees the same operations whatever the number of threads.
 
 use super::BootError;
 use crate::io::disk::Disk;
@@ -44,7 +44,7 @@ pub(super) fn restore<D: Disk>(
             spare: Vec::new(),
         };
         let result = records.run(disk);
-        // After an error, too, the disk is left with nothing in flight.
+        // Leave no disk operation in flight, even after an error.
         let migration = records.scan.stop(store, disk);
         result.map(|()| migration)
     })?;
@@ -94,18 +94,18 @@ fn restore_tree<D: Disk>(
 enum DecodeError {
     Page(Corrupt),
     Records(index::RestoreError),
-    /// Keys lie outside their leaves, which takes the disk.
+    /// Some keys are stored outside their leaves, so decoding needs disk reads.
     KeysOutside,
 }
 
-/// One decoding thread's ends: batches, each with memory for its records, go and come back.
+/// The channels to and from one decoding thread. Each batch travels with the buffer for its records.
 struct Decoder {
     work: Sender<(LeafBatch, RestoreBatch)>,
     done: Receiver<(LeafBatch, RestoreBatch, Result<(), DecodeError>)>,
 }
 
 impl Decoder {
-    /// A thread, if there can be one more.
+    /// Spawns the thread; `None` if that fails.
     fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<Decoder> {
         let (work, batches) = channel::<(LeafBatch, RestoreBatch)>();
         let (results, done) = channel();
@@ -121,7 +121,7 @@ impl Decoder {
         match thread.spawn_scoped(scope, decode_all) {
             Ok(_) => Some(Decoder { work, done }),
             Err(error) => {
-                tracing::warn!("the start goes on with {number} threads to decode records: {error}");
+                tracing::warn!(%error, threads = number, "failed to spawn a record decoding thread; using fewer threads");
                 None
             }
         }
@@ -156,13 +156,13 @@ fn push(records: &mut RestoreBatch, head: &RecordHead<'_>) -> Result<(), index::
     records.push(Revision::new(head.id.main, head.id.sub), &fields, head.tombstone)
 }
 
-/// All records on their way from the file to the index.
+/// The pipeline that moves all records from the page file into the index.
 struct Records<'a> {
     store: &'a PageStore,
     scan: BootScan,
     restore: &'a mut Restore,
     decoders: Vec<Decoder>,
-    /// Batches given to the lanes in turn, and taken back from them in the same order.
+    /// Batches are sent to the decoders round-robin and received in the same order.
     sent: usize,
     received: usize,
     spare: Vec<RestoreBatch>,
@@ -178,7 +178,7 @@ impl Records<'_> {
                 continue;
             }
             let decoder = &self.decoders[self.sent % self.decoders.len()];
-            // A lane whose thread has panicked is noticed when its result is asked for.
+            // If the thread has panicked, `receive` detects it.
             let _ = decoder.work.send((leaves, records));
             self.sent += 1;
             if self.sent - self.received > self.decoders.len() + 1 {
@@ -219,7 +219,7 @@ impl Records<'_> {
         Ok(())
     }
 
-    /// Takes records over some of whose keys have to be read first. Such keys are long: they are taken in parts.
+    /// Adds a batch whose keys must be read from outside the leaves. Such keys are long, so it is added in parts.
     fn add_batch_with_overflow_keys<D: Disk>(
         &mut self,
         disk: &mut D,

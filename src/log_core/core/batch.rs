@@ -1,4 +1,4 @@
-//! What an entry of the log means to all parts: in batches, with a view published per batch before its answers leave.
+//! Applies committed entries in batches. Each batch publishes a view before its replies are sent.
 
 use super::{Fatal, LogCore};
 use crate::access;
@@ -17,7 +17,7 @@ use raft::eraftpb::{Entry, EntryType};
 use std::time::Duration;
 
 impl LogCore {
-    /// Applies up to a batch of entries. True when more could be applied at once.
+    /// Applies up to one batch of entries. Returns true if more can be applied without waiting.
     pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
         if !self.is_up_to_date() {
             self.outcomes.begin(now);
@@ -36,7 +36,7 @@ impl LogCore {
                 if self.checkpoints.is_saturated() && self.replica.node_ref().has_committed() {
                     self.checkpoints.mark_apply_blocked(now);
                 }
-                // A compaction may be reading: there is one loader, and the next entry may need it.
+                // A compaction may be using the only loader, which the next entry may need.
                 let waits = self.checkpoints.is_saturated() || self.loader.is_reading();
                 if waits || !self.applier.may_begin_next(&mut self.replica) {
                     break;
@@ -56,7 +56,7 @@ impl LogCore {
             self.entry_applied(&entry, outcome, now);
             self.applier.reuse(entry.request);
         }
-        // A batch may end in the middle of an entry: then it is published, and answered, when that entry is done.
+        // If the batch ends within an entry, publishing and replies wait until that entry is done.
         if (changed || self.outcomes.has_outcomes()) && self.applier.is_idle() {
             self.replica.node().applied(self.state.applied_index());
             self.checkpoints.trim_window(&mut self.state);
@@ -68,7 +68,7 @@ impl LogCore {
             .has_more(&mut self.replica, &self.checkpoints, &self.loader))
     }
 
-    /// Begins with an entry. False when it was done with right away.
+    /// Starts applying an entry. Returns false if it is already complete.
     fn begin_entry(&mut self, entry: Entry, now: Duration) -> Result<bool, Fatal> {
         let position = Position {
             index: entry.index,
@@ -77,7 +77,7 @@ impl LogCore {
         let waiter = self.proposals.take_appended(position, &mut self.replies);
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
-                // raft puts nothing in the place of a membership change that comes while another is under way.
+                // raft replaces a membership change by an empty entry if another one is pending.
                 self.replies.fail_all(waiter, Dropped::NoLeader);
                 self.state.skip(position.index, position.term);
                 Ok(false)
@@ -93,7 +93,7 @@ impl LogCore {
             }
             EntryType::EntryConfChangeV2 => Err(Fatal::Entry {
                 index: position.index,
-                reason: "it is a ConfChangeV2, which etcd's log never holds".to_string(),
+                reason: "ConfChangeV2 is not supported (etcd never writes it)".to_string(),
             }),
         }
     }
@@ -122,15 +122,15 @@ impl LogCore {
             return Err(Fatal::Entry {
                 index: position.index,
                 reason: format!(
-                    "the name {:?}... is longer than ringd stores",
+                    "the name {:?}... exceeds ringd's length limit",
                     &name[..name.floor_char_boundary(32)]
                 ),
             });
         }
         let quota_bytes = quota::entry_bytes(&request);
         if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
-            // The member that took it may have a larger quota. It is applied everywhere; who has no room for it raises
-            // the alarm.
+            // The proposing member may have a larger quota. Every member applies the entry, and one that is over its
+            // own quota raises the alarm.
             self.has_space(quota_bytes, now);
         }
         if let Some(alarm) = &request.alarm {
@@ -147,7 +147,7 @@ impl LogCore {
         Ok(())
     }
 
-    /// What follows an applied entry. A physical compaction is answered when it is done.
+    /// Handles the outcome of an entry. The reply to a physical compaction waits until the records are removed.
     fn entry_applied(&mut self, entry: &Decoded, outcome: Outcome, now: Duration) {
         let Decoded { request, waiter, .. } = entry;
         self.counters.applied(request, &outcome);
@@ -168,7 +168,7 @@ impl LogCore {
         }
     }
 
-    /// Applies a change of the membership that is committed. `waiter` is whoever waits for its position.
+    /// Applies a committed membership change. `waiter` is the request that waits for this log position.
     fn change_members(&mut self, entry: &Entry, waiter: Option<Waiter>, now: Duration) -> Result<(), Fatal> {
         let (node, members) = (self.replica.node(), self.state.members_mut());
         let applied = self.changes.apply(entry, node, members);
@@ -198,7 +198,7 @@ impl LogCore {
         Ok(())
     }
 
-    /// Removes what a compaction leaves, by slices. True when more could be removed at once.
+    /// Removes one slice of compacted records. Returns true if more can be removed without waiting.
     pub(super) fn compact_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> bool {
         let Some(target) = self
             .compaction
@@ -207,7 +207,7 @@ impl LogCore {
         else {
             return false;
         };
-        // Holds first: who has let go of one may have been noted as a reader right before.
+        // Read the holds first: a serve core may register as a reader just before it releases its hold.
         if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
         }
@@ -231,7 +231,7 @@ impl LogCore {
         }
     }
 
-    /// Publishes the state as it is, above the newest checkpoint.
+    /// Publishes the current state on top of the newest checkpoint.
     pub(super) fn publish(&mut self) {
         let root = self.checkpoints.store().root().clone();
         self.views.publish(&mut self.state, self.replica.node_ref(), root);

@@ -1,4 +1,4 @@
-//! What comes in: requests of serve cores, and what the transport of peers' messages has. Each is for one part or two.
+//! Dispatches requests from the serve cores and events from the peer transport to the log core's parts.
 
 use super::{Counters, LogCore};
 use crate::consensus::position::Position;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 impl LogCore {
-    /// Takes a request of serve core `core`.
+    /// Handles a request from serve core `core`.
     pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
         match request {
             Request::Propose {
@@ -70,12 +70,12 @@ impl LogCore {
                     self.proposals.add_leader_only(request, now);
                 }
             }
-            // The turn that it begins looks at the readers.
+            // Only wakes the log core; the next loop iteration checks the readers.
             Request::CompactionHashed => {}
         }
     }
 
-    /// Takes a client's proposal, unless there is a reason not to.
+    /// Admits or refuses a client's proposal.
     fn propose(&mut self, waiter: Waiter, id: u64, payload: Bytes, quota_bytes: usize, now: Duration) {
         let refused = if self.shutdown.is_stopping() {
             Some(Dropped::Stopping)
@@ -100,12 +100,12 @@ impl LogCore {
             && self.replica.node_ref().entry_bytes() > self.checkpoints.memory().full_disk_admission_max()
     }
 
-    /// Proposes a request of the member itself, for which nobody waits, through whoever leads.
+    /// Proposes an internal request, which has no waiter. A follower forwards it to the leader.
     pub fn propose_internal(&mut self, request: InternalRaftRequest, now: Duration) {
         self.proposals.add_internal(request, now);
     }
 
-    /// Whether disk, quota and memory budget leave room; raises NOSPACE when one of the latter does not.
+    /// Whether disk, quota and memory budget allow the write. Raises NOSPACE if the quota or the budget is exhausted.
     pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
         let (log, state) = (self.replica.wal(), &self.state);
         let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
@@ -124,7 +124,7 @@ impl LogCore {
         }
     }
 
-    /// Takes a client's change of the membership: refuses what etcd refuses before it is proposed.
+    /// Queues a client's membership change, unless it fails the checks that etcd makes before proposing.
     fn propose_change(
         &mut self,
         waiter: Waiter,
@@ -151,12 +151,12 @@ impl LogCore {
         self.replies.send(core, Reply::Members { token, result });
     }
 
-    /// Whether others have to confirm that this member leads before it answers what only the leader may.
+    /// Whether a leader-only lease request must first confirm leadership by ReadIndex.
     fn needs_read_index(&self) -> bool {
         self.leadership.is_established_leader() && !self.replica.node_ref().is_sole_voter()
     }
 
-    /// Renews a lease once this member is known to lead still (rule 20).
+    /// Renews a lease once leadership is confirmed (rule 20).
     pub(super) fn renew(&mut self, waiter: Waiter, id: i64, now: Duration) {
         match self.needs_read_index() {
             true => self.reads.add(ReadWaiter::Renewal(waiter, id), now),
@@ -172,8 +172,7 @@ impl LogCore {
         }
     }
 
-    /// Tells what is left of a lease, once this member is known to lead still and to have applied what others may know
-    /// of already.
+    /// Replies with a lease's remaining TTL, once leadership is confirmed and the read index is applied.
     fn time_to_live(&mut self, waiter: Waiter, id: i64, keys: bool, now: Duration) {
         match self.needs_read_index() {
             true => self.reads.add(ReadWaiter::TimeToLive(waiter, id, keys), now),
@@ -190,7 +189,7 @@ impl LogCore {
         self.replies.send(core, Reply::TimeToLive { token, lease });
     }
 
-    /// Answers those whose read index is contained in what is published.
+    /// Completes the requests whose read index is covered by the published view.
     pub(super) fn complete_reads(&mut self, now: Duration) {
         while let Some(waiting) = self.reads.take_confirmed(self.views.index()) {
             for waiter in waiting {
@@ -243,7 +242,7 @@ impl LogCore {
         }
     }
 
-    /// What the shares of the memory budget hold that are the log core's.
+    /// The log core's use of its shares of the memory budget.
     pub fn memory(&self) -> MemoryUse {
         let store = self.checkpoints.store();
         MemoryUse {
@@ -258,7 +257,7 @@ impl LogCore {
         }
     }
 
-    /// Takes what the transport of peers' messages has.
+    /// Handles an event from the peer transport.
     pub fn handle_peer(&mut self, event: FromPeers, now: Duration) {
         let for_state = matches!(
             event,
@@ -269,7 +268,7 @@ impl LogCore {
                 | FromPeers::SnapshotStarted
         );
         if self.snapshot_install.is_in_progress() && for_state {
-            // It would be the old state's answer.
+            // Any response would come from the state that is being replaced.
             return;
         }
         let node = self.replica.node();
@@ -292,8 +291,8 @@ impl LogCore {
         }
     }
 
-    /// Takes a snapshot that was received, and says what is to become of its page file. One that says nothing new, or
-    /// that the gate refuses, is thrown away. With any other this member's life on its old state is over.
+    /// Decides whether to install a received snapshot, and tells the transport. A snapshot that is stale or fails
+    /// validation is discarded. Otherwise the log core stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let Position { index, term } = received.position;
         let (node, members) = (self.replica.node(), self.state.members());
@@ -301,7 +300,7 @@ impl LogCore {
         let taken = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
         } else if is_known {
-            // raft moves its commit index up to it, or answers that it has it.
+            // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);
             Ok(SnapshotDecision::AlreadyApplied)
         } else {

@@ -1,12 +1,12 @@
-//! The log core: the one writer. Proposals in, durable log, apply, published views and answers out.
+//! The log core's main loop: it takes proposals, makes them durable, applies them, publishes views and replies.
 //!
-//! Sans-IO: `handle` takes a request, `turn` does what can be done now, `completed` takes the end of a disk operation,
-//! `deadline` says when to come again. Driven by a plain loop on a real ring in `server`, and by the simulator. It
-//! never waits: a slow disk, a large entry or a checkpoint holds nobody else up.
+//! Sans-IO: `handle` takes a request, `turn` runs one loop iteration, `completed` takes a disk completion, and
+//! `deadline` returns the next timer. `server` drives it on a real disk, and the simulator on a simulated one. It never
+//! blocks, so a slow disk, a large entry or a checkpoint does not delay other work.
 //!
-//! [`LogCore`] is a list of parts. Each owns its state, and is given what else it may look at or change. What the news
-//! of one part means to others stands here, in three files beside the turn: `requests` has what comes in, `apply` the
-//! entries of the log, `shutdown` the end.
+//! [`LogCore`] is a list of parts. Each part owns its state and borrows only what it needs. The code that connects the
+//! parts is here and in three submodules: `inbox` (requests and peer events), `batch` (committed entries) and
+//! `shutdown`.
 
 mod batch;
 mod inbox;
@@ -61,7 +61,7 @@ pub use shutdown::Handoff;
 pub struct LogCore {
     ticker: Ticker,
 
-    // The log, and what is made of it.
+    // The raft log and the state built from it.
     replica: Replica,
     state: State,
     loader: Loader,
@@ -73,19 +73,19 @@ pub struct LogCore {
     /// The most accounted memory at any point of startup, in bytes.
     startup_bytes: usize,
 
-    // What serve cores see.
+    // Output to the serve cores.
     views: Views,
     outcomes: PendingOutcomes,
     replies: Replies,
     counters: Counters,
 
-    // What was asked for and is under way.
+    // Requests in flight.
     proposals: Proposals,
     reads: ReadIndexRounds,
     changes: MemberChanges,
     leases: Leases,
 
-    // This member among others.
+    // This member's role in the cluster.
     leadership: Leadership,
     connected: Connectivity,
     incoming: Incoming,
@@ -97,7 +97,7 @@ pub struct LogCore {
 }
 
 impl LogCore {
-    /// A log core that has done nothing yet.
+    /// Assembles a log core from recovered state.
     pub(super) fn new(
         options: Options,
         replica: Replica,
@@ -139,19 +139,19 @@ impl LogCore {
         }
     }
 
-    /// Tells the cluster of this member as soon as there is a leader.
+    /// Publishes this member's attributes to the cluster as soon as there is a leader.
     pub(super) fn publish_attributes(&mut self, attributes: MemberAttributes) {
         self.attribute_publisher.begin(attributes);
     }
 
-    /// Begins as one of several voters: serves what it has. `initial_tick_advance` shorten the first election once two others
-    /// are heard.
+    /// Starts a member that is not the sole voter by publishing its local state. `initial_tick_advance` shortens the
+    /// first election timeout once two peers are connected.
     pub(super) fn start_multi_voter(&mut self, initial_tick_advance: usize) {
         self.connected.set_initial_tick_advance(initial_tick_advance);
         self.publish();
     }
 
-    /// Tells the transport who the others are.
+    /// Sends the current member list to the transport.
     pub(super) fn update_peers(&mut self) {
         self.outgoing.update_peers(self.state.members(), self.member_id());
     }
@@ -165,7 +165,7 @@ impl LogCore {
         busy
     }
 
-    /// Does what can be done now. True when there is more to do at once.
+    /// Runs one loop iteration. Returns true if more work is ready.
     pub fn turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
         self.incoming.check()?;
         self.removal.check(self.state.members(), self.member_id(), now)?;
@@ -179,7 +179,7 @@ impl LogCore {
         }
         self.drive_raft(disk, now);
         let applying = self.apply_some(disk, now)?;
-        // What apply proposed or committed goes on its way in the same turn.
+        // Send out whatever apply proposed or committed in the same iteration.
         self.drive_raft(disk, now);
         let checkpointing = self.checkpoint(disk, now)?;
         let compacting = self.compact_some(disk, now);
@@ -206,14 +206,14 @@ impl LogCore {
         }
         while self.ticker.try_tick(now) {
             self.replica.node().tick();
-            // Old views and tree nodes go also while nothing is written.
+            // Reclaim old views and index nodes even while nothing is written.
             self.state.collect();
         }
         self.update_leadership(now);
     }
 
-    /// Gives up what went to another leader and is not heard of in time, or whose leader is no more: an entry of a
-    /// later one's own is applied.
+    /// Fails forwarded proposals that have timed out, or whose leader was replaced (an entry of a later term is
+    /// applied).
     fn expire_forwarded(&mut self, now: Duration) {
         let node = self.replica.node_ref();
         let expired = self.proposals.take_expired(now);
@@ -226,7 +226,7 @@ impl LogCore {
         }
     }
 
-    /// Begins or ends what only a leader does.
+    /// Starts or stops the leader-only work when leadership changes.
     fn update_leadership(&mut self, now: Duration) {
         let (node, members) = (self.replica.node_ref(), self.state.members());
         self.leadership.update_leader(node, members, &mut self.counters, now);
@@ -239,12 +239,13 @@ impl LogCore {
             lessor.demote();
             self.leases.fail_renewals(&mut self.replies);
         }
-        // Where others vote each renewal needs their word (rule 20). None of them leads before this member has
-        // voted for it, or heard of it, and its turns begin here.
+        // With several voters, each lease renewal needs a ReadIndex quorum (rule 20), so only a sole voter lets serve
+        // cores renew directly. A new voter can't become leader before this member has voted for it or heard from it,
+        // and every loop iteration starts here.
         lessor.set_delegating(is_established && is_sole_voter);
     }
 
-    /// Proposes what nobody asks for.
+    /// Makes the member's own proposals: lease expiry, auto compaction, disarming NOSPACE and publishing attributes.
     fn propose_maintenance(&mut self, now: Duration) {
         let (node, is_established) = (self.replica.node_ref(), self.leadership.is_established_leader());
         let proposals = &mut self.proposals;
@@ -269,7 +270,7 @@ impl LogCore {
             .poll(members, node, is_established, proposals, now);
     }
 
-    /// Hands raft what was gathered for it, and others what raft made of it.
+    /// Submits queued proposals and ReadIndex requests to raft, drives the WAL, and queues raft's outgoing messages.
     fn drive_raft<D: Disk>(&mut self, disk: &mut D, now: Duration) {
         let (node, replies) = (self.replica.node(), &mut self.replies);
         self.proposals.submit(node, replies, now);
@@ -283,7 +284,7 @@ impl LogCore {
         self.outgoing.send(node, stored, members, &mut self.counters, now);
     }
 
-    /// Makes checkpoints when it is time for them, in steps.
+    /// Starts a checkpoint if one is due, and advances the running one by a step.
     fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
@@ -313,13 +314,15 @@ impl LogCore {
                 self.space.on_checkpoint_no_space(reason);
                 self.checkpoints.release_spare_wal(replica);
             }
-            Event::Unreadable(reason) => tracing::warn!("{reason}; the checkpoint is tried again"),
+            Event::Unreadable(reason) => {
+                tracing::warn!(error = reason, "failed to read a page for a checkpoint; retrying")
+            }
             Event::Corrupt(description) => self.raise_corrupt(&description, now),
         }
         Ok(true)
     }
 
-    /// Takes the end of a disk operation.
+    /// Handles a disk completion.
     pub fn completed(&mut self, completion: Completion) -> Result<(), Fatal> {
         let token = completion.token;
         if self.replica.owns(token) {
@@ -329,18 +332,18 @@ impl LogCore {
         } else if self.loader.owns(token) {
             self.loader.completed(completion);
         } else {
-            unreachable!("token {token} belongs to nobody");
+            unreachable!("completion for unknown disk token {token}");
         }
         Ok(())
     }
 
-    /// When `turn` has something to do even if nothing comes in before.
+    /// When `turn` must run next if no input arrives.
     pub fn deadline(&self) -> Duration {
         if self.snapshot_install.is_in_progress() {
-            // The transport says when there is more to do.
+            // The transport wakes the log core when the installation advances.
             return self.ticker.next() + SNAPSHOT_ACCEPT_TIMEOUT;
         }
-        // While leadership is being confirmed, nothing that has run out can be revoked; by who stops, nothing at all.
+        // Expired leases can't be revoked while a ReadIndex round is in flight, or during shutdown.
         let may_expire =
             self.leadership.is_established_leader() && !self.shutdown.is_stopping() && !self.reads.is_in_flight();
         let lease = self.state.lessor().next_expiry().filter(|_| may_expire);
@@ -363,45 +366,45 @@ impl LogCore {
         self.checkpoints.compression()
     }
 
-    /// Has checkpoints compress the format-1 values that startup found.
+    /// Makes checkpoints compress the format-1 values that startup found.
     pub(super) fn begin_migration(&mut self, migration: Migration) {
         self.checkpoints.begin_migration(migration);
     }
 
-    /// The answers since the last call, each with its serve core.
+    /// Drains the queued replies, each with its serve core.
     pub fn take_replies(&mut self) -> std::vec::Drain<'_, (usize, Reply)> {
         self.replies.take()
     }
 
-    /// What the transport is to do, since the last call.
+    /// Drains the queued commands for the peer transport.
     pub fn take_to_peers(&mut self) -> std::vec::Drain<'_, ToPeers> {
         self.outgoing.take()
     }
 
-    /// A message to `id` was lost before it was sent.
+    /// Reports to raft that a message to `id` was dropped before it was sent.
     pub fn unreachable(&mut self, id: u64) {
         self.replica.node().unreachable(id);
     }
 
-    /// Has what is in memory only stored soon: there is time for it, and it need not be held any longer.
+    /// Requests an early checkpoint of any unstored changes, which frees their memory.
     pub fn request_checkpoint(&mut self) {
         self.checkpoints.request_checkpoint(&self.state);
     }
 
-    /// Whether that has been done, or given up.
+    /// Whether that checkpoint has completed or aborted.
     pub fn is_checkpoint_done(&self) -> bool {
         self.checkpoints.is_checkpoint_done()
     }
 }
 
-/// What can be seen from outside.
+/// Accessors.
 impl LogCore {
-    /// The state, for its readers' end and for tests.
+    /// The state machine, for setting up readers and for tests.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// The page store, for its readers' end and for tests.
+    /// The page store, for setting up readers and for tests.
     pub fn pages(&self) -> &PageStore {
         self.checkpoints.store()
     }
@@ -411,7 +414,7 @@ impl LogCore {
         self.replica.node()
     }
 
-    /// Who this member is.
+    /// The cluster and member IDs.
     pub fn identity(&self) -> Identity {
         self.replica.identity()
     }
@@ -420,22 +423,22 @@ impl LogCore {
         self.identity().member_id
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub fn is_leader(&mut self) -> bool {
         self.replica.node().is_leader()
     }
 
-    /// The leader's id, 0 when there is none known.
+    /// The leader's ID; 0 if unknown.
     pub fn leader(&mut self) -> u64 {
         self.replica.node().leader()
     }
 
-    /// Where serve cores see this member's place in the cluster.
+    /// The raft status shared with the serve cores.
     pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
         self.leadership.raft_status()
     }
 
-    /// The last entry of this member's log.
+    /// The last index of this member's raft log.
     pub fn last_index(&mut self) -> u64 {
         self.replica.node().last_index()
     }
@@ -450,42 +453,42 @@ impl LogCore {
         self.checkpoints.has_removed(&self.state)
     }
 
-    /// How many proposals are under way.
+    /// The number of proposals that are not applied yet.
     pub fn pending(&self) -> usize {
         self.proposals.count()
     }
 
-    /// Whether all that this member has to say of itself is applied.
+    /// Whether this member's attributes are applied.
     pub fn is_published(&self) -> bool {
         self.attribute_publisher.is_published(self.state.members())
     }
 
-    /// Whether there is a leader, and the cluster knows this member: what etcd calls ready.
+    /// Whether there is a leader and this member's attributes are published; etcd calls this ready.
     pub fn is_ready(&mut self) -> bool {
         self.leader() != 0 && self.is_published()
     }
 
-    /// Whether NOSPACE was disarmed while there is room by the quota on its way.
+    /// Whether NOSPACE was disarmed while checkpoints are still reclaiming quota space.
     pub fn is_reclaiming_space(&self) -> bool {
         self.space.is_reclaiming_space(&self.state, &self.checkpoints)
     }
 
-    /// Bytes written to the log in the life of the process.
+    /// Bytes written to the WAL since the process started.
     pub fn log_bytes(&mut self) -> u64 {
         self.counters.log_bytes + self.replica.wal().written_bytes()
     }
 
-    /// Entries that were read back from the log for members that lagged.
+    /// Entries read back from the WAL for lagging followers.
     pub fn entries_read_back(&self) -> u64 {
         self.replica.entries_read_back()
     }
 
-    /// Whether all that is committed is applied.
+    /// Whether every committed entry is applied.
     pub(super) fn is_up_to_date(&self) -> bool {
         !self.replica.node_ref().has_committed() && self.applier.is_idle()
     }
 
-    /// Sets raft's randomised election time-out: a simulation does so from its seed after every start.
+    /// Sets raft's randomized election timeout. Simulations derive it from their seed after every startup.
     pub fn set_election_timeout(&mut self, ticks: usize) {
         self.replica.node().set_election_timeout(ticks);
     }

@@ -1,9 +1,10 @@
-//! How a log core ends.
+//! Graceful shutdown of the log core, and the handoff to its successor after a snapshot installation.
 //!
-//! In an orderly way: leadership goes to another member, what others would have to decide is given up once it had its
-//! time, what is committed is applied, and a last checkpoint is made. Or because another one goes on in its place with
-//! another member's state (`snapshot_install`): who waits for what, who leads and what was counted is left to that one. To
-//! clients and peers it is the same member, which took a pause.
+//! On shutdown the member transfers leadership, fails requests that still need a quorum after a grace period, applies
+//! what is committed and writes a final checkpoint.
+//!
+//! After a snapshot is installed (`replication::snapshot_install`), a new log core replaces this one in the same
+//! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
 use super::{Counters, LogCore};
 use crate::limits::SHUTDOWN_COMMIT;
@@ -19,28 +20,27 @@ use crate::log_core::replication::proposals::Proposals;
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use std::time::Duration;
 
-/// Where a member is that ends.
+/// The progress of a graceful shutdown.
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
-    /// Since when it is to end.
+    /// When the shutdown began.
     since: Option<Duration>,
-    /// Whether nothing more is taken.
+    /// Whether new proposals are refused.
     is_stopping: bool,
-    /// Whether the checkpoint that ends the member was cut. If it is given up, the log holds what it would have stored.
+    /// Whether the final checkpoint was cut. If it aborts, the WAL still holds its entries.
     is_last_cut: bool,
 }
 
 impl Shutdown {
-    /// Whether nothing more is taken.
+    /// Whether new proposals are refused.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
     }
 }
 
-/// What is left to the log core that goes on. It holds nothing of the state.
+/// What a log core passes to its successor. It holds nothing of the state machine.
 ///
-/// Who waits for an entry that the new state contains is answered as in etcd, when his time is over: nobody here sees
-/// it applied.
+/// As in etcd, a request whose entry is contained in the snapshot times out, since this member never applies it.
 pub struct Handoff {
     proposals: Proposals,
     reads: ReadIndexRounds,
@@ -52,16 +52,16 @@ pub struct Handoff {
     connected: Connectivity,
     removal: Removal,
     counters: Counters,
-    /// Since when the member is to end.
+    /// When a shutdown began, if one is in progress.
     shutdown_since: Option<Duration>,
-    /// The leader, 0 for nobody, and the term.
+    /// The leader's ID (0 for none) and the term.
     leader_and_term: (u64, u64),
 }
 
 impl LogCore {
-    /// Prepares a member for its end, by steps; to be called again and again until it finishes. If it leads, the one
-    /// that has most of the log is asked to take over. True when another leads, nobody can, or it takes longer than an
-    /// election would.
+    /// Advances the first phase of shutdown; call it repeatedly. A leader transfers leadership to the most up-to-date
+    /// follower. Returns true once this member is not the leader, no transferee exists, or an election timeout has
+    /// passed.
     pub fn prepare_shutdown(&mut self, now: Duration) -> bool {
         let since = *self.shutdown.since.get_or_insert(now);
         if now >= since + SHUTDOWN_COMMIT {
@@ -70,8 +70,8 @@ impl LogCore {
         self.leadership.transfer_for_shutdown(self.replica.node(), now)
     }
 
-    /// Answers who waits for what other members have to decide, and takes nothing more. What a member decides alone is
-    /// only a matter of its disk.
+    /// Fails the requests that depend on other members, and refuses new ones. Does nothing on a sole voter, whose
+    /// requests depend only on its disk.
     fn fail_pending_requests(&mut self) {
         if self.replica.node().is_sole_voter() {
             return;
@@ -85,9 +85,8 @@ impl LogCore {
         self.leases.fail_renewals(replies);
     }
 
-    /// Ends in an orderly way, by steps: no proposals are taken from now on, what was proposed is applied, a last
-    /// checkpoint is made. Call it after every turn, once nothing comes from other members any more; true when all of
-    /// that is done.
+    /// Advances the last phase of shutdown: refuses new proposals, applies the pending ones and writes a final
+    /// checkpoint. Call it after every turn once peer messages have stopped. Returns true when done.
     pub fn finish_shutdown(&mut self) -> bool {
         self.shutdown.is_stopping = true;
         self.fail_pending_requests();
@@ -104,16 +103,16 @@ impl LogCore {
         false
     }
 
-    /// Whether all that was proposed is applied, so that a last checkpoint can be cut.
+    /// Whether every proposal is applied, so that the final checkpoint can be cut.
     pub fn is_drained(&mut self) -> bool {
         self.proposals.count() == 0 && self.applier.is_idle() && self.replica.wal().is_idle()
     }
 
-    /// Ends. What it was asked and has not answered is left to the next.
+    /// Stops this log core and returns its pending requests for the successor.
     pub fn into_handoff(mut self) -> Handoff {
         let replies = &mut self.replies;
         self.leases.fail_renewals(replies);
-        // What it had appended itself, or begun to apply, may be part of the state that comes, or not.
+        // Entries that this member appended or began to apply may or may not be in the snapshot.
         replies.fail_all(self.proposals.take_all_appended(), Dropped::LeaderFailed);
         replies.fail_all(self.applier.take_waiter(), Dropped::TimedOut);
         replies.fail_all(self.compaction.take_waiters(), Dropped::TimedOut);
@@ -138,7 +137,7 @@ impl LogCore {
         }
     }
 
-    /// Goes on for the one that left this, at the same clock. To be called before the first turn.
+    /// Takes over from the previous log core, which must have used the same clock. Call it before the first turn.
     pub fn inherit(&mut self, handoff: Handoff) {
         let (leader, term) = handoff.leader_and_term;
         self.replica.node().follow(leader, term);

@@ -1,7 +1,7 @@
-//! What serve cores ask of the log core, and what it answers.
+//! Requests from the serve cores to the log core, and their replies.
 //!
-//! A token is the asker's own and comes back with the one answer to its request. Requests of one core are taken in
-//! order; answers come when they are known, so not in order.
+//! The sender chooses each request's `token`, which comes back in the single reply. Requests from one core are handled
+//! in order, but replies may arrive in any order.
 
 use crate::access::AccessError;
 use crate::consensus::node::status::RaftStatus;
@@ -17,117 +17,98 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request of a serve core.
+/// A request from a serve core.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the module describes `token`")]
 pub enum Request {
-    /// Put an encoded `InternalRaftRequest`, already validated, through the log. Answered by `Applied` or `Dropped`.
+    /// Propose an encoded, validated `InternalRaftRequest`. Reply: `Applied` or `Dropped`.
     Propose {
-        /// The asker's.
         token: u64,
-        /// The id in the request's header, which no other request has: its answer is found by it when it has to go
-        /// through another leader.
+        /// The unique ID in the request's header. It matches the entry to its waiter if the proposal is forwarded to
+        /// the leader.
         id: u64,
         /// The encoded request.
         payload: Bytes,
-        /// Bytes that the quota counts for it; 0 for what the quota does not hold back.
+        /// The bytes charged against the quota; 0 for requests that the quota never blocks.
         quota_bytes: usize,
     },
-    /// Renew a lease. Answered by `Renewed`.
+    /// Renew a lease. Reply: `Renewed`.
     Renew {
-        /// The asker's.
         token: u64,
         /// The lease.
         id: i64,
     },
-    /// What is left of a lease. Answered by `TimeToLive`.
+    /// Get a lease's remaining TTL. Reply: `TimeToLive`.
     TimeToLive {
-        /// The asker's.
         token: u64,
         /// The lease.
         id: i64,
-        /// Whether its keys are wanted.
+        /// Whether to return the attached keys.
         keys: bool,
     },
-    /// Whether a user may read, or write, all keys of a lease. Answered by `LeaseChecked`.
+    /// Check that a user may read, or write, all keys of a lease. Reply: `LeaseChecked`.
     CheckLease {
-        /// The asker's.
         token: u64,
-        /// The user's name, and the revision of users and roles that it was found at.
+        /// The user's name, and the auth revision at which the user was authenticated.
         user: (String, u64),
         /// The lease; `None` for all of them.
         id: Option<i64>,
-        /// Whether it is to be written.
+        /// Whether to check for write permission.
         writes: bool,
     },
-    /// The ids of all leases. Answered by `Leases`.
-    Leases {
-        /// The asker's.
-        token: u64,
-    },
-    /// Who leads. Answered by `Leader`.
-    Leader {
-        /// The asker's.
-        token: u64,
-    },
-    /// The member's state. Answered by `Status`.
-    Status {
-        /// The asker's.
-        token: u64,
-    },
-    /// Confirm that what is published at the time of the answer contains everything that was committed when this was
-    /// asked. Answered by `ReadIndexConfirmed` or `Dropped`.
-    ReadIndex {
-        /// The asker's.
-        token: u64,
-    },
-    /// Change the membership. Answered by `Members` or `Dropped`.
+    /// List the IDs of all leases. Reply: `Leases`.
+    Leases { token: u64 },
+    /// Get the leader's address. Reply: `Leader`.
+    Leader { token: u64 },
+    /// Get the member's status. Reply: `Status`.
+    Status { token: u64 },
+    /// Wait until the published view contains everything that was committed when this request was made. Reply:
+    /// `ReadIndexConfirmed` or `Dropped`.
+    ReadIndex { token: u64 },
+    /// Change the membership. Reply: `Members` or `Dropped`.
     ChangeMembers {
-        /// The asker's.
         token: u64,
-        /// The id in the change, which no other request has.
+        /// The unique request ID, stored in the `ConfChange`.
         id: u64,
         /// The change.
         change: MemberChange,
-        /// The other members that have answered since the change was asked for; `None` where nobody asked them, and
-        /// what is known of their connections has to do.
+        /// The other members that responded to a probe after the change was requested. `None` if they were not probed;
+        /// the connection state is then used alone.
         reachable: Option<Vec<u64>>,
     },
-    /// Make a checkpoint of what is applied. Answered by `Checkpointed`.
+    /// Checkpoint everything applied. Reply: `Checkpointed`.
     Checkpoint {
-        /// The asker's.
         token: u64,
-        /// Whether it is to make the page file shorter, however little that is.
+        /// Whether to shrink the page file, even by a small amount.
         shrink: bool,
     },
-    /// Hand leadership to another member. Answered by `LeaderMoved`.
+    /// Transfer leadership. Reply: `LeaderMoved`.
     MoveLeader {
-        /// The asker's.
         token: u64,
-        /// To whom.
+        /// The transferee's ID.
         to: u64,
     },
-    /// A read met a page that is damaged: raise CORRUPT. Not answered.
+    /// Raise the CORRUPT alarm because a read found a corrupt page. No reply.
     Corrupt {
         /// Which file, page and offset, and what is wrong.
         description: String,
     },
-    /// A member was found to hold something else than the others: raise CORRUPT for it, 0 for nobody knows whom. Not
-    /// answered.
+    /// Raise the CORRUPT alarm for a member whose data differs from the others'. No reply.
     RaiseCorrupt {
-        /// The member's id.
+        /// The member's ID; 0 if the member can't be identified.
         member: u64,
     },
-    /// The cluster gets this version, if this member leads still. Not answered.
+    /// Set the cluster version if this member is still the leader. No reply.
     SetClusterVersion {
         /// `major.minor.patch`.
         version: String,
     },
-    /// A compaction may begin to remove: it is hashed, or will not be. Not answered.
+    /// A compaction was hashed or its hash skipped, so it may start removing records. No reply.
     CompactionHashed,
 }
 
 impl Request {
-    /// Whether there is an answer to it.
+    /// Whether the log core replies to this request.
     pub fn has_reply(&self) -> bool {
         !matches!(
             self,
@@ -139,110 +120,97 @@ impl Request {
     }
 }
 
-/// How long the page file is, as etcd counts that.
+/// The database size, as etcd reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DbSize {
-    /// Bytes up to its last page in use.
+    /// Bytes up to the last page in use.
     pub size: u64,
-    /// What of them is in use.
+    /// The same without free pages.
     pub size_in_use: u64,
-    /// Whether the next checkpoint will remove some of that.
+    /// Whether the next checkpoint will delete compacted records.
     pub is_removing: bool,
 }
 
-/// An answer of the log core.
+/// A reply from the log core.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the module describes `token`")]
 pub enum Reply {
     /// The entry was applied.
     Applied {
-        /// The asker's.
         token: u64,
-        /// What it did.
+        /// The entry's outcome.
         outcome: Outcome,
-        /// The state right behind the batch that the entry was applied in: where the records it names are found. One
-        /// for all answers of a batch.
+        /// The view published after the entry's batch, which holds the records that the outcome refers to. All replies
+        /// of a batch share it.
         view: Arc<View>,
-        /// Keeps what the outcome's ranges will find in the index. To be dropped when they are answered; until then
-        /// compactions wait. `None` when nothing in the batch has such ranges.
+        /// Keeps compaction from removing what the outcome's ranges will read; drop it once they are sent. `None` if
+        /// the batch has no such ranges.
         hold: Option<Hold>,
-        /// For how long apply had had the batch to do.
+        /// How long the batch took to apply.
         apply_time: Duration,
     },
-    /// The request came to nothing, as far as this member can tell.
+    /// The request failed or its result is unknown.
     Dropped {
-        /// The asker's.
         token: u64,
-        /// Why.
+        /// The cause.
         reason: Dropped,
     },
-    /// How many seconds a renewed lease lives; 0 when there is none.
+    /// The result of a lease renewal.
     Renewed {
-        /// The asker's.
         token: u64,
-        /// Seconds; `None` when this member does not lead.
+        /// The new TTL in seconds; 0 if the lease does not exist, `None` if this member is not the leader.
         ttl_s: Option<i64>,
-        /// Renews the lease from now on without asking, where that may be.
+        /// Lets the serve core renew the lease directly from now on, where that is allowed.
         renewer: Option<Renewer>,
     },
-    /// Whether the user may.
+    /// The result of a lease permission check.
     LeaseChecked {
-        /// The asker's.
         token: u64,
-        /// Or why not.
+        /// The error if permission is denied.
         permitted: Result<(), AccessError>,
     },
-    /// What is left of a lease; `None` when there is none.
+    /// A lease's remaining TTL.
     TimeToLive {
-        /// The asker's.
         token: u64,
-        /// The answer; only the leader has one.
+        /// `Ok(None)` if the lease does not exist.
         lease: Result<Option<TimeToLive>, NotPrimary>,
     },
-    /// Who leads.
+    /// The leader's address.
     Leader {
-        /// The asker's.
         token: u64,
-        /// `None` when nobody is known to.
+        /// `None` if no leader is known.
         leader: Option<LeaderAddress>,
     },
     /// All lease ids.
     Leases {
-        /// The asker's.
         token: u64,
-        /// The next to expire first; shared by all who asked at about the same time.
+        /// Ordered by expiry; shared by all requests of one loop iteration.
         ids: Arc<[i64]>,
     },
-    /// The member's state.
+    /// The member's status.
     Status {
-        /// The asker's.
         token: u64,
-        /// The state.
+        /// The status.
         status: Box<Status>,
     },
-    /// A checkpoint is durable that was cut after it was asked for.
+    /// A checkpoint that was cut after the request is durable.
     Checkpointed {
-        /// The asker's.
         token: u64,
-        /// The page file behind it.
+        /// The database size after the checkpoint.
         file: DbSize,
     },
-    /// What is published is recent enough.
-    ReadIndexConfirmed {
-        /// The asker's.
-        token: u64,
-    },
-    /// A change of the membership was applied, or refused.
+    /// The published view has reached the read index.
+    ReadIndexConfirmed { token: u64 },
+    /// A membership change was applied or rejected.
     Members {
-        /// The asker's.
         token: u64,
-        /// All members after it.
+        /// The members after the change.
         result: Result<Vec<Member>, MemberError>,
     },
-    /// How a transfer of leadership went.
+    /// The result of a leadership transfer.
     LeaderMoved {
-        /// The asker's.
         token: u64,
-        /// Done, or why not.
+        /// The error if the transfer failed.
         result: Result<(), MoveError>,
     },
     /// A new view was published: watches may have something to send.
@@ -250,7 +218,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The asker's token, if somebody asked.
+    /// The request's token; `None` for notifications.
     pub fn token(&self) -> Option<u64> {
         match self {
             Reply::Applied { token, .. }
@@ -270,103 +238,103 @@ impl Reply {
     }
 }
 
-/// Only the leader knows when leases end.
+/// This member is not the leader, so it does not know when leases expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotPrimary;
 
-/// Where the leader is.
+/// How to reach the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderAddress {
-    /// It is this member.
+    /// Whether this member is the leader.
     pub is_self: bool,
-    /// Where its peers reach it.
+    /// The leader's peer URLs.
     pub peer_urls: Vec<String>,
 }
 
-/// A change of the membership.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A new member.
+    /// Add a member.
     Add(Member),
-    /// A member goes, and its id never comes back.
+    /// Remove a member; its ID is never reused.
     Remove(u64),
-    /// Other peer URLs for a member.
+    /// Change a member's peer URLs.
     Update {
-        /// Which.
+        /// The member's ID.
         id: u64,
-        /// Where peers reach it from now on.
+        /// The new peer URLs.
         peer_urls: Vec<String>,
     },
-    /// A learner becomes a voter.
+    /// Promote a learner to a voter.
     Promote(u64),
 }
 
-/// Why a change of the membership was refused.
+/// Why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberError {
-    /// The id is a member's already.
+    /// A member with this ID exists.
     IdExists,
     /// A member has one of the peer URLs already.
     PeerUrlExists,
     /// There is no such member, or it was removed.
     NotFound,
-    /// It votes already.
+    /// The member is already a voter.
     NotLearner,
     /// There are as many learners as `--max-learners` allows.
     TooManyLearners,
-    /// Too few of the members that would be have started.
+    /// The resulting cluster would have too few started members.
     NotEnoughStarted,
     /// Too few members are connected.
     Unhealthy,
-    /// The learner lags too far behind the leader, whose log says how far.
+    /// The learner lags too far behind the leader, which logs the gap.
     LearnerNotReady,
-    /// Only the leader can tell.
+    /// Only the leader can check a promotion.
     NotLeader,
 }
 
-/// Why leadership was not moved.
+/// Why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveError {
-    /// This member does not lead.
+    /// This member is not the leader.
     NotLeader,
-    /// The other one can't.
+    /// The transferee is not a voter, or another transfer is pending.
     BadTransferee,
-    /// It took too long.
+    /// The transfer timed out.
     TimedOut,
 }
 
-/// Why a proposal came to nothing.
+/// Why a request was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dropped {
-    /// Leadership changed, or there is no leader. It is in no log that this member knows of; a former leader may still
-    /// bring in what this one had sent before.
+    /// The leader changed, or there is none. The entry is in no log that this member knows of, but one that was already
+    /// sent may still be committed.
     NoLeader,
-    /// There was no leader in time; it will not come to be.
+    /// No leader was available before the deadline; the request will not be applied.
     Deadline,
-    /// The leader it went to failed; it may have come to be.
+    /// The leader that it was sent to failed; it may have been applied.
     LeaderFailed,
-    /// The leader it went to is not connected; it may have come to be.
+    /// The connection to the leader was lost; it may have been applied.
     ConnectionLost,
-    /// It took too long, for no reason known; it may have come to be.
+    /// It timed out for no known reason; it may have been applied.
     TimedOut,
-    /// Too much is waiting to be applied.
+    /// Too many proposals are pending (backpressure).
     TooManyRequests,
-    /// The quota is used up or the disk is full.
+    /// The quota is exhausted or the disk is full.
     NoSpace,
     /// The member is stopping.
     Stopping,
 }
 
-/// What `Maintenance.Status`, the health endpoints and the metrics tell of a member.
+/// A member's status, for `Maintenance.Status`, the health endpoints and the metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
     /// The leader's id; 0 for none.
     pub leader: u64,
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub is_leader: bool,
-    /// Whether it leads and has applied an entry of its own term.
+    /// Whether it is the leader and has applied an entry of its own term.
     pub is_established_leader: bool,
-    /// Whether it has no vote.
+    /// Whether it is a learner.
     pub is_learner: bool,
     /// The commit index.
     pub commit_index: u64,
@@ -384,19 +352,19 @@ pub struct Status {
     pub members: Vec<Member>,
     /// The cluster's version once it is set.
     pub cluster_version: Option<String>,
-    /// The downgrade that is under way, or was last.
+    /// The current or most recent downgrade.
     pub downgrade: Option<Downgrade>,
-    /// How often users and roles have changed.
+    /// The auth revision.
     pub auth_revision: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: usize,
-    /// Live and dead keys in the index.
+    /// Live and deleted keys in the index.
     pub keys: usize,
     /// Proposals that wait to be applied.
     pub pending: usize,
     /// Time since the last compaction was done.
     pub compaction_age: Option<Duration>,
-    /// Why writes are refused for want of room on a disk, while they are.
+    /// Why writes are refused, while a disk is full.
     pub shortage: Option<String>,
     /// Why apply is stalled, if writes have waited for a minute without progress.
     pub stall: Option<String>,
@@ -404,11 +372,11 @@ pub struct Status {
     pub is_over_quota: bool,
     /// Whether the cluster has this member's name and client URLs.
     pub is_published: bool,
-    /// Raft's own state.
+    /// raft's own state.
     pub raft: RaftStatus,
-    /// What it takes of the memory budget.
+    /// The log core's memory usage.
     pub memory: MemoryUse,
-    /// What was counted since the start.
+    /// Counters since startup.
     pub counters: Counters,
 }
 

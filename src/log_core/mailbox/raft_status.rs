@@ -1,9 +1,9 @@
-//! What every call asks of this member's place in the cluster: who leads, and whether it has a vote. Written by the log
-//! core, read by all serve cores without asking it.
+//! The leader's ID and this member's learner flag, which every call checks. The log core writes them, and the serve
+//! cores read them without a mailbox round trip.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The member's place, as of the log core's last turn.
+/// The raft status as of the log core's last loop iteration.
 #[derive(Debug, Default)]
 pub struct SharedRaftStatus {
     leader: AtomicU64,
@@ -11,7 +11,7 @@ pub struct SharedRaftStatus {
 }
 
 impl SharedRaftStatus {
-    /// The leader's id; 0 when this member knows none.
+    /// The leader's ID; 0 if unknown.
     pub fn leader(&self) -> u64 {
         self.leader.load(Ordering::Relaxed)
     }
@@ -21,7 +21,7 @@ impl SharedRaftStatus {
         self.is_learner.load(Ordering::Relaxed)
     }
 
-    /// Notes both.
+    /// Updates both values.
     pub fn set(&self, leader: u64, is_learner: bool) {
         self.leader.store(leader, Ordering::Relaxed);
         self.is_learner.store(is_learner, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! What serve cores ask of the log core, each question with the type of its answer.
+//! Typed calls from the serve cores to the log core: each request type is paired with its response type.
 
 use super::messages::{
     DbSize, Dropped, LeaderAddress, MemberChange, MemberError, MoveError, NotPrimary, Reply, Request,
@@ -13,28 +13,28 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A question, and what answers it.
+/// A request to the log core with a typed response.
 pub trait Rpc: Sized {
-    /// The answer.
+    /// The response type.
     type Response;
 
-    /// The request, whose answer comes with this token.
+    /// Builds the request message; its reply carries `token`.
     fn request(self, token: u64) -> Request;
 
-    /// The answer in a reply to such a request; else the reply.
+    /// Extracts the response, or returns the reply if it is of another kind.
     fn response(reply: Reply) -> Result<Self::Response, Reply>;
 }
 
-/// The answer to a question, or why there is none.
+/// Converts a reply into the response to `Q`, or the reason why the request was dropped.
 pub fn response<Q: Rpc>(reply: Reply) -> Result<Q::Response, Dropped> {
     Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
-        // The log core answers each request by its kind, which its tests see to.
-        other => unreachable!("{other:?} is no answer to this question"),
+        // The log core always replies with the kind that matches the request.
+        other => unreachable!("reply {other:?} does not match the request"),
     })
 }
 
-/// Pairs questions with their requests and replies.
+/// Defines [`Rpc`] types, each with its `Request` and `Reply` variants.
 macro_rules! rpcs {
     ($(
         $(#[$doc:meta])*
@@ -69,50 +69,50 @@ macro_rules! rpcs {
     };
 }
 
-/// What a proposal has done.
+/// The result of an applied proposal.
 #[derive(Debug)]
 pub struct Applied {
-    /// What it did.
+    /// The entry's outcome.
     pub outcome: Outcome,
-    /// The state right behind the batch that it was applied in.
+    /// The view published after the entry's batch.
     pub view: Arc<View>,
-    /// Keeps what the outcome's ranges will find in the index.
+    /// Keeps compaction from removing what the outcome's ranges will read.
     pub hold: Option<Hold>,
-    /// For how long apply had had the batch to do.
+    /// How long the batch took to apply.
     pub apply_time: Duration,
 }
 
 rpcs! {
-    /// Put this through the log.
+    /// Proposes a request and waits until it is applied.
     Propose { id: u64, payload: Bytes, quota_bytes: usize } -> Applied {
         Applied { outcome, view, hold, apply_time } => Applied { outcome, view, hold, apply_time }
     }
-    /// Renew a lease: for how many seconds, 0 if there is none; `None` where this member does not lead.
+    /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.
     Renew { id: i64 } -> (Option<i64>, Option<Renewer>) {
         Renewed { ttl_s, renewer } => (ttl_s, renewer)
     }
-    /// What is left of a lease; `None` if there is none.
+    /// Returns a lease's remaining TTL; `None` if the lease does not exist.
     TimeToLive { id: i64, keys: bool } -> Result<Option<LeaseTimeToLive>, NotPrimary> {
         TimeToLive { lease } => lease
     }
-    /// May this user read, or write, all keys of a lease?
+    /// Checks that a user may read, or write, all keys of a lease.
     CheckLease { user: (String, u64), id: Option<i64>, writes: bool } -> Result<(), AccessError> {
         LeaseChecked { permitted } => permitted
     }
-    /// All leases.
+    /// Lists all lease IDs.
     Leases {} -> Arc<[i64]> { Leases { ids } => ids }
-    /// Who leads.
+    /// Returns the leader's address.
     Leader {} -> Option<LeaderAddress> { Leader { leader } => leader }
-    /// The member's state.
+    /// Returns the member's status.
     Status {} -> Box<super::messages::Status> { Status { status } => status }
-    /// Is what is published recent enough?
+    /// Waits until the published view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
-    /// Change the membership: all members after it.
+    /// Changes the membership and returns the new member list.
     ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> } -> Result<Vec<Member>, MemberError> {
         Members { result } => result
     }
-    /// Make a checkpoint of what is applied, and a short file.
+    /// Checkpoints everything applied, optionally shrinking the page file.
     Checkpoint { shrink: bool } -> DbSize { Checkpointed { file } => file }
-    /// Hand leadership to another member.
+    /// Transfers leadership to another member.
     MoveLeader { to: u64 } -> Result<(), MoveError> { LeaderMoved { result } => result }
 }

@@ -1,6 +1,7 @@
-//! What a member says of itself to the cluster after its start: its name, where clients reach it, and, if it is the
-//! only member and there is none yet, the cluster's version. Said again until it is applied. The version of a cluster
-//! of more is what its leader finds out by asking the others.
+//! Publishes this member's name and client URLs to the cluster after startup, retrying until they are applied.
+//!
+//! The only member of a cluster also sets the cluster version if there is none. With several members, the leader
+//! determines the version by querying the others.
 
 use crate::consensus::node::Node;
 use crate::log_core::options::Options;
@@ -10,14 +11,14 @@ use crate::proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, Cluste
 use crate::state::members::Members;
 use std::time::Duration;
 
-/// What is said.
+/// The attributes to publish.
 #[derive(Clone, Debug)]
 pub struct MemberAttributes {
     /// The member's name.
     pub name: String,
-    /// Where clients reach it.
+    /// The advertised client URLs.
     pub client_urls: Vec<String>,
-    /// The version of a cluster that has none and no other member.
+    /// The version to set in a single-member cluster that has none.
     pub cluster_version: String,
 }
 
@@ -28,19 +29,19 @@ impl MemberAttributes {
     }
 }
 
-/// How far that has come.
+/// Proposes the attributes until they are applied.
 pub struct AttributePublisher {
     member_id: u64,
-    /// `None` when all of it is applied.
+    /// `None` once everything is applied.
     pending: Option<MemberAttributes>,
-    /// When it is said again.
+    /// When to propose again.
     retry_at: Duration,
-    /// How long a proposal is waited for.
+    /// The proposal timeout.
     timeout: Duration,
 }
 
 impl AttributePublisher {
-    /// Nothing to say yet.
+    /// Starts with nothing to publish.
     pub fn new(options: &Options, member_id: u64) -> AttributePublisher {
         AttributePublisher {
             member_id,
@@ -50,19 +51,18 @@ impl AttributePublisher {
         }
     }
 
-    /// Has this said as soon as there is a leader.
+    /// Publishes `attributes` as soon as there is a leader.
     pub fn begin(&mut self, attributes: MemberAttributes) {
         self.pending = Some(attributes);
     }
 
-    /// Whether all that this member has to say is applied.
+    /// Whether the attributes, and the cluster version if needed, are applied.
     pub fn is_published(&self, members: &Members) -> bool {
         let Some(pending) = &self.pending else { return true };
         pending.are_applied(members, self.member_id) && !wants_version(members)
     }
 
-    /// Says what is not known yet, if there is a leader, and not more often than a proposal takes at most.
-    /// `is_established_leader`: as [`Leadership`](crate::log_core::replication::leadership::Leadership) has it.
+    /// Proposes whatever is not applied yet, if there is a leader, at most once per proposal timeout.
     pub fn poll(
         &mut self,
         members: &Members,
@@ -77,7 +77,7 @@ impl AttributePublisher {
         if self.is_published(members) {
             self.pending = None;
         }
-        // A new leader looks first at what former ones have set.
+        // A new leader first applies what earlier leaders committed.
         if node.is_leader() && !is_established_leader {
             return;
         }
@@ -108,12 +108,12 @@ impl AttributePublisher {
     }
 }
 
-/// Whether the only member has to say which version the cluster has.
+/// Whether this is a single-member cluster without a cluster version.
 fn wants_version(members: &Members) -> bool {
     members.version().is_none() && members.iter().count() == 1
 }
 
-/// The request that gives the cluster the version that its members were found to have in common.
+/// Builds the request that sets the cluster version.
 pub fn set_version(ver: String, members: &Members) -> InternalRaftRequest {
     let from = members.version().unwrap_or("none");
     tracing::info!(from, to = ver, "updating cluster version using v3 API");

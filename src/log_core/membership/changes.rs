@@ -1,5 +1,5 @@
-//! Changes of the membership that clients ask for: what is refused at once, and who waits for their turn. One is
-//! proposed when none is under way, alone (rule 16).
+//! Checks and queues the membership changes that clients request. Each is proposed on its own, once no other is pending
+//! (rule 16).
 
 use super::conf_change::{self, Applied};
 use crate::consensus::node::{Node, quorum};
@@ -16,18 +16,18 @@ use raft::eraftpb::Entry;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Those that are not proposed yet.
+/// Membership changes that are not proposed yet.
 pub struct MemberChanges {
     waiting: VecDeque<Proposal>,
     learners_max: usize,
     /// Whether changes that endanger the quorum are refused.
     is_strict: bool,
-    /// How long one is waited for.
+    /// The proposal timeout.
     timeout: Duration,
 }
 
 impl MemberChanges {
-    /// None yet.
+    /// Creates an empty queue.
     pub fn new(options: &Options) -> MemberChanges {
         MemberChanges {
             waiting: VecDeque::new(),
@@ -37,7 +37,7 @@ impl MemberChanges {
         }
     }
 
-    /// Adds one that is in order.
+    /// Queues a change that has passed `may_change`.
     pub fn add(&mut self, waiter: Waiter, id: u64, change: MemberChange, members: &Members, now: Duration) {
         let change = conf_change::encode(change, id, members, self.learners_max);
         self.waiting.push_back(Proposal {
@@ -49,17 +49,17 @@ impl MemberChanges {
         });
     }
 
-    /// Applies one that is committed, whoever proposed it. An error when it is none of etcd's.
+    /// Applies a committed change from any proposer. Fails if the entry is not a valid etcd `ConfChange`.
     pub fn apply(&self, entry: &Entry, node: &mut Node, members: &mut Members) -> Result<Applied, String> {
         conf_change::apply(entry, node, members, self.learners_max)
     }
 
-    /// Takes out who waits.
+    /// Empties the queue and returns its waiters.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
         self.waiting.drain(..).filter_map(|change| change.waiter)
     }
 
-    /// Hands the next one to raft when none is under way.
+    /// Proposes the next change unless another is pending, and fails those that have timed out.
     pub fn submit(&mut self, node: &mut Node, proposals: &mut Proposals, replies: &mut Replies, now: Duration) {
         while let Some(next) = self.waiting.front() {
             let is_expired = next.deadline <= now;
@@ -67,7 +67,7 @@ impl MemberChanges {
             if must_wait && !is_expired {
                 return;
             }
-            let change = self.waiting.pop_front().expect("there is a first one");
+            let change = self.waiting.pop_front().expect("the queue is not empty");
             match is_expired {
                 true => replies.fail_all(change.waiter, Dropped::Deadline),
                 false => proposals.submit_conf_change(change, node, replies),
@@ -75,7 +75,7 @@ impl MemberChanges {
         }
     }
 
-    /// What etcd asks before it proposes a change.
+    /// The checks that etcd makes before it proposes a change.
     pub fn may_change(
         &self,
         change: &MemberChange,
@@ -94,18 +94,18 @@ impl MemberChanges {
         let voters = || members.iter().filter(|member| !member.is_learner);
         let started = |member: &&Member| !member.name.is_empty();
         let (count, started_count) = (voters().count(), voters().filter(started).count());
-        // What is known of a connection may be older than the request, and the member gone meanwhile.
+        // The connection state may predate the request, and the member may have died since.
         let is_reachable = |id| id == node.id() || reachable.is_none_or(|reachable| reachable.contains(&id));
         let is_active = |id| id == node.id() || is_reachable(id) && connected.is_steady(id, now);
         let active = voters().filter(|member| is_active(member.id)).count();
         match change {
             MemberChange::Add(member) => {
-                // From one member to two is how a lost cluster is made anew.
+                // Growing from one member to two is how a cluster is rebuilt after losing its quorum.
                 let first = started_count == 1 && count == 1;
                 if !member.is_learner && !first && started_count < quorum(count + 1) {
                     return Err(MemberError::NotEnoughStarted);
                 }
-                // The new member counts as down, whatever it will be: nobody knows whether it starts.
+                // The new member counts as down, even as a learner, since it may never start.
                 if count > 1 && active < quorum(count + 1) {
                     return Err(MemberError::Unhealthy);
                 }
@@ -117,7 +117,7 @@ impl MemberChanges {
                 if started_count - usize::from(started(&member)) < quorum(count - 1) {
                     return Err(MemberError::NotEnoughStarted);
                 }
-                // Only who is not connected at all is no part of the quorum.
+                // Only a member that is not connected at all is outside the active quorum.
                 let is_down = *id != node.id() && !connected.is_connected(*id);
                 if !is_down && active < quorum(count - 1) + usize::from(is_reachable(*id)) {
                     return Err(MemberError::Unhealthy);
@@ -155,7 +155,7 @@ fn may_promote(id: u64, node: &Node, members: &Members) -> Result<(), MemberErro
     Ok(())
 }
 
-/// Counts a promotion that was asked of this member.
+/// Counts a promotion that was requested on this member.
 pub fn count_promotion(result: Result<(), MemberError>, counters: &mut Counters) {
     let Err(error) = result else {
         counters.promotions += 1;

@@ -1,8 +1,8 @@
-//! A change of the membership as an entry of the log.
+//! Encodes, validates and applies membership changes (`ConfChange` entries).
 //!
-//! Apply decodes it itself, in raftpb's numbers, and checks it as etcd does against the members applied so far: what is
-//! refused never reaches raft-rs, on any member. What raft knows of the membership and what clients are told change in
-//! the same entry.
+//! Apply decodes the entry with raftpb's type numbers and, as etcd does, validates it against the members applied so
+//! far. A rejected change never reaches raft-rs on any member. The same entry updates both raft's configuration and the
+//! member list that clients see.
 
 use crate::consensus::convert::kind;
 use crate::consensus::node::Node;
@@ -13,15 +13,15 @@ use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
 use serde::{Deserialize, Serialize};
 
-/// What a change carries, as etcd's JSON.
+/// The `ConfChange` context, in etcd's JSON.
 #[derive(Debug, Serialize, Deserialize)]
 struct Context {
     #[serde(flatten)]
     member: Member,
     #[serde(rename = "isPromote", default, skip_serializing_if = "std::ops::Not::not")]
     is_promote: bool,
-    /// Our own, which etcd passes over: with how many learners the proposer allows one more. Members that each asked
-    /// their own flag would decide differently, and so would one that reads its log again with another.
+    /// A ringd extension that etcd ignores: the proposer's `--max-learners`. If each member used its own flag, members
+    /// could decide differently, as could one that replays its WAL with another value.
     #[serde(rename = "maxLearners", default, skip_serializing_if = "Option::is_none")]
     learners_max: Option<usize>,
 }
@@ -31,7 +31,7 @@ fn is_promotion(change: &ConfChange) -> bool {
     change.change_type == kind::ADD && context.is_ok_and(|context| context.is_promote)
 }
 
-/// The entry of a client's change. `learners_max` is how many learners the cluster may have.
+/// Encodes a client's membership change. `learners_max` is the most learners that the cluster may have.
 pub fn encode(change: MemberChange, id: u64, members: &Members, learners_max: usize) -> ConfChange {
     let with_context = |change_type, member: Member, is_promote| ConfChange {
         change_type,
@@ -81,19 +81,19 @@ pub fn encode(change: MemberChange, id: u64, members: &Members, learners_max: us
     }
 }
 
-/// A change that was applied, or refused by all members.
+/// The result of a committed change: applied, or rejected by every member.
 pub struct Applied {
-    /// The id of the request.
+    /// The request ID.
     pub id: u64,
-    /// The member that it is about.
+    /// The ID of the affected member.
     pub member: u64,
-    /// Whether it makes a learner a voter.
+    /// Whether the change promotes a learner.
     pub is_promotion: bool,
-    /// All members after it.
+    /// The members after the change.
     pub result: Result<Vec<Member>, MemberError>,
 }
 
-/// Applies a change that is committed. An error when it is none of etcd's.
+/// Applies a committed change. Fails if the entry is not a valid etcd `ConfChange`.
 pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max: usize) -> Result<Applied, String> {
     let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
     let result = match validate(&change, members, learners_max)? {
@@ -105,7 +105,7 @@ pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max
             tracing::warn!(
                 member = format_args!("{:x}", change.node_id),
                 ?error,
-                "refused a change of the membership"
+                "Validation on configuration change failed"
             );
             Err(error)
         }
@@ -118,8 +118,8 @@ pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max
     })
 }
 
-/// Whether a change can be made to the members applied so far; the outer error is one in the entry. Nobody can be
-/// member 0, so it is never found: clients may name it, and raft leaves out such a change by itself.
+/// Validates a change against the applied members; the outer error means that the entry is malformed. Member 0 is never
+/// found: clients may name it, and raft skips such a change.
 fn validate(
     change: &ConfChange,
     members: &Members,
@@ -133,10 +133,10 @@ fn validate(
         kind::REMOVE => None,
         kind::ADD | kind::ADD_LEARNER | kind::UPDATE => {
             let context: Context = serde_json::from_slice(&change.context)
-                .map_err(|error| format!("its member is not etcd's JSON: {error}"))?;
+                .map_err(|error| format!("invalid member JSON in ConfChange: {error}"))?;
             Some(context)
         }
-        other => return Err(format!("membership change {other} is none of etcd's")),
+        other => return Err(format!("unknown ConfChange type {other}")),
     };
     let known = members.get(id);
     let url_in_use = |context: &Context| {
@@ -163,7 +163,7 @@ fn validate(
     Ok(refused.map_or(Ok(context), Err))
 }
 
-/// Makes a checked change, in raft and in what clients are told.
+/// Applies a validated change to raft and to the member list.
 fn apply_validated(
     change: &ConfChange,
     context: Option<Context>,

@@ -1,4 +1,4 @@
-//! The end of a member that was removed from its cluster.
+//! Decides when a member that was removed from its cluster exits.
 
 use crate::consensus::node::quorum;
 use crate::limits::{REMOVED_MEMBER_LINGER, REMOVED_MEMBER_LINGER_MAX};
@@ -7,31 +7,32 @@ use crate::state::members::Members;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What is known of the removal of this member.
+/// What this member knows about its own removal.
 #[derive(Default)]
 pub struct Removal {
-    /// When it was seen.
+    /// When it learned of the removal.
     at: Option<Duration>,
-    /// Who has said so.
+    /// The peers that have reported the removal.
     reporters: BTreeSet<u64>,
 }
 
 impl Removal {
-    /// The entry that removes this member was applied.
+    /// Records that the entry removing this member was applied.
     pub fn applied(&mut self, now: Duration) {
-        tracing::warn!("this member was removed from the cluster; it stops as soon as the others know");
+        tracing::warn!("this member was removed from the cluster; exiting once the other members confirm it");
         self.at = Some(now);
     }
 
-    /// Another member says that this one is no member any more.
+    /// Records that peer `by` reports this member as removed.
     pub fn reported_by(&mut self, by: u64, now: Duration) {
         self.at.get_or_insert(now);
         self.reporters.insert(by);
     }
 
-    /// Ends a member that was removed, once its clients can have heard of it and the others can do without its vote:
-    /// each majority of them has a member that has said that it knows of the removal. Who was away for long may wait
-    /// for some that are gone themselves: it ends after a while if any has said so.
+    /// Fails with `Fatal::Removed` once clients have had time to get their responses and the cluster no longer needs
+    /// this member's vote: every quorum of the others includes a peer that has reported the removal. A member that was
+    /// down for long may be waiting for peers that were removed too, so it exits after a longer delay if any peer has
+    /// reported.
     pub fn check(&self, members: &Members, member_id: u64, now: Duration) -> Result<(), Fatal> {
         let Some(at) = self.at else {
             return Ok(());

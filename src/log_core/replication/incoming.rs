@@ -1,7 +1,7 @@
-//! Raft's messages from other members, on their way to raft.
+//! Validates raft messages from peers and steps raft with them.
 //!
-//! Nothing reaches raft that the gate has not seen: raft-rs panics on what breaks its invariants. A follower that does
-//! not get on with applying takes no more entries, while heartbeats and votes go on (rule 19).
+//! Every message is validated first, because raft-rs panics on input that breaks its invariants. A follower whose apply
+//! lags drops further entries as backpressure, but still handles heartbeats and votes (rule 19).
 
 use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
@@ -13,18 +13,17 @@ use raft::StateRole;
 use raft::eraftpb::Message;
 use std::time::Duration;
 
-/// What was learned from them beside what raft makes of them.
+/// The state kept about incoming messages outside raft.
 pub struct Incoming {
-    /// How many the gate has refused since the last line about them.
+    /// Messages rejected since the last log line.
     rejected: u64,
-    /// When the next line may be written.
+    /// When the next log line may be written.
     report_at: Duration,
-    /// What some of them say of this member's log.
     log_loss: LogLossDetector,
     unapplied_max: usize,
 }
 
-/// What the gate looks at.
+/// The raft state that messages are validated against.
 struct RaftView<'a> {
     node: &'a Node,
     members: &'a Members,
@@ -68,13 +67,13 @@ impl RaftState for RaftView<'_> {
     }
 }
 
-/// Whether the gate lets a message pass.
+/// Validates a message against the current raft state.
 pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), InvalidMessage> {
     validate::against_raft_state(message, &RaftView { node, members })
 }
 
 impl Incoming {
-    /// Nothing was heard yet.
+    /// `unapplied_max` is the number of unapplied bytes above which a follower drops entries.
     pub fn new(tick: Duration, unapplied_max: usize) -> Incoming {
         Incoming {
             rejected: 0,
@@ -84,12 +83,12 @@ impl Incoming {
         }
     }
 
-    /// Gives a message to raft, if the gate lets it pass.
+    /// Steps raft with the message if it is valid.
     pub fn step(&mut self, message: Message, node: &mut Node, members: &Members, now: Duration) {
-        // Uncommitted entries alone are no reason: a new leader commits them only with a later entry of its own.
+        // Uncommitted entries alone must not block: a new leader commits them only with a later entry of its own.
         let is_behind = node.unapplied_bytes() > self.unapplied_max && node.has_committed() && !node.is_leader();
         if is_behind && !message.entries.is_empty() {
-            // The leader hears nothing of it and tries again, as after a loss.
+            // The leader gets no response and resends, as after a lost message.
             return;
         }
         let validation = admit(&message, node, members);
@@ -107,14 +106,14 @@ impl Incoming {
                 from = format_args!("{:x}", message.from),
                 kind = ?message.get_msg_type(),
                 count = self.rejected,
-                "refused a message of a peer: {refusal}"
+                "rejected Raft message from peer: {refusal}"
             );
             self.rejected = 0;
             self.report_at = now + RAFT_REFUSAL_REPORT;
         }
     }
 
-    /// An error when something was learned with which this member can't go on.
+    /// Fails if the messages have shown that this member lost acknowledged entries.
     pub fn check(&self) -> Result<(), Fatal> {
         Ok(self.log_loss.check()?)
     }

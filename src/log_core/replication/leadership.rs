@@ -1,4 +1,4 @@
-//! Who leads: what this member knows of it, what it tells others, and how it hands leadership over.
+//! Tracks the current leader and performs leadership transfers.
 
 use super::connectivity::Connectivity;
 use crate::consensus::node::{Node, quorum};
@@ -12,35 +12,35 @@ use crate::state::members::Members;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A transfer of leadership that somebody waits for.
+/// A leadership transfer requested by a client.
 struct Transfer {
     waiter: Waiter,
     to: u64,
     until: Duration,
 }
 
-/// See the module's description.
+/// This member's view of leadership.
 pub struct Leadership {
     member_id: u64,
     election_timeout: Duration,
-    /// How long a transfer, or a proposal, is waited for.
+    /// The timeout of a transfer or a proposal.
     timeout: Duration,
-    /// What serve cores see.
+    /// Shared with the serve cores.
     raft_status: Arc<SharedRaftStatus>,
-    /// The leader, 0 for nobody, and when that was learned.
+    /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
     since: Duration,
-    /// Whether this member leads and has applied an entry of its own term.
+    /// Whether this member is the leader and has applied an entry of its own term.
     is_established_leader: bool,
     transfer: Option<Transfer>,
-    /// Since when there has been no room for a checkpoint without which nothing more is applied.
+    /// Since when apply has been waiting for a checkpoint that lacks disk space.
     cannot_apply_since: Option<Duration>,
-    /// Of a member that ends: until when it waits for another to lead.
+    /// During shutdown, how long to wait for the transferee to take over.
     shutdown_deadline: Option<Duration>,
 }
 
 impl Leadership {
-    /// Nobody leads yet.
+    /// Starts without a known leader.
     pub fn new(options: &Options, member_id: u64) -> Leadership {
         Leadership {
             member_id,
@@ -56,7 +56,7 @@ impl Leadership {
         }
     }
 
-    /// Goes on for a log core before this one, behind the leader that was known last.
+    /// Takes over from the previous log core, whose last known leader was `leader`.
     pub fn inherit(&mut self, previous: Leadership, leader: u64) {
         *self = Leadership {
             leader,
@@ -65,18 +65,18 @@ impl Leadership {
         };
     }
 
-    /// Where serve cores see this member's place in the cluster.
+    /// The raft status shared with the serve cores.
     pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
         &self.raft_status
     }
 
-    /// Whether this member leads and has applied an entry of its own term: it knows what former leaders did (rule
-    /// 15).
+    /// Whether this member is the leader and has applied an entry of its own term, and so everything that earlier
+    /// leaders committed (rule 15).
     pub fn is_established_leader(&self) -> bool {
         self.is_established_leader
     }
 
-    /// Looks who leads, and says so when it is another than before.
+    /// Logs and counts a change of leader.
     pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut Counters, now: Duration) {
         let leader = node.leader();
         if leader != self.leader {
@@ -91,20 +91,19 @@ impl Leadership {
         let name = |id| members.get(id).map_or("", |member| &member.name);
         let (member, was) = (format_args!("{:x}", self.member_id), format_args!("{:x}", self.leader));
         match leader {
-            0 => tracing::warn!(%member, term, was, name = name(self.leader), "lost the leader"),
-            id if id == self.member_id => tracing::info!(%member, term, "became the leader"),
-            id => tracing::info!(%member, term, leader = %format_args!("{id:x}"), name = name(id), "has a leader"),
+            0 => tracing::warn!(%member, term, was, name = name(self.leader), "lost leader"),
+            id if id == self.member_id => tracing::info!(%member, term, "became leader"),
+            id => tracing::info!(%member, term, leader = %format_args!("{id:x}"), name = name(id), "elected leader"),
         }
     }
 
-    /// Looks whether this member leads surely; `applied_term` is the term of the last entry applied. True when that has
-    /// changed.
+    /// Updates `is_established_leader`, given the term of the last applied entry. Returns true if it changed.
     pub fn update_established(&mut self, node: &Node, applied_term: u64) -> bool {
         let is_established_leader = node.is_leader() && applied_term == node.term();
         std::mem::replace(&mut self.is_established_leader, is_established_leader) != is_established_leader
     }
 
-    /// How long there may have been no leader before this one: nobody could renew a lease meanwhile.
+    /// How long the cluster may have been without a leader before this one; no lease could be renewed in that time.
     pub fn time_without_leader(&self, is_sole_voter: bool) -> Duration {
         match is_sole_voter {
             true => Duration::ZERO,
@@ -112,14 +111,14 @@ impl Leadership {
         }
     }
 
-    /// Lets serve cores see this member's place in the cluster.
+    /// Publishes the leader and the learner flag to the serve cores.
     pub fn publish_raft_status(&self, node: &Node, members: &Members) {
         let own = members.get(self.member_id);
         let is_learner = own.is_some_and(|member| member.is_learner);
         self.raft_status.set(node.leader(), is_learner);
     }
 
-    /// Who leads, and where.
+    /// The leader's address, if a leader is known.
     pub fn leader_address(&self, node: &Node, members: &Members) -> Option<LeaderAddress> {
         let leader = node.leader();
         let member = members.get(leader)?;
@@ -129,7 +128,7 @@ impl Leadership {
         })
     }
 
-    /// What etcd names as the likely reason that what was forwarded a time-out ago was not heard of.
+    /// The likely cause, as etcd would report it, of a forwarded proposal that has just timed out.
     pub fn timeout_reason(&self, node: &Node, connected: &Connectivity, now: Duration) -> Dropped {
         let began = now.saturating_sub(self.timeout);
         let leader = node.leader();
@@ -144,7 +143,7 @@ impl Leadership {
         }
     }
 
-    /// Begins to hand leadership to `to`, as a client wants it.
+    /// Starts the transfer to `to` that a client requested (`MoveLeader`).
     pub fn move_to(&mut self, to: u64, waiter: Waiter, node: &mut Node, replies: &mut Replies, now: Duration) {
         let Waiter { core, token } = waiter;
         let is_voter = node.conf_state().voters.contains(&to);
@@ -164,7 +163,7 @@ impl Leadership {
         self.transfer = Some(Transfer { waiter, to, until });
     }
 
-    /// Answers who waits for a transfer once it is over.
+    /// Replies to the client once its transfer has succeeded or timed out.
     pub fn poll_transfer(&mut self, node: &Node, replies: &mut Replies, now: Duration) {
         let leader = node.leader();
         let over = |transfer: &mut Transfer| transfer.to == leader || transfer.until <= now;
@@ -179,18 +178,18 @@ impl Leadership {
         }
     }
 
-    /// When a transfer is given up.
+    /// When the pending transfer times out.
     pub fn deadline(&self) -> Option<Duration> {
         Some(self.transfer.as_ref()?.until)
     }
 
-    /// Takes out who waits for a transfer.
+    /// Abandons the pending transfer and returns its waiter.
     pub fn take_waiter(&mut self) -> Option<Waiter> {
         self.transfer.take().map(|transfer| transfer.waiter)
     }
 
-    /// A leader whose log takes nothing while those of a majority get on without it hands leadership over: heartbeats
-    /// do not wait for the disk, so nobody else would notice, and it can answer nobody.
+    /// Transfers leadership if this leader's WAL is stalled while a quorum of followers has persisted more. Heartbeats
+    /// do not wait for the disk, so no follower would notice, yet this leader can't complete any write.
     pub fn transfer_if_wal_stalled(&self, replica: &mut Replica, now: Duration) {
         let waited = replica.stalled_for(now);
         let node = replica.node();
@@ -203,15 +202,15 @@ impl Leadership {
             tracing::warn!(
                 to = format_args!("{to:x}"),
                 ?waited,
-                "hands leadership over, for its log stands still"
+                "transferring leadership: WAL write is stalled"
             );
             node.transfer_leader(*to);
         }
     }
 
-    /// A leader without room that has applied as much as it may until there is some hands leadership over: its log may
-    /// have room for long, and what others pass on to it would gather here. To whom comes next by id, for that one may
-    /// be no better off.
+    /// Transfers leadership if apply is blocked for lack of space. The WAL may have space for a long time, so forwarded
+    /// proposals would pile up here. The transferee is the next member by ID, so that leadership rotates if that member
+    /// is full too.
     pub fn transfer_if_out_of_space(&mut self, is_full: bool, node: &mut Node, now: Duration) {
         if !is_full {
             self.cannot_apply_since = None;
@@ -227,14 +226,14 @@ impl Leadership {
         if let Some((_, to)) = next {
             tracing::warn!(
                 to = format_args!("{to:x}"),
-                "hands leadership over, for there is no room to apply more"
+                "transferring leadership: no disk space to apply more entries"
             );
             node.transfer_leader(to);
         }
     }
 
-    /// Of a member that ends: if it leads, the one that has most of the log is asked to take over. True when another
-    /// leads, nobody can, or it takes longer than an election would.
+    /// Transfers leadership to the most up-to-date follower. Returns true once this member is not the leader, no
+    /// transferee exists, or an election timeout has passed.
     pub fn transfer_for_shutdown(&mut self, node: &mut Node, now: Duration) -> bool {
         if !node.is_leader() || node.is_sole_voter() {
             return true;
@@ -246,7 +245,7 @@ impl Leadership {
         let next = followers(node).max();
         match next {
             Some((_, to)) => {
-                tracing::info!(to = format_args!("{to:x}"), "hands leadership over before it stops");
+                tracing::info!(to = format_args!("{to:x}"), "leadership transfer starting");
                 node.transfer_leader(to);
                 false
             }
@@ -255,7 +254,7 @@ impl Leadership {
     }
 }
 
-/// Of a leader: the other voters that were heard of lately, each behind the last entry that it is known to have.
+/// On a leader: (match index, ID) of each other voter that was recently active.
 fn followers(node: &Node) -> impl Iterator<Item = (u64, u64)> {
     let own = node.id();
     let voters = node.conf_state().voters.iter().filter(move |id| **id != own);

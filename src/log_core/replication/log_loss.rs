@@ -1,27 +1,27 @@
-//! What the heartbeats of a leader tell of this member's log: that entries are gone which it had acknowledged.
+//! Detects from the leader's heartbeats that this member has lost entries that it had acknowledged.
 //!
-//! Such a member has forgotten its votes as well. With its vote, or with what it is counted for, others could take for
-//! stored on a majority what is not. So it ends, as etcd's does (`tocommit(…) is out of range`).
+//! Such a member has lost its votes too. If it kept voting or counting toward quorums, entries could be considered
+//! committed without being stored on a majority. So it exits, as etcd does (`tocommit(…) is out of range`).
 //!
-//! **A correct cluster never gets here.** The commit index in a heartbeat is the lesser of what is committed and what
-//! this member has acknowledged to its sender in the sender's term: a leader begins with 0 for everybody else, in
-//! raft-rs as in etcd's raft. What is acknowledged is durable here, and so is the term in which it was. As long as
-//! that term lasts, nothing takes it away again:
+//! **A correct cluster never triggers this.** A heartbeat's commit index is the minimum of the leader's commit index
+//! and what this member has acknowledged to that leader in its term: in both raft-rs and etcd's raft, a new leader
+//! starts every match index at 0. Acknowledged entries are durable here, and so is the term. Nothing removes them
+//! during that term:
 //!
-//! * Appends cut off what differs from the leader's log, and what it has been acknowledged does not. Those of a leader
-//!   of another term are of an earlier one, which raft ignores, or of a later one, with which the term is over.
-//! * A snapshot is installed only where the log lacks the entry at which it ends. It is of committed entries, which
-//!   every later leader has, so what was acknowledged ends before that one, and the log behind it
-//!   (`bootstrap::restart_from_snapshot`). While it is being installed, nothing that comes is looked at (`LogCore::handle_peer`).
-//! * A start cuts off a torn tail, and nothing that was durable.
+//! * An append truncates only entries that differ from the leader's log, and acknowledged entries do not differ. An
+//!   append of an earlier term is ignored, and one of a later term ends this term.
+//! * A snapshot is installed only if the log lacks its last entry. It covers committed entries, which every later
+//!   leader has, so the acknowledged entries end before that entry, and the WAL restarts after it
+//!   (`bootstrap::restart_from_snapshot`). Messages are ignored during the installation (`LogCore::handle_peer`).
+//! * Startup truncates only a torn tail, never durable entries.
 //!
-//! Heartbeats of an earlier term are never judged, however late they come: the gate lets them through unseen, before
-//! it looks at what they say, for raft ignores them.
+//! Heartbeats of an earlier term never count, however late they arrive: validation passes them on without checking
+//! their contents, since raft ignores them.
 //!
-//! **One message shows nothing.** Peers are not believed: it takes [`LOG_LOST_HEARTBEATS`] of one leader in one term,
-//! and none that are nearer to each other than half a tick, for reads are confirmed by heartbeats, too. Whatever fits
-//! this log begins the row anew: another heartbeat, or an append that follows on an entry that is there. Of a leader
-//! whom this member follows one of them comes every tick, whoever else sends what in its name.
+//! **One message is not enough**, because peers are not trusted. It takes a streak of [`LOG_LOST_HEARTBEATS`] from one
+//! leader in one term, at least half a tick apart, since ReadIndex also sends heartbeats. Any message consistent with
+//! this log resets the streak: a valid heartbeat, or an append that follows an existing entry. The real leader sends
+//! one of those every tick, whatever is forged in its name.
 
 use crate::consensus::node::Node;
 use crate::limits::LOG_LOST_HEARTBEATS;
@@ -30,17 +30,17 @@ use crate::peers::transport::validate::InvalidMessage;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
 
-/// Heartbeats in a row that speak of what the log does not have.
+/// Consecutive heartbeats that refer to entries beyond this member's log.
 #[derive(Clone, Copy, Debug)]
 struct Streak {
     leader: u64,
     term: u64,
     count: u32,
-    /// When the last one came that was counted.
+    /// When the last counted heartbeat arrived.
     last_at: Duration,
 }
 
-/// What speaks against this member's log.
+/// Collects evidence that this member's log has lost entries.
 #[derive(Debug)]
 pub struct LogLossDetector {
     tick: Duration,
@@ -49,7 +49,7 @@ pub struct LogLossDetector {
 }
 
 impl LogLossDetector {
-    /// None.
+    /// `tick` is the length of a raft tick.
     pub fn new(tick: Duration) -> LogLossDetector {
         LogLossDetector {
             tick,
@@ -58,12 +58,12 @@ impl LogLossDetector {
         }
     }
 
-    /// An error when the log has lost something.
+    /// Fails once a loss has been detected.
     pub fn check(&self) -> Result<(), LogLost> {
         self.lost.map_or(Ok(()), Err)
     }
 
-    /// Counts a heartbeat. True when the row is long enough.
+    /// Counts a heartbeat. Returns true if the streak is long enough.
     fn count(&mut self, leader: u64, term: u64, now: Duration) -> bool {
         let streak = self
             .streak
@@ -81,14 +81,14 @@ impl LogLossDetector {
         count >= LOG_LOST_HEARTBEATS
     }
 
-    /// Notes what a message, of which the gate has judged and which raft has not seen yet, says of this member's log.
+    /// Examines a message and its validation result. Call it before raft sees the message.
     pub fn note(&mut self, message: &Message, validation: &Result<(), InvalidMessage>, node: &Node, now: Duration) {
         if message.term < node.term() {
             return;
         }
         let is_consistent = match (message.msg_type(), validation) {
             (MessageType::MsgHeartbeat, Ok(())) => true,
-            // It may also ask for what the log lacks.
+            // A valid append may also probe beyond the end of the log.
             (MessageType::MsgAppend, Ok(())) => message.index <= node.last_index(),
             _ => false,
         };
@@ -99,8 +99,8 @@ impl LogLossDetector {
         let Err(InvalidMessage::BeyondLog { index, last }) = *validation else {
             return;
         };
-        // In a term of which a member knows the leader, nobody else is believed to be it. One that has lost everything
-        // is in no term yet, or has learned the term from an election.
+        // If this member knows the leader of the term, only that leader is believed. A member that has lost everything
+        // has no term yet, or has learned it from an election.
         let (leader, known) = (message.from, node.leader());
         let may_lead = message.term > node.term() || known == 0 || known == leader;
         let is_evidence = may_lead && message.msg_type() == MessageType::MsgHeartbeat;

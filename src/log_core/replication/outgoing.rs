@@ -1,4 +1,4 @@
-//! What is to go to other members: orders to the transport of peers' messages.
+//! Queues commands for the peer transport: raft messages, snapshots and member updates.
 
 use crate::consensus::node::Node;
 use crate::log_core::counters::Counters;
@@ -11,17 +11,17 @@ use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Orders that the transport has not taken yet.
+/// Commands that the transport has not taken yet.
 pub struct Outgoing {
     commands: Vec<ToPeers>,
-    /// When a heartbeat to each member last left, while this one leads.
+    /// On a leader: when the last heartbeat was sent to each member.
     heartbeats: BTreeMap<u64, Duration>,
-    /// The time between two of them that is no reason to worry.
+    /// The longest gap between two heartbeats that does not count as late.
     heartbeats_expected: Duration,
 }
 
 impl Outgoing {
-    /// Nothing yet.
+    /// `tick` is the length of a raft tick.
     pub fn new(tick: Duration) -> Outgoing {
         Outgoing {
             commands: Vec::new(),
@@ -30,12 +30,12 @@ impl Outgoing {
         }
     }
 
-    /// Takes all orders.
+    /// Drains the queued commands.
     pub fn take(&mut self) -> std::vec::Drain<'_, ToPeers> {
         self.commands.drain(..)
     }
 
-    /// Gives out what raft wants sent; a snapshot with the state that it stands for, which is `stored`.
+    /// Queues raft's outgoing messages. A snapshot message is paired with the checkpoint `stored`.
     pub fn send(&mut self, node: &mut Node, stored: &Root, members: &Members, counters: &mut Counters, now: Duration) {
         let messages = node.take_messages();
         self.time_heartbeats(&messages, node.is_leader(), counters, now);
@@ -54,7 +54,7 @@ impl Outgoing {
                 term: fields.term,
             };
             message.snapshot = Some(Snapshot {
-                // Members before 3.7 can't do without.
+                // etcd before 3.7 requires this data.
                 data: legacy::snapshot(members).into(),
                 metadata: Some(metadata),
             });
@@ -65,7 +65,7 @@ impl Outgoing {
         }
     }
 
-    /// Counts heartbeats that leave late: this member has more to do than it can.
+    /// Counts and logs late heartbeats, a sign that this member is overloaded.
     fn time_heartbeats(&mut self, messages: &[Message], is_leader: bool, counters: &mut Counters, now: Duration) {
         if !is_leader {
             return self.heartbeats.clear();
@@ -89,7 +89,7 @@ impl Outgoing {
         }
     }
 
-    /// Tells the transport who the members are beside this one.
+    /// Sends the list of peers to the transport.
     pub fn update_peers(&mut self, members: &Members, member_id: u64) {
         let others = members.iter().filter(|member| member.id != member_id);
         self.commands.push(ToPeers::Members {
@@ -98,7 +98,7 @@ impl Outgoing {
         });
     }
 
-    /// Says what is to become of the snapshot that was received last.
+    /// Tells the transport whether the snapshot received last will be installed.
     pub fn reply_to_snapshot(&mut self, taken: Result<SnapshotDecision, String>) {
         self.commands.push(ToPeers::SnapshotDecided(taken));
     }

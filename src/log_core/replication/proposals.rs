@@ -1,5 +1,5 @@
-//! Proposals on their way through the log: gathered for one message a turn, held while there is nobody to take them,
-//! sent to the leader where that is another member, and waited for until their entries are applied.
+//! Tracks proposals until they are applied. They are batched into one raft message per loop iteration, held while there
+//! is no leader, and forwarded if another member is the leader.
 
 use super::waiters::Waiters;
 use crate::consensus::node::{Node, Proposed};
@@ -15,36 +15,36 @@ use std::time::Duration;
 
 /// One proposal.
 pub struct Proposal {
-    /// Who waits; nobody for a proposal of the member itself.
+    /// `None` for an internal proposal.
     pub waiter: Option<Waiter>,
     /// The id in the request's header.
     pub id: u64,
     /// The encoded request.
     pub payload: Bytes,
-    /// When it is given up.
+    /// When the proposal times out.
     pub deadline: Duration,
-    /// Whether only the leader may make it: it is dropped, not forwarded, when this member no longer leads.
+    /// Whether to drop the proposal, rather than forward it, if this member is no longer the leader.
     pub leader_only: bool,
 }
 
-/// All of them.
+/// All proposals that are not applied yet.
 pub struct Proposals {
-    /// Since the last message to raft.
+    /// Not yet submitted to raft.
     queued: Vec<Proposal>,
     queued_bytes: usize,
-    /// Who waits for those that are handed over now, with their lengths. Kept for its room, which is large.
+    /// Scratch space for the waiters and lengths of the batch being appended; reused because it is large.
     appending: Vec<(Option<Waiter>, usize)>,
-    /// Those that raft has.
+    /// Submitted to raft.
     in_flight: Waiters,
     next_id: u64,
-    /// How long one is waited for.
+    /// The proposal timeout.
     timeout: Duration,
-    /// Bytes that may wait to be applied.
+    /// The most bytes that may wait to be applied.
     bytes_max: usize,
 }
 
 impl Proposals {
-    /// None yet.
+    /// Starts with no proposals.
     pub fn new(options: &Options) -> Proposals {
         Proposals {
             queued: Vec::new(),
@@ -57,23 +57,23 @@ impl Proposals {
         }
     }
 
-    /// How many are not applied yet.
+    /// The number of pending proposals.
     pub fn count(&self) -> usize {
         self.queued.len() + self.in_flight.count()
     }
 
-    /// Their bytes.
+    /// The bytes of pending proposals.
     pub fn bytes(&self) -> usize {
         self.queued_bytes + self.in_flight.bytes()
     }
 
-    /// Whether so much waits that another one of `length` bytes is refused.
+    /// Whether a new proposal of `length` bytes must be refused (backpressure).
     pub fn is_full(&self, length: usize) -> bool {
         let bytes = self.bytes();
         self.count() >= PROPOSALS_PENDING_MAX || (bytes > 0 && bytes + length > self.bytes_max)
     }
 
-    /// Takes a client's.
+    /// Queues a client's proposal.
     pub fn add(&mut self, waiter: Waiter, id: u64, payload: Bytes, now: Duration) {
         self.push(Proposal {
             waiter: Some(waiter),
@@ -84,12 +84,12 @@ impl Proposals {
         });
     }
 
-    /// Proposes a request of the member itself, for which nobody waits, through whoever leads.
+    /// Queues an internal proposal, which has no waiter. A follower forwards it to the leader.
     pub fn add_internal(&mut self, request: InternalRaftRequest, now: Duration) {
         self.push_internal(request, now, false);
     }
 
-    /// Proposes what only the leader may: nothing, if this member does not lead any more by then.
+    /// Queues an internal proposal that is dropped if this member is no longer the leader when it is submitted.
     pub fn add_leader_only(&mut self, request: InternalRaftRequest, now: Duration) {
         self.push_internal(request, now, true);
     }
@@ -97,7 +97,7 @@ impl Proposals {
     fn push_internal(&mut self, mut request: InternalRaftRequest, now: Duration, leader_only: bool) {
         self.next_id = self.next_id.wrapping_add(1);
         let id = self.next_id;
-        // etcd's members look at the header of every entry.
+        // etcd members read the header of every entry.
         request.header.get_or_insert_default().id = id;
         self.push(Proposal {
             waiter: None,
@@ -113,13 +113,12 @@ impl Proposals {
         self.queued.push(proposal);
     }
 
-    /// Takes all that were gathered.
     fn take_queued(&mut self) -> Vec<Proposal> {
         self.queued_bytes = 0;
         std::mem::take(&mut self.queued)
     }
 
-    /// Hands what was gathered to raft, as one message where this member leads.
+    /// Submits the queued proposals to raft; on the leader, as one message.
     pub fn submit(&mut self, node: &mut Node, replies: &mut Replies, now: Duration) {
         if self.queued.is_empty() {
             return;
@@ -146,7 +145,7 @@ impl Proposals {
         self.forward(message, node, replies, now);
     }
 
-    /// Keeps what nobody can take now, as etcd does, until it is too late for it.
+    /// While no leader accepts proposals, holds them until their deadline, as etcd does.
     fn hold(&mut self, replies: &mut Replies, now: Duration) {
         for proposal in self.take_queued() {
             if !proposal.leader_only && proposal.deadline > now {
@@ -204,7 +203,7 @@ impl Proposals {
         }
     }
 
-    /// Hands a change of the membership to raft, alone.
+    /// Submits a membership change to raft in a message of its own.
     pub fn submit_conf_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
         let (waiter, bytes) = (change.waiter, change.payload.len());
         match node.propose_conf_change(change.payload) {
@@ -221,7 +220,7 @@ impl Proposals {
         }
     }
 
-    /// Who waits for the entry that is applied now, if this member appended it.
+    /// Takes the waiter of the entry being applied, if this member appended it.
     pub fn take_appended(&mut self, applied: Position, replies: &mut Replies) -> Option<Waiter> {
         let mut replaced = Vec::new();
         let waiter = self.in_flight.take(applied, &mut replaced);
@@ -229,27 +228,27 @@ impl Proposals {
         waiter
     }
 
-    /// Who waits for the request that is applied now, if it went to another leader.
+    /// Takes the waiter of the request being applied, if this member forwarded it.
     pub fn take_forwarded(&mut self, id: u64) -> Option<Waiter> {
         self.in_flight.take_forwarded(id)
     }
 
-    /// Who waits for what went to another leader and was not heard of in time.
+    /// Takes the waiters of forwarded proposals that have timed out.
     pub fn take_expired(&mut self, now: Duration) -> Vec<Waiter> {
         self.in_flight.expire(now)
     }
 
-    /// Gives up what went to leaders before `term`, of which an entry is applied.
+    /// Fails proposals forwarded to leaders before `term`. Call it once an entry of `term` is applied.
     pub fn expire_before_term(&mut self, term: u64, replies: &mut Replies) {
         replies.fail_all(self.in_flight.expire_before_term(term), Dropped::LeaderFailed);
     }
 
-    /// Takes out who waits for what this member appended as the leader.
+    /// Takes the waiters of all entries that this member appended as the leader.
     pub fn take_all_appended(&mut self) -> Vec<Waiter> {
         self.in_flight.take_appended()
     }
 
-    /// Takes out all who wait.
+    /// Takes all waiters.
     pub fn take_waiters(&mut self) -> Vec<Waiter> {
         let queued = self.take_queued().into_iter();
         let mut waiting: Vec<Waiter> = queued.filter_map(|proposal| proposal.waiter).collect();

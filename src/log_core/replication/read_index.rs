@@ -1,12 +1,16 @@
-//! Linearizable reads: rounds of read indexes, each for all who wait when it begins.
+//! ReadIndex for linearizable reads, batched into rounds.
 //!
-//! A round asks raft for the commit index, confirmed by a majority, with a context that was never used before (raft-rs
-//! finds rounds by their contexts: a late answer to a first use would confirm a second). Who asks while one is under
-//! way joins the next. A round that is not answered in time is asked for anew with another context, for raft drops
-//! rounds without a word when there is no leader, or a new one has committed nothing yet (rule 15); an answer to
-//! any of its contexts confirms it, or nobody could read over a network slower than that. One whose leader is gone
-//! begins anew. The answer leaves when a view that contains the index is published. The same rounds confirm leadership
-//! to those who need to know that it lasted past a moment: renewals and expiry of leases (rule 20).
+//! A round asks raft for the commit index, confirmed by a quorum, on behalf of all requests waiting when it starts.
+//! Requests that arrive meanwhile join the next round. Replies are sent once a view that contains the index is
+//! published.
+//!
+//! Every request to raft uses a fresh context: raft-rs matches responses by context, so a late response to a reused one
+//! would confirm the wrong round. raft silently drops ReadIndex requests when there is no leader or a new leader has
+//! committed nothing yet (rule 15), so an overdue round is resent with another context. A response to any of its
+//! contexts confirms it; otherwise reads would starve on a network slower than the retry interval. If the leader
+//! changes, the round restarts.
+//!
+//! The same rounds confirm leadership for lease renewals and lease expiry (rule 20).
 
 use crate::consensus::node::Node;
 use crate::limits::{RAFT_READ_CONTEXTS, RAFT_READ_RETRY_TICKS};
@@ -18,14 +22,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Who waits for a round, and for what.
+/// A request that waits for a ReadIndex round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadWaiter {
-    /// A serve core that has reads to answer.
+    /// A serve core with linearizable reads.
     Reader(Waiter),
-    /// The renewal of a lease, on the leader.
+    /// A lease renewal on the leader, with the lease ID.
     Renewal(Waiter, i64),
-    /// What is left of a lease, and whether its keys are wanted, on the leader.
+    /// A TTL query on the leader, with the lease ID and whether to return its keys.
     TimeToLive(Waiter, i64, bool),
 }
 
@@ -36,52 +40,52 @@ impl ReadWaiter {
     }
 }
 
-/// One who waits, and since when.
+/// A waiter and its arrival time.
 type Waiting = (Duration, ReadWaiter);
 
 /// A round that is not confirmed yet.
 struct Round {
-    /// What raft was asked with, and when.
+    /// The contexts sent to raft, each with its send time.
     contexts: Vec<(Bytes, Duration)>,
     waiting: Vec<Waiting>,
-    /// Who led, in which term.
+    /// The leader and term when the round started.
     leader_and_term: (u64, u64),
 }
 
 impl Round {
-    /// When raft was asked last.
+    /// When the round was last sent to raft.
     fn sent_at(&self) -> Duration {
         self.contexts.last().map_or(Duration::ZERO, |(_, at)| *at)
     }
 
-    /// When raft was asked with this context, if it was.
+    /// When `context` was sent, if it belongs to this round.
     fn sent_with(&self, context: &[u8]) -> Option<Duration> {
         let sent = self.contexts.iter().find(|(found, _)| found == context);
         sent.map(|(_, at)| *at)
     }
 }
 
-/// All rounds.
+/// The queued, in-flight and confirmed ReadIndex rounds.
 pub struct ReadIndexRounds {
     member_id: u64,
-    /// When raft is asked anew.
+    /// How long to wait before resending a round.
     retry: Duration,
-    /// How long anybody waits.
+    /// How long a request waits before it times out.
     timeout: Duration,
     waiting: Vec<Waiting>,
     round: Option<Round>,
     /// Confirmed, and waiting for their index to be published.
     confirmed: VecDeque<(u64, Vec<Waiting>)>,
-    /// Leadership in `confirmed_term` was confirmed at a time after this one.
+    /// This member was still the leader of `confirmed_term` at some point after this time.
     confirmed_at: Duration,
     confirmed_term: u64,
-    /// Whether leadership has to be confirmed although nobody waits.
+    /// Whether a round is needed even without waiters.
     wanted: bool,
     next_context: u64,
 }
 
 impl ReadIndexRounds {
-    /// None yet. Contexts are counted from a number that differs from one life of the member to the next.
+    /// Contexts are numbered from a value that differs with every startup.
     pub fn new(options: &Options, member_id: u64) -> ReadIndexRounds {
         ReadIndexRounds {
             member_id,
@@ -97,22 +101,22 @@ impl ReadIndexRounds {
         }
     }
 
-    /// Adds one who waits.
+    /// Adds a waiter to the next round.
     pub fn add(&mut self, waiter: ReadWaiter, now: Duration) {
         self.waiting.push((now, waiter));
     }
 
-    /// Begins a round even if nobody waits.
+    /// Requests a round even if no request is waiting.
     pub fn request_round(&mut self) {
         self.wanted = true;
     }
 
-    /// Whether a round is under way, or has to begin.
+    /// Whether a round is in flight or requested.
     pub fn is_in_flight(&self) -> bool {
         self.wanted || self.round.is_some()
     }
 
-    /// Takes out all who wait.
+    /// Takes all waiters.
     pub fn take_waiters(&mut self) -> Vec<Waiter> {
         let round = self.round.take().map(|round| round.waiting);
         let confirmed = std::mem::take(&mut self.confirmed)
@@ -131,8 +135,8 @@ impl ReadIndexRounds {
         context.freeze()
     }
 
-    /// Takes confirmations and begins the next round if there is need for one. `applied_term` is the term of the last
-    /// entry applied.
+    /// Collects raft's confirmations, then starts or resends a round if needed. `applied_term` is the term of the last
+    /// applied entry.
     pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut Counters, now: Duration) {
         let (is_leader, term) = (node.is_leader(), node.term());
         let leader_and_term = (node.leader(), term);
@@ -144,7 +148,7 @@ impl ReadIndexRounds {
             else {
                 continue;
             };
-            let round = self.round.take().expect("there is one");
+            let round = self.round.take().expect("a round is in flight");
             if is_leader && round.leader_and_term == leader_and_term {
                 (self.confirmed_at, self.confirmed_term) = (sent_at, term);
             }
@@ -187,7 +191,7 @@ impl ReadIndexRounds {
         node.read_index(context);
     }
 
-    /// Gives up those who have waited for a leader, or a majority, for too long.
+    /// Fails the requests that have waited too long for a leader or a quorum.
     pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut Counters, now: Duration) {
         let timeout = self.timeout;
         let is_expired = |(since, _): &mut Waiting| *since + timeout <= now;
@@ -202,8 +206,8 @@ impl ReadIndexRounds {
         );
     }
 
-    /// A time up to which this member is known to have led; nothing that ended before it can have been renewed by
-    /// another leader.
+    /// The time up to which this member is known to have been the leader. No other leader can have renewed a lease that
+    /// expired before it.
     pub fn led_until(&self, node: &Node, now: Duration) -> Duration {
         if node.is_sole_voter() {
             now
@@ -214,13 +218,13 @@ impl ReadIndexRounds {
         }
     }
 
-    /// Those of the next round whose index is contained in what is published up to `published`.
+    /// Takes the waiters of the oldest confirmed round, if its read index is at most `published`.
     pub fn take_confirmed(&mut self, published: u64) -> Option<impl Iterator<Item = ReadWaiter> + use<>> {
         let (_, waiting) = self.confirmed.pop_front_if(|(index, _)| *index <= published)?;
         Some(waiting.into_iter().map(|(_, waiter)| waiter))
     }
 
-    /// When an unanswered round begins anew.
+    /// When the in-flight round is resent.
     pub fn deadline(&self) -> Option<Duration> {
         Some(self.round.as_ref()?.sent_at() + self.retry)
     }

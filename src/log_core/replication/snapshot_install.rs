@@ -1,48 +1,52 @@
-//! The moment at which another member's state takes the place of this one's (rule 9).
+//! Tracks the installation of a snapshot from another member (rule 9).
 //!
-//! The snapshot was received, made a page file of, and that was synced, before the log core hears of it. Then, in this
-//! order: the log core stops using its state; the page file gets the name under which a start finds it; the log begins
-//! anew behind it; it takes the place of the old page file. The last two are done by the start that follows
-//! (`boot::install`), as by any start that finds the work half done.
+//! By the time the log core sees the snapshot, it has been received, converted to a page file and synced. Then:
+//!
+//! 1. The log core stops using its state.
+//! 2. The new page file is renamed to the name that startup looks for.
+//! 3. The WAL restarts from the snapshot.
+//! 4. The new page file replaces the old one.
+//!
+//! The next log core's startup (`boot::install`) performs steps 3 and 4, exactly as it would after a crash.
 
 use crate::log_core::fatal::Fatal;
 use crate::peers::messages::StagingResult;
 
-/// How far it is.
+/// The progress of a snapshot installation.
 #[derive(Default)]
 pub struct SnapshotInstall {
-    /// Whether another member's state is to take the place of this one, which is not used any more then.
+    /// Whether a snapshot is replacing the state, which must not be used any more.
     is_in_progress: bool,
-    /// Whether it can, once that is known.
+    /// The result of step 2, once known.
     placed: Option<StagingResult>,
 }
 
 impl SnapshotInstall {
-    /// Whether this member's state is not used any more.
+    /// Whether a snapshot is replacing the state.
     pub fn is_in_progress(&self) -> bool {
         self.is_in_progress
     }
 
-    /// This member's life on its old state is over: it does nothing from here on.
+    /// Starts the installation; the log core does no further work on the old state.
     pub fn begin(&mut self, index: u64) {
-        tracing::info!(index, "takes the state over from another member");
+        tracing::info!(index, "applying snapshot");
         self.is_in_progress = true;
     }
 
-    /// The page file that replaces this state is where a start finds it, or not.
+    /// Records the result of renaming the new page file.
     pub fn placed(&mut self, placed: StagingResult) {
         if let StagingResult::Failed(reason) = &placed {
-            tracing::warn!("a snapshot is not installed: {reason}");
+            tracing::warn!(error = %reason, "failed to install snapshot; keeping the current state");
             self.is_in_progress = false;
         }
         self.placed = Some(placed);
     }
 
-    /// An error when another log core has to go on, with another member's state.
+    /// Fails if this log core must stop because the state was, or may have been, replaced.
     pub fn check(&self) -> Result<(), Fatal> {
         match &self.placed {
             Some(StagingResult::Staged) => Err(Fatal::Installed),
-            // What this state promised from here on, the next start could throw away.
+            // The next startup could discard anything acknowledged from here on.
             Some(StagingResult::Uncertain(reason)) => Err(Fatal::HalfInstalled(reason.clone())),
             Some(StagingResult::Failed(_)) | None => Ok(()),
         }

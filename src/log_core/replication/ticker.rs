@@ -1,15 +1,15 @@
-//! raft's clock: ticks of equal length.
+//! Generates raft's ticks at a fixed interval.
 
 use std::time::Duration;
 
-/// When the next tick is.
+/// The schedule of raft ticks.
 pub struct Ticker {
     tick: Duration,
     next: Duration,
 }
 
 impl Ticker {
-    /// One that ticks at once.
+    /// Creates a ticker whose first tick is due immediately.
     pub fn new(tick: Duration) -> Ticker {
         Ticker {
             tick,
@@ -17,12 +17,12 @@ impl Ticker {
         }
     }
 
-    /// When the next tick is.
+    /// When the next tick is due.
     pub fn next(&self) -> Duration {
         self.next
     }
 
-    /// Passes the next tick, if its time has come. One that jumped is not made up for tick by tick.
+    /// Consumes the next tick if it is due. After a pause of more than ten ticks the missed ones are skipped.
     pub fn try_tick(&mut self, now: Duration) -> bool {
         if self.next > now {
             return false;

@@ -1,36 +1,35 @@
-//! Who waits for which entry of the log.
+//! Maps in-flight proposals to the requests that wait for them, and counts their bytes.
 //!
-//! What this member appends as the leader gets consecutive indexes, so those who wait for it form a queue in log order:
-//! O(1) to add and to find, no hashing. What went to another leader is found by the request's id, when its entry comes
-//! back. A waiter is answered once: by its entry, or with "dropped" when another entry took its place. Bytes of what is
-//! under way are counted here.
+//! Entries that this member appends as the leader have consecutive indexes, so their waiters form a queue in log order:
+//! O(1) to add and find, without hashing. Forwarded proposals are looked up by request ID when their entry is applied.
+//! Each waiter gets one reply: the entry's outcome, or `Dropped` if another entry replaced it.
 
 use crate::consensus::position::Position;
 use crate::log_core::mailbox::replies::Waiter;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-/// A proposal in the log of this member, as it leads.
+/// A proposal that this member appended as the leader.
 #[derive(Debug)]
 struct Appended {
     position: Position,
-    /// `None` for a proposal of the member itself.
+    /// `None` for an internal proposal.
     waiter: Option<Waiter>,
     bytes: usize,
 }
 
-/// A proposal on its way through another leader.
+/// A proposal that was forwarded to the leader.
 #[derive(Debug)]
 struct Forwarded {
     waiter: Option<Waiter>,
     bytes: usize,
-    /// When it is given up: it, or its answer, was lost.
+    /// When to assume that the proposal was lost.
     deadline: Duration,
     /// The term of the leader it went to.
     term: u64,
 }
 
-/// The waiters of proposals under way.
+/// The waiters of in-flight proposals.
 #[derive(Debug, Default)]
 pub struct Waiters {
     queue: VecDeque<Appended>,
@@ -39,16 +38,16 @@ pub struct Waiters {
 }
 
 impl Waiters {
-    /// Adds a proposal of `bytes` bytes that was appended at `position`. Those who wait for what an earlier term had
-    /// there go to `dropped`: another leader's log took its place meanwhile.
+    /// Adds a proposal of `bytes` bytes appended at `position`. Waiters of an earlier term at or after that index go to
+    /// `dropped`: another leader has overwritten their entries.
     pub fn appended(&mut self, position: Position, waiter: Option<Waiter>, bytes: usize, dropped: &mut Vec<Waiter>) {
         while let Some(last) = self.queue.back().filter(|last| last.position.index >= position.index) {
             assert!(
                 last.position.term < position.term,
-                "entry {} is waited for already",
+                "entry {} already has a waiter",
                 position.index
             );
-            let replaced = self.queue.pop_back().expect("there is a last one");
+            let replaced = self.queue.pop_back().expect("the queue is not empty");
             self.bytes -= replaced.bytes;
             dropped.extend(replaced.waiter);
         }
@@ -60,7 +59,7 @@ impl Waiters {
         });
     }
 
-    /// Adds a proposal that went to the leader of `term` under the request's `id`, to be given up at `deadline`.
+    /// Adds a proposal with request ID `id` that was forwarded to the leader of `term`.
     pub fn forwarded(&mut self, id: u64, term: u64, waiter: Option<Waiter>, bytes: usize, deadline: Duration) {
         self.bytes += bytes;
         let forwarded = Forwarded {
@@ -73,14 +72,14 @@ impl Waiters {
         assert!(before.is_none(), "request id {id:x} is in use");
     }
 
-    /// Who waits for the entry that is applied now, by its position. Those whose entries were replaced go to `dropped`,
-    /// and so do those whose entries come behind it and are of an earlier term: nothing older follows in any log.
+    /// Takes the waiter of the entry being applied. Waiters whose entries were replaced go to `dropped`, and so do
+    /// those of later entries from an earlier term, since terms never decrease within a log.
     pub fn take(&mut self, applied: Position, dropped: &mut Vec<Waiter>) -> Option<Waiter> {
         while let Some(first) = self.queue.front() {
             if first.position.index > applied.index && first.position.term >= applied.term {
                 return None;
             }
-            let first = self.queue.pop_front().expect("there is a first one");
+            let first = self.queue.pop_front().expect("the queue is not empty");
             self.bytes -= first.bytes;
             if first.position == applied {
                 return first.waiter;
@@ -90,19 +89,19 @@ impl Waiters {
         None
     }
 
-    /// Takes out who waits for what this member appended as the leader.
+    /// Takes the waiters of all appended proposals.
     pub fn take_appended(&mut self) -> Vec<Waiter> {
         let appended = std::mem::take(&mut self.queue);
         self.bytes -= appended.iter().map(|appended| appended.bytes).sum::<usize>();
         appended.into_iter().filter_map(|appended| appended.waiter).collect()
     }
 
-    /// Takes out who waits for what went to other leaders.
+    /// Takes the waiters of all forwarded proposals.
     pub fn take_all_forwarded(&mut self) -> Vec<Waiter> {
         self.remove_forwarded(|_| true)
     }
 
-    /// Who waits for a request that went to another leader.
+    /// Takes the waiter of the forwarded request `id`.
     pub fn take_forwarded(&mut self, id: u64) -> Option<Waiter> {
         if self.forwarded.is_empty() {
             return None;
@@ -112,30 +111,31 @@ impl Waiters {
         forwarded.waiter
     }
 
-    /// Gives up what was forwarded and not heard of in time; whoever waited for it.
+    /// Takes the waiters of forwarded proposals that have timed out.
     pub fn expire(&mut self, now: Duration) -> Vec<Waiter> {
         self.remove_forwarded(|forwarded| forwarded.deadline <= now)
     }
 
-    /// Gives up what went to leaders before `term`: they can commit nothing any more, so it is most likely lost.
+    /// Takes the waiters of proposals forwarded before `term`. Those leaders can't commit any more, so the proposals
+    /// are most likely lost.
     pub fn expire_before_term(&mut self, term: u64) -> Vec<Waiter> {
         self.remove_forwarded(|forwarded| forwarded.term < term)
     }
 
     fn remove_forwarded(&mut self, is_lost: impl Fn(&Forwarded) -> bool) -> Vec<Waiter> {
         let mut lost: Vec<(u64, Forwarded)> = self.forwarded.extract_if(|_, forwarded| is_lost(forwarded)).collect();
-        // In the order in which they were asked for, not in a hash map's.
+        // Use request order rather than the hash map's.
         lost.sort_unstable_by_key(|(id, _)| *id);
         self.bytes -= lost.iter().map(|(_, forwarded)| forwarded.bytes).sum::<usize>();
         lost.into_iter().filter_map(|(_, forwarded)| forwarded.waiter).collect()
     }
 
-    /// How many proposals are under way.
+    /// The number of in-flight proposals.
     pub fn count(&self) -> usize {
         self.queue.len() + self.forwarded.len()
     }
 
-    /// Their bytes.
+    /// The bytes of in-flight proposals.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn each_waiter_is_answered_once() {
+    fn each_waiter_is_returned_once() {
         let mut waiters = Waiters::default();
         let mut dropped = Vec::new();
         for index in 5..9 {
@@ -169,9 +169,9 @@ mod tests {
         assert_eq!((waiters.count(), waiters.bytes()), (0, 0));
     }
 
-    /// However long nothing more is written.
+    /// The waiters must be dropped even if nothing more is written.
     #[test]
-    fn what_lay_behind_the_end_of_a_later_leaders_log_is_dropped() {
+    fn waiters_past_the_end_of_a_new_leaders_log_are_dropped() {
         let mut waiters = Waiters::default();
         let mut dropped = Vec::new();
         for index in 5..8 {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_term_appends_takes_the_place_of_what_an_earlier_one_had_there() {
+    fn append_in_a_later_term_drops_overwritten_waiters() {
         let mut waiters = Waiters::default();
         let mut dropped = Vec::new();
         for index in 5..8 {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_forwarded_is_found_by_its_id_or_given_up() {
+    fn forwarded_proposal_is_found_by_id_or_expires() {
         let mut waiters = Waiters::default();
         let deadline = Duration::from_secs(5);
         for id in 1..4 {

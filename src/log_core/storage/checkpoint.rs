@@ -1,8 +1,14 @@
-//! When a checkpoint is made, from what, and what follows it.
+//! Schedules and drives checkpoints of the state into the page store.
 //!
-//! Order (rules 5 and 12): the commit index of the cut becomes durable in the log; the page store writes data,
-//! barrier, meta, barrier; the new root is published; only then the window is trimmed, a snapshot record is written and
-//! the log is released. A checkpoint that finds no room is given up and tried again; nothing is lost by that.
+//! A checkpoint stores a cut: an immutable snapshot of the changes up to one entry. The order is fixed (rules 5 and
+//! 12):
+//!
+//! 1. The cut's commit index becomes durable in the WAL.
+//! 2. The page store writes data, barrier, meta page, barrier.
+//! 3. The new root is published.
+//! 4. The event window is trimmed, a snapshot record is written and the WAL is released.
+//!
+//! A checkpoint that runs out of space is aborted and retried; no data is lost.
 
 use super::compression::Compression;
 use super::conf_state;
@@ -29,30 +35,30 @@ use crate::wal::Ticket;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// What the member is short of.
+/// Which kind of space is running out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pressure {
-    /// Nothing.
+    /// There is enough space.
     None,
-    /// Room by the quota. Checkpoints make the file smaller, as long as it holds what nobody needs.
+    /// The backend quota. Checkpoints shrink the file as long as it holds garbage.
     Quota,
-    /// Room on the disk, or below the page file's limit. Checkpoints may use the reserve.
+    /// Disk space, or the page file's size limit. Checkpoints may use the reserve.
     Disk,
 }
 
-/// What a step of the checkpoints led to.
+/// The result of [`Checkpoints::step`].
 pub enum Event {
-    /// Nothing that concerns others.
+    /// Nothing to report.
     None,
-    /// More can be done at once.
+    /// More work is ready.
     Busy,
     /// A checkpoint became durable.
     Committed(Committed),
-    /// There was no room; writes ought to be refused until a later one succeeds.
+    /// The checkpoint ran out of space; writes should be refused until a later one succeeds.
     NoSpace(String),
-    /// A page that the checkpoint needed is damaged.
+    /// A page that the checkpoint needed is corrupt.
     Corrupt(String),
-    /// A page that the checkpoint needed could not be read this time.
+    /// Reading a page that the checkpoint needed failed; a retry may succeed.
     Unreadable(String),
 }
 
@@ -62,10 +68,10 @@ pub struct Committed {
     pub root: Root,
     /// The last entry it contains.
     pub position: Position,
-    /// Who asked for it.
+    /// The requests that wait for this checkpoint.
     pub waiters: Vec<Waiter>,
-    /// What its last write took, whose length does not depend on how much there was to store, and for how long entries
-    /// waited for it.
+    /// The duration of the final write, which does not depend on the checkpoint's size, plus the time that apply was
+    /// blocked waiting for the checkpoint.
     pub took: Duration,
 }
 
@@ -73,41 +79,41 @@ pub struct Committed {
 struct Pending {
     changes: Changes,
     membership: Bytes,
-    /// What deleting all keys would add to the page file.
+    /// The bytes that deleting all keys would add to the page file.
     tombstone_bytes: usize,
     /// The commit index of the cut is durable with this ticket.
     ticket: Ticket,
 }
 
-/// Makes checkpoints of one state into one page store.
+/// The checkpoint scheduler; it owns the page store.
 pub struct Checkpoints {
     store: PageStore,
-    /// What of the log stays behind them.
+    /// Decides how much of the raft log is kept after a checkpoint.
     retention: Retention,
     memory: Memory,
-    /// Bytes of entries applied since the last checkpoint was cut, and since the one before became durable.
+    /// Bytes applied since the last cut, and bytes in the cut that is not durable yet.
     dirty_bytes: u64,
     cut_bytes: u64,
-    /// Since when entries wait for the next checkpoint to become durable.
+    /// Since when apply has been blocked waiting for a checkpoint.
     apply_blocked_since: Option<Duration>,
-    /// Whether a checkpoint is wanted before it is due: a member waits for it to be sent, or there is time for it.
+    /// Whether an early checkpoint was requested, to send a snapshot or because the member is idle.
     is_wanted: bool,
-    /// Who waits for the next checkpoint, and for the one that is under way.
+    /// Requests that wait for the next checkpoint, and for the running one.
     next_waiters: Vec<Waiter>,
     running_waiters: Vec<Waiter>,
-    /// Whether the next one is to make the file shorter, however little that is.
+    /// Whether the next checkpoint should shrink the file, even by a small amount.
     shrink: bool,
     pending: Option<Pending>,
     running: Option<Position>,
     deletions: Deletions,
     compression: Compression,
-    /// A cut whose checkpoint was given up: it is part of the next one.
+    /// The changes of the running checkpoint. If it aborts, they are merged into the next cut.
     uncommitted: Option<Changes>,
     last_at: Duration,
     /// When the last write of the running checkpoint was handed to the disk.
     committing_since: Option<Duration>,
     retry_at: Duration,
-    /// Checkpoints given up since the last that was not.
+    /// Consecutive aborted checkpoints.
     failures: u32,
     /// Why the last of those aborted, and whether it lacked space.
     last_failure: Option<String>,
@@ -116,16 +122,16 @@ pub struct Checkpoints {
     may_overrun: bool,
     /// Whether startup is still replaying the WAL.
     pub is_replaying: bool,
-    /// What there was of the file and to be deleted when the last checkpoint began.
+    /// File size, bytes in use and queued deletions, summed when the last checkpoint began.
     extent: u64,
     /// Consecutive checkpoints that were made to free space and freed none.
     fruitless: u32,
-    /// A reader that keeps more than this of the file from reuse is ended, in bytes.
+    /// A read that keeps more than this many bytes of the file from reuse is expired.
     pub pin_bytes_max: u64,
 }
 
 impl Checkpoints {
-    /// Checkpoints into `store`.
+    /// Creates a scheduler that writes to `store`.
     pub fn new(store: PageStore, options: &Options) -> Checkpoints {
         Checkpoints {
             store,
@@ -167,7 +173,7 @@ impl Checkpoints {
         &mut self.compression
     }
 
-    /// Has later checkpoints compress the format-1 values that startup found.
+    /// Makes later checkpoints compress the format-1 values that startup found.
     pub fn begin_migration(&mut self, migration: Migration) {
         self.compression.begin_migration(migration, &self.store);
     }
@@ -182,7 +188,7 @@ impl Checkpoints {
         self.dirty_bytes + self.cut_bytes
     }
 
-    /// Bytes that the page file has, and those on their way there.
+    /// The size of the page file plus the bytes waiting to be stored in it.
     pub fn size(&self) -> u64 {
         self.store.size() + self.unstored_bytes()
     }
@@ -192,7 +198,7 @@ impl Checkpoints {
         self.dirty_bytes += bytes;
     }
 
-    /// Whether apply must wait for a checkpoint to take what it has made (rule 19).
+    /// Whether apply must wait for a checkpoint (backpressure, rule 19).
     pub fn is_saturated(&self) -> bool {
         self.is_over_limit() && !self.may_overrun
     }
@@ -230,52 +236,53 @@ impl Checkpoints {
             .trim(self.store.root().fields().revision, self.memory.window);
     }
 
-    /// Notes that entries wait for that.
+    /// Records that apply is blocked until a checkpoint completes.
     pub fn mark_apply_blocked(&mut self, now: Duration) {
         self.apply_blocked_since.get_or_insert(now);
     }
 
-    /// Makes one as soon as it can be, for whom it is answered.
+    /// Requests a checkpoint as soon as possible; `waiter` gets a reply when it is durable.
     pub fn request(&mut self, waiter: Waiter, shrink: bool) {
         self.next_waiters.push(waiter);
         self.shrink |= shrink;
     }
 
-    /// Takes those who wait for one: it does not come.
+    /// Removes and returns all waiters, so that the caller can fail them.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
         self.next_waiters.drain(..).chain(self.running_waiters.drain(..))
     }
 
-    /// Has what is in memory only stored soon: there is time for it, and it need not be held any longer.
+    /// Requests an early checkpoint of any unstored changes, which frees their memory.
     pub fn request_checkpoint(&mut self, state: &State) {
         self.is_wanted |= !self.covers(state);
     }
 
-    /// Whether that has been done, or given up.
+    /// Whether the early checkpoint has completed or aborted.
     pub fn is_checkpoint_done(&self) -> bool {
         !self.is_wanted && !self.is_active()
     }
 
-    /// Whether the last durable checkpoint has all of the state.
+    /// Whether the last durable checkpoint contains every applied entry.
     pub fn covers(&self, state: &State) -> bool {
         self.store.root().fields().applied_index >= state.applied_index()
     }
 
-    /// Whether a checkpoint is under way or waits for the log.
+    /// Whether a checkpoint is running or waits for the WAL.
     pub fn is_active(&self) -> bool {
         self.pending.is_some() || self.running.is_some()
     }
 
-    /// Whether there is room again after a checkpoint was given up for want of it: a later one is durable, and the next
-    /// need not be urgent.
+    /// Whether space is available again after a checkpoint ran out of it: a later one is durable, and the next does not
+    /// need the reserve.
     pub fn has_space(&self) -> bool {
         !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_room()
     }
 
-    /// Whether now is the time for one: enough in the window that the store lacks, or enough records removed, or
-    /// anything new for long enough. Without room on the disk one is tried from time to time, even an empty one: it
-    /// makes usable what earlier ones freed, and finds out whether the disk has room again. Without room by the quota
-    /// they follow each other for as long as that gives room back.
+    /// Whether a checkpoint should start: enough bytes are unstored, enough records were removed, or a change has been
+    /// unstored for too long.
+    ///
+    /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
+    /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
     fn is_due(&self, now: Duration, state: &State, pressure: Pressure) -> bool {
         if self.is_active() || !self.store.is_idle() || now < self.retry_at {
             return false;
@@ -303,33 +310,33 @@ impl Checkpoints {
         self.compression.is_migrating() && pressure != Pressure::Disk && self.failures == 0 && !self.is_replaying
     }
 
-    /// Whether there will soon be more room by the quota, without anybody's doing.
+    /// Whether checkpoints are about to reclaim quota space without operator action.
     pub fn is_reclaiming_space(&self, state: &State) -> bool {
         let is_pending = |pending: &Pending| !pending.changes.removed.is_empty();
         let is_removing = self.pending.as_ref().is_some_and(is_pending) || self.deletions.is_in_flight();
         self.fruitless < CHECKPOINT_NO_PROGRESS_MAX && (is_removing || self.has_garbage(state, 0))
     }
 
-    /// Time between checkpoints that are made to free space: longer and longer while they don't help, as when readers
-    /// hold what could go.
+    /// The pause between checkpoints that are meant to free space. It backs off exponentially while they free none, as
+    /// when readers pin the pages.
     fn quota_pause(&self) -> Duration {
         (CHECKPOINT_QUOTA_PAUSE * (1 << self.fruitless.min(16))).min(CHECKPOINT_INTERVAL)
     }
 
-    /// Whether records that a compaction removed are stored still.
+    /// Whether the page file still holds records that a compaction removed.
     pub fn has_removed(&self, state: &State) -> bool {
         self.deletions.queued() > 0 || state.has_removed()
     }
 
-    /// Whether a good part of what the quota counts may be of no use: records that compaction removed, pages that were
-    /// freed, or `dirty_bytes`, of which a checkpoint finds out what they are.
+    /// Whether a significant part of what the quota counts may be garbage: compacted records, free pages, or
+    /// `dirty_bytes`, whose stored size only a checkpoint reveals.
     fn has_garbage(&self, state: &State, dirty_bytes: u64) -> bool {
         let (size, in_use) = (self.store.size(), self.store.size_in_use());
         let garbage = size.saturating_sub(in_use) + dirty_bytes;
         self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
     }
 
-    /// Cuts the state if it is time for that. `is_apply_idle`: no entry is half applied.
+    /// Takes a cut if a checkpoint is due. `is_apply_idle`: no entry is partly applied.
     pub fn cut_if_due<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -347,7 +354,7 @@ impl Checkpoints {
         }
     }
 
-    /// Cuts the state now; what it holds is stored once the log has its commit index.
+    /// Takes a cut now. It is written once its commit index is durable in the WAL.
     pub fn cut(&mut self, replica: &mut Replica, state: &mut State) {
         assert!(!self.is_active());
         self.running_waiters.append(&mut self.next_waiters);
@@ -372,17 +379,17 @@ impl Checkpoints {
         });
     }
 
-    /// Whether the token is the page store's.
+    /// Whether the disk token belongs to the page store.
     pub fn owns(&self, token: u64) -> bool {
         self.store.owns(token)
     }
 
-    /// Takes the end of an operation of the page store's.
+    /// Handles the completion of a page store operation.
     pub fn completed(&mut self, completion: Completion) -> Result<(), StoreFailure> {
         self.store.completed(completion)
     }
 
-    /// Goes on, by a bounded amount of work.
+    /// Advances the checkpoint by a bounded amount of work.
     pub fn step(
         &mut self,
         disk: &mut dyn Disk,
@@ -415,7 +422,7 @@ impl Checkpoints {
     fn begin(&mut self, pending: Pending, now: Duration, pressure: Pressure) {
         self.track_reclaimed_space(pressure);
         let (changes, stored_main) = (pending.changes, self.store.root().fields().revision);
-        // Either way may be the one that fits, so they take turns.
+        // Either variant may be the one that fits, so retries alternate between them.
         let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
         let mut cut = self
             .deletions
@@ -433,12 +440,11 @@ impl Checkpoints {
         self.store
             .set_extra_reserve(pending.tombstone_bytes.min(RESERVE_TOMBSTONES_BYTES_MAX));
         if let Err(error) = self.store.begin(cut) {
-            unreachable!("the state makes only cuts that the format holds: {error}");
+            unreachable!("the page store rejected a cut of the state: {error}");
         }
     }
 
-    /// Notes whether the checkpoint before this one helped: whether the file, what of it is in use, or what is to be
-    /// deleted is less than before.
+    /// Records whether the previous checkpoint helped: whether the file, its used part or the queued deletions shrank.
     fn track_reclaimed_space(&mut self, pressure: Pressure) {
         let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
         self.fruitless = match pressure {
@@ -467,8 +473,8 @@ impl Checkpoints {
         })
     }
 
-    /// What follows a checkpoint that became durable, in the order of the module's description. `views` are to have its
-    /// root, unless an entry is half applied: then that publishes when it is done, with the newest root.
+    /// Performs steps 3 and 4 (see the module documentation) after a checkpoint became durable. `views` is `None` while
+    /// an entry is partly applied; that entry publishes the newest root when it completes.
     pub fn conclude(
         &mut self,
         committed: &Committed,
@@ -494,25 +500,25 @@ impl Checkpoints {
             .retention
             .retained_after(position.index, stored_bytes, is_full, replica, now);
         replica.checkpointed(*position, conf_state, retained);
-        // The older of the two meta pages may have to be fallen back to (rule 6).
+        // Recovery may have to fall back to the older of the two meta pages (rule 6).
         replica
             .wal()
             .release_to(self.store.log_needed_after(), retained.on_disk_after);
         Ok(())
     }
 
-    /// Notes whom snapshots are on their way to: they need what follows in the log.
+    /// Tracks the members that are receiving a snapshot; they need the entries after it.
     pub fn track_snapshots(&mut self, node: &Node, now: Duration) {
         self.retention.track_snapshots(node, now);
     }
 
-    /// Removes what the log keeps without needing it: somebody wants the room.
+    /// Removes the WAL segments that are kept only for lagging followers, to free disk space.
     pub fn release_spare_wal(&self, replica: &mut Replica) {
         replica.wal().release_to(self.store.log_needed_after(), u64::MAX);
         replica.wal().free_space();
     }
 
-    /// Readers that hold an old state for too long, or too much of the file by it, are ended (rule 8).
+    /// Expires reads that have pinned an old root for too long, or pin too much of the file (rule 8).
     fn expire_pins(&mut self, now: Duration) {
         for pin in self.store.pins(now.as_millis() as u64) {
             let is_old = pin.age_ms > PIN_AGE_MAX.as_millis() as u64 && pin.held_bytes > PIN_OLD_BYTES_MAX;
@@ -520,7 +526,7 @@ impl Checkpoints {
                 tracing::warn!(
                     age_ms = pin.age_ms,
                     held_bytes = pin.held_bytes,
-                    "ended reads of an old state"
+                    "aborting slow reads that keep page file space from being reused"
                 );
                 self.store.expire(pin.generation);
             }
@@ -539,7 +545,7 @@ impl Checkpoints {
         self.failures += 1;
         self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
         self.is_out_of_space = matches!(reason, Aborted::DiskFull(_) | Aborted::Limit { .. });
-        // What readers hold may be what is missing.
+        // Pinned pages may be the space that is missing.
         self.expire_pins(now);
         match reason {
             Aborted::DiskFull(_) => {
@@ -548,13 +554,13 @@ impl Checkpoints {
             }
             Aborted::Limit { .. } => Event::NoSpace(reason.to_string()),
             Aborted::Corrupt(_) => Event::Corrupt(format!("page file {}: {reason}", self.store.path().display())),
-            // A read that failed says nothing of what is stored: the checkpoint is tried again.
+            // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
             Aborted::Read(_) => Event::Unreadable(reason.to_string()),
         }
     }
 }
 
-/// Tells the log what the page store noticed and went on with.
+/// Logs the non-fatal problems that the page store has collected.
 pub fn log_warnings(store: &mut PageStore) {
     for warning in store.take_warnings() {
         tracing::warn!("{warning}");

@@ -1,4 +1,4 @@
-//! raft's membership as the page store keeps it, and whose page file it is.
+//! Encodes raft's `ConfState` and the page file's owner for the page store's meta page.
 
 use crate::consensus::replica::Identity;
 use bytes::Bytes;
@@ -10,8 +10,8 @@ struct Membership {
     voters: Vec<u64>,
     #[serde(default)]
     learners: Vec<u64>,
-    /// Whose page file it is. Older ones don't say, nor do those made of a backup or a snapshot, until the member's own
-    /// first checkpoint.
+    /// The member that owns the page file. Absent in older files, and in files built from a backup or snapshot until
+    /// the member's first checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<Owner>,
 }
@@ -22,13 +22,13 @@ struct Owner {
     cluster: u64,
 }
 
-/// The membership as a commit has it; of none where nothing was committed.
+/// Decodes the `ConfState`; empty input gives an empty one.
 pub fn decode(bytes: &[u8]) -> Result<ConfState, serde_json::Error> {
     let Membership { voters, learners, .. } = membership(bytes)?;
     Ok(ConfState::from((voters, learners)))
 }
 
-/// Whose page file has this commit, where it says so.
+/// Decodes the owner, if one is recorded.
 pub fn owner(bytes: &[u8]) -> Result<Option<Identity>, serde_json::Error> {
     let identity = |owner: Owner| Identity {
         cluster_id: owner.cluster,
@@ -44,7 +44,7 @@ fn membership(bytes: &[u8]) -> Result<Membership, serde_json::Error> {
     }
 }
 
-/// The membership as bytes of a commit of this member's.
+/// Encodes `conf_state` with `identity` as the owner.
 pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
     let membership = Membership {
         voters: conf_state.voters.clone(),

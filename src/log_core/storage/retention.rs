@@ -1,12 +1,14 @@
-//! How much of the log a member keeps behind its checkpoints, for others that do not have it yet.
+//! Decides how much of the raft log is retained after a checkpoint, for lagging followers.
 //!
-//! A few thousand entries, as etcd does (`--snapshot-catchup-entries`): in memory, within a bound of bytes, and what is
-//! beyond that on the disk. There stays more, where it costs nothing and is of use: the segments that are kept anyway
-//! (`--max-wals`), as long as they are shorter than a snapshot would be. While one is on its way, and for a while after
-//! it arrived, a leader keeps everything behind it: else a member that takes long to get it finds the log gone on
-//! without it, and needs the next snapshot, for ever (etcd keeps its log for as long, and for half a minute more). What
-//! that member has yet to get stays for as long as it gets on. When the disk gets full, all of that goes. After a start
-//! a leader offers what it has read of its log, which is not more than those few thousand.
+//! * As in etcd, `--snapshot-catchup-entries` entries are retained: in memory up to a byte limit, and beyond that in
+//!   the WAL.
+//! * The segments that `--max-wals` keeps anyway are offered too, as long as they are smaller than a snapshot.
+//! * While a snapshot is in flight, and for a while after it arrived, the leader retains every entry after it.
+//!   Otherwise a member that is slow to receive it would need the next snapshot, forever. (etcd retains its log during
+//!   the transfer plus 30 seconds.) The entries stay for as long as that member makes progress.
+//!
+//! On a full disk nothing is retained. After startup a leader offers only the entries that it recovered, which are at
+//! most the catch-up entries.
 
 use crate::consensus::node::Node;
 use crate::consensus::replica::Replica;
@@ -15,26 +17,26 @@ use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Of a leader: a member that gets a snapshot, or has got one and lags still.
+/// On a leader: a member that is receiving a snapshot, or still catching up after one.
 #[derive(Clone, Copy, Debug)]
 struct CatchUp {
-    /// The entry that the snapshot stands for, or that the member has reached; entries behind it are kept.
+    /// The snapshot's index, or the index that the member has reached. Later entries are retained.
     index: u64,
-    /// Until when, if it does not get on.
+    /// When to stop retaining them if the member makes no progress.
     until: Duration,
 }
 
-/// All of them.
+/// The retention policy, and the members that are catching up.
 pub struct Retention {
     catching_up: BTreeMap<u64, CatchUp>,
-    /// Entries that are kept anyway.
+    /// The number of entries that are always retained.
     entries: u64,
-    /// Bytes of them that stay in memory.
+    /// The most bytes of them that stay in memory.
     bytes_max: usize,
 }
 
 impl Retention {
-    /// Keeps so many entries for members that lag a little.
+    /// Retains `entries` entries, at most `bytes_max` bytes of them in memory.
     pub fn new(entries: u64, bytes_max: usize) -> Retention {
         Retention {
             catching_up: BTreeMap::new(),
@@ -43,7 +45,7 @@ impl Retention {
         }
     }
 
-    /// Notes who gets a snapshot now, and how far those have come who have got one.
+    /// Updates which members are receiving a snapshot, and how far they have caught up.
     pub fn track_snapshots(&mut self, node: &Node, now: Duration) {
         let catching_up = &mut self.catching_up;
         let until = now + SNAPSHOT_CATCHUP_TIME;
@@ -52,20 +54,20 @@ impl Retention {
         }
         let near = node.commit_index().saturating_sub(self.entries);
         catching_up.retain(|id, member| {
-            // Nobody's on others than the leader.
+            // Only the leader tracks progress.
             let Some((matched, _)) = node.progress(*id) else {
                 return false;
             };
             if matched > member.index {
                 *member = CatchUp { index: matched, until };
             }
-            // Who has not answered since reads what it was sent.
+            // A member that has not responded yet is still loading the snapshot.
             now < member.until && (matched < member.index || matched < near)
         });
     }
 
-    /// What to keep behind a checkpoint at `index` that takes `stored_bytes`: nothing if the member is short of room,
-    /// and nothing in memory if it is alone.
+    /// What to retain after a checkpoint at `index` whose size is `stored_bytes`: nothing on a full disk, and nothing
+    /// in memory in a single-member cluster.
     pub fn retained_after(
         &mut self,
         index: u64,

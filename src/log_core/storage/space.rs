@@ -1,5 +1,5 @@
-//! Room on the disk, by the quota and in memory: what is refused for want of it, and what calls for checkpoints to make
-//! some.
+//! Space accounting for the disk, the backend quota and the index's memory: refuses writes when one runs out, manages
+//! the NOSPACE alarm, and tells checkpoints when to reclaim space.
 
 use super::checkpoint::{Checkpoints, Pressure};
 use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
@@ -15,39 +15,39 @@ use crate::wal;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Whether there is room for a write.
+/// Whether there is space for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// There is.
+    /// There is space.
     Accepted,
-    /// There is none, and that is known, or passes by itself.
+    /// There is no space, and the alarm is already raised or the shortage clears by itself.
     Refused,
-    /// There is none, and the cluster is to know: NOSPACE is to be raised.
+    /// There is no space, and the caller must raise NOSPACE.
     Exhausted,
 }
 
-/// What is known of the room that there is.
+/// The member's space limits and current shortages.
 pub struct Space {
     quota_bytes: Option<u64>,
     memory: Memory,
-    /// How long an alarm that was proposed is waited for.
+    /// How long to wait for a proposed alarm to be applied.
     alarm_timeout: Duration,
-    /// Until when a NOSPACE alarm of this member that was proposed is waited for.
+    /// The deadline of this member's pending NOSPACE proposal.
     alarm_proposed: Option<Duration>,
-    /// Whether this member was found to have no room since the alarm was last taken back.
+    /// Whether this member has run out of space since the alarm was last disarmed.
     was_exhausted: bool,
-    /// Whether NOSPACE was disarmed and room by the quota was on its way ever since.
+    /// Whether NOSPACE was disarmed and checkpoints have been reclaiming quota space ever since.
     disarmed: bool,
-    /// Whether the quota has refused the latest write, since the last change of the alarm.
+    /// Whether the quota refused the latest write since the alarm last changed.
     has_refused: bool,
-    /// Whether the page store found no room at its last checkpoint.
+    /// Whether the last checkpoint ran out of space.
     pages_are_full: bool,
-    /// Why writes are refused for want of room on a disk, while they are.
+    /// Why writes are refused, while a disk is full.
     shortage: Option<String>,
 }
 
 impl Space {
-    /// As much as these options allow.
+    /// Takes the limits from `options`.
     pub fn new(options: &Options) -> Space {
         Space {
             quota_bytes: options.quota_bytes,
@@ -62,7 +62,7 @@ impl Space {
         }
     }
 
-    /// Whether disk, quota and memory budget leave room for `quota_bytes` more.
+    /// Checks that disk, quota and memory budget have space for `quota_bytes` more.
     pub fn admit_write(
         &mut self,
         quota_bytes: usize,
@@ -81,7 +81,7 @@ impl Space {
             if self.is_reclaiming_space(state, checkpoints) {
                 return Admission::Refused;
             }
-            "the quota is used up".to_string()
+            "message exceeded backend quota".to_string()
         } else if let Some(overflow) = self.memory.index_overflow(index)
             && !unblocks_compaction(quota_bytes, state)
         {
@@ -98,12 +98,19 @@ impl Space {
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
         let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
-        tracing::warn!(quota, size, index, index_max, "{reason}; raising the NOSPACE alarm");
+        tracing::warn!(
+            quota,
+            size,
+            index,
+            index_max,
+            alarm = "NOSPACE",
+            "{reason}; raising alarm"
+        );
         Admission::Exhausted
     }
 
-    /// Whether the alarm was disarmed while what was deleted and compacted is on its way out of the page file. What the
-    /// quota refuses until then raises no alarm, so that there is nothing to be disarmed twice.
+    /// Whether the alarm was disarmed while compacted records are still being removed from the page file. Until then, a
+    /// write refused by the quota raises no alarm, so that the operator need not disarm twice.
     pub fn is_reclaiming_space(&self, state: &State, checkpoints: &Checkpoints) -> bool {
         self.disarmed && checkpoints.is_reclaiming_space(state)
     }
@@ -115,8 +122,8 @@ impl Space {
         is_proposed || self.has_refused && self.is_reclaiming_space(state, checkpoints)
     }
 
-    /// The request that takes this member's NOSPACE back once there is room again, and some to spare. One that somebody
-    /// has raised by hand stays.
+    /// Returns the request that disarms this member's NOSPACE once there is space again, with a margin. An alarm that
+    /// was raised manually stays.
     pub fn disarm(
         &mut self,
         member_id: u64,
@@ -134,12 +141,12 @@ impl Space {
         if !has_space || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
             return None;
         }
-        tracing::info!("there is room by the quota again; taking the NOSPACE alarm back");
+        tracing::info!("database is below the backend quota again; disarming the NOSPACE alarm");
         self.alarm_proposed = Some(now + self.alarm_timeout);
         Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
     }
 
-    /// An alarm is about to be applied: the one that `admit_write` called for, or another.
+    /// Call before any alarm request is applied.
     pub fn alarm_applied(&mut self, request: &AlarmRequest) {
         self.alarm_proposed = None;
         if request.alarm == AlarmType::Nospace as i32 {
@@ -149,48 +156,48 @@ impl Space {
         }
     }
 
-    /// A checkpoint found no room.
+    /// Records that a checkpoint ran out of space.
     pub fn on_checkpoint_no_space(&mut self, reason: String) {
         self.pages_are_full = true;
         self.set_shortage(reason);
     }
 
-    /// Whether the page store found no room at its last checkpoint.
+    /// Whether the last checkpoint ran out of space.
     pub fn are_pages_full(&self) -> bool {
         self.pages_are_full
     }
 
-    /// Why writes are refused for want of room on a disk, while they are.
+    /// Why writes are refused, while a disk is full.
     pub fn shortage(&self) -> Option<&String> {
         self.shortage.as_ref()
     }
 
-    /// Looks whether the disks have room, which the log finds out by itself, and the page file by its checkpoints.
+    /// Updates the disk-full state. The WAL detects free space by preallocating, and the page file by checkpointing.
     pub fn update(&mut self, wal: &wal::Writer, checkpoints: &Checkpoints) {
         if self.pages_are_full && checkpoints.has_space() {
             self.pages_are_full = false;
         }
         if !wal.no_space() {
             if !self.pages_are_full && self.shortage.take().is_some() {
-                tracing::warn!("there is room again: writes are taken");
+                tracing::warn!("disk space is available again; accepting writes");
             }
         } else if self.shortage.is_none() {
             let directory = wal.directory().display();
-            let reason = format!("the file system of {directory} is full: no room for the log's next segment");
+            let reason = format!("the file system of {directory} is full: failed to preallocate a WAL segment");
             self.set_shortage(reason);
         }
     }
 
-    /// Says once why writes are refused from now on, however many disks are full.
+    /// Logs the shortage once, however many disks are full.
     fn set_shortage(&mut self, reason: String) {
         if self.shortage.is_none() {
-            tracing::warn!("{reason}; writes are refused until there is room");
+            tracing::warn!("{reason}; refusing writes until disk space is available");
             self.shortage = Some(reason);
         }
     }
 
-    /// What there is too little of. A full disk shows at the log or at the page file first; both get out of it by
-    /// checkpoints.
+    /// Which kind of space is running out. A full disk may show first in the WAL or in the page file; checkpoints free
+    /// space in both.
     pub fn pressure(&self, wal: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> Pressure {
         let size = size(state, checkpoints);
         let nearly_full = |quota: u64| size >= quota - quota / CHECKPOINT_QUOTA_MARGIN;
@@ -203,25 +210,25 @@ impl Space {
         }
     }
 
-    /// Has another quota from now on.
+    /// Changes the quota.
     #[cfg(test)]
     pub fn set_quota(&mut self, bytes: u64) {
         self.quota_bytes = Some(bytes);
     }
 }
 
-/// Bytes as the quota counts them: the page file's, what is on its way there, and the index.
+/// The size as the quota counts it: the page file, unstored changes and the index.
 fn size(state: &State, checkpoints: &Checkpoints) -> u64 {
     checkpoints.size() + state.keys().bytes() as u64
 }
 
-/// The same, and what is left of it without the free pages of the page file.
+/// That size, with and without the page file's free pages.
 pub fn sizes(state: &State, checkpoints: &Checkpoints) -> (u64, u64) {
     let (size, store) = (size(state, checkpoints), checkpoints.store());
     (size, size - store.size().saturating_sub(store.size_in_use()))
 }
 
-/// What keys, their revisions and leases take in memory.
+/// The memory used by keys, their revisions and leases.
 pub fn index_bytes(state: &State) -> usize {
     state.keys().bytes() + state.lessor().len() * LEASE_BYTES
 }
@@ -257,7 +264,7 @@ pub fn log_write_blockers(state: &State, memory: &Memory) {
     }
 }
 
-/// The request that raises an alarm for a member; 0 for nobody knows whom.
+/// Builds the request that raises an alarm for a member; 0 if the member can't be identified.
 pub fn alarm(alarm: AlarmType, member_id: u64) -> InternalRaftRequest {
     alarm_request(AlarmAction::Activate, alarm, member_id)
 }

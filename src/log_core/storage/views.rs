@@ -1,4 +1,4 @@
-//! The published state: what serve cores read without asking.
+//! Publishes the views that the serve cores read.
 
 use crate::consensus::node::Node;
 use crate::log_core::mailbox::messages::Reply;
@@ -7,13 +7,13 @@ use crate::mvcc::readers::Readers;
 use crate::pages::Root;
 use crate::state::State;
 
-/// What is known of it.
+/// The state of view publication.
 pub struct Views {
-    /// What serve cores read.
+    /// The revisions that the serve cores are reading.
     readers: Readers,
-    /// The last entry that it contains.
+    /// The applied index of the newest view.
     index: u64,
-    /// Whether serve cores have not heard of the newest view yet.
+    /// Whether the serve cores still have to be notified of the newest view.
     is_new: bool,
 }
 
@@ -32,7 +32,7 @@ impl Views {
         self.readers.lowest()
     }
 
-    /// Publishes the state as it is, above the page store's `root`.
+    /// Publishes the current state on top of the page store's `root`.
     pub fn publish(&mut self, state: &mut State, node: &Node, root: Root) {
         for compaction in state.take_compactions() {
             self.readers.compactions().record_applied(compaction);
@@ -42,12 +42,12 @@ impl Views {
         self.is_new = true;
     }
 
-    /// The last entry that the newest view contains.
+    /// The applied index of the newest view.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Tells all serve cores that there is a new view, if there is.
+    /// Notifies all serve cores if a new view was published.
     pub fn announce(&mut self, replies: &mut Replies) {
         if std::mem::take(&mut self.is_new) {
             for core in 0..self.readers.cores() {

@@ -67,7 +67,7 @@ fn a_full_disk_is_told_once_and_named() {
         let ready = page("/readyz?verbose");
         assert!(!ready.contains("disk_space") && ready.ends_with("\nok\n"), "{ready}");
         assert_eq!(
-            server.log().matches("there is room again").count(),
+            server.log().matches("disk space is available again").count(),
             1,
             "{}",
             server.log()

@@ -1,4 +1,4 @@
-//! Leases: their end through the log, and their time over a restart.
+//! Lease expiry through raft, and remaining TTLs across restarts.
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn leases_expire_through_the_log() {
 }
 
 #[test]
-fn what_is_left_of_a_lease_outlives_a_restart_and_a_renewal_gives_all_of_it() {
+fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
     let boot = || Boot {
         lessor: LessorConfig {
             checkpoint_interval: Some(Duration::from_secs(300)),

@@ -1,4 +1,4 @@
-//! What goes on all the same and whoever runs the member has to hear of.
+//! Non-fatal problems that must be logged for the operator.
 
 use super::rules::{PAGE_FILE, frugal, put_all, tear_meta};
 use super::*;
@@ -6,14 +6,14 @@ use crate::io::faulty::{Fault, FaultyDisk};
 use crate::logged::logged;
 
 #[test]
-fn a_start_that_falls_back_from_a_torn_meta_is_logged() {
+fn fallback_from_a_torn_meta_page_is_logged() {
     let mut harness = Harness::start(FaultyDisk::new(6), frugal());
     put_all(&mut harness, 0..100);
     let logs = [0, 1].map(|slot| {
         logged(|| {
             let mut disk = harness.disk.after_power_cut(slot as u64);
             tear_meta(&mut disk, slot);
-            // One of the two is the older meta, without which nothing starts.
+            // One of the two slots holds the older meta page; tearing that one fails startup.
             let _ = start(&mut disk, frugal(), || Duration::ZERO);
         })
     });
@@ -23,7 +23,7 @@ fn a_start_that_falls_back_from_a_torn_meta_is_logged() {
 }
 
 #[test]
-fn a_file_system_that_gives_no_space_back_is_logged_once() {
+fn file_system_without_hole_punching_is_logged_once() {
     let mut disk = FaultyDisk::new(7);
     for operation in ["allocate", "punch hole", "truncate"] {
         disk.add_fault(Fault {

@@ -1,4 +1,4 @@
-//! What the log core takes of the member's memory stays within what it is told.
+//! The log core stays within its memory limits.
 
 use super::*;
 use crate::io::disk::{Completion, Operation};
@@ -34,7 +34,7 @@ fn applied(replies: &[Reply]) -> usize {
         .count()
 }
 
-/// rule 19: apply waits for a checkpoint when too much is not stored, and everything else goes on.
+/// Rule 19: apply waits for a checkpoint when too much is unstored, while other requests are still served.
 #[test]
 fn apply_waits_when_too_much_is_not_stored() {
     let mut boot = boot();
@@ -53,7 +53,7 @@ fn apply_waits_when_too_much_is_not_stored() {
         assert_eq!(applied(&replies), 0);
         harness.now += CHECKPOINT_INTERVAL;
         answered += applied(&harness.settle());
-        assert_eq!(answered, 3 * round, "a checkpoint makes room for as much again");
+        assert_eq!(answered, 3 * round, "a checkpoint unblocks as many bytes again");
     }
     assert_eq!(harness.revision_of("key 9"), Some(10));
     let waited = (2 * CHECKPOINT_INTERVAL).as_secs_f64();
@@ -64,7 +64,7 @@ fn apply_waits_when_too_much_is_not_stored() {
     );
 }
 
-/// An alert on slow commits is about the disk, not about how much there is to store.
+/// The commit latency metric must reflect the disk, not the size of the checkpoint.
 #[test]
 fn a_commit_is_as_slow_as_its_last_write() {
     let turn = Duration::from_millis(10);
@@ -93,9 +93,9 @@ fn a_commit_is_as_slow_as_its_last_write() {
     }
 }
 
-/// A checkpoint long before it is due, once, when there is time for it.
+/// An early checkpoint happens once per request.
 #[test]
-fn what_is_in_memory_only_is_stored_soon_when_asked() {
+fn requested_checkpoint_stores_changes_early() {
     let mut harness = Harness::new(boot());
     harness.settle();
     let stored = |harness: &Harness| harness.core.pages().root().fields().revision;
@@ -113,7 +113,7 @@ fn what_is_in_memory_only_is_stored_soon_when_asked() {
     assert_eq!(stored(&harness), 2);
 }
 
-/// A put that keeps the value of its key: a few bytes of log, a whole record in the window.
+/// An `ignore_value` put: a few bytes in the WAL, but a whole record in the window.
 fn keep(key: &str) -> PutRequest {
     PutRequest {
         key: key.to_string().into(),
@@ -136,9 +136,9 @@ fn keep_all(keys: impl Iterator<Item = String>) -> InternalRaftRequest {
     }
 }
 
-/// What is not stored is what entries made, however short they are: now, and when the log is replayed.
+/// Unstored bytes count the records written, however short the entries are, both live and during WAL replay.
 #[test]
-fn kept_values_are_counted_as_what_they_take() {
+fn ignore_value_puts_count_their_record_size() {
     const VALUE: usize = 4000;
     let small = |checkpoint_at| {
         let mut boot = boot();
@@ -164,13 +164,13 @@ fn kept_values_are_counted_as_what_they_take() {
     let fields = harness.core.pages().root().fields().clone();
     assert!(
         fields.revision >= stored + 6,
-        "and most of it stored as it was: {fields:?}"
+        "replay checkpoints most of it: {fields:?}"
     );
 }
 
-/// A transaction that makes much of little is applied in slices of few bytes, and counted as it goes.
+/// A small transaction that writes large records is applied in slices of bounded size, each counted as it is applied.
 #[test]
-fn a_transaction_of_kept_values_is_applied_in_slices() {
+fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     const VALUE: usize = 1 << 20;
     const KEYS: usize = 24;
     let mut harness = Harness::new(boot());
@@ -207,9 +207,9 @@ fn a_transaction_of_kept_values_is_applied_in_slices() {
     assert!(appended(&harness) - begun > (KEYS * VALUE) as u64);
 }
 
-/// Entries that each make much are applied few at a time.
+/// Entries that each write a large record are applied a few at a time.
 #[test]
-fn puts_that_keep_values_share_turns_by_their_bytes() {
+fn ignore_value_puts_are_batched_by_record_size() {
     const VALUE: usize = 1 << 20;
     let mut harness = Harness::new(boot());
     harness.put("key", &vec![b'v'; VALUE]);
@@ -240,9 +240,9 @@ fn puts_that_keep_values_share_turns_by_their_bytes() {
     }
 }
 
-/// The quota sees at once what was made of requests that say little.
+/// The quota immediately counts the large records written by small requests.
 #[test]
-fn kept_values_use_up_the_quota() {
+fn ignore_value_puts_count_toward_the_quota() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(8 << 20);
     let mut harness = Harness::new(boot);
@@ -267,7 +267,7 @@ fn kept_values_use_up_the_quota() {
             break;
         }
         taken += 1;
-        assert!(taken < 8, "{taken} MiB are taken beside the first");
+        assert!(taken < 8, "{taken} MiB were accepted after the first");
     }
 }
 
@@ -312,11 +312,11 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
         ..Default::default()
     };
     propose(&mut harness, 2000, &delete, 0);
-    assert_eq!(applied(&harness.settle()), 1, "what makes room goes on");
+    assert_eq!(applied(&harness.settle()), 1, "deletions are still accepted");
 }
 
 #[test]
-fn proposals_that_wait_are_bounded_and_one_always_may() {
+fn pending_proposals_are_bounded_but_one_is_always_accepted() {
     let mut boot = boot();
     boot.options.memory.pending_max = 1000;
     let mut harness = Harness::new(boot);
@@ -343,7 +343,7 @@ fn proposals_that_wait_are_bounded_and_one_always_may() {
     assert_eq!(applied(&harness.settle()), 1);
 }
 
-/// Of records that are only compared nothing is kept; of one that is put again its value is.
+/// Records that are only compared are not kept in memory; one that is rewritten keeps its value.
 #[test]
 fn a_compare_of_all_values_holds_none_of_them() {
     const KEYS: usize = 60;
@@ -409,7 +409,7 @@ fn a_compare_of_all_values_holds_none_of_them() {
     assert_eq!(harness.core.state().readable().revision, KEYS as i64 + 5);
 }
 
-/// A disk that counts how many reads are handed in between two polls.
+/// A disk that counts the reads submitted between two polls.
 #[derive(Default)]
 struct ReadCounter {
     disk: MemoryDisk,
@@ -437,10 +437,10 @@ impl Disk for ReadCounter {
     }
 }
 
-/// Records that decide are read together, as many as the cache holds. A cache that holds none of them is slow, and
-/// the answer is the same.
+/// The records for a compare are read in batches as large as the cache holds. With a cache too small for any, they are
+/// read one by one and the result is the same.
 #[test]
-fn records_that_decide_are_read_together() {
+fn records_for_a_compare_are_read_in_batches() {
     const KEYS: usize = 150;
     const VALUE: usize = 8000;
     for (cache, batch) in [(8 << 20, LOADER_READS as usize..=LOADER_READS as usize), (1, 1..=1)] {

@@ -1,4 +1,4 @@
-//! The log core on a disk in memory: proposals, restarts, checkpoints, compactions, leases.
+//! Tests of the log core on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
 
 mod cluster;
 mod full_disk;
@@ -31,7 +31,7 @@ use crate::{pages, wal};
 use prost::Message;
 use std::time::Duration;
 
-/// Turns of the checkpoint in `a_checkpoint_ends_in_the_middle_of_a_large_entry` before the entry is proposed.
+/// Checkpoint steps before the entry is proposed in `checkpoint_commits_during_a_large_entry`.
 const CHECKPOINT_STEPS_AHEAD: u32 = 40;
 const TICK: Duration = Duration::from_millis(100);
 
@@ -100,7 +100,7 @@ struct Harness<D = MemoryDisk> {
     disk: D,
     now: Duration,
     next_token: u64,
-    /// Nothing that the disk is asked for ends.
+    /// Whether disk operations never complete.
     is_stalled: bool,
 }
 
@@ -126,7 +126,7 @@ impl<D: Disk> Harness<D> {
         Harness::start(self.disk, boot)
     }
 
-    /// Turns until nothing more happens at this time; what was answered.
+    /// Runs the loop until it is idle, without advancing time. Returns the replies.
     fn settle(&mut self) -> Vec<Reply> {
         let mut generation = self.core.pages().root().generation();
         let mut replies = Vec::new();
@@ -174,7 +174,7 @@ impl<D: Disk> Harness<D> {
             } if of == token => Some((outcome, view)),
             _ => None,
         });
-        answered.expect("an answer")
+        answered.expect("a reply")
     }
 
     fn put(&mut self, key: &str, value: &[u8]) -> i64 {
@@ -213,10 +213,10 @@ fn puts_are_applied_published_and_survive_a_restart() {
     assert_eq!(harness.core.state().members().version(), Some("3.7.0"));
 }
 
-/// A checkpoint takes what is in the window; the log before it is not needed any more; decisions that depend on a value
-/// that only the page store has are made all the same.
+/// A checkpoint stores the window, so the WAL before it is not needed. A compare still works on a value that is only in
+/// the page store.
 #[test]
-fn checkpoints_carry_the_state_over_a_restart() {
+fn checkpointed_state_survives_a_restart() {
     let mut harness = Harness::new(boot());
     let value = vec![b'v'; 100_000];
     for round in 0..600 {
@@ -296,9 +296,9 @@ fn compaction_removes_history_from_window_and_page_store() {
     assert_eq!(harness.core.state().readable().compact_revision, 350);
 }
 
-/// A checkpoint that becomes durable while an entry has stopped on its budget does not publish half of that entry.
+/// A checkpoint that becomes durable while an entry is partly applied must not publish half of that entry.
 #[test]
-fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
+fn checkpoint_commits_during_a_large_entry() {
     let mut harness = Harness::new(boot());
     for transaction in 0..100 {
         let puts = (0..100).map(|key| RequestOp {
@@ -316,7 +316,7 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
             ..Default::default()
         });
     }
-    // The checkpoint is ahead of the deletion by all but its last steps.
+    // The deletion starts when the checkpoint has only a few steps left.
     harness.now += Duration::from_secs(40);
     let mut completions = Vec::new();
     let mut steps = 0;
@@ -348,7 +348,7 @@ fn a_checkpoint_ends_in_the_middle_of_a_large_entry() {
     }
     assert!(
         !harness.core.applier.is_idle(),
-        "after {steps} steps the entry is not under way"
+        "after {steps} steps the entry is not partly applied"
     );
     let replies = harness.settle();
     let answered = replies.iter().find_map(|reply| match reply {
@@ -445,7 +445,7 @@ fn replace(disk: &mut MemoryDisk, path: &str, text: &[u8]) {
     overwrite(disk, file, text);
 }
 
-/// Writes a file from its beginning on, and closes it.
+/// Writes a file from offset 0 and closes it.
 fn overwrite(disk: &mut impl Disk, file: crate::io::disk::FileId, bytes: &[u8]) {
     let length = bytes.len().next_multiple_of(crate::io::buffer::ALIGNMENT);
     let mut buffer = crate::io::buffer::AlignedBuffer::zeroed(length);
@@ -461,7 +461,7 @@ fn overwrite(disk: &mut impl Disk, file: crate::io::disk::FileId, bytes: &[u8]) 
 }
 
 #[test]
-fn etcd_finds_no_database_in_our_directory_and_we_touch_none_of_its() {
+fn guard_file_is_written_and_etcd_directories_are_untouched() {
     let guard = "/data/member/snap/db";
     let mut harness = Harness::new(boot());
     harness.put("a", b"1");
@@ -470,7 +470,7 @@ fn etcd_finds_no_database_in_our_directory_and_we_touch_none_of_its() {
             .iter()
             .any(|(name, text)| name == guard && text.starts_with(b"ringd data directory"))
     );
-    // One that was lost is made again.
+    // A lost guard file is recreated.
     harness.settle();
     harness.disk.call(Operation::Remove { path: guard.into() }).unwrap();
     let mut harness = harness.restart(boot());
@@ -499,7 +499,7 @@ fn etcd_finds_no_database_in_our_directory_and_we_touch_none_of_its() {
 }
 
 #[test]
-fn the_leader_compacts_by_itself() {
+fn leader_runs_auto_compaction() {
     let mut options = boot();
     options.options.auto_compaction = AutoCompaction::Revision(2);
     let mut harness = Harness::new(options);
@@ -513,7 +513,7 @@ fn the_leader_compacts_by_itself() {
     harness.settle();
     assert_eq!(harness.core.state().readable().revision, 11);
     assert_eq!(compacted(&harness), 9);
-    // Not again before there is something new.
+    // No further compaction until there is a new revision.
     harness.now = Duration::from_secs(602);
     let applied = harness.core.state().applied_index();
     harness.settle();

@@ -1,4 +1,4 @@
-//! Compaction beside those who still read what it would remove.
+//! Compaction concurrent with reads of the revisions that it would remove.
 
 use super::*;
 use crate::mvcc::readers::Hold;
@@ -8,7 +8,7 @@ use crate::state::outcome::{OperationOutcome, RangeOutcome};
 /// How many versions of the one key each test has: main revisions 2 to 11.
 const VERSIONS: i64 = 10;
 
-/// A log core with some versions of one key, and its readers' words.
+/// A log core with several versions of one key, and its reader registry.
 fn harness_with_history() -> (Harness, Readers) {
     let boot = boot();
     let readers = boot.readers.clone();
@@ -20,7 +20,7 @@ fn harness_with_history() -> (Harness, Readers) {
 }
 
 impl Harness {
-    /// Proposes a request of which the answer is looked for later.
+    /// Proposes a request without waiting for the reply.
     fn propose(&mut self, request: &InternalRaftRequest) -> u64 {
         self.next_token += 1;
         let propose = Request::Propose {
@@ -44,7 +44,7 @@ impl Harness {
         })
     }
 
-    /// Lets a tick pass: nobody tells the log core that a reader is done.
+    /// Advances one tick, since nothing notifies the log core when a reader finishes.
     fn pass_tick(&mut self) -> Vec<Reply> {
         self.now += TICK;
         self.settle()
@@ -89,7 +89,7 @@ fn range_in_txn(revision: i64) -> InternalRaftRequest {
     }
 }
 
-/// The hold of an answer, and the revision at which its range will be run.
+/// The hold in a reply, and the revision at which its range will be read.
 fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<Hold>, i64) {
     let answer = replies.into_iter().find_map(|reply| match reply {
         Reply::Applied {
@@ -97,7 +97,7 @@ fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<Hold>, i64) {
         } if token == wanted => Some((outcome, hold)),
         _ => None,
     });
-    let (outcome, hold) = answer.expect("an answer");
+    let (outcome, hold) = answer.expect("a reply");
     let Ok(ApplyResponse::Txn(txn)) = outcome.result else {
         panic!("{outcome:?}")
     };
@@ -113,11 +113,14 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
     readers.set(0, 5);
     let compaction = harness.propose_compaction(10);
     let replies = harness.settle();
-    assert!(!is_answered(&replies, compaction), "it removes what is being read");
+    assert!(
+        !is_answered(&replies, compaction),
+        "the compaction ran despite a reader"
+    );
     assert_eq!(
         harness.core.state().readable().compact_revision,
         10,
-        "nobody new reads below it"
+        "new reads below it are refused"
     );
     for _ in 0..50 {
         assert!(!is_answered(&harness.pass_tick(), compaction));
@@ -127,7 +130,7 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
             "each slice seeks again, in the newest root"
         );
     }
-    // Another reader at the compact revision itself is in nobody's way.
+    // A reader at the compact revision itself does not block the compaction.
     readers.set(0, 10);
     assert!(is_answered(&harness.pass_tick(), compaction));
     assert_eq!(harness.read_at(5), None);
@@ -135,9 +138,9 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
 }
 
 #[test]
-fn rule_13_a_compaction_waits_for_ranges_of_answers_on_their_way() {
+fn rule_13_compaction_waits_for_ranges_of_in_flight_replies() {
     let (mut harness, _) = harness_with_history();
-    // All of it may be applied in one batch: the compaction is due before the serve core has seen the answer.
+    // All of this may be applied in one batch, so the compaction is due before the serve core sees the reply.
     let txn = harness.propose(&range_in_txn(6));
     for version in 0..VERSIONS {
         let put = PutRequest {
@@ -153,19 +156,16 @@ fn rule_13_a_compaction_waits_for_ranges_of_answers_on_their_way() {
     let harmless = harness.propose_compaction(6);
     let compaction = harness.propose_compaction(20);
     let replies = harness.settle();
-    assert!(
-        is_answered(&replies, harmless),
-        "what is read at a compact revision stays"
-    );
+    assert!(is_answered(&replies, harmless), "records at the compact revision stay");
     assert!(
         !is_answered(&replies, compaction),
-        "it removes what an answer on its way names"
+        "the compaction ran despite an in-flight reply"
     );
     let (hold, at_main) = late_range(replies, txn);
     assert_eq!((hold.is_some(), at_main), (true, 6));
     for _ in 0..5 {
         harness.pass_tick();
-        assert_eq!(harness.read_at(at_main), Some(6), "what the range has to find");
+        assert_eq!(harness.read_at(at_main), Some(6), "the range's record must stay");
     }
     drop(hold);
     assert!(is_answered(&harness.pass_tick(), compaction));

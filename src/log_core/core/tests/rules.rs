@@ -1,4 +1,4 @@
-//! Safety rules as the log core keeps them: what the log holds for the older meta, and what a reader may hold.
+//! Safety rules 6 and 8: the WAL reaches back to the older meta page, and readers can't pin unlimited space.
 
 use super::*;
 use crate::io::faulty::FaultyDisk;
@@ -10,7 +10,7 @@ pub(super) const PAGE_FILE: &str = "/data/member/snap/db.ringd";
 const FIRST_SEGMENT: &str = "/data/member/wal/0000000000000000-0000000000000000.wal";
 const PUTS: i64 = 600;
 
-/// Checkpoints often, and keeps no more of the log than it has to.
+/// Options for frequent checkpoints and minimal WAL retention.
 pub(super) fn frugal() -> Boot {
     let mut boot = boot();
     (boot.options.memory.checkpoint_at, boot.options.memory.window) = (64 << 10, 64 << 10);
@@ -19,7 +19,7 @@ pub(super) fn frugal() -> Boot {
     boot
 }
 
-/// Puts keys in turn, each of 4000 bytes, with time for checkpoints.
+/// Puts 4000-byte values one at a time, leaving time for checkpoints.
 pub(super) fn put_all(harness: &mut Harness<FaultyDisk>, numbers: Range<i64>) {
     for number in numbers {
         harness.now += Duration::from_millis(20);
@@ -28,7 +28,7 @@ pub(super) fn put_all(harness: &mut Harness<FaultyDisk>, numbers: Range<i64>) {
     }
 }
 
-/// Makes one of the two metas a write of which only the first half became durable.
+/// Tears a meta page, as if only the first half of its write became durable.
 pub(super) fn tear_meta(disk: &mut FaultyDisk, slot: usize) {
     disk.tamper(Path::new(PAGE_FILE), |contents| {
         let half = PAGE_BYTES / 2;
@@ -38,16 +38,16 @@ pub(super) fn tear_meta(disk: &mut FaultyDisk, slot: usize) {
     });
 }
 
-/// Starts from what is left by a power cut that tore the newer meta. Everything has to be there.
+/// Starts after a power loss that tore the newer meta page, and checks that no put is lost.
 fn fall_back(harness: &Harness<FaultyDisk>, puts: i64) {
     let newest = harness.core.pages().root().generation();
     let mut started = [0, 1].into_iter().filter_map(|slot| {
         let mut disk = harness.disk.after_power_cut(slot as u64);
         tear_meta(&mut disk, slot);
-        // The older one was whole when the newer was begun: that it is not is damage, and refused.
+        // The older page was complete before the newer one was written, so a tear in it is corruption and is refused.
         start(&mut disk, frugal(), || Duration::ZERO).ok()
     });
-    let core = started.next().expect("a torn newer meta is no damage");
+    let core = started.next().expect("startup falls back from a torn newer meta page");
     assert!(started.next().is_none());
     assert_eq!(core.pages().root().generation(), newest - 1);
     let index = core.state().index().clone();
@@ -59,12 +59,12 @@ fn fall_back(harness: &Harness<FaultyDisk>, puts: i64) {
 }
 
 #[test]
-fn rule_6_the_log_reaches_back_to_the_older_meta() {
+fn rule_6_wal_reaches_back_to_the_older_meta_page() {
     let mut harness = Harness::start(FaultyDisk::new(6), frugal());
     put_all(&mut harness, 0..PUTS);
     assert!(
         harness.disk.volume().resolve(Path::new(FIRST_SEGMENT)).is_err(),
-        "the log is released"
+        "the first segment is purged"
     );
     // A segment may end anywhere between two checkpoints.
     for more in 1..30 {
@@ -75,7 +75,7 @@ fn rule_6_the_log_reaches_back_to_the_older_meta() {
 }
 
 #[test]
-fn rule_8_a_reader_that_keeps_too_much_from_reuse_is_ended() {
+fn rule_8_reader_that_pins_too_much_space_is_expired() {
     for (pin_bytes_max, ended) in [(1 << 20, true), (u64::MAX, false)] {
         let mut harness = Harness::start(FaultyDisk::new(8), frugal());
         harness.core.checkpoints.pin_bytes_max = pin_bytes_max;

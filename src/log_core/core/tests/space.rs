@@ -1,5 +1,5 @@
-//! A log core whose disk is full, or whose page file may not grow: writes are refused, what makes room goes on, and
-//! writes are taken again by themselves. And one whose pages can't be read.
+//! A full disk, quota or page file: writes are refused, requests that free space still work, and writes resume
+//! automatically. Also covers unreadable pages.
 
 use super::*;
 use crate::io::faulty::{Fault, FaultyDisk};
@@ -11,12 +11,12 @@ use std::path::Path;
 
 const PAGE_FILE: &str = "/data/member/snap/db.ringd";
 const VALUE_BYTES: usize = 4000;
-/// More keys than fit into what the tests leave of the disk.
+/// More keys than fit in the disk space that the tests leave.
 const KEYS: usize = 20_000;
-/// Within this time writes are taken again once there is room.
+/// Writes must resume within this time once there is space.
 const SOON: Duration = Duration::from_secs(20);
 const QUOTA_BYTES: u64 = 4 << 20;
-/// Long enough for everything that is done from time to time.
+/// Long enough for all periodic work to run.
 const LONG: Duration = Duration::from_secs(100);
 
 fn small() -> Boot {
@@ -43,7 +43,7 @@ impl Harness<FaultyDisk> {
             Reply::Dropped { token, reason } if token == wanted => Some(Err(reason)),
             _ => None,
         });
-        answered.expect("an answer")
+        answered.expect("a reply")
     }
 
     fn try_put(&mut self, key: usize) -> Result<Outcome, Dropped> {
@@ -59,7 +59,7 @@ impl Harness<FaultyDisk> {
         self.request(request, VALUE_BYTES)
     }
 
-    /// Puts new keys until one is refused; the first key that is not there.
+    /// Puts new keys until one is refused, and returns that key.
     fn fill(&mut self, from: usize) -> usize {
         let refused = (from..KEYS).find(|&key| {
             self.pass(Duration::from_millis(20));
@@ -84,10 +84,10 @@ impl Harness<FaultyDisk> {
         self.request(request, 0)
             .expect("an alarm can be disarmed")
             .result
-            .expect("as usual");
+            .expect("the request succeeds");
     }
 
-    /// Checkpoints made while so much time passes.
+    /// The number of checkpoints while `time` passes.
     fn checkpoints_in(&mut self, time: Duration) -> u64 {
         let (before, until) = (self.core.pages().root().generation(), self.now + time);
         while self.now < until {
@@ -101,14 +101,14 @@ impl Harness<FaultyDisk> {
         self.settle();
     }
 
-    /// Lets time pass until a put is taken.
+    /// Advances time until a put is accepted.
     pub(super) fn await_space(&mut self, key: usize) {
         let until = self.now + SOON;
         while !self.try_put(key).is_ok_and(|outcome| outcome.result.is_ok()) {
             let store = self.core.pages();
             assert!(
                 self.now < until,
-                "writes are still refused: {} of {} bytes in use, room: {}, log full: {}",
+                "writes are still refused: {} of {} bytes in use, has space: {}, WAL full: {}",
                 store.size_in_use(),
                 store.size(),
                 store.has_room(),
@@ -128,7 +128,7 @@ impl Harness<FaultyDisk> {
             delete_range,
             ..Default::default()
         };
-        let outcome = self.request(request, 0).expect("deletes go on");
+        let outcome = self.request(request, 0).expect("deletes are accepted");
         assert!(
             matches!(outcome.result, Ok(ApplyResponse::Delete(ref delete)) if delete.deleted == (to - from) as i64)
         );
@@ -158,8 +158,8 @@ impl Harness<FaultyDisk> {
     }
 }
 
-/// Everything but writes goes on without room; deletes and a compaction make some, and it is used. Gives what was said
-/// of it.
+/// Fills the disk, checks that everything but writes still works, and frees space by deleting and compacting. Returns
+/// the first refused key and the reported shortage.
 fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
     let grant = LeaseGrantRequest { ttl: 100, id: 5 };
     harness.apply(InternalRaftRequest {
@@ -173,7 +173,7 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
         assert_eq!(
             harness.try_put(KEYS).err(),
             Some(Dropped::NoSpace),
-            "there is no room yet"
+            "the disk is still full"
         );
         assert!(harness.renew(5), "leases are kept alive");
     }
@@ -182,14 +182,18 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
         .space
         .shortage()
         .cloned()
-        .expect("it is said why writes are refused");
-    assert!(harness.alarms().is_empty(), "a full disk passes; the alarm would stay");
+        .expect("the shortage is reported");
+    assert!(harness.alarms().is_empty(), "a full disk raises no alarm");
     assert!(
         harness.revision_of(&format!("key {:06}", full_at - 1)).is_some(),
-        "reads go on"
+        "reads still work"
     );
     harness.delete(0, full_at - 10);
-    harness.compact().expect("compactions go on").result.expect("as usual");
+    harness
+        .compact()
+        .expect("compactions are accepted")
+        .answer
+        .expect("the request succeeds");
     harness.await_space(0);
     assert_eq!(harness.core.space.shortage(), None);
     harness.delete(0, 1);
@@ -197,18 +201,18 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_until_a_compaction_makes_room() {
+fn full_disk_refuses_writes_until_a_compaction_frees_space() {
     let mut disk = FaultyDisk::new(1);
     disk.set_capacity(None);
     let mut harness = Harness::start(disk, small());
-    // So that both segments of the log are there, and the page file's reserve.
+    // Let both WAL segments and the page file's reserve be allocated.
     harness.pass(Duration::from_secs(100));
     harness.pass(Duration::from_secs(100));
     let capacity = harness.disk.volume().allocated() + (8 << 20);
     harness.disk.set_capacity(Some(capacity));
     let (full_at, shortage) = fill_and_recover(&mut harness);
     assert!(shortage.starts_with("the file system of /data/member/"), "{shortage}");
-    // Room that others leave is found, too.
+    // Space freed by other processes is detected too.
     let again = harness.fill(KEYS / 2);
     harness.pass(Duration::from_secs(30));
     assert_eq!(harness.try_put(KEYS).err(), Some(Dropped::NoSpace));
@@ -224,11 +228,11 @@ fn a_full_disk_refuses_writes_until_a_compaction_makes_room() {
         );
     }
     assert_eq!(harness.revision_of("key 000001"), None);
-    assert!(harness.disk.violations().is_empty(), "nothing failed was tried again");
+    assert!(harness.disk.violations().is_empty(), "no failed sync was retried");
 }
 
 #[test]
-fn a_page_file_at_its_limit_refuses_writes_until_a_compaction_makes_room() {
+fn page_file_at_its_limit_refuses_writes_until_a_compaction_frees_space() {
     let mut boot = small();
     boot.pages.limit_bytes = 8 << 20;
     let mut harness = Harness::start(FaultyDisk::new(2), boot);
@@ -237,7 +241,7 @@ fn a_page_file_at_its_limit_refuses_writes_until_a_compaction_makes_room() {
     assert!(harness.core.pages().size() <= 8 << 20);
 }
 
-/// A quota that is used up: the alarm is raised.
+/// Exhausts the quota, which raises the alarm.
 fn full_by_quota() -> (Harness<FaultyDisk>, usize) {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
@@ -252,18 +256,22 @@ fn full_by_quota() -> (Harness<FaultyDisk>, usize) {
     (harness, full_at)
 }
 
-/// As with etcd after compacting, defragmenting and disarming: nothing has to be disarmed again, and nobody waits for
-/// the next checkpoint by the clock.
+/// As in etcd after compact, defragment and disarm: the alarm need not be disarmed twice, and writes do not wait for
+/// the next periodic checkpoint.
 #[test]
-fn a_full_quota_is_left_soon_after_a_compaction() {
+fn writes_resume_soon_after_compacting_a_full_quota() {
     let (mut harness, full_at) = full_by_quota();
-    // What stays lies at the file's end.
+    // The surviving keys are at the end of the file.
     harness.delete(0, full_at / 2);
-    harness.compact().expect("compactions go on").result.expect("as usual");
+    harness
+        .compact()
+        .expect("compactions are accepted")
+        .answer
+        .expect("the request succeeds");
     harness.disarm();
     let freed_at = harness.now;
     while harness.try_put(KEYS).is_err() {
-        assert!(harness.alarms().is_empty(), "room is on its way");
+        assert!(harness.alarms().is_empty(), "space is being reclaimed");
         assert!(
             harness.now < freed_at + CHECKPOINT_INTERVAL / 10,
             "{} bytes",
@@ -272,20 +280,24 @@ fn a_full_quota_is_left_soon_after_a_compaction() {
         harness.pass(TICK);
     }
     assert!(harness.alarms().is_empty());
-    // It is well below the quota before long, and then the page store is left alone.
+    // The file soon shrinks well below the quota, and then checkpoints stop.
     harness.checkpoints_in(LONG);
     assert!(harness.core.pages().size() < QUOTA_BYTES * 7 / 8);
     assert_eq!(harness.checkpoints_in(LONG), 0);
 }
 
-/// Nobody has to be there when a quota was full and is not any more: the alarm goes as it came. By hand it stays.
+/// An alarm that was raised automatically is also disarmed automatically. One raised manually stays.
 #[test]
-fn an_alarm_goes_when_there_is_room_again() {
+fn nospace_is_disarmed_when_space_is_available_again() {
     let (mut harness, mut end) = full_by_quota();
     let mut start = 0;
     for _ in 0..3 {
         harness.delete(start, end);
-        harness.compact().expect("compactions go on").result.expect("as usual");
+        harness
+            .compact()
+            .expect("compactions are accepted")
+            .answer
+            .expect("the request succeeds");
         harness.await_space(end);
         assert!(harness.alarms().is_empty());
         start = end;
@@ -298,29 +310,33 @@ fn an_alarm_goes_when_there_is_room_again() {
     let by_hand = crate::log_core::storage::space::alarm(AlarmType::Nospace, 7);
     harness
         .request(by_hand, 0)
-        .expect("an answer")
+        .expect("a reply")
         .result
-        .expect("as usual");
+        .expect("the request succeeds");
     harness.pass(LONG);
     assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
 }
 
-/// Where nothing can come back nothing is written for it.
+/// If no space can be reclaimed, no checkpoints are written to try.
 #[test]
-fn a_quota_full_of_what_is_needed_costs_no_checkpoints() {
+fn quota_full_of_live_data_causes_no_checkpoints() {
     let (mut harness, _) = full_by_quota();
     harness.pass(LONG);
     harness.pass(LONG);
     assert_eq!(harness.checkpoints_in(LONG), 0);
 }
 
-/// What can go and is held by a reader is tried for less and less often, and the alarm is raised all the same.
+/// Attempts to reclaim pages that a reader pins back off, and the alarm is still raised.
 #[test]
-fn a_quota_full_of_what_readers_hold_costs_few_checkpoints() {
+fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     let (mut harness, full_at) = full_by_quota();
     let held = harness.core.state().index().clone().pin().view().clone();
     harness.delete(0, full_at);
-    harness.compact().expect("compactions go on").result.expect("as usual");
+    harness
+        .compact()
+        .expect("compactions are accepted")
+        .answer
+        .expect("the request succeeds");
     harness.disarm();
     let made = harness.checkpoints_in(LONG);
     assert!((1..=20).contains(&made), "{made} checkpoints");
@@ -332,11 +348,11 @@ fn a_quota_full_of_what_readers_hold_costs_few_checkpoints() {
     harness.await_space(KEYS);
 }
 
-/// Keys that only the page store has any more, with history to be compacted.
+/// Keys that are only in the page store, with history to compact.
 fn stored() -> Harness<FaultyDisk> {
     let mut harness = Harness::start(FaultyDisk::new(3), small());
     for key in 0..400 {
-        harness.try_put(key % 100).expect("room");
+        harness.try_put(key % 100).expect("there is space");
     }
     harness.pass(Duration::from_secs(40));
     let mut harness = harness.restart(small());
@@ -345,7 +361,7 @@ fn stored() -> Harness<FaultyDisk> {
 }
 
 #[test]
-fn a_compaction_that_cannot_read_a_page_is_tried_again_and_raises_no_alarm() {
+fn compaction_retries_a_failed_read_without_an_alarm() {
     let mut harness = stored();
     harness.disk.add_fault(Fault {
         operation: "read",
@@ -364,7 +380,7 @@ fn a_compaction_that_cannot_read_a_page_is_tried_again_and_raises_no_alarm() {
 }
 
 #[test]
-fn a_compaction_that_meets_a_damaged_page_raises_the_alarm_and_goes_on() {
+fn compaction_of_a_corrupt_page_raises_the_alarm_and_is_not_fatal() {
     let mut harness = stored();
     harness.disk.tamper(Path::new(PAGE_FILE), |contents| {
         let first_data = 2 * crate::limits::pages::PAGE_BYTES as u64;
@@ -376,7 +392,7 @@ fn a_compaction_that_meets_a_damaged_page_raises_the_alarm_and_goes_on() {
     assert_eq!(harness.core.state().keys().revisions(), 400);
 }
 
-/// A member whose log keeps some segments for others who might lag.
+/// A member whose WAL keeps some segments for lagging followers.
 fn with_spare_segments() -> Harness<FaultyDisk> {
     const KEPT: usize = 4;
     let mut boot = small();
@@ -387,28 +403,25 @@ fn with_spare_segments() -> Harness<FaultyDisk> {
         harness.pass(Duration::from_millis(20));
         harness.try_put(key).unwrap();
     }
-    // The log reaches back to the older of two checkpoints.
+    // The WAL reaches back to the older of two checkpoints.
     for key in 0..2 {
         harness.try_put(key).unwrap();
         harness.pass(LONG);
     }
     assert_eq!(harness.core.replica.wal().segments().len(), KEPT);
     let offered = harness.core.last_index() - harness.core.node().first_index();
-    assert!(
-        offered > 100,
-        "{offered} entries are there for who lags, ten without a reason"
-    );
+    assert!(offered > 100, "{offered} entries are retained; the default is ten");
     harness
 }
 
-/// What the log holds for others who might lag is no reason to refuse writes.
+/// Segments kept for lagging followers are purged before any write is refused.
 #[test]
-fn a_full_disk_gets_back_what_the_log_keeps_for_others() {
+fn full_disk_purges_segments_retained_for_followers() {
     let mut harness = with_spare_segments();
     let generation = harness.core.pages().root().generation();
     let oldest = harness.core.replica.wal().segments().next().unwrap();
     harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
-    // More than the segments hold that are there.
+    // More than the existing segments hold.
     for key in 0..200 {
         harness.try_put(key).unwrap();
     }
@@ -420,9 +433,9 @@ fn a_full_disk_gets_back_what_the_log_keeps_for_others() {
     );
 }
 
-/// Nor a reason not to take the snapshot that its member needs.
+/// They are also purged to make space for an incoming snapshot.
 #[test]
-fn a_snapshot_that_comes_finds_the_room_that_the_log_can_spare() {
+fn incoming_snapshot_purges_spare_wal_segments() {
     let mut harness = with_spare_segments();
     let before = harness.disk.volume().allocated();
     harness.core.handle_peer(FromPeers::SnapshotStarted, harness.now);

@@ -1,12 +1,12 @@
-//! Elections after a leader's end: in turn, without waiting for each other, and without a time-out that is drawn.
+//! Elections after a leader fails: followers campaign in ID order, without random timeouts or split votes.
 
 use super::*;
 
-/// Ticks of an election time-out.
+/// The election timeout in ticks.
 const ELECTION: usize = 10;
 
 impl Cluster {
-    /// Ticks until another leads after `gone` have gone, and who.
+    /// Stops the members in `gone`. Returns the ticks until there is a new leader, and its ID.
     fn fail_over(&mut self, gone: &[u64]) -> (usize, u64) {
         gone.iter().for_each(|id| self.stop(*id));
         for ticks in 1..=2 * ELECTION {
@@ -20,7 +20,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_next_member_leads_as_soon_as_others_may_vote() {
+fn next_member_by_id_is_elected_as_soon_as_others_may_vote() {
     for phase in 0..ELECTION {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         let mut leader = cluster.elect();
@@ -31,14 +31,14 @@ fn the_next_member_leads_as_soon_as_others_may_vote() {
             assert_eq!((ticks, next), (ELECTION + 1, leader % 3 + 1), "phase {phase}, {number}");
             cluster.start(leader);
             leader = cluster.elect();
-            assert_eq!(leader, next, "who comes back changes nothing");
+            assert_eq!(leader, next, "a restarted member does not disturb the leader");
         }
     }
 }
 
-/// `--initial-election-tick-advance`: not before a leader that is there would have been heard.
+/// `--initial-election-tick-advance` must still leave time to hear from an existing leader.
 #[test]
-fn a_first_election_comes_early_once_two_others_are_there() {
+fn first_election_is_early_once_two_peers_are_connected() {
     let mut boot = boot_of(1, &[1, 2, 3]);
     boot.initial_tick_advance = ELECTION - 1;
     let mut harness = Harness::new(boot);
@@ -51,19 +51,16 @@ fn a_first_election_comes_early_once_two_others_are_there() {
         })
     };
     for id in [2, 3] {
-        assert!(!asks_for_votes(&mut harness, 3), "{id} is not there yet");
+        assert!(!asks_for_votes(&mut harness, 3), "{id} is not connected yet");
         let event = FromPeers::Connected { id, is_connected: true };
         harness.core.handle_peer(event, harness.now);
     }
-    assert!(
-        asks_for_votes(&mut harness, 3),
-        "6 ticks and 9 are more than a time-out"
-    );
+    assert!(asks_for_votes(&mut harness, 3), "6 + 9 ticks exceed the timeout");
 }
 
-/// With two of five gone, and with one that lacks an entry, whoever comes next waits one turn longer.
+/// If the first candidate is down or lacks an entry, the next one wins one stagger interval later.
 #[test]
-fn a_member_that_can_not_lead_is_passed_over() {
+fn candidate_that_cannot_win_is_skipped() {
     let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
     let leader = cluster.elect();
     let after = |id: u64, steps: u64| (id - 1 + steps) % 5 + 1;
@@ -72,7 +69,7 @@ fn a_member_that_can_not_lead_is_passed_over() {
     assert_eq!(cluster.fail_over(&gone), (ELECTION + 3, after(leader, 2)));
     gone.iter().for_each(|id| cluster.start(*id));
     let leader = cluster.elect();
-    // Heartbeats still come through.
+    // Heartbeats still arrive.
     let lacking = after(leader, 1);
     cluster.lost_to = Some((lacking, MessageType::MsgAppend));
     cluster.put(leader, "b");
@@ -84,9 +81,9 @@ fn a_member_that_can_not_lead_is_passed_over() {
     cluster.assert_equal();
 }
 
-/// Members whose clocks tick at different moments, as they do: nobody stands in vain.
+/// Real members tick at different moments; that must not cause a failed campaign.
 #[test]
-fn clocks_out_of_step_cost_no_election() {
+fn skewed_ticks_cause_no_extra_election() {
     for late in 1..=3 {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         let leader = cluster.elect();

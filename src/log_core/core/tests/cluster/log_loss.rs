@@ -1,10 +1,10 @@
-//! A member whose log was lost, and one of which that is only said.
+//! Detecting a lost log, and ignoring forged evidence of one.
 
 use super::*;
 use crate::limits::LOG_LOST_HEARTBEATS;
 use crate::log_core::core::Fatal;
 
-/// A cluster of which member 3, who does not lead, has lost its disk.
+/// A cluster in which follower 3 has lost its disk.
 fn cluster_with_wiped_member() -> (Cluster, u64) {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
@@ -31,7 +31,7 @@ fn heartbeat(cluster: &mut Cluster, leader: u64) -> RaftMessage {
     messages.flatten().find(is_wanted).expect("a leader's heartbeat")
 }
 
-/// Member 3 takes a message after `wait`.
+/// Delivers a message to member 3 after `wait`.
 fn deliver(cluster: &mut Cluster, message: RaftMessage, wait: Duration) -> Result<(), Fatal> {
     let harness = cluster.up.get_mut(&3).unwrap();
     harness.now += wait;
@@ -40,12 +40,12 @@ fn deliver(cluster: &mut Cluster, message: RaftMessage, wait: Duration) -> Resul
     harness.core.turn(&mut harness.disk, harness.now).map(|_| ())
 }
 
-/// As many heartbeats of the leader as it takes, and one more; how that ends.
+/// Delivers `message` once more than the detection threshold.
 pub(super) fn deliver_streak(cluster: &mut Cluster, message: &RaftMessage) -> Result<(), Fatal> {
     (0..=LOG_LOST_HEARTBEATS).try_for_each(|_| deliver(cluster, message.clone(), TICK))
 }
 
-/// A heartbeat as the leader sends it to member 3, that speaks of an entry beyond its log.
+/// A heartbeat from the leader to member 3 that refers to an entry beyond its log.
 pub(super) fn forged(cluster: &mut Cluster, leader: u64) -> RaftMessage {
     let node = cluster.up.get_mut(&3).unwrap().core.node();
     let mut message = RaftMessage {
@@ -59,10 +59,9 @@ pub(super) fn forged(cluster: &mut Cluster, leader: u64) -> RaftMessage {
     message
 }
 
-/// It has forgotten what it acknowledged and whom it voted for: another leader could be made with its vote, without
-/// what it was counted for.
+/// The member has lost its acknowledgements and votes, so it could help elect a leader that lacks committed entries.
 #[test]
-fn a_member_whose_log_was_lost_ends_when_its_leader_speaks_of_it() {
+fn member_with_a_lost_log_exits_on_the_leaders_heartbeats() {
     let (mut cluster, leader) = cluster_with_wiped_member();
     for number in 1..LOG_LOST_HEARTBEATS {
         let real = heartbeat(&mut cluster, leader);
@@ -73,11 +72,11 @@ fn a_member_whose_log_was_lost_ends_when_its_leader_speaks_of_it() {
     let committed = last.commit;
     let end = deliver(&mut cluster, last, TICK).unwrap_err();
     assert!(matches!(end, Fatal::LogLost(_)), "{end:?}");
-    let expected = format!("the log ends at 0, and the leader {leader:x} knows that entry {committed} was in it");
+    let expected = format!("the last index is 0, but leader {leader:x} reports entry {committed} as acknowledged");
     assert!(end.to_string().contains(&expected), "{end}");
 }
 
-/// What a leader asks for that the log does not have, it asks of every member that lags: it shows nothing, either way.
+/// A leader probes every lagging follower beyond its log, so such an append is no evidence either way.
 #[test]
 fn appends_beyond_the_log_do_not_hide_that_it_was_lost() {
     let (mut cluster, leader) = cluster_with_wiped_member();
@@ -102,9 +101,9 @@ fn appends_beyond_the_log_do_not_hide_that_it_was_lost() {
     assert!(matches!(end, Fatal::LogLost(_)), "{end:?}");
 }
 
-/// A leader that was elected after the accident knows nothing of it.
+/// A leader elected after the loss has no record of earlier acknowledgements.
 #[test]
-fn a_new_leader_lets_a_member_begin_from_nothing() {
+fn new_leader_accepts_a_member_with_an_empty_log() {
     let (mut cluster, leader) = cluster_with_wiped_member();
     let mut from_new_leader = heartbeat(&mut cluster, leader);
     from_new_leader.commit = 0;
@@ -112,14 +111,14 @@ fn a_new_leader_lets_a_member_begin_from_nothing() {
 }
 
 #[test]
-fn forged_heartbeats_between_real_ones_end_nobody() {
+fn forged_heartbeats_between_real_ones_are_not_fatal() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     let one = forged(&mut cluster, leader);
     deliver(&mut cluster, one, Duration::ZERO).unwrap();
     for _ in 0..10 {
         cluster.tick();
-        // However many come before the next real one.
+        // Any number may arrive before the next real one.
         for wait_ms in [0, 0, 1, 2, 60, 0, 1, 2] {
             let forged = forged(&mut cluster, leader);
             deliver(&mut cluster, forged, Duration::from_millis(wait_ms)).unwrap();
@@ -131,9 +130,9 @@ fn forged_heartbeats_between_real_ones_end_nobody() {
     cluster.assert_equal();
 }
 
-/// Appends come as often as a leader has something to write.
+/// A leader sends appends whenever it has entries to replicate.
 #[test]
-fn an_append_that_follows_on_the_log_begins_the_row_anew() {
+fn consistent_append_resets_the_heartbeat_streak() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.lost = vec![MessageType::MsgHeartbeat];
@@ -159,7 +158,7 @@ fn only_the_leader_of_this_term_or_of_a_later_one_is_believed() {
         ..from_leader.clone()
     };
     deliver(&mut cluster, fits, TICK).unwrap();
-    // In turns they make no row.
+    // Alternating senders form no streak.
     let from_later_term = RaftMessage {
         term: from_other.term + 1,
         ..from_other
@@ -173,7 +172,7 @@ fn only_the_leader_of_this_term_or_of_a_later_one_is_believed() {
         ..from_later_term.clone()
     };
     deliver(&mut cluster, follows_another, TICK).unwrap();
-    // What was sent in an earlier term may come at any time, and shows nothing, either way.
+    // Messages of an earlier term may arrive at any time and are no evidence either way.
     deliver_streak(&mut cluster, &from_leader).unwrap();
     for _ in 1..LOG_LOST_HEARTBEATS {
         deliver(&mut cluster, from_later_term.clone(), TICK).unwrap();

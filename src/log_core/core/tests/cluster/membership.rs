@@ -1,4 +1,4 @@
-//! Changes of the membership and of who leads.
+//! Membership changes and leadership transfers.
 
 use super::*;
 use crate::log_core::mailbox::messages::MoveError;
@@ -13,7 +13,7 @@ fn add(id: u64) -> MemberChange {
 }
 
 #[test]
-fn members_come_as_learners_are_promoted_and_go() {
+fn learner_is_added_and_promoted_and_a_voter_removed() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
@@ -21,7 +21,7 @@ fn members_come_as_learners_are_promoted_and_go() {
     assert_eq!(
         cluster.change(leader, add(4)),
         Err(MemberError::Unhealthy),
-        "nobody is known to be connected"
+        "no peer is connected yet"
     );
     cluster.connect_all();
     let members = cluster.change(follower, add(4)).unwrap();
@@ -48,7 +48,7 @@ fn members_come_as_learners_are_promoted_and_go() {
         Err(MemberError::NotLearner)
     );
     remove(&mut cluster, leader, follower);
-    // What was decided is also what a restart finds.
+    // The changes survive a restart.
     let ids: Vec<u64> = cluster.up.keys().copied().collect();
     for id in &ids {
         cluster.stop(*id);
@@ -73,7 +73,7 @@ fn remove(cluster: &mut Cluster, leader: u64, follower: u64) {
     assert_eq!(
         cluster.change(leader, add(follower)),
         Err(MemberError::NotFound),
-        "an id never comes back"
+        "an ID is never reused"
     );
     cluster.stop(follower);
     cluster.tick();
@@ -82,7 +82,7 @@ fn remove(cluster: &mut Cluster, leader: u64, follower: u64) {
 }
 
 #[test]
-fn members_with_other_limits_of_learners_agree() {
+fn members_with_different_max_learners_agree() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect();
     cluster.stop(3);
@@ -93,7 +93,7 @@ fn members_with_other_limits_of_learners_agree() {
     cluster.change(3, add(4)).unwrap();
     assert_eq!(cluster.change(1, add(5)), Err(MemberError::TooManyLearners));
     cluster.change(3, add(5)).unwrap();
-    // It reads that again, and allows one now.
+    // Member 3 replays the change with a limit of one learner.
     cluster.stop(3);
     cluster.learners_max = 1;
     cluster.start(3);
@@ -103,9 +103,9 @@ fn members_with_other_limits_of_learners_agree() {
     }
 }
 
-/// Who is not there after a change may be one too many: the new member, and one that has only just come back.
+/// Both the new member and one that has only just reconnected count as down.
 #[test]
-fn changes_that_may_cost_the_majority_are_refused() {
+fn changes_that_endanger_the_quorum_are_refused() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.connect_all();
@@ -127,14 +127,14 @@ fn changes_that_may_cost_the_majority_are_refused() {
     );
     cluster.connect(leader, lost, false);
     let left = cluster.change(leader, MemberChange::Remove(lost)).unwrap();
-    assert_eq!(left.len(), 2, "who is down is no loss");
-    // The two that are left are as many as a majority of three.
+    assert_eq!(left.len(), 2, "removing a member that is down is safe");
+    // The two remaining members are a quorum of three.
     assert_eq!(cluster.change(leader, voter()).unwrap().len(), 3);
 }
 
-/// Clients may name member 0, and an etcd that leads appends such a change like any other.
+/// Clients may name member 0, and an etcd leader appends such a change like any other.
 #[test]
-fn a_change_of_member_0_finds_nobody_and_holds_up_nothing() {
+fn change_of_member_0_is_not_found_and_blocks_nothing() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.connect_all();
@@ -155,7 +155,7 @@ fn a_change_of_member_0_finds_nobody_and_holds_up_nothing() {
     cluster.assert_equal();
 }
 
-/// A change of a member says nothing of the connection to it.
+/// Updating a member must not reset its connection state.
 #[test]
 fn a_member_whose_urls_change_stays_connected() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
@@ -175,9 +175,9 @@ fn a_member_whose_urls_change_stays_connected() {
     assert_eq!(members.len(), 2, "a majority of those left is connected");
 }
 
-/// To one that has just died the connection may still seem to be there.
+/// A member that has just died may still appear connected.
 #[test]
-fn only_who_answers_is_counted() {
+fn only_reachable_members_count_toward_the_quorum() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.connect_all();
@@ -193,7 +193,7 @@ fn only_who_answers_is_counted() {
 }
 
 #[test]
-fn a_removed_member_ends() {
+fn removed_member_exits() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.connect_all();
@@ -202,18 +202,21 @@ fn a_removed_member_ends() {
     cluster.change(leader, MemberChange::Remove(gone)).unwrap();
     cluster.settle();
     let harness = cluster.up.get_mut(&gone).unwrap();
-    assert!(harness.core.state().members().is_removed(gone), "it heard of it");
+    assert!(
+        harness.core.state().members().is_removed(gone),
+        "the member applied its removal"
+    );
     harness.now += Duration::from_secs(60);
     harness.core.turn(&mut harness.disk, harness.now).unwrap();
-    // Either of the two others makes a majority with it, unless one of them knows.
+    // It would form a quorum with either of the others until one of them confirms the removal.
     harness.core.handle_peer(FromPeers::Removed { by: leader }, harness.now);
     let error = harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
     assert!(error.to_string().contains("removed from the cluster"), "{error}");
 }
 
-/// Of the others that it knows, two may have been replaced while it was away.
+/// Two of the peers that it knows may have been replaced while it was down.
 #[test]
-fn who_comes_back_removed_does_not_wait_for_those_that_are_gone() {
+fn removed_member_exits_after_a_delay_if_one_peer_confirms() {
     let mut harness = Harness::new(boot_of(4, &[1, 2, 3, 4]));
     harness.core.handle_peer(FromPeers::Removed { by: 1 }, harness.now);
     harness.now += Duration::from_secs(59);
@@ -222,9 +225,9 @@ fn who_comes_back_removed_does_not_wait_for_those_that_are_gone() {
     harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
 }
 
-/// A commit index is written with the next entry only, and here none comes.
+/// A commit index is normally written only with the next entry, and here none follows.
 #[test]
-fn who_is_left_alone_leads_after_a_restart() {
+fn last_remaining_member_is_elected_after_a_restart() {
     for leads in [true, false] {
         let mut cluster = Cluster::new(&[1, 2]);
         let leader = cluster.elect();
@@ -232,7 +235,7 @@ fn who_is_left_alone_leads_after_a_restart() {
         let other = 3 - leader;
         let (left, gone) = if leads { (leader, other) } else { (other, leader) };
         cluster.change(leader, MemberChange::Remove(gone)).unwrap();
-        cluster.wait("who is left knows", |cluster| {
+        cluster.wait("the remaining member applied the removal", |cluster| {
             cluster.up[&left].core.state().members().is_removed(gone)
         });
         cluster.stop(gone);
@@ -244,7 +247,7 @@ fn who_is_left_alone_leads_after_a_restart() {
 }
 
 #[test]
-fn leadership_moves_when_told() {
+fn move_leader_transfers_leadership() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");

@@ -1,4 +1,4 @@
-//! Several log cores that pass each other messages: elections, replication, forwarding, read indexes, membership.
+//! Several log cores that exchange messages: elections, replication, forwarding, ReadIndex and membership.
 
 mod elections;
 mod log_loss;
@@ -15,7 +15,7 @@ use crate::peers::messages::{FromPeers, ToPeers};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Time for an election, with those that come to nothing.
+/// Enough ticks for an election, including failed attempts.
 const ELECTION_TICKS: usize = 100;
 
 fn boot_of(id: u64, initial_members: &[u64]) -> Boot {
@@ -30,22 +30,22 @@ fn boot_of(id: u64, initial_members: &[u64]) -> Boot {
     boot
 }
 
-/// Members by id; one that is down has its disk only.
+/// Members by ID; a stopped member has only its disk.
 struct Cluster {
     up: BTreeMap<u64, Harness>,
     down: BTreeMap<u64, MemoryDisk>,
     initial_members: Vec<u64>,
-    /// Of members that start from now on.
+    /// The `--max-learners` of members started from now on.
     learners_max: usize,
-    /// Links that lose everything, from and to.
+    /// Links that drop every message, as (from, to).
     cut: BTreeSet<(u64, u64)>,
-    /// Kinds of messages that are lost.
+    /// Message types that are dropped.
     lost: Vec<MessageType>,
-    /// And those of a kind to one member.
+    /// A message type that is dropped only for one recipient.
     lost_to: Option<(u64, MessageType)>,
     in_flight: VecDeque<RaftMessage>,
     replies: Vec<(u64, Reply)>,
-    /// Snapshots that were sent and went nowhere.
+    /// Snapshots that were sent and not delivered.
     snapshots: Vec<(RaftMessage, crate::pages::Root)>,
     next_token: u64,
 }
@@ -83,12 +83,12 @@ impl Cluster {
         boot.options.learners_max = self.learners_max;
         let mut harness = Harness::start(disk, boot);
         harness.now = now;
-        // The earlier the id, the sooner it campaigns: elections have one winner.
+        // Lower IDs campaign sooner, so each election has one winner.
         harness.core.set_election_timeout(10 + (2 * id as usize).min(9));
         self.up.insert(id, harness);
     }
 
-    /// A log core that has installed a snapshot ends, and another goes on in its place.
+    /// Replaces a log core that has installed a snapshot by its successor.
     fn restart_after_install(&mut self, id: u64) {
         let Harness { core, disk, now, .. } = self.up.remove(&id).unwrap();
         let left = core.into_handoff();
@@ -111,7 +111,7 @@ impl Cluster {
         }
     }
 
-    /// Lets everybody work and messages arrive until nothing more happens at this time.
+    /// Runs all members and delivers messages until the cluster is idle, without advancing time.
     fn settle(&mut self) {
         loop {
             for (id, harness) in &mut self.up {
@@ -156,7 +156,7 @@ impl Cluster {
         leading.collect()
     }
 
-    /// Ticks until there is one leader that all who are up know of and have heard of themselves from.
+    /// Ticks until all running members agree on one leader.
     fn elect(&mut self) -> u64 {
         for _ in 0..ELECTION_TICKS {
             self.tick();
@@ -176,7 +176,7 @@ impl Cluster {
             }
             self.tick();
         }
-        panic!("never: {what}");
+        panic!("timed out waiting until {what}");
     }
 
     fn request(&mut self, id: u64, request: impl FnOnce(u64) -> Request) -> u64 {
@@ -239,7 +239,7 @@ impl Cluster {
         self.change_with_reachable(id, change, None)
     }
 
-    /// A change that comes when these others answer.
+    /// Requests a change, given the members that responded to the probe.
     fn change_with_reachable(
         &mut self,
         id: u64,
@@ -259,7 +259,7 @@ impl Cluster {
         }
     }
 
-    /// Tells a member that messages of another come through, or not any more.
+    /// Tells member `own` that peer `id` has connected or disconnected.
     fn connect(&mut self, own: u64, id: u64, is_connected: bool) {
         let harness = self.up.get_mut(&own).unwrap();
         harness

@@ -1,10 +1,10 @@
-//! Members with quotas of their own.
+//! Members with different quotas.
 
 use super::*;
 use crate::proto::etcdserverpb::AlarmType;
 
 #[test]
-fn who_has_no_room_for_what_it_applies_says_so_at_once() {
+fn follower_over_its_quota_raises_nospace_on_apply() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
@@ -19,6 +19,6 @@ fn who_has_no_room_for_what_it_applies_says_so_at_once() {
     }
     assert!(
         cluster.up[&small].revision_of("b").is_some(),
-        "it is applied all the same"
+        "the entry is still applied"
     );
 }

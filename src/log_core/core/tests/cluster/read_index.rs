@@ -1,8 +1,8 @@
-//! Read indexes, and leases under a leader who may not be one any more.
+//! ReadIndex, and leases under a leader that may have been deposed.
 
 use super::*;
 
-/// rule 15: a read is confirmed by a majority, and sees what was acknowledged before.
+/// A read is confirmed by a quorum and sees all earlier acknowledged writes.
 #[test]
 fn rule_15_reads_are_confirmed_by_a_majority() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
@@ -22,7 +22,7 @@ fn rule_15_reads_are_confirmed_by_a_majority() {
     let token = cluster.request(leader, |token| Request::ReadIndex { token });
     for _ in 0..30 {
         cluster.tick();
-        assert!(cluster.take_reply(token).is_none(), "confirmed by nobody");
+        assert!(cluster.take_reply(token).is_none(), "confirmed without a quorum");
     }
     assert_ne!(cluster.leaders(), [leader]);
     cluster.cut.clear();
@@ -31,9 +31,8 @@ fn rule_15_reads_are_confirmed_by_a_majority() {
     });
 }
 
-/// rule 15: a confirmation that was lost is asked for anew.
 #[test]
-fn rule_15_a_lost_round_is_sent_anew_with_another_context() {
+fn rule_15_lost_read_index_round_is_resent_with_a_new_context() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
@@ -51,9 +50,9 @@ fn rule_15_a_lost_round_is_sent_anew_with_another_context() {
     ));
 }
 
-/// Answers that take longer than the time after which a round is asked for anew.
+/// Responses take longer than the retry interval of a round.
 #[test]
-fn a_slow_network_lets_reads_through() {
+fn read_index_completes_on_a_slow_network() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
@@ -87,14 +86,13 @@ fn a_slow_network_lets_reads_through() {
     panic!("the read is not confirmed");
 }
 
-/// A heartbeat response that was delayed for as long as a leadership lasted elsewhere, and its copies, confirm nothing
-/// to a round that began after it.
+/// A heartbeat response that was delayed past a leader change, or a duplicate of it, must not confirm a later round.
 #[test]
 fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
-    // A first round, whose confirmations are caught.
+    // Hold back the responses to a first round.
     let first = cluster.request(leader, |token| Request::ReadIndex { token });
     let mut caught = Vec::new();
     for round in 0..2 {
@@ -118,7 +116,7 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
         }
     }
     assert_eq!(caught.len(), 2, "both followers confirm");
-    // The leader is cut off, another writes.
+    // The leader is partitioned, so another member could be elected and write.
     cluster.isolate(leader);
     let second = cluster.request(leader, |token| Request::ReadIndex { token });
     let retry = crate::limits::RAFT_READ_RETRY_TICKS;
@@ -136,7 +134,7 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
         let is_readable = |reply: &Reply| matches!(reply, Reply::ReadIndexConfirmed { token } if *token != first);
         assert!(
             !replies.iter().any(is_readable),
-            "confirmed by what was sent before it was asked"
+            "confirmed by a response that predates the request"
         );
     }
     assert!(cluster.take_reply(second).is_none());
@@ -157,14 +155,13 @@ fn grant(cluster: &mut Cluster, leader: u64, id: i64) {
     assert!(matches!(cluster.take_reply(token), Some(Reply::Applied { .. })));
 }
 
-/// A renewal that waits for a revocation is answered when leadership ends, to be asked of the next leader: its entry
-/// may never be applied.
+/// The revocation may never be applied, so the renewal must fail and be retried on the next leader.
 #[test]
-fn a_renewal_that_waits_for_a_revocation_is_given_up_with_leadership() {
+fn renewal_waiting_for_a_revocation_fails_when_leadership_is_lost() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     grant(&mut cluster, leader, 77);
-    // Nothing is committed any more, but the leader is known to lead: the lease runs out and is not revoked.
+    // Nothing commits any more, but ReadIndex still works: the lease expires and is not revoked.
     cluster.lost.push(MessageType::MsgAppendResponse);
     for _ in 0..60 {
         cluster.tick();
@@ -174,14 +171,14 @@ fn a_renewal_that_waits_for_a_revocation_is_given_up_with_leadership() {
     cluster.settle();
     assert!(cluster.take_reply(renewal).is_none(), "it waits for the revocation");
     cluster.isolate(leader);
-    cluster.wait("the renewal is given up", |cluster| {
+    cluster.wait("the renewal fails", |cluster| {
         matches!(cluster.take_reply(renewal), Some(Reply::Renewed { ttl_s: None, .. }))
     });
 }
 
-/// rule 20: who leads without knowing it expires nothing and renews nothing.
+/// A partitioned leader can't confirm its leadership, so it must not expire or renew leases.
 #[test]
-fn rule_20_a_leader_alone_neither_expires_nor_renews() {
+fn rule_20_partitioned_leader_neither_expires_nor_renews() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     grant(&mut cluster, leader, 77);
@@ -200,7 +197,7 @@ fn rule_20_a_leader_alone_neither_expires_nor_renews() {
         harness.now += TICK;
         harness.settle();
     }
-    // Time passes at once, as after a pause of the process: it still believes to lead in this turn.
+    // Time jumps, as after a process pause; in this iteration the member still considers itself the leader.
     harness.now += Duration::from_secs(60);
     harness.settle();
     assert_eq!(harness.core.last_index(), proposed, "a revocation was proposed");

@@ -1,9 +1,9 @@
-//! Elections, replication, forwarding, and what becomes of proposals whose leader is gone.
+//! Replication, forwarding, and proposals whose leader fails.
 
 use super::*;
 
 #[test]
-fn three_members_elect_replicate_and_answer_where_they_were_asked() {
+fn three_members_elect_a_leader_replicate_and_forward() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     let follower = if leader == 1 { 2 } else { 1 };
@@ -15,7 +15,7 @@ fn three_members_elect_replicate_and_answer_where_they_were_asked() {
     );
     cluster.tick();
     cluster.assert_equal();
-    cluster.wait("all have said who they are", |cluster| {
+    cluster.wait("all members have published their attributes", |cluster| {
         cluster.up.values().all(|harness| harness.core.is_published())
     });
     for harness in cluster.up.values() {
@@ -25,7 +25,7 @@ fn three_members_elect_replicate_and_answer_where_they_were_asked() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_the_leader_and_restarts_of_all() {
+fn acknowledged_writes_survive_leader_loss_and_a_full_restart() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     assert_eq!(cluster.put(leader, "a"), 2);
@@ -50,7 +50,7 @@ fn what_was_acknowledged_survives_the_leader_and_restarts_of_all() {
 }
 
 #[test]
-fn a_leader_alone_acknowledges_nothing_and_its_proposals_are_replaced() {
+fn partitioned_leader_acknowledges_nothing_and_its_proposals_are_replaced() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.isolate(leader);
@@ -71,7 +71,7 @@ fn a_leader_alone_acknowledges_nothing_and_its_proposals_are_replaced() {
     assert_eq!(cluster.put(second, "won"), 2);
     cluster.cut.clear();
     cluster.elect();
-    cluster.wait("the replaced one is told", |cluster| {
+    cluster.wait("the replaced proposal is dropped", |cluster| {
         cluster.tick();
         matches!(
             cluster.take_reply(lost),
@@ -81,7 +81,7 @@ fn a_leader_alone_acknowledges_nothing_and_its_proposals_are_replaced() {
             })
         )
     });
-    cluster.wait("what was held goes through the new leader", |cluster| {
+    cluster.wait("the held proposal goes through the new leader", |cluster| {
         matches!(cluster.take_reply(held), Some(Reply::Applied { .. }))
     });
     cluster.tick();
@@ -90,7 +90,7 @@ fn a_leader_alone_acknowledges_nothing_and_its_proposals_are_replaced() {
 }
 
 #[test]
-fn proposals_without_a_leader_are_given_up_in_time() {
+fn proposals_without_a_leader_time_out() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     for id in [1, 2, 3] {
@@ -115,9 +115,9 @@ fn proposals_without_a_leader_are_given_up_in_time() {
     assert_eq!(cluster.up[&leader].core.pending(), 0);
 }
 
-/// What a follower handed on and has not heard of: etcd names the likely reason.
+/// When a forwarded proposal times out, the error names the likely cause, as in etcd.
 #[test]
-fn silence_has_the_reason_that_etcd_names() {
+fn forwarded_proposal_timeout_has_etcds_reason() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     let follower = leader % 3 + 1;
@@ -137,7 +137,7 @@ fn silence_has_the_reason_that_etcd_names() {
                 }
             }
         }
-        panic!("nothing is said");
+        panic!("no reply");
     };
     assert_eq!(reason_within(&mut cluster, 75), Dropped::ConnectionLost);
     cluster.connect_all();
@@ -145,9 +145,9 @@ fn silence_has_the_reason_that_etcd_names() {
     assert_eq!(reason_within(&mut cluster, 30), Dropped::LeaderFailed);
 }
 
-/// Heartbeats go on while a leader's disk stalls, so it has to notice by itself that it is of no use.
+/// Heartbeats continue while a leader's disk stalls, so the leader must detect the stall itself.
 #[test]
-fn a_leader_whose_log_stands_still_hands_leadership_over() {
+fn leader_with_a_stalled_wal_transfers_leadership() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     assert_eq!(cluster.put(leader, "a"), 2);
@@ -156,34 +156,34 @@ fn a_leader_whose_log_stands_still_hands_leadership_over() {
     for _ in 0..30 {
         cluster.tick();
     }
-    assert_eq!(cluster.leaders(), [leader], "without writes nothing is missing");
+    assert_eq!(cluster.leaders(), [leader], "an idle leader is not stalled");
     let waits = cluster.begin_put(leader, "b");
     cluster.wait(
-        "another leads",
+        "another member is the leader",
         |cluster| matches!(cluster.leaders()[..], [other] if other != leader),
     );
     assert!(cluster.take_reply(waits).is_none());
     let second = cluster.elect();
-    assert_eq!(cluster.put(second, "c"), 4, "the others do without its disk");
+    assert_eq!(cluster.put(second, "c"), 4, "the quorum does not need the stalled disk");
     stall(&mut cluster, leader, false);
     cluster.tick();
     assert!(
         matches!(cluster.take_reply(waits), Some(Reply::Applied { .. })),
-        "what was written is told"
+        "the stalled write gets its reply"
     );
     cluster.tick();
     cluster.assert_equal();
 }
 
 #[test]
-fn a_leader_without_room_to_apply_hands_leadership_over() {
+fn leader_without_space_to_apply_transfers_leadership() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     assert_eq!(cluster.put(leader, "a"), 2);
-    cluster.wait("another leads", |cluster| {
+    cluster.wait("another member is the leader", |cluster| {
         let core = &mut cluster.up.get_mut(&leader).unwrap().core;
-        // Until the turn's checkpoint, which finds room here.
-        core.space.on_checkpoint_no_space("a test has it so".to_string());
+        // This lasts only until the iteration's checkpoint step, which finds space.
+        core.space.on_checkpoint_no_space("injected by the test".to_string());
         core.checkpoints.count_applied(1 << 40);
         matches!(cluster.leaders()[..], [other] if other != leader)
     });
@@ -192,7 +192,7 @@ fn a_leader_without_room_to_apply_hands_leadership_over() {
 }
 
 #[test]
-fn a_leader_leads_on_when_all_disks_stall() {
+fn leader_stays_when_all_disks_stall() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     assert_eq!(cluster.put(leader, "a"), 2);
@@ -208,9 +208,9 @@ fn a_leader_leads_on_when_all_disks_stall() {
     assert_eq!(cluster.put(leader, "c"), 4);
 }
 
-/// Those that hear a leader wait for it. When it steps down for it hears none of them, they need not wait again.
+/// Followers that still receive heartbeats should not wait another election timeout after the leader steps down.
 #[test]
-fn a_leader_that_hears_nobody_says_that_it_steps_down() {
+fn leader_that_loses_its_quorum_tells_a_follower_to_campaign() {
     for phase in 0..10 {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         let leader = cluster.elect();
@@ -225,7 +225,7 @@ fn a_leader_that_hears_nobody_says_that_it_steps_down() {
         while cluster.leaders().iter().all(|other| *other == leader) {
             cluster.tick();
             ticks += 1;
-            assert!(ticks <= 20, "more than two election time-outs, phase {phase}");
+            assert!(ticks <= 20, "more than two election timeouts, phase {phase}");
         }
         cluster.cut.clear();
         let second = cluster.elect();

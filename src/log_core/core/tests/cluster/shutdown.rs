@@ -1,9 +1,9 @@
-//! Members that stop while others can't be heard.
+//! Shutdown of a member that can't reach the others.
 
 use super::*;
 use crate::limits::SHUTDOWN_COMMIT;
 
-/// Lets a member end, as its thread does; what it answered to whoever waited for `token`, and in which time.
+/// Shuts a member down as its thread does. Returns the reply to `token` and the time taken.
 fn end(cluster: &mut Cluster, id: u64, token: u64) -> (Option<Reply>, Duration) {
     let began = cluster.up[&id].now;
     let mut has_left = false;
@@ -11,25 +11,28 @@ fn end(cluster: &mut Cluster, id: u64, token: u64) -> (Option<Reply>, Duration) 
         let harness = cluster.up.get_mut(&id).unwrap();
         has_left |= harness.core.prepare_shutdown(harness.now);
         cluster.tick();
-        assert!(cluster.up[&id].now < began + 3 * SHUTDOWN_COMMIT, "it does not leave");
+        assert!(
+            cluster.up[&id].now < began + 3 * SHUTDOWN_COMMIT,
+            "shutdown does not advance"
+        );
     }
     let harness = cluster.up.get_mut(&id).unwrap();
     harness.core.prepare_shutdown(harness.now);
     cluster.settle();
     let reply = cluster.take_reply(token);
     let harness = cluster.up.get_mut(&id).unwrap();
-    // Nothing comes from others any more, and time does not help.
+    // No more peer messages arrive, and the clock stands still.
     for _ in 0..1000 {
         if harness.core.finish_shutdown() {
             return (reply, harness.now - began);
         }
         harness.settle();
     }
-    panic!("it does not finish");
+    panic!("shutdown does not finish");
 }
 
 #[test]
-fn who_stops_without_a_majority_gives_up_what_others_would_decide() {
+fn shutdown_without_a_quorum_fails_pending_proposals() {
     for leads in [true, false] {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         let leader = cluster.elect();
@@ -39,7 +42,7 @@ fn who_stops_without_a_majority_gives_up_what_others_would_decide() {
         others.into_iter().for_each(|id| cluster.stop(id));
         let token = cluster.begin_put(stops, "b");
         cluster.settle();
-        assert!(cluster.take_reply(token).is_none(), "nobody decides");
+        assert!(cluster.take_reply(token).is_none(), "there is no quorum");
         let (reply, took) = end(&mut cluster, stops, token);
         let dropped = matches!(
             reply,
@@ -53,12 +56,12 @@ fn who_stops_without_a_majority_gives_up_what_others_would_decide() {
     }
 }
 
-/// Its first entry is on the way, and nobody will say that he has it.
+/// The new leader's first entry is in flight and will never be acknowledged.
 #[test]
-fn who_has_just_won_its_election_stops_all_the_same() {
+fn new_leader_shuts_down_without_committing() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.lost = vec![MessageType::MsgAppend, MessageType::MsgHeartbeat];
-    cluster.wait("somebody leads", |cluster| !cluster.leaders().is_empty());
+    cluster.wait("a leader is elected", |cluster| !cluster.leaders().is_empty());
     let leader = cluster.leaders()[0];
     let harness = cluster.up.get_mut(&leader).unwrap();
     let finished = (0..1000).any(|_| {

@@ -1,4 +1,4 @@
-//! Snapshots between log cores: a state that takes the place of another, whenever the member dies on the way.
+//! Snapshots between log cores, including crashes at each step of the installation.
 
 use super::*;
 use crate::consensus::position::Position;
@@ -15,7 +15,7 @@ fn snap(name: &str) -> PathBuf {
     Path::new("/data/member/snap").join(name)
 }
 
-/// The state of a root as etcd's database.
+/// Exports the state of a root as an etcd database.
 fn export(leader: &mut Harness, root: Root) -> Vec<u8> {
     let file = leader.core.pages().file();
     let (mut export, mut cache) = (Export::new(root), PageCache::new(1 << 20));
@@ -34,7 +34,7 @@ fn export(leader: &mut Harness, root: Root) -> Vec<u8> {
     }
 }
 
-/// Makes a page file of a database on a follower's disk, as its transport does.
+/// Converts a database into a page file on a follower's disk, as its transport does.
 fn import(disk: &mut MemoryDisk, bytes: &[u8]) -> Position {
     let (file, _) = disk.open(&snap(SNAPSHOT_FILE), OpenMode::CreateNew).unwrap();
     overwrite(disk, file, bytes);
@@ -59,7 +59,7 @@ fn lagging() -> (Cluster, u64) {
     for number in 0..30 {
         cluster.put(leader, &format!("key {number}"));
     }
-    // A checkpoint, and another so that the log may be released; ten entries are kept.
+    // Two checkpoints, so that the WAL can be released; ten entries are retained.
     for round in 0..2 {
         cluster.put(leader, &format!("round {round}"));
         for harness in cluster.up.values_mut() {
@@ -79,7 +79,7 @@ fn snapshot_of(cluster: &mut Cluster) -> (RaftMessage, Root) {
     cluster.snapshots.remove(0)
 }
 
-/// Whether the leader has the entry at `index` for who asks, whatever is written and checkpointed meanwhile.
+/// Whether the leader still has the entry at `index` after more writes and checkpoints.
 fn is_kept(cluster: &mut Cluster, leader: u64, index: u64) -> bool {
     for round in 0..3 {
         for number in 0..20 {
@@ -93,9 +93,9 @@ fn is_kept(cluster: &mut Cluster, leader: u64, index: u64) -> bool {
     cluster.up.get_mut(&leader).unwrap().core.node().first_index() <= index
 }
 
-/// Else who takes long to get a snapshot would need the next one as soon as it has it.
+/// Otherwise a member that is slow to receive a snapshot would immediately need the next one.
 #[test]
-fn what_follows_a_snapshot_is_kept_while_it_is_on_its_way() {
+fn entries_after_a_snapshot_are_retained_while_it_is_in_flight() {
     let (mut cluster, leader) = lagging();
     let (message, _root) = snapshot_of(&mut cluster);
     let next = message.get_snapshot().get_metadata().index + 1;
@@ -109,18 +109,18 @@ fn what_follows_a_snapshot_is_kept_while_it_is_on_its_way() {
     harness.core.handle_peer(event, harness.now);
     assert!(
         !is_kept(&mut cluster, leader, next),
-        "and if nothing is heard of its member for long"
+        "retention ends if the member stays silent"
     );
 }
 
-/// However slowly it gets on from there: what it has had is given up, what it has yet to get is not.
+/// However slow the progress, entries that the member has are released and the rest are retained.
 #[test]
-fn what_follows_a_snapshot_is_kept_while_its_member_gets_on() {
+fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
     let (mut cluster, leader) = lagging();
     let (message, _root) = snapshot_of(&mut cluster);
     let snapshot = message.get_snapshot().get_metadata().index;
     cluster.stop(3);
-    // More than is kept without a reason.
+    // More than the default retention.
     for number in 0..30 {
         cluster.put(leader, &format!("on its way {number}"));
     }
@@ -159,12 +159,12 @@ fn what_follows_a_snapshot_is_kept_while_its_member_gets_on() {
     };
     let (first, reached) = catch_up(true);
     assert!(first <= reached + 1, "{first} is the first, {reached} was reached");
-    assert!(first > snapshot + 1, "what it has had is given up");
+    assert!(first > snapshot + 1, "entries that the member has are released");
     let (first, reached) = catch_up(false);
-    assert!(first > reached + 1, "who does not get on is not waited for");
+    assert!(first > reached + 1, "retention ends without progress");
 }
 
-/// Member 3 takes the leader's state, until a start, or another log core, can go on with it.
+/// Member 3 receives the leader's snapshot, up to the point where the log core must restart.
 fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let (message, root) = snapshot_of(cluster);
     assert_eq!((message.to, message.from), (3, leader));
@@ -181,7 +181,7 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let taken: Vec<_> = follower.core.take_to_peers().collect();
     let installs = |order: &ToPeers| matches!(order, ToPeers::SnapshotDecided(Ok(SnapshotDecision::Install)));
     assert!(taken.iter().any(installs), "{taken:?}");
-    // Whatever comes meanwhile is nothing to the old state, not even what speaks against its log.
+    // The old state ignores all messages meanwhile, even evidence of a lost log.
     let forged = log_loss::forged(cluster, leader);
     log_loss::deliver_streak(cluster, &forged).unwrap();
     let follower = cluster.up.get_mut(&3).unwrap();
@@ -201,9 +201,9 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     assert!(matches!(end, Err(Fatal::Installed)), "{end:?}");
 }
 
-/// Who asks a member that takes another's state is answered from that, by a member that never lost its leader.
+/// Requests pending during an installation are served from the new state, and the member keeps its leader.
 #[test]
-fn who_waits_is_answered_with_the_state_that_comes() {
+fn pending_requests_complete_after_a_snapshot_is_installed() {
     let (mut cluster, leader) = lagging();
     cluster.wait("it has a leader", |cluster| {
         cluster.up.get_mut(&3).unwrap().core.leader() == leader
@@ -222,7 +222,7 @@ fn who_waits_is_answered_with_the_state_that_comes() {
     harness.core.handle_peer(sent, harness.now);
     for (wanted, is_write) in [(put, true), (read, false), (late, true)] {
         let mut reply = None;
-        cluster.wait("an answer", |cluster| {
+        cluster.wait("a reply arrives", |cluster| {
             reply = cluster.take_reply(wanted);
             reply.is_some()
         });
@@ -233,7 +233,7 @@ fn who_waits_is_answered_with_the_state_that_comes() {
         };
         assert!(is_expected, "{reply:?}");
     }
-    // The page file that it was asked for is gone.
+    // The page file that the checkpoint was requested for is gone.
     let reply = cluster.take_reply(checkpoint);
     assert!(matches!(reply, Some(Reply::Dropped { .. })), "{reply:?}");
     cluster.tick();
@@ -241,7 +241,7 @@ fn who_waits_is_answered_with_the_state_that_comes() {
 }
 
 #[test]
-fn a_member_that_lags_too_far_gets_the_whole_state() {
+fn member_that_lags_too_far_gets_a_snapshot() {
     let (mut cluster, leader) = lagging();
     install_snapshot(&mut cluster, leader);
     cluster.stop(3);
@@ -266,18 +266,18 @@ fn a_member_that_lags_too_far_gets_the_whole_state() {
     cluster.put(3, "from there");
     cluster.tick();
     cluster.assert_equal();
-    // What it is now made of survives a restart of its own.
+    // The installed state survives another restart.
     cluster.stop(3);
     cluster.start(3);
     cluster.put(leader, "after");
-    cluster.wait("it goes on", |cluster| cluster.up[&3].revision_of("after").is_some());
+    cluster.wait("it replicates", |cluster| cluster.up[&3].revision_of("after").is_some());
     cluster.tick();
     cluster.assert_equal();
 }
 
-/// Before the name is given the old state goes on, afterwards the new one does, however often the start dies.
+/// Startup uses the old state before the rename and the new state after it, however often it crashes.
 #[test]
-fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
+fn rule_9_snapshot_install_is_atomic_and_startup_finishes_it() {
     let (mut cluster, leader) = lagging();
     let (_, root) = snapshot_of(&mut cluster);
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
@@ -288,7 +288,7 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
     cluster.start(3);
     assert!(
         applied(&cluster) < position.index,
-        "what was only received is thrown away"
+        "a snapshot that was only received is discarded"
     );
     cluster.stop(3);
     cluster.down.insert(3, old);
@@ -299,7 +299,7 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
         to: snap(INSTALLING_FILE),
     };
     disk.call(renamed).unwrap();
-    // A start that dies after the log began anew, before the file is in place.
+    // Simulate a startup that crashes after restarting the WAL, before it moves the page file into place.
     let boot = boot_of(3, &[1, 2, 3]);
     let conf_state = raft::eraftpb::ConfState::from((vec![1, 2, 3], vec![]));
     let state = crate::consensus::replica::Applied {
@@ -314,7 +314,7 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
     let harness = cluster.up.get_mut(&leader).unwrap();
     harness.core.handle_peer(lost, harness.now);
     let last = harness.core.state().applied_index();
-    // The leader tries once more; what it sends is known by now.
+    // The leader retries; by now the snapshot is stale.
     let (message, _) = snapshot_of(&mut cluster);
     let harness = cluster.up.get_mut(&3).unwrap();
     let received = ReceivedSnapshot {
@@ -328,7 +328,7 @@ fn rule_9_an_installation_is_begun_or_not_and_a_start_finishes_it() {
 }
 
 #[test]
-fn a_snapshot_of_what_is_known_is_thrown_away() {
+fn stale_snapshot_is_discarded() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "a");
@@ -356,9 +356,9 @@ fn a_snapshot_of_what_is_known_is_thrown_away() {
     cluster.assert_equal();
 }
 
-/// Nothing new may come for long, and with it no checkpoint.
+/// Without new writes there may be no checkpoint for a long time.
 #[test]
-fn a_leader_that_was_just_started_sends_what_its_page_file_holds() {
+fn restarted_leader_sends_its_page_file_as_a_snapshot() {
     let (mut cluster, _) = lagging();
     cluster.settle();
     for id in 1..=3 {
@@ -370,7 +370,7 @@ fn a_leader_that_was_just_started_sends_what_its_page_file_holds() {
     assert_eq!((message.to, message.from), (3, leader));
 }
 
-/// A disk that tells what was done to it.
+/// A disk that records its operations.
 struct RecordingDisk {
     disk: MemoryDisk,
     done: Vec<(&'static str, Option<PathBuf>)>,
@@ -392,10 +392,10 @@ impl Disk for RecordingDisk {
     }
 }
 
-/// The life that gave it may have died before the name was durable. A power cut that takes it, once the log begins
-/// anew, leaves the old page file with a log that does not continue it.
+/// The process that renamed the file may have crashed before the rename was durable. If power loss undid it after the
+/// WAL restarted, the old page file would be left with a WAL that does not continue it.
 #[test]
-fn rule_9_the_name_is_durable_before_the_log_begins_anew() {
+fn rule_9_rename_is_durable_before_the_wal_restarts() {
     let (mut cluster, leader) = lagging();
     let (_, root) = snapshot_of(&mut cluster);
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
@@ -415,7 +415,7 @@ fn rule_9_the_name_is_durable_before_the_log_begins_anew() {
 }
 
 #[test]
-fn a_snapshot_that_gets_no_name_leaves_the_old_state_and_one_of_which_nobody_knows_ends_the_member() {
+fn failed_snapshot_rename_keeps_the_old_state_and_an_uncertain_one_is_fatal() {
     let (mut cluster, leader) = lagging();
     let (message, root) = snapshot_of(&mut cluster);
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
@@ -443,7 +443,7 @@ fn a_snapshot_that_gets_no_name_leaves_the_old_state_and_one_of_which_nobody_kno
     assert!(matches!(end, Err(Fatal::HalfInstalled(_))), "{end:?}");
 }
 
-/// Writes more than memory keeps for who lags, and has checkpoints take it.
+/// Writes and checkpoints more entries than memory retains for lagging followers.
 fn write_past_memory_retention(cluster: &mut Cluster, leader: u64) {
     for round in 0..3 {
         for number in 0..20 {
@@ -456,7 +456,7 @@ fn write_past_memory_retention(cluster: &mut Cluster, leader: u64) {
     }
 }
 
-/// Member 3 has installed a snapshot behind which more was written than its leader has in memory.
+/// Member 3 has installed a snapshot, and the entries after it have left the leader's memory.
 fn installed_late() -> (Cluster, u64) {
     let (mut cluster, leader) = lagging();
     install_snapshot(&mut cluster, leader);
@@ -476,7 +476,7 @@ fn resume_after_snapshot(cluster: &mut Cluster, leader: u64) {
 }
 
 #[test]
-fn what_follows_a_snapshot_comes_from_the_disk() {
+fn entries_after_a_snapshot_are_read_back_from_the_wal() {
     let (mut cluster, leader) = installed_late();
     resume_after_snapshot(&mut cluster, leader);
     cluster.wait("it has caught up", |cluster| {
@@ -488,9 +488,9 @@ fn what_follows_a_snapshot_comes_from_the_disk() {
     cluster.assert_equal();
 }
 
-/// Who can't have the log gets a snapshot instead, and the leader goes on.
+/// The follower gets a snapshot instead, and the leader keeps running.
 #[test]
-fn a_log_that_can_not_be_read_back_costs_a_snapshot() {
+fn failed_wal_read_back_falls_back_to_a_snapshot() {
     let (mut cluster, leader) = installed_late();
     let disk = &mut cluster.up.get_mut(&leader).unwrap().disk;
     let directory = Path::new("/data/member/wal");
