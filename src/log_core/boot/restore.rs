@@ -121,7 +121,7 @@ impl Decoder {
         match thread.spawn_scoped(scope, decode_all) {
             Ok(_) => Some(Decoder { work, done }),
             Err(error) => {
-                tracing::warn!(%error, threads = number, "failed to spawn a record decoding thread; using fewer threads");
+                tracing::warn!(%error, threads = number, "failed to spawn a decoding thread; using fewer threads");
                 None
             }
         }

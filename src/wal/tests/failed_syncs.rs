@@ -98,10 +98,10 @@ fn rule_1_unsynced_truncation_is_repeated() {
         cuts += 1;
         harness.disk.power_cut(seed);
         let inode = harness.disk.volume().resolve(&harness.segment_path(0)).unwrap();
-        let mut behind = vec![0; options.segment_bytes as usize];
-        harness.disk.volume().contents(inode).unwrap().read(8192, &mut behind);
+        let mut tail = vec![0; options.segment_bytes as usize];
+        harness.disk.volume().contents(inode).unwrap().read(8192, &mut tail);
         assert!(
-            behind.iter().all(|&byte| byte == 0),
+            tail.iter().all(|&byte| byte == 0),
             "seed {seed}: part of the torn tail reappeared"
         );
     }
@@ -200,8 +200,8 @@ fn padded_wal_recovers_on_a_full_disk_without_a_copy() {
         harness.put(1, 2, 9000);
         harness.submit();
         harness.disk.power_cut(seed);
-        let room = harness.disk.volume().allocated() + SEGMENT / 2;
-        harness.disk.set_capacity(Some(room));
+        let capacity = harness.disk.volume().allocated() + SEGMENT / 2;
+        harness.disk.set_capacity(Some(capacity));
         let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
         torn += usize::from(recovered.repair.is_some());
         assert_eq!(harness.disk.list(Path::new(DIRECTORY)).unwrap().len(), 1);

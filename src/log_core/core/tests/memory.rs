@@ -43,17 +43,17 @@ fn apply_waits_when_too_much_is_not_stored() {
     for token in 1..=9 {
         propose(&mut harness, token, &put(&format!("key {token}"), 4000), 1);
     }
-    let mut answered = applied(&harness.settle());
-    assert_eq!(answered, 3, "the third goes beyond 10 000 bytes");
+    let mut replied = applied(&harness.settle());
+    assert_eq!(replied, 3, "the third goes beyond 10 000 bytes");
     for round in 2..=3 {
         harness.core.handle(0, Request::Status { token: 100 }, harness.now);
         let replies = harness.settle();
-        let recorded = |reply: &Reply| matches!(reply, Reply::Status { status, .. } if status.pending == 9 - answered);
+        let recorded = |reply: &Reply| matches!(reply, Reply::Status { status, .. } if status.pending == 9 - replied);
         assert!(replies.iter().any(recorded), "{replies:?}");
         assert_eq!(applied(&replies), 0);
         harness.now += CHECKPOINT_INTERVAL;
-        answered += applied(&harness.settle());
-        assert_eq!(answered, 3 * round, "a checkpoint unblocks as many bytes again");
+        replied += applied(&harness.settle());
+        assert_eq!(replied, 3 * round, "a checkpoint unblocks as many bytes again");
     }
     assert_eq!(harness.revision_of("key 9"), Some(10));
     let waited = (2 * CHECKPOINT_INTERVAL).as_secs_f64();
@@ -186,8 +186,8 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     assert!(request.encoded_len() < 1000);
     propose(&mut harness, 100, &request, 1);
     let mut completions = Vec::new();
-    let mut answered = 0;
-    while answered == 0 {
+    let mut replied = 0;
+    while replied == 0 {
         let before = appended(&harness);
         harness.core.turn(&mut harness.disk, harness.now).unwrap();
         let written = appended(&harness) - before;
@@ -198,7 +198,7 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
         let unstored = harness.core.checkpoints.unstored_bytes();
         assert!(unstored >= appended(&harness) - begun, "{unstored} bytes are counted");
         let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
-        answered += applied(&replies);
+        replied += applied(&replies);
         harness.disk.poll(&mut completions);
         for completion in completions.drain(..) {
             harness.core.completed(completion).unwrap();
@@ -222,8 +222,8 @@ fn ignore_value_puts_are_batched_by_record_size() {
         };
         propose(&mut harness, token, &request, 1);
     }
-    let (mut completions, mut answered) = (Vec::new(), 0);
-    while answered < 20 {
+    let (mut completions, mut replied) = (Vec::new(), 0);
+    while replied < 20 {
         let before = harness.core.state().window().appended_bytes();
         harness.core.turn(&mut harness.disk, harness.now).unwrap();
         let written = harness.core.state().window().appended_bytes() - before;
@@ -232,7 +232,7 @@ fn ignore_value_puts_are_batched_by_record_size() {
             "{written} bytes in one turn"
         );
         let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
-        answered += applied(&replies);
+        replied += applied(&replies);
         harness.disk.poll(&mut completions);
         for completion in completions.drain(..) {
             harness.core.completed(completion).unwrap();

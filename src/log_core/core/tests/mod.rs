@@ -165,7 +165,7 @@ impl<D: Disk> Harness<D> {
             },
             self.now,
         );
-        let answered = self.settle().into_iter().find_map(|reply| match reply {
+        let replied = self.settle().into_iter().find_map(|reply| match reply {
             Reply::Applied {
                 token: of,
                 outcome,
@@ -174,7 +174,7 @@ impl<D: Disk> Harness<D> {
             } if of == token => Some((outcome, view)),
             _ => None,
         });
-        answered.expect("a reply")
+        replied.expect("a reply")
     }
 
     fn put(&mut self, key: &str, value: &[u8]) -> i64 {
@@ -351,7 +351,7 @@ fn checkpoint_commits_during_a_large_entry() {
         "after {steps} steps the entry is not partly applied"
     );
     let replies = harness.settle();
-    let answered = replies.iter().find_map(|reply| match reply {
+    let replied = replies.iter().find_map(|reply| match reply {
         Reply::Applied {
             token: 5,
             outcome,
@@ -360,7 +360,7 @@ fn checkpoint_commits_during_a_large_entry() {
         } => Some((outcome, view)),
         _ => None,
     });
-    let (outcome, view) = answered.expect("the deletion is answered");
+    let (outcome, view) = replied.expect("the deletion is answered");
     assert!(
         matches!(outcome.result, Ok(ApplyResponse::Delete(ref delete)) if delete.deleted == 10_000),
         "{outcome:?}"

@@ -58,7 +58,7 @@ impl Harness {
     }
 }
 
-fn is_answered(replies: &[Reply], wanted: u64) -> bool {
+fn has_reply(replies: &[Reply], wanted: u64) -> bool {
     replies
         .iter()
         .any(|reply| matches!(reply, Reply::Applied { token, .. } if *token == wanted))
@@ -113,17 +113,14 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
     readers.set(0, 5);
     let compaction = harness.propose_compaction(10);
     let replies = harness.settle();
-    assert!(
-        !is_answered(&replies, compaction),
-        "the compaction ran despite a reader"
-    );
+    assert!(!has_reply(&replies, compaction), "the compaction ran despite a reader");
     assert_eq!(
         harness.core.state().readable().compact_revision,
         10,
         "new reads below it are refused"
     );
     for _ in 0..50 {
-        assert!(!is_answered(&harness.pass_tick(), compaction));
+        assert!(!has_reply(&harness.pass_tick(), compaction));
         assert_eq!(
             harness.read_at(5),
             Some(5),
@@ -132,7 +129,7 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
     }
     // A reader at the compact revision itself does not block the compaction.
     readers.set(0, 10);
-    assert!(is_answered(&harness.pass_tick(), compaction));
+    assert!(has_reply(&harness.pass_tick(), compaction));
     assert_eq!(harness.read_at(5), None);
     assert_eq!(harness.read_at(10), Some(10));
 }
@@ -156,9 +153,9 @@ fn rule_13_compaction_waits_for_ranges_of_in_flight_replies() {
     let harmless = harness.propose_compaction(6);
     let compaction = harness.propose_compaction(20);
     let replies = harness.settle();
-    assert!(is_answered(&replies, harmless), "records at the compact revision stay");
+    assert!(has_reply(&replies, harmless), "records at the compact revision stay");
     assert!(
-        !is_answered(&replies, compaction),
+        !has_reply(&replies, compaction),
         "the compaction ran despite an in-flight reply"
     );
     let (hold, at_main) = late_range(replies, txn);
@@ -168,6 +165,6 @@ fn rule_13_compaction_waits_for_ranges_of_in_flight_replies() {
         assert_eq!(harness.read_at(at_main), Some(6), "the range's record must stay");
     }
     drop(hold);
-    assert!(is_answered(&harness.pass_tick(), compaction));
+    assert!(has_reply(&harness.pass_tick(), compaction));
     assert_eq!(harness.read_at(at_main), None);
 }

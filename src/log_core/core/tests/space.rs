@@ -38,12 +38,12 @@ impl Harness<FaultyDisk> {
             quota_bytes,
         };
         self.core.handle(0, propose, self.now);
-        let answered = self.settle().into_iter().find_map(|reply| match reply {
+        let replied = self.settle().into_iter().find_map(|reply| match reply {
             Reply::Applied { token, outcome, .. } if token == wanted => Some(Ok(outcome)),
             Reply::Dropped { token, reason } if token == wanted => Some(Err(reason)),
             _ => None,
         });
-        answered.expect("a reply")
+        replied.expect("a reply")
     }
 
     fn try_put(&mut self, key: usize) -> Result<Outcome, Dropped> {
