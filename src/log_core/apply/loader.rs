@@ -66,7 +66,7 @@ impl Loader {
         }
     }
 
-    /// Starts fetching records from `root`. For a record that has a stand-in, only the stand-in is kept.
+    /// Starts fetching records from `root`. For a record that has a placeholder, only the placeholder is kept.
     pub fn start(&mut self, root: Root, wanted: Vec<Revision>, placeholders: Placeholders) {
         assert!(!self.is_reading(), "one fetch at a time");
         debug_assert!(wanted.is_sorted());

@@ -287,7 +287,7 @@ impl LogCore {
             } => self.connected.on_disconnect(id),
             FromPeers::Snapshot(received) => self.handle_snapshot(received, now),
             FromPeers::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
-            FromPeers::SnapshotStaged(placed) => self.snapshot_install.placed(placed),
+            FromPeers::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
         }
     }
 
@@ -297,7 +297,7 @@ impl LogCore {
         let Position { index, term } = received.position;
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
-        let taken = if self.snapshot_install.is_in_progress() {
+        let decision = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
         } else if is_known {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
@@ -309,9 +309,9 @@ impl LogCore {
                 .map(|()| SnapshotDecision::Install)
                 .map_err(|refusal| refusal.to_string())
         };
-        if taken == Ok(SnapshotDecision::Install) {
+        if decision == Ok(SnapshotDecision::Install) {
             self.snapshot_install.begin(index);
         }
-        self.outgoing.reply_to_snapshot(taken);
+        self.outgoing.reply_to_snapshot(decision);
     }
 }

@@ -99,7 +99,7 @@ impl Outgoing {
     }
 
     /// Tells the transport whether the snapshot received last will be installed.
-    pub fn reply_to_snapshot(&mut self, taken: Result<SnapshotDecision, String>) {
-        self.commands.push(ToPeers::SnapshotDecided(taken));
+    pub fn reply_to_snapshot(&mut self, decision: Result<SnapshotDecision, String>) {
+        self.commands.push(ToPeers::SnapshotDecided(decision));
     }
 }

@@ -18,7 +18,7 @@ pub struct SnapshotInstall {
     /// Whether a snapshot is replacing the state, which must not be used any more.
     is_in_progress: bool,
     /// The result of step 2, once known.
-    placed: Option<StagingResult>,
+    staging: Option<StagingResult>,
 }
 
 impl SnapshotInstall {
@@ -34,17 +34,17 @@ impl SnapshotInstall {
     }
 
     /// Records the result of renaming the new page file.
-    pub fn placed(&mut self, placed: StagingResult) {
-        if let StagingResult::Failed(reason) = &placed {
+    pub fn on_staged(&mut self, staging: StagingResult) {
+        if let StagingResult::Failed(reason) = &staging {
             tracing::warn!(error = %reason, "failed to install snapshot; keeping the current state");
             self.is_in_progress = false;
         }
-        self.placed = Some(placed);
+        self.staging = Some(staging);
     }
 
     /// Fails if this log core must stop because the state was, or may have been, replaced.
     pub fn check(&self) -> Result<(), Fatal> {
-        match &self.placed {
+        match &self.staging {
             Some(StagingResult::Staged) => Err(Fatal::Installed),
             // The next startup could discard anything acknowledged from here on.
             Some(StagingResult::Uncertain(reason)) => Err(Fatal::HalfInstalled(reason.clone())),

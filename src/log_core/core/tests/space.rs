@@ -192,7 +192,7 @@ fn fill_and_recover(harness: &mut Harness<FaultyDisk>) -> (usize, String) {
     harness
         .compact()
         .expect("compactions are accepted")
-        .answer
+        .result
         .expect("the request succeeds");
     harness.await_space(0);
     assert_eq!(harness.core.space.shortage(), None);
@@ -266,7 +266,7 @@ fn writes_resume_soon_after_compacting_a_full_quota() {
     harness
         .compact()
         .expect("compactions are accepted")
-        .answer
+        .result
         .expect("the request succeeds");
     harness.disarm();
     let freed_at = harness.now;
@@ -296,7 +296,7 @@ fn nospace_is_disarmed_when_space_is_available_again() {
         harness
             .compact()
             .expect("compactions are accepted")
-            .answer
+            .result
             .expect("the request succeeds");
         harness.await_space(end);
         assert!(harness.alarms().is_empty());
@@ -335,7 +335,7 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     harness
         .compact()
         .expect("compactions are accepted")
-        .answer
+        .result
         .expect("the request succeeds");
     harness.disarm();
     let made = harness.checkpoints_in(LONG);
