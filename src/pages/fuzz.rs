@@ -7,6 +7,7 @@ use super::free::FreeSpace;
 use super::meta;
 use super::node::Node;
 use super::page::{NodeRef, checksum};
+use super::preload::Preload;
 use super::record::parse;
 use super::store::{Options, PageStore};
 use crate::io::disk::{Disk, OpenMode, Operation, Outcome};
@@ -34,9 +35,14 @@ pub fn file(bytes: &[u8]) -> bool {
     ) {
         return false;
     }
-    let Ok(store) = PageStore::open(&mut disk, path, Options::new(0..8)) else {
+    let options = Options {
+        resident_bytes: 1 << 20,
+        ..Options::new(0..8)
+    };
+    let Ok(store) = PageStore::open(&mut disk, path, options) else {
         return false;
     };
+    preload(&mut disk, &store);
     // A damaged parent can lead to the same page again and again; the check refuses the second visit.
     if store.check(&mut disk).is_err() {
         return false;
@@ -56,6 +62,18 @@ pub fn file(bytes: &[u8]) -> bool {
         scan.recycle(batch);
     }
     true
+}
+
+/// Runs before the check, because the server preloads a file that nothing has checked.
+fn preload(disk: &mut MemoryDisk, store: &PageStore) {
+    let mut preload = Preload::default();
+    while let Some(reads) = preload.step(store.root()) {
+        for read in reads {
+            if let Ok((bytes, length)) = disk.read(store.file(), read.offset(), read.length().min(1 << 20)) {
+                preload.insert(store.root(), &read, &bytes[..length]);
+            }
+        }
+    }
 }
 
 /// Takes the bytes for a node whose checksum is right, and reads every entry.
@@ -110,7 +128,7 @@ pub fn meta_page(bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{PATH, created, record};
+    use super::super::tests::{PATH, compression::pods, created, record};
     use super::super::{Cut, StateFields};
     use super::*;
     use proptest::prelude::*;
@@ -122,6 +140,8 @@ mod tests {
             cut.records = Box::new((0..300).map(move |at| record(2 + round * 300 + at, "key", (at * 5) as usize)));
             store.run(&mut disk, cut).unwrap().unwrap();
         }
+        let mut store = PageStore::open(&mut disk, Path::new(PATH), Options::new(0..8)).unwrap();
+        store.run(&mut disk, pods(1000..1040).cut()).unwrap().unwrap();
         let contents = disk.volume().resolve(Path::new(PATH)).unwrap();
         disk.volume().contents(contents).unwrap().to_vec()
     }

@@ -1,7 +1,7 @@
 //! Power cuts, full disks and failing disks at every operation of a checkpoint.
 
 use super::super::meta::{Slot, inspect};
-use super::model::random_batch;
+use super::model::{random_batch, random_options};
 use super::*;
 use crate::io::disk::Completion;
 use crate::io::faulty::{Fault, FaultyDisk};
@@ -23,7 +23,7 @@ fn open(disk: &mut FaultyDisk) -> PageStore {
 }
 
 /// Opens the disk as a power cut left it: it holds one of the models, whole. Which one?
-fn recovered(mut disk: FaultyDisk, models: &[&Model]) -> usize {
+pub(super) fn recovered(mut disk: FaultyDisk, models: &[&Model]) -> usize {
     let store = open(&mut disk);
     let held = dump(&mut disk, &store, store.root()).unwrap();
     let found = models.iter().position(|model| **model == held);
@@ -37,9 +37,18 @@ fn drive(
     disk: &mut FaultyDisk,
     store: &mut PageStore,
     batch: &Batch,
+    look: impl FnMut(&FaultyDisk, bool),
+) -> Result<Option<Aborted>, StoreFailure> {
+    drive_cut(disk, store, batch.cut(), look)
+}
+
+pub(super) fn drive_cut(
+    disk: &mut FaultyDisk,
+    store: &mut PageStore,
+    cut: Cut,
     mut look: impl FnMut(&FaultyDisk, bool),
 ) -> Result<Option<Aborted>, StoreFailure> {
-    store.begin(batch.cut()).unwrap();
+    store.begin(cut).unwrap();
     let mut completions: Vec<Completion> = Vec::new();
     let mut committed = false;
     let mut aborted = None;
@@ -65,7 +74,8 @@ fn a_power_cut_at_any_moment_leaves_the_last_or_the_new_state() {
     let (mut outcomes, mut points) = ([0, 0], 0);
     for seed in 0..6 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut disk, mut store) = created(seed);
+        let (mut disk, _) = created(seed);
+        let mut store = PageStore::open(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
         let mut model = Model::default();
         for _ in 0..6 {
             let batch = random_batch(&mut rng, &model, 40);

@@ -1,9 +1,11 @@
 //! Tests of the store as a whole, against a naive model.
 
 mod aged;
+pub(super) mod compression;
 mod crash;
 mod damage;
 pub(super) mod model;
+mod resident;
 mod threads;
 
 use super::*;
@@ -64,9 +66,11 @@ impl Model {
     }
 }
 
+/// Without compression, so that a value takes its own length in the file.
 pub(super) fn options() -> Options {
     Options {
         reserve_pages: 0,
+        compression: false,
         ..Options::new(100..132)
     }
 }
@@ -120,15 +124,7 @@ pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Resul
     loop {
         let scanned = load(disk, store, root, &mut cache, |cache| {
             scan.step(root, cache, 7, |view| {
-                let record = NewRecord {
-                    id: view.id,
-                    tombstone: view.tombstone,
-                    key: Bytes::copy_from_slice(view.key),
-                    create_revision: view.create_revision,
-                    version: view.version,
-                    lease: view.lease,
-                    value: Bytes::copy_from_slice(view.value),
-                };
+                let record = NewRecord::from(view);
                 assert!(model.records.insert(view.id, record).is_none(), "visited once");
                 ControlFlow::Continue(())
             })

@@ -1,5 +1,7 @@
 //! Random checkpoints, deletes, pins and reopenings against the model.
 
+use super::compression::{object, unmigrated};
+use super::resident::preload;
 use super::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -20,6 +22,9 @@ pub(in super::super) fn random_batch(rng: &mut StdRng, model: &Model, size: usiz
                 LENGTHS[rng.random_range(0..8)]
             };
             let mut new = record(main, &format!("key-{}", rng.random_range(0..500)), length);
+            if rng.random_bool(0.7) {
+                new.value = object(style as u64, rng.random(), length);
+            }
             new.id.sub = sub;
             new.lease = if rng.random_bool(0.2) { rng.random() } else { 0 };
             new.tombstone = rng.random_bool(0.1);
@@ -61,14 +66,31 @@ pub(in super::super) fn random_batch(rng: &mut StdRng, model: &Model, size: usiz
     batch
 }
 
+pub(super) fn random_options(rng: &mut StdRng) -> Options {
+    Options {
+        compression: rng.random_bool(0.7),
+        resident_bytes: [0, 256 << 10, 64 << 20][rng.random_range(0..3)],
+        ..options()
+    }
+}
+
 fn run_seed(seed: u64, rounds: usize, size: usize) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let (mut disk, mut store) = created();
+    let mut disk = MemoryDisk::new();
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
     let mut model = Model::default();
     let mut pins: Vec<(Root, Model)> = Vec::new();
     for _ in 0..rounds {
         let batch = random_batch(&mut rng, &model, size);
-        let commit = store.run(&mut disk, batch.cut()).unwrap().unwrap();
+        let mut cut = batch.cut();
+        if rng.random_bool(0.5) {
+            let job = store.compression_job(Box::new(batch.records.clone().into_iter()));
+            cut.compressed = job.map(|job| job.run(|_| {}));
+        }
+        if store.compresses() && rng.random_bool(0.5) {
+            cut.migration = unmigrated(&mut disk, &store).head(rng.random_range(1..2 << 20));
+        }
+        let commit = store.run(&mut disk, cut).unwrap().unwrap();
         assert!(commit.remaining_deletes.is_empty());
         model.apply(&batch);
         if rng.random_bool(0.3) {
@@ -83,7 +105,8 @@ fn run_seed(seed: u64, rounds: usize, size: usize) {
         }
         if rng.random_bool(0.15) {
             pins.clear();
-            store = PageStore::open(&mut disk, Path::new(PATH), options()).unwrap();
+            store = PageStore::open(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
+            preload(&mut disk, &store);
         }
         assert_sound(&mut disk, &store, &model);
     }

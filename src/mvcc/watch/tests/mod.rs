@@ -1,5 +1,6 @@
 //! Tests of the hub against a store that is kept twice: as window, pages and views, and as a plain list of records.
 
+mod backlog;
 mod checker;
 mod cost;
 mod oversized;
@@ -272,6 +273,8 @@ struct Sink {
     partial: BTreeMap<StreamId, (usize, Vec<u8>)>,
     /// Streams that have no room in the middle of a message.
     stalling: Vec<StreamId>,
+    /// Streams that are full only until the next flush.
+    flushing: Vec<StreamId>,
     aborted: Vec<StreamId>,
 }
 
@@ -287,6 +290,10 @@ impl WatchSink for Sink {
         let used = self.queues.get(&stream).map_or(0, VecDeque::len);
         let stalls = self.stalling.contains(&stream) && self.partial.contains_key(&stream);
         !stalls && used < self.room.get(&stream).copied().unwrap_or(usize::MAX)
+    }
+
+    fn is_flushing(&self, stream: StreamId) -> bool {
+        self.flushing.contains(&stream)
     }
 
     fn send(&mut self, stream: StreamId, message: Message<'_>) {

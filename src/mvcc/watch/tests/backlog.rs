@@ -1,0 +1,66 @@
+//! Backpressure: the hub reports overload when the server falls behind, and never because a client does.
+
+use super::setup::{Setup, T0, from, key, mains};
+use super::*;
+use crate::limits::WATCH_BACKLOG_TIME;
+
+/// Writes `count` revisions, then advances the hub once, at the time of `turn`, with an empty stream.
+fn turn(setup: &mut Setup, turn: u32, count: usize) -> (Advance, Vec<i64>) {
+    for _ in 0..count {
+        setup.world.write(&[put("k", "v")]);
+    }
+    let view = setup.world.view();
+    let mut reader = Reader {
+        cache: &mut setup.world.cache,
+        history: &setup.world.history,
+        compact_revision: -1,
+        damaged: &[],
+    };
+    let advance = (setup.hub).advance(&view, &mut reader, &mut setup.sink, WATCH_BACKLOG_TIME * turn);
+    (advance, setup.sink.take(1).iter().flat_map(mains).collect())
+}
+
+#[test]
+fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
+    let mut setup = Setup::new();
+    setup.create(key("k"));
+    setup.sink.room.insert(1, 10);
+    setup.sink.flushing.push(1);
+    let (first, mut received) = turn(&mut setup, 0, 100);
+    assert!(first.more && !first.is_overloaded, "a burst is not yet an overload");
+    let mut overloaded = Vec::new();
+    for number in 1..12 {
+        let (advance, events) = turn(&mut setup, number, 0);
+        assert_eq!(setup.hub.sizes().2, 0, "the watch is synced");
+        overloaded.push(advance.is_overloaded);
+        received.extend(events);
+    }
+    assert!(overloaded[0] && !overloaded[10], "{overloaded:?}");
+    assert_eq!(received, Vec::from_iter(2..102));
+}
+
+#[test]
+fn a_slow_client_causes_no_backpressure() {
+    let mut setup = Setup::new();
+    setup.create(key("k"));
+    for number in 0..20 {
+        setup.sink.room.insert(1, usize::from(number % 2 == 0));
+        setup.hub.writable(1);
+        assert!(!turn(&mut setup, number, 1100).0.is_overloaded, "turn {number}");
+    }
+    assert_eq!(setup.hub.sizes().2, 1, "the watch is unsynced");
+}
+
+#[test]
+fn a_replay_causes_backpressure_only_while_it_loses_ground() {
+    let mut hub = small_hub(1);
+    hub.open(1, T0);
+    let mut setup = Setup { hub, ..Setup::new() };
+    turn(&mut setup, 0, 2000);
+    setup.create(from("k", 2));
+    assert!((1..20).all(|number| !turn(&mut setup, number, 1).0.is_overloaded));
+    turn(&mut setup, 20, 400);
+    assert!(turn(&mut setup, 21, 0).0.is_overloaded);
+    assert!((22..1000).any(|number| !turn(&mut setup, number, 0).0.is_overloaded));
+    assert_eq!(setup.hub.sizes().2, 1, "writes resume long before the replay ends");
+}

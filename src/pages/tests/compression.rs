@@ -1,0 +1,246 @@
+//! Format 2: compression, the dictionaries' lifetime, and the migration from format 1.
+
+use super::crash::{drive_cut, recovered};
+use super::*;
+use crate::io::faulty::FaultyDisk;
+use crate::limits::pages::{CLASSES_MAX, PAGE_BYTES};
+use rand::rngs::StdRng;
+use rand::{Rng, RngCore, SeedableRng};
+use std::ops::Range;
+
+fn compressing() -> Options {
+    Options {
+        compression: true,
+        ..options()
+    }
+}
+
+fn noise(seed: u64, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
+    bytes
+}
+
+/// A value that halves by itself, and shrinks about tenfold against another one of its family.
+pub(super) fn object(family: u64, seed: u64, length: usize) -> Bytes {
+    let mut value = noise(family, length.div_ceil(2)).repeat(2);
+    value.truncate(length);
+    value[..length / 12].copy_from_slice(&noise(!seed, length / 12));
+    value.into()
+}
+
+fn batch(mains: Range<i64>, class: &str, value: impl Fn(u64) -> Bytes) -> Batch {
+    let new = |main: i64| NewRecord {
+        value: value(main as u64),
+        ..record(main, &format!("/registry/{class}/{main}"), 0)
+    };
+    let fields = StateFields {
+        revision: mains.end - 1,
+        applied_index: mains.end as u64,
+        ..StateFields::default()
+    };
+    Batch {
+        records: mains.map(new).collect(),
+        fields,
+        ..Batch::default()
+    }
+}
+
+pub(in crate::pages) fn pods(mains: Range<i64>) -> Batch {
+    batch(mains, "pods", |main| object(1, main, 10_000))
+}
+
+fn deleting(mains: impl Iterator<Item = i64>, model: &Model) -> Batch {
+    Batch {
+        deletes: mains.map(|main| RecordId::new(main, 0)).collect(),
+        fields: model.fields.clone(),
+        ..Batch::default()
+    }
+}
+
+struct Setup {
+    disk: MemoryDisk,
+    store: PageStore,
+    model: Model,
+}
+
+impl Setup {
+    fn new(options: Options) -> Setup {
+        let mut disk = MemoryDisk::new();
+        let store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
+        let model = Model::default();
+        Setup { disk, store, model }
+    }
+
+    fn commit(&mut self, batch: &Batch) -> Check {
+        self.store.run(&mut self.disk, batch.cut()).unwrap().unwrap();
+        self.model.apply(batch);
+        assert_sound(&mut self.disk, &self.store, &self.model);
+        self.store.check(&mut self.disk).unwrap()
+    }
+
+    fn reopen(&mut self, options: Options) {
+        self.store = PageStore::open(&mut self.disk, Path::new(PATH), options).unwrap();
+    }
+}
+
+/// The format-1 values that a startup would find.
+pub(super) fn unmigrated(disk: &mut dyn Disk, store: &PageStore) -> Migration {
+    let mut scan = BootScan::new(store, disk).unwrap();
+    while let Some(leaves) = scan.next(store, disk).unwrap() {
+        if leaves.heads(|_| {}).unwrap() == Decoded::KeysOutside {
+            (scan.heads(store, disk, &leaves, |_| Ok::<(), StoreFailure>(()))).unwrap();
+        }
+        scan.recycle(leaves);
+    }
+    scan.stop(store, disk)
+}
+
+#[test]
+fn similar_values_are_stored_against_a_dictionary() {
+    let mut setup = Setup::new(compressing());
+    let check = setup.commit(&pods(2..502));
+    assert_eq!(check.compressed, 500);
+    assert!((1..=3).contains(&check.dictionaries), "{check:?}");
+    assert!(
+        setup.store.size_in_use() < 500 * 10_000 / 6,
+        "{}",
+        setup.store.size_in_use()
+    );
+    assert_eq!(setup.store.format(), 2);
+    setup.reopen(compressing());
+    assert_eq!(setup.commit(&pods(502..602)).dictionaries, check.dictionaries);
+}
+
+#[test]
+fn a_dictionary_is_deleted_with_its_last_record_and_never_used_again() {
+    let mut setup = Setup::new(compressing());
+    setup.commit(&pods(2..102));
+    assert_eq!(setup.commit(&deleting(2..101, &setup.model)).dictionaries, 1);
+    let check = setup.commit(&deleting(101..102, &setup.model));
+    assert_eq!((check.dictionaries, check.nodes, check.extents), (0, 0, 0));
+    assert_eq!(setup.commit(&pods(102..104)).dictionaries, 0);
+}
+
+#[test]
+fn secrets_are_compressed_but_never_sampled() {
+    let check = Setup::new(compressing()).commit(&batch(2..102, "secrets", |main| object(1, main, 10_000)));
+    assert_eq!((check.compressed, check.dictionaries), (100, 0));
+}
+
+#[test]
+fn incompressible_values_are_stored_as_they_are_until_they_compress_again() {
+    let mut setup = Setup::new(compressing());
+    let check = setup.commit(&batch(2..102, "pods", |main| noise(main, 10_000).into()));
+    assert_eq!((check.compressed, check.dictionaries), (0, 0));
+    assert!(unmigrated(&mut setup.disk, &setup.store).is_empty());
+    assert!(setup.commit(&pods(102..202)).compressed >= 84);
+}
+
+#[test]
+fn more_classes_than_the_encoder_tracks_stay_readable() {
+    let mut setup = Setup::new(compressing());
+    let mut all = Batch::default();
+    for round in 0..2 * (CLASSES_MAX as i64 + 8) {
+        let class = round as u64 % (CLASSES_MAX as u64 + 8);
+        let mains = 2 + 22 * round..24 + 22 * round;
+        let next = batch(mains, &format!("kind-{class}"), |main| object(class, main, 600));
+        all.records.extend(next.records);
+    }
+    assert!(setup.commit(&all).dictionaries > CLASSES_MAX as u64);
+}
+
+#[test]
+fn a_file_stays_in_format_1_without_compression_or_large_values() {
+    let mut setup = Setup::new(options());
+    assert_eq!(setup.commit(&pods(2..50)).compressed, 0);
+    setup.reopen(compressing());
+    setup.commit(&batch(50..99, "leases", |main| object(1, main, 512)));
+    assert_eq!(setup.store.format(), 1);
+    setup.commit(&pods(99..100));
+    setup.reopen(options());
+    setup.commit(&pods(100..101));
+    assert_eq!(setup.store.format(), 2, "the format never goes back");
+}
+
+#[test]
+fn a_job_may_compress_records_that_the_cut_omits() {
+    let mut setup = Setup::new(compressing());
+    let mut batch = pods(2..202);
+    let job = setup.store.compression_job(Box::new(batch.records.clone().into_iter()));
+    batch.records.retain(|record| record.id.main % 3 == 0);
+    let compressed = Some(job.unwrap().run(|_| {}));
+    let cut = Cut {
+        compressed,
+        ..batch.cut()
+    };
+    setup.store.run(&mut setup.disk, cut).unwrap().unwrap();
+    setup.model.apply(&batch);
+    assert_eq!(setup.commit(&pods(202..204)).compressed, 67 + 2);
+}
+
+#[test]
+fn a_migration_survives_a_power_cut_at_every_operation() {
+    let (mut disk, mut model) = (FaultyDisk::new(7), Model::default());
+    disk.set_delay_us(10..500);
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), options()).unwrap();
+    let mut rng = StdRng::seed_from_u64(7);
+    let mut first = pods(2..252);
+    first.records[9].key = vec![b'k'; 3000].into();
+    first.records[10].value = object(2, 0, 300_000);
+    first.records[11].value = noise(3, 9000).into();
+    first
+        .records
+        .iter_mut()
+        .step_by(5)
+        .for_each(|record| record.value.truncate(100));
+    store.run(&mut disk, first.cut()).unwrap().unwrap();
+    model.apply(&first);
+    let (before, mut rounds, mut cuts) = (store.size_in_use(), 0, 0);
+    loop {
+        store = PageStore::open(&mut disk, Path::new(PATH), compressing()).unwrap();
+        let migration = unmigrated(&mut disk, &store).head(1);
+        if migration.is_empty() {
+            break;
+        }
+        let batch = deleting((2..252).filter(|_| rng.random_bool(0.02)), &model);
+        let mut next = model.clone();
+        next.apply(&batch);
+        let look = |disk: &FaultyDisk, _| {
+            recovered(disk.after_power_cut(rng.random()), &[&model, &next]);
+            cuts += 1;
+        };
+        let aborted = drive_cut(
+            &mut disk,
+            &mut store,
+            Cut {
+                migration,
+                ..batch.cut()
+            },
+            look,
+        );
+        assert!(aborted.unwrap().is_none());
+        (model, rounds) = (next, rounds + 1);
+        assert!(rounds < 10, "each checkpoint migrates a range");
+    }
+    assert_sound(&mut disk, &store, &model);
+    assert!(rounds >= 2 && cuts > 20, "{rounds} checkpoints, {cuts} power cuts");
+    assert!(store.size_in_use() < before / 3, "{} of {before}", store.size_in_use());
+}
+
+#[test]
+fn a_corrupt_dictionary_fails_startup_and_names_the_page() {
+    let mut disk = FaultyDisk::new(1);
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), compressing()).unwrap();
+    store.run(&mut disk, pods(2..102).cut()).unwrap().unwrap();
+    let tree = store.root().inner.trees[TreeId::Dictionaries as usize];
+    let page = tree.root.unwrap().page;
+    disk.tamper(Path::new(PATH), |contents| {
+        contents.write(u64::from(page) * PAGE_BYTES as u64 + 40, b"rot");
+    });
+    let failure = PageStore::open(&mut disk, Path::new(PATH), compressing()).unwrap_err();
+    assert!(
+        matches!(&failure, StoreFailure::Corrupt { source, .. } if source.page == page),
+        "{failure}"
+    );
+}

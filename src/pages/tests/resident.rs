@@ -1,0 +1,113 @@
+//! The resident set and its preload.
+
+use super::compression::pods;
+use super::*;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+fn with_capacity(resident_bytes: usize) -> Options {
+    Options {
+        resident_bytes,
+        ..options()
+    }
+}
+
+fn filled(resident_bytes: usize) -> (MemoryDisk, PageStore) {
+    let mut disk = MemoryDisk::new();
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), with_capacity(resident_bytes)).unwrap();
+    store.run(&mut disk, pods(2..1002).cut()).unwrap().unwrap();
+    (disk, store)
+}
+
+/// The revisions among `mains` that can be read without the disk.
+fn in_memory(root: &Root, mains: impl Iterator<Item = i64>) -> Vec<i64> {
+    let mut cache = PageCache::new(0);
+    let is_here = |main: &i64| matches!(root.record(&mut cache, RecordId::new(*main, 0)), Ok(Some(_)));
+    mains.filter(is_here).collect()
+}
+
+pub(super) fn preload(disk: &mut dyn Disk, store: &PageStore) -> usize {
+    let (mut preload, mut count) = (Preload::default(), 0);
+    while let Some(reads) = preload.step(store.root()) {
+        for read in reads {
+            let (bytes, length) = disk.read(store.file(), read.offset(), read.length()).unwrap();
+            preload.insert(store.root(), &read, &bytes[..length]);
+            count += 1;
+        }
+    }
+    count
+}
+
+#[test]
+fn written_pages_are_resident_until_they_are_freed() {
+    let (mut disk, mut store) = filled(64 << 20);
+    assert_eq!(in_memory(store.root(), 2..1002).len(), 1000);
+    let mut cut = Cut::new(store.root().fields().clone(), 0);
+    cut.deletes = (2..1002)
+        .filter(|main| main % 10 != 0)
+        .map(|main| RecordId::new(main, 0))
+        .collect();
+    store.run(&mut disk, cut).unwrap().unwrap();
+    assert_eq!(in_memory(store.root(), 2..1002).len(), 100);
+    assert_eq!(store.cache_use().misses, 0, "the checkpoint read nothing from the disk");
+    assert!(store.resident_use().bytes as u64 <= store.size_in_use());
+}
+
+#[test]
+fn the_resident_set_stays_within_its_capacity() {
+    let (_, store) = filled(1 << 20);
+    assert!((1 << 19..=1 << 20).contains(&store.resident_use().bytes));
+}
+
+#[test]
+fn an_aborted_checkpoint_leaves_nothing_resident() {
+    let mut disk = MemoryDisk::new();
+    let options = Options {
+        limit_bytes: 2 << 20,
+        ..with_capacity(64 << 20)
+    };
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
+    assert!(store.run(&mut disk, pods(2..1002).cut()).unwrap().is_err());
+    assert_eq!(store.resident_use().bytes, 0);
+}
+
+#[test]
+fn a_preload_reads_the_store_with_few_reads_or_its_newest_part() {
+    let (mut disk, _) = filled(0);
+    let store = PageStore::open(&mut disk, Path::new(PATH), with_capacity(64 << 20)).unwrap();
+    assert!(preload(&mut disk, &store) < 50);
+    assert_eq!(in_memory(store.root(), 2..1002).len(), 1000);
+
+    let store = PageStore::open(&mut disk, Path::new(PATH), with_capacity(4 << 20)).unwrap();
+    preload(&mut disk, &store);
+    let loaded = in_memory(store.root(), 2..1002);
+    assert!(loaded.len() > 300 && loaded[0] > 500, "{loaded:?}");
+    assert!(store.resident_use().bytes <= 4 << 20);
+}
+
+#[test]
+fn readers_see_whole_records_while_pages_are_evicted() {
+    let (mut disk, mut store) = filled(16 << 20);
+    let (root, expected, done) = (store.root().clone(), pods(2..1002), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut cache = PageCache::new(0);
+            for new in expected
+                .records
+                .iter()
+                .cycle()
+                .take_while(|_| !done.load(Ordering::Relaxed))
+            {
+                match root.record(&mut cache, new.id) {
+                    Ok(found) => assert_eq!(found.unwrap().view(), new.view()),
+                    Err(failure) => assert!(matches!(failure, ReadFailure::Missing(_))),
+                }
+            }
+        });
+        for round in 1..4 {
+            let batch = pods(2 + 1000 * round..1002 + 1000 * round);
+            store.run(&mut disk, batch.cut()).unwrap().unwrap();
+        }
+        done.store(true, Ordering::Relaxed);
+    });
+    assert!(store.resident_use().bytes <= 16 << 20);
+}
