@@ -158,7 +158,7 @@ impl Connection {
         self.http.flows(call)
     }
 
-    /// Whether the call has queued data that flow control lets leave with the next flush.
+    /// Whether the call has much output, all of which flow control lets leave with the next flush.
     pub fn is_flushing(&self, call: CallId) -> bool {
         self.http.is_flushing(call)
     }

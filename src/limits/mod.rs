@@ -177,6 +177,8 @@ pub const HTTP_CONNECTION_QUEUE_BYTES: usize = 1 << 20;
 pub const HTTP_UNSENT_RESPONSES: u32 = 256;
 /// Responses up to this size bypass queued bulk data, in bytes.
 pub const HTTP_DIRECT_BYTES: usize = 4_096;
+/// While no bulk data waits, a body up to this size is written straight into the output, without a queued copy.
+pub const HTTP_DIRECT_FRAMES_BYTES: usize = 128 << 10;
 /// Streams reset by the server that are remembered, so that their late frames are ignored.
 pub const HTTP_RESET_MEMORY: usize = 256;
 /// A response without progress for this long is reset, in seconds.

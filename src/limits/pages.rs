@@ -67,8 +67,7 @@ pub const PRELOAD_READS: usize = 4;
 pub const CHUNK_PAGES: u32 = 32;
 /// Bytes of a checkpoint that wait for the disk or are being written.
 pub const IN_FLIGHT_BYTES: usize = 4 << 20;
-/// Of these, bytes being written. A file system locks a file that grows, and further writes spin for that lock:
-/// with sixteen of them in flight a put took a sixth more CPU, and the longest waits for the log doubled.
+/// Of these, bytes being written. With more, the longest waits for the WAL doubled.
 pub const WRITING_BYTES: usize = 512 << 10;
 /// Bytes of one write of a long extent.
 pub const WRITE_BYTES: usize = 256 << 10;
@@ -137,6 +136,8 @@ pub const RELOCATE_PAGES: u32 = 512;
 pub const RELOCATE_FREE_PERCENT: u32 = 20;
 /// Shortest free run whose blocks are given back to the file system.
 pub const PUNCH_MIN_PAGES: u32 = 128;
+/// No space is released after a checkpoint that added this many bytes of values: the next ones would allocate it again.
+pub const PUNCH_SKIP_BYTES: usize = 16 << 20;
 /// Pages whose blocks are given back after one checkpoint.
 pub const PUNCH_PAGES: u32 = 8192;
 /// Operations that give space back after one checkpoint.

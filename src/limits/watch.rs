@@ -7,6 +7,8 @@ pub const WATCH_BATCH_RECORDS: usize = 2048;
 pub const WATCH_BATCH_EVENTS: usize = 4096;
 /// Encoded events of a batch, each counted once.
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
+/// A batch with `prev_kv` ends at this fraction of that, second encodings included, so that it stays in the CPU cache.
+pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
 /// Main revisions in a batch: etcd's number for one message to a watch that catches up.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// Encoded events, `prev_kv` included, above which a batch takes no further one. A revision that does not fit is
@@ -53,8 +55,8 @@ pub const WATCH_STORED_BYTES_PER_WORK: usize = 1024;
 pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
 /// Shortest interval of progress notifications; a shorter one is raised to it, as in etcd.
 pub const WATCH_PROGRESS_INTERVAL_MIN: std::time::Duration = std::time::Duration::from_millis(100);
-/// A message up to this size is copied straight into a frame. A longer one is queued by reference.
-pub const WATCH_COPIED_BYTES_MAX: usize = super::HTTP_FRAME_BYTES;
+/// A message up to this size is copied straight into the output. A longer one is queued by reference.
+pub const WATCH_COPIED_BYTES_MAX: usize = super::HTTP_DIRECT_FRAMES_BYTES - 64;
 /// Events of at least this many bytes in one message are shared between messages instead of copied.
 pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 /// A message that shares the bytes of its batch keeps at most this many times its own length alive.

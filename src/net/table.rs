@@ -196,7 +196,7 @@ impl Net {
         }
     }
 
-    /// Whether a call has queued data that waits only for the flush at the end of this turn, not for its peer.
+    /// Whether a call has much output that waits only for the flush at the end of this turn, not for its peer.
     pub fn is_flushing(&self, call: Call) -> bool {
         let (Id::Stream(id), Some(slot)) = (call.id, self.find(call.connection)) else {
             return false;

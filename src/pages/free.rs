@@ -7,7 +7,7 @@
 use super::codec::{put_varint, take_varint};
 use super::page::FIRST_DATA_PAGE;
 use super::runs::RunSet;
-use crate::limits::pages::PAGE_BYTES;
+use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES};
 
 /// Page numbers end here: the highest file offset is 32 TiB.
 const FILE_PAGES_MAX: u32 = u32::MAX - 1;
@@ -65,9 +65,18 @@ pub(super) struct FreeSpace {
 pub(super) struct Journal {
     taken: Vec<(u32, u32)>,
     file_pages: u32,
+    /// Taken pages that probably have no blocks.
+    holes: RunSet,
     urgent: bool,
     /// While pages are moved down, lower pages than this are preferred.
     pub below: Option<u32>,
+}
+
+impl Journal {
+    /// Whether writing these pages makes the file system allocate blocks.
+    pub fn allocates(&self, start: u32, length: u32) -> bool {
+        start + length > self.file_pages || !self.holes.disjoint(start, length)
+    }
 }
 
 impl FreeSpace {
@@ -76,6 +85,7 @@ impl FreeSpace {
         Journal {
             taken: Vec::new(),
             file_pages: self.file_pages,
+            holes: RunSet::default(),
             urgent,
             below,
         }
@@ -153,6 +163,15 @@ impl FreeSpace {
     }
 
     fn take_at(&mut self, journal: &mut Journal, start: u32, length: u32) {
+        // After a restart all free pages are unbacked, but only long runs were ever punched.
+        let unknown = if length >= CHUNK_PAGES {
+            &self.unbacked
+        } else {
+            &self.punched
+        };
+        if !unknown.disjoint(start, length) {
+            journal.holes.unite(start..start + length);
+        }
         self.available.remove(start, length);
         self.unbacked.subtract(start..start + length);
         self.punched.subtract(start..start + length);

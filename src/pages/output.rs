@@ -235,6 +235,14 @@ impl Output {
         self.finish_chunk(extents);
     }
 
+    /// Whether the next write makes the file system allocate blocks.
+    pub fn next_allocates(&self) -> bool {
+        self.queue.front().is_some_and(|write| {
+            let page = (write.offset / PAGE_BYTES as u64) as u32;
+            self.journal.allocates(page, pages_for(write.buffer.len()))
+        })
+    }
+
     /// The next write to be submitted.
     pub fn pop(&mut self) -> Option<QueuedWrite> {
         let write = self.queue.pop_front()?;

@@ -133,6 +133,8 @@ pub struct PageStore {
     pub(super) space_return_off: bool,
     /// Whether the last checkpoint aborted.
     pub(super) has_aborted: bool,
+    /// Whether the last commit added so much that free pages will soon be written again.
+    pub(super) is_write_heavy: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -239,6 +241,7 @@ impl PageStore {
             sizes: (0, 0),
             space_return_off: false,
             has_aborted: false,
+            is_write_heavy: false,
             warnings: Vec::from_iter(note.map(|note| format!("page file {}: {note}", path.display()))),
         };
         store.publish(0);

@@ -40,6 +40,8 @@ struct LogCoreLink {
     backlog: RefCell<VecDeque<FromPeers>>,
     /// Where snapshots are received.
     directory: PathBuf,
+    /// Whether their values are compressed on import.
+    compression: bool,
     /// Only one snapshot is received at a time.
     receiving: Cell<bool>,
     decision_state: Cell<DecisionState>,
@@ -89,7 +91,7 @@ impl LogCoreLink {
         let from = format!("{:x}", message.from);
         let index = message.get_snapshot().get_metadata().index;
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
-        let (received, bytes) = snapshots::receive(self.directory.clone(), message, body).await?;
+        let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
         self.decision_state.set(DecisionState::Pending);
         self.send(FromPeers::Snapshot(received));
         let started = Instant::now();
@@ -191,11 +193,13 @@ impl PeerBridge {
         counters: Arc<Counters>,
         mailboxes: PeerMailboxes,
         page_file: &Path,
+        compression: bool,
     ) -> PeerBridge {
         let link = Rc::new(LogCoreLink {
             events: RefCell::new(mailboxes.events),
             backlog: RefCell::default(),
             directory: page_file.parent().unwrap_or(Path::new(".")).to_path_buf(),
+            compression,
             receiving: Cell::new(false),
             decision_state: Cell::default(),
             decision: RefCell::default(),

@@ -82,13 +82,13 @@ impl SnapshotReceiver {
     }
 
     /// Imports the complete snapshot into a durable page file named [`RECEIVED_FILE`]. Also returns the snapshot's size
-    /// in bytes.
-    pub fn finish<D: Disk>(mut self, disk: &mut D) -> Result<(ReceivedSnapshot, u64), String> {
+    /// in bytes. `compression` is `--value-compression`.
+    pub fn finish<D: Disk>(mut self, disk: &mut D, compression: bool) -> Result<(ReceivedSnapshot, u64), String> {
         if let Err(error) = self.close(disk) {
             self.abandon(disk);
             return Err(error.to_string());
         }
-        let imported = import_database(disk, &self.directory);
+        let imported = import_database(disk, &self.directory, compression);
         // If this fails, the next startup deletes the file.
         let _ = remove(disk, &self.directory, SNAPSHOT_FILE);
         let fields = imported?.fields;
@@ -132,8 +132,11 @@ impl SnapshotReceiver {
 }
 
 /// Imports the received database into a page file.
-fn import_database<D: Disk>(disk: &mut D, directory: &Path) -> Result<Imported, String> {
-    let options = pages::Options::new(0..limits::pages::OPERATIONS as u64);
+fn import_database<D: Disk>(disk: &mut D, directory: &Path, compression: bool) -> Result<Imported, String> {
+    let options = pages::Options {
+        compression,
+        ..pages::Options::new(0..limits::pages::OPERATIONS as u64)
+    };
     let (database, pages) = (directory.join(SNAPSHOT_FILE), directory.join(RECEIVED_FILE));
     let import = Import::new(disk, &database, &pages, options);
     let mut import = import.map_err(|error| error.to_string())?;

@@ -171,6 +171,7 @@ impl SnapshotSource for SnapshotSender {
 /// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
 pub async fn receive(
     directory: PathBuf,
+    compression: bool,
     message: Message,
     mut body: SnapshotBody,
 ) -> Result<(ReceivedSnapshot, u64), String> {
@@ -203,7 +204,7 @@ pub async fn receive(
     }
     let (mut disk, receiver, _, written) = write_buffer(disk, receiver, buffered).await;
     let finished = serve::run_long(move || match written {
-        Ok(()) => receiver.finish(&mut disk),
+        Ok(()) => receiver.finish(&mut disk, compression),
         Err(reason) => {
             receiver.abandon(&mut disk);
             Err(reason)

@@ -82,6 +82,7 @@ struct ServeCoreInit {
     settings: Settings,
     net: net::Options,
     page_file: PathBuf,
+    value_compression: bool,
     cache_bytes: usize,
     store: Arc<Store>,
     readers: Readers,
@@ -172,6 +173,7 @@ impl Cores {
                 token_keys: jwt::open(&config.access.tokens)?,
                 net: net.clone(),
                 page_file: config.data_directory.join("member").join("snap").join(PAGE_FILE),
+                value_compression: config.value_compression,
                 cache_bytes: budget.page_caches / roles.serve.len(),
                 store: member.store.clone(),
                 readers: readers.clone(),
@@ -270,7 +272,7 @@ impl ServeCoreInit {
         serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, seat)| {
-            let peers = PeerBridge::start(local, counters, seat, &self.page_file);
+            let peers = PeerBridge::start(local, counters, seat, &self.page_file, self.value_compression);
             connections.with(|core, _| api::hash::compaction::enable(core));
             connections.with(|core, _| api::read::preload::spawn(core));
             serve::spawn(api::peers::versions::monitor(connections.clone()));

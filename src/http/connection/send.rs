@@ -7,10 +7,11 @@ use bytes::Bytes;
 use super::{Connection, Event};
 use crate::http::frame::{self, ErrorCode, FrameHeader, HEADER_LENGTH, flag, kind};
 use crate::http::hpack::Field;
-use crate::http::stream::{Local, OwnedField, OwnedFields, StreamKey, Tail};
+use crate::http::stream::{Local, OwnedField, OwnedFields, Stream, StreamKey, Tail};
 use crate::limits::{
-    HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES, HTTP_PINGS_PER_DATA,
-    HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA, HTTP_WINDOW_UPDATES_PER_STREAM,
+    HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
+    HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA,
+    HTTP_WINDOW_UPDATES_PER_STREAM,
 };
 
 /// Room at which a waiting producer is woken, in bytes, unless all the room there is is less.
@@ -114,6 +115,8 @@ impl Connection {
             if end {
                 self.complete(stream);
             }
+        } else if self.is_direct_in_frames(stream, length) {
+            self.write_frames(stream, length, end, write);
         } else {
             let mut body = Vec::with_capacity(length);
             write(&mut body);
@@ -182,10 +185,12 @@ impl Connection {
         found.queued == 0 && window >= WORTHWHILE_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
-    /// Whether the stream has queued data, and both flow-control windows cover all of it.
+    /// Whether both flow-control windows cover all that the stream has queued, and that or the output is worth a flush.
     pub fn is_flushing(&self, stream: StreamKey) -> bool {
-        let is_covered = |queued, window: usize| queued > 0 && queued <= window.min(self.send.available());
-        (self.streams.get(stream)).is_some_and(|found| is_covered(found.queued, found.send.available()))
+        self.streams.get(stream).is_some_and(|found| {
+            let is_covered = found.queued <= found.send.available().min(self.send.available());
+            is_covered && (found.queued >= HTTP_STREAM_QUEUE_BYTES / 2 || self.output.len() >= HTTP_OUTPUT_BYTES)
+        })
     }
 
     /// Bytes in the stream's queue.
@@ -335,6 +340,51 @@ impl Connection {
             && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
+    /// As `is_direct`, for a body of a few frames while no other stream waits for its turn.
+    fn is_direct_in_frames(&self, stream: StreamKey, length: usize) -> bool {
+        let fits = |found: &Stream| !found.has_pending() && length <= found.send.available().min(self.send.available());
+        let is_free = self.ready.is_empty() && self.output.len() < HTTP_OUTPUT_BYTES;
+        is_free && length <= HTTP_DIRECT_FRAMES_BYTES && self.streams.get(stream).is_some_and(fits)
+    }
+
+    /// Has `write` append a body to the output in one piece, then moves its parts apart to make frames of them.
+    fn write_frames(&mut self, key: StreamKey, length: usize, end: bool, write: impl FnOnce(&mut Vec<u8>)) {
+        let (start, frames) = (self.output().len(), length.div_ceil(HTTP_FRAME_BYTES));
+        self.output.reserve(length + frames * HEADER_LENGTH);
+        self.output.resize(start + HEADER_LENGTH, 0);
+        write(&mut self.output);
+        assert_eq!(
+            self.output.len() - start - HEADER_LENGTH,
+            length,
+            "body of stream {}",
+            key.id()
+        );
+        self.output.resize(start + length + frames * HEADER_LENGTH, 0);
+        for frame in (0..frames).rev() {
+            let offset = frame * HTTP_FRAME_BYTES;
+            let header = FrameHeader {
+                length: (length - offset).min(HTTP_FRAME_BYTES),
+                kind: kind::DATA,
+                flags: if end && frame + 1 == frames {
+                    flag::END_STREAM
+                } else {
+                    0
+                },
+                stream: key.id(),
+            };
+            let (from, to) = (start + HEADER_LENGTH + offset, start + offset + frame * HEADER_LENGTH);
+            if frame > 0 {
+                self.output.copy_within(from..from + header.length, to + HEADER_LENGTH);
+            }
+            self.output[to..to + HEADER_LENGTH].copy_from_slice(&header.bytes());
+            self.count_data(key, header.length);
+        }
+        self.last_data = None;
+        if end {
+            self.complete(key);
+        }
+    }
+
     fn enqueue(&mut self, key: StreamKey, data: Bytes, tail: Tail) {
         let now = self.now;
         let Some(stream) = self.streams.get_mut(key) else {
@@ -387,6 +437,12 @@ impl Connection {
                 .write(&mut self.output);
             }
         }
+        self.count_data(key, length);
+    }
+
+    /// Accounts for a DATA frame of `length` bytes.
+    #[inline]
+    fn count_data(&mut self, key: StreamKey, length: usize) {
         self.send.consume(length);
         if let Some(stream) = self.streams.get_mut(key) {
             stream.send.consume(length);

@@ -362,6 +362,8 @@ impl Checkpoints {
         let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
         self.cut_bytes = std::mem::take(&mut self.dirty_bytes);
         let mut changes = state.take_changes();
+        // Older blocks can then be reused while the checkpoint runs.
+        changes.window = changes.window.since(self.store.root().fields().revision + 1);
         if let Some(mut earlier) = self.uncommitted.take() {
             earlier.updates.append(&mut changes.updates);
             earlier.removed.append(&mut changes.removed);

@@ -425,11 +425,13 @@ impl Batch {
     }
 
     fn is_full(&self) -> bool {
+        let total = self.bytes.len() + self.expected_bytes;
         self.records >= self.bounds.records
             || self.revisions >= self.bounds.revisions
             || self.matches.len() >= self.bounds.events
             || self.bytes.len() >= self.bounds.bytes
-            || self.bytes.len() + self.expected_bytes >= self.bounds.oversized_bytes
+            || total >= self.bounds.oversized_bytes
+            || self.expected_bytes > 0 && total >= self.bounds.bytes / limits::WATCH_BATCH_PREVIOUS_PART
     }
 
     /// Whether it takes no more events, not even to finish a revision.

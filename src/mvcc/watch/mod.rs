@@ -53,8 +53,8 @@ pub trait WatchSink {
     /// A stream that is gone says yes and ignores what it gets.
     fn can_send(&self, stream: StreamId) -> bool;
 
-    /// Whether a stream that cannot take a message now is only waiting for the owner's next flush. The hub then pauses
-    /// for a turn instead of treating its client as slow.
+    /// Whether a stream has enough output that waits only for the owner's next flush, not for its client. The hub then
+    /// pauses for a turn, before the stream fills up and its client is taken for slow.
     fn is_flushing(&self, _stream: StreamId) -> bool {
         false
     }

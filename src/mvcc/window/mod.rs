@@ -89,6 +89,16 @@ impl WindowView {
         self.first_main
     }
 
+    /// The part from main revision `main` on, which does not keep older blocks alive.
+    pub fn since(&self, main: i64) -> WindowView {
+        let first = self.block_of(Revision::new(main, 0));
+        WindowView {
+            blocks: Arc::new(self.blocks[first..].to_vec()),
+            last: self.last,
+            first_main: self.first_main.max(main),
+        }
+    }
+
     /// The newest record shown.
     pub fn last(&self) -> Revision {
         self.last

@@ -50,6 +50,8 @@ pub struct ValueWriter {
     pub has_encoded: bool,
     /// Bytes of values compressed by the checkpoint itself.
     pub compressed_bytes: usize,
+    /// Bytes of the values of new records.
+    pub appended_bytes: usize,
 }
 
 impl ValueWriter {
@@ -64,11 +66,13 @@ impl ValueWriter {
             dictionaries,
             has_encoded: false,
             compressed_bytes: 0,
+            appended_bytes: 0,
         }
     }
 
     /// Writes the head of a new record's leaf entry over `head`. Returns the bytes that go into an extent.
     pub fn encode(&mut self, record: &NewRecord, head: &mut Vec<u8>) -> Option<Bytes> {
+        self.appended_bytes += record.value.len();
         if !is_large(record) {
             return record.encode(ValueForm::Plain, &record.value, head);
         }

@@ -7,8 +7,8 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Completion, Disk, DiskError, Operation, Outcome};
 use crate::limits::pages::{
-    DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, RECLAIM_UNIT_RUNS,
-    RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
+    DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES, PUNCH_SKIP_BYTES,
+    RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
@@ -17,7 +17,7 @@ use crate::pages::failure::{Aborted, CutError, StoreFailure};
 use crate::pages::free::{Batch, Cursor, FreeSpace};
 use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
 use crate::pages::migration::Migration;
-use crate::pages::output::Output;
+use crate::pages::output::{Output, QueuedWrite};
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
 use crate::pages::rewrite::{Rewriter, Stop};
@@ -162,6 +162,8 @@ pub(in crate::pages) struct Checkpoint {
     aborted: Option<Aborted>,
     /// Pages for which the disk had no room.
     unbacked: Vec<(u32, u32)>,
+    /// Whether the write submitted last allocates blocks.
+    is_allocating: bool,
 }
 
 impl Checkpoint {
@@ -192,6 +194,17 @@ impl Checkpoint {
         if let Err(corrupt) = cache.insert(&address, &buffer[..length]) {
             self.abort(Aborted::Corrupt(corrupt));
         }
+    }
+
+    /// The next write, if it may join the `in_flight` bytes. A write that allocates blocks goes alone: it takes the
+    /// inode's lock exclusively, and kernel workers would burn a third of a CPU spinning on that lock.
+    fn next_write(&mut self, in_flight: usize) -> Option<QueuedWrite> {
+        let allocates = self.out.next_allocates();
+        if in_flight >= WRITING_BYTES || in_flight > 0 && (allocates || self.is_allocating) {
+            return None;
+        }
+        self.is_allocating = allocates;
+        self.out.pop()
     }
 
     /// Does one unit of work on the trees.
@@ -297,6 +310,7 @@ impl PageStore {
             remaining_deletes: Vec::new(),
             aborted: None,
             unbacked: Vec::new(),
+            is_allocating: false,
         }));
         Ok(())
     }
@@ -428,9 +442,7 @@ impl PageStore {
                     buffer,
                 };
                 self.submit(disk, InFlight::Read { address }, operation);
-            } else if self.in_flight_bytes < WRITING_BYTES
-                && let Some(write) = checkpoint.out.pop()
-            {
+            } else if let Some(write) = checkpoint.next_write(self.in_flight_bytes) {
                 let bytes = write.buffer.len();
                 self.in_flight_bytes += bytes;
                 let (file, offset, buffer) = (self.file, write.offset, write.buffer);
@@ -589,6 +601,7 @@ impl PageStore {
         self.format = self.format_after(&out);
         let ValueWriter {
             mut encoder,
+            appended_bytes,
             dictionaries,
             ..
         } = out.values;
@@ -615,6 +628,7 @@ impl PageStore {
         self.free_list = Some(free_list);
         self.publish(now_ms);
         self.note_sizes();
+        self.is_write_heavy = appended_bytes >= PUNCH_SKIP_BYTES;
         self.begin_space_return(false);
         let written_bytes = (u64::from(out.pages_written) + 1) * PAGE_BYTES as u64;
         Progress::Committed(Commit {

@@ -85,7 +85,7 @@ impl PageStore {
         }
         if self.missing_pages() > HEADROOM_PAGES / 2 {
             self.plan_allocation(steps);
-        } else {
+        } else if !self.is_write_heavy || self.has_aborted {
             self.plan_release(steps);
         }
     }

@@ -27,6 +27,7 @@ mod reads;
 pub mod report;
 pub mod run;
 mod startup;
+mod storage;
 pub mod swarm;
 mod watchers;
 

@@ -53,6 +53,16 @@ pub struct Bulk {
 /// etcd's default for `--max-txn-ops`.
 const TXN_OPERATIONS_MAX: u64 = 128;
 
+/// At least `length` incompressible bytes.
+fn noise(seed: u64, length: usize) -> Vec<u8> {
+    let mut random = Random::new(seed);
+    let mut bytes = Vec::with_capacity(length + 8);
+    while bytes.len() < length {
+        bytes.extend_from_slice(&random.bits().to_le_bytes());
+    }
+    bytes
+}
+
 impl Profile {
     pub fn draw(random: &mut Random) -> Profile {
         let keys = [4, 30, 300][random.below(3) as usize];
@@ -176,8 +186,13 @@ impl Profile {
     fn value(&self, random: &mut Random) -> Vec<u8> {
         let least = self.bulk.map_or(0, |bulk| bulk.value_bytes_min);
         let length = (least + random.below(self.value_bytes_max - least)) as usize;
-        // Not compressible to zeros, and different every time.
-        let mut value = random.bits().to_be_bytes().repeat(length.div_ceil(8));
+        let seed = random.bits();
+        // A quarter compresses by itself, a quarter against a dictionary, and the rest not at all.
+        let mut value = match seed % 4 {
+            0 => seed.to_be_bytes().repeat(length.div_ceil(8)),
+            1 => [noise(seed, length / 8), noise(0, length / 2).repeat(2), vec![0]].concat(),
+            _ => noise(seed, length),
+        };
         value.truncate(length);
         value
     }

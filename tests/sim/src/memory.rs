@@ -46,6 +46,7 @@ impl MemoryChecker {
         within("proposals", used.proposals, shares.pending_max + request)?;
         within("the index", used.index, shares.index_max + pending)?;
         within("page caches", used.cache.bytes, used.cache.capacity + 2 * pinned)?;
+        within("the resident set", used.resident.bytes, self.budget.resident_pages)?;
         self.check_total("the log core", used.total())
     }
 
@@ -56,7 +57,7 @@ impl MemoryChecker {
         within(
             "startup",
             core.startup_bytes(),
-            self.serving_peak + read_window + replayed,
+            self.serving_peak + read_window + replayed + core.memory().resident.capacity,
         )?;
         self.check_total("startup", core.startup_bytes())
     }

@@ -14,6 +14,7 @@ use super::observe::{Observed, check_view, published};
 use super::reads::SlowReads;
 use super::report::{Canary, Failure, Report};
 use super::startup::SimulatedClock;
+use super::storage::Storage;
 use super::swarm::Swarm;
 use super::watchers::Watchers;
 use ringd::io::faulty::{Fault, FaultyDisk};
@@ -60,6 +61,7 @@ pub(super) struct Run {
     /// Leases that the member may have revoked, unobserved, before it last stopped.
     near_expiry: Vec<i64>,
     pub watchers: Watchers,
+    pub storage: Storage,
     pub reads: SlowReads,
     /// An earlier view, for the stale read canary.
     pub earlier: Option<View>,
@@ -122,6 +124,7 @@ fn run_with(seed: u64, canary: Canary, swarm: Option<Swarm>) -> Result<Report, F
         leases: LeaseTimes::default(),
         near_expiry: Vec::new(),
         watchers,
+        storage: Storage::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
         reads,
         earlier: None,
         canary_fired: false,
@@ -178,6 +181,7 @@ impl Run {
     /// Starts the member, sometimes after interrupted startups, and verifies the recovered state.
     fn start(&mut self) -> Result<LogCore, String> {
         self.heal_disk();
+        self.storage.configure(&mut self.boot);
         while self.canary == Canary::None && self.one_in(4) {
             // No read faults: in the checkpoint after startup, one would raise a permanent CORRUPT alarm.
             let operations = ["write", "sync", "sync directory", "rename", "open"];

@@ -28,8 +28,8 @@ const SWARM: Suite = Suite {
         time: Duration::from_secs(20),
         seeds_min: 24,
         seeds_max: 200,
-        // Regression: watch read-ahead evicted the pages that the watches were waiting for.
-        first: &[27],
+        // Regressions: watches evicted the pages that they were waiting for, by read-ahead and from each other.
+        first: &[27, 1_049_932_425],
     },
 };
 /// Every canary must be detected within this many seeds.

@@ -407,14 +407,14 @@ impl Hub {
                 continue;
             }
             let stream = self.watches[send.watch as usize].stream;
+            if context.sink.is_flushing(stream) && !self.is_busy(stream) {
+                batch.retry_send();
+                return Progress::Paused;
+            }
             let has_room = match send.oversized {
                 None => self.can_send(stream, context.sink),
                 Some(_) => self.can_defer(stream, send.first, context.sink),
             };
-            if !has_room && !self.is_busy(stream) && context.sink.is_flushing(stream) {
-                batch.retry_send();
-                return Progress::Paused;
-            }
             if !has_room {
                 self.park(send.watch, send.first);
                 continue;

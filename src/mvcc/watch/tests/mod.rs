@@ -293,7 +293,7 @@ impl WatchSink for Sink {
     }
 
     fn is_flushing(&self, stream: StreamId) -> bool {
-        self.flushing.contains(&stream)
+        self.flushing.contains(&stream) && !self.can_send(stream)
     }
 
     fn send(&mut self, stream: StreamId, message: Message<'_>) {

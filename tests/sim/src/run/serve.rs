@@ -175,6 +175,7 @@ impl Run {
         core.state().index().wait_for_guards();
         let now = self.now();
         let last_index = core.last_index();
+        self.storage.turn(core);
         let turned = core.turn(&mut self.disk, now);
         self.note_own_disarm(core, last_index);
         let busy = match turned {
