@@ -9,9 +9,9 @@
 // Fuzz builds omit the modules that no fuzzer reaches, which halves their build time.
 #![cfg_attr(fuzzing, allow(unused))]
 
-pub mod access;
 #[cfg(not(fuzzing))]
 pub mod api;
+pub mod auth;
 pub mod bbolt;
 #[cfg(not(fuzzing))]
 mod client;

@@ -23,7 +23,7 @@ STAGES = {
     "index": r"ringd::mvcc::index",
     "event window, watches": r"ringd::mvcc::",
     "HTTP/2, gRPC, connections, requests' decoding": r"ringd::(http|grpc|net|proto)|prost::",
-    "dispatch, state machine, leases": r"ringd::(api|state|limits|log_core|server|metrics|access)",
+    "dispatch, state machine, leases": r"ringd::(api|state|limits|log_core|server|metrics|auth)",
     "raft": r"ringd::consensus|\braft(_proto)?::",
     "log and page store": r"ringd::(wal|pages|io)",
     "mailboxes and executor": r"ringd::reactor|io_uring::|core::task",

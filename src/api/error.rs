@@ -2,7 +2,7 @@
 //!
 //! clientv3 recognises errors by their text, so texts are etcd's to the byte.
 
-use crate::access::AccessError;
+use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::Dropped;
 use crate::state::StateError;
@@ -36,31 +36,31 @@ pub fn status(error: &StateError) -> Status {
     Status::new(code, error.to_string())
 }
 
-fn access_code(error: AccessError) -> Code {
+fn access_code(error: AuthError) -> Code {
     match error {
-        AccessError::UserEmpty
-        | AccessError::RoleEmpty
-        | AccessError::AuthFailed
-        | AccessError::PermissionNotGiven
-        | AccessError::InvalidManagement
-        | AccessError::OldRevision => Code::InvalidArgument,
-        AccessError::NoRootUser
-        | AccessError::NoRootRole
-        | AccessError::UserExists
-        | AccessError::UserNotFound
-        | AccessError::RoleExists
-        | AccessError::RoleNotFound
-        | AccessError::RoleNotGranted
-        | AccessError::PermissionNotGranted
-        | AccessError::NotEnabled => Code::FailedPrecondition,
-        AccessError::PermissionDenied => Code::PermissionDenied,
-        AccessError::InvalidToken => Code::Unauthenticated,
-        AccessError::BadHash => Code::Unknown,
+        AuthError::UserEmpty
+        | AuthError::RoleEmpty
+        | AuthError::AuthFailed
+        | AuthError::PermissionNotGiven
+        | AuthError::InvalidManagement
+        | AuthError::OldRevision => Code::InvalidArgument,
+        AuthError::NoRootUser
+        | AuthError::NoRootRole
+        | AuthError::UserExists
+        | AuthError::UserNotFound
+        | AuthError::RoleExists
+        | AuthError::RoleNotFound
+        | AuthError::RoleNotGranted
+        | AuthError::PermissionNotGranted
+        | AuthError::NotEnabled => Code::FailedPrecondition,
+        AuthError::PermissionDenied => Code::PermissionDenied,
+        AuthError::InvalidToken => Code::Unauthenticated,
+        AuthError::BadHash => Code::Unknown,
     }
 }
 
 /// The status of a refusal for want of rights, or about users.
-pub fn access(error: AccessError) -> Status {
+pub fn access(error: AuthError) -> Status {
     status(&error.into())
 }
 

@@ -59,7 +59,7 @@ pub enum CallError {
 
 /// How long a call may take.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timeouts {
     /// To be connected to one of its addresses.
     pub dial: Duration,
     /// From then on.
@@ -73,7 +73,7 @@ pub fn call<R: Message + Default>(
     token: Option<&str>,
     path: &str,
     request: &impl Message,
-    patience: Patience,
+    patience: Timeouts,
 ) -> Result<R, CallError> {
     let address = &place.to_string();
     let failed = |source| CallError::Connection {
@@ -285,7 +285,7 @@ mod tests {
     use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
     use std::net::TcpListener;
 
-    const PATIENCE: Patience = Patience {
+    const PATIENCE: Timeouts = Timeouts {
         dial: Duration::from_secs(5),
         request: Duration::from_millis(500),
     };

@@ -37,8 +37,8 @@ pub enum Event {
     /// The caller has sent all it had to, and it did not end with a message.
     HalfClosed { call: CallId },
     /// The caller has sent all it had to, and the last message is not whole. Finish the call with
-    /// [`Status::cut_off_unary`] or [`Status::cut_off_stream`].
-    CutOff { call: CallId },
+    /// [`Status::truncated_unary`] or [`Status::truncated_stream`].
+    Truncated { call: CallId },
     /// The call is over without [`Connection::finish`]: canceled by the caller, broken, stalled, or gone with its
     /// connection. Nothing more can be sent.
     Cancelled { call: CallId },
@@ -359,7 +359,7 @@ impl Connection {
         if call.reader.may_end() {
             return Some(Event::HalfClosed { call: id });
         }
-        Some(Event::CutOff { call: id })
+        Some(Event::Truncated { call: id })
     }
 
     /// Ends a call for the caller's fault.

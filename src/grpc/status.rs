@@ -94,12 +94,12 @@ impl Status {
     }
 
     /// A unary call that ended within its message, in grpc-go's words.
-    pub fn cut_off_unary() -> Self {
+    pub fn truncated_unary() -> Self {
         Self::new(Code::Unknown, "unexpected EOF")
     }
 
     /// A streaming call that ended within a message, in grpc-go's words.
-    pub fn cut_off_stream() -> Self {
+    pub fn truncated_stream() -> Self {
         Self::new(Code::Internal, "unexpected EOF")
     }
 

@@ -1,7 +1,7 @@
 //! The view: a consistent snapshot of the store, published after every batch of entries.
 
 use super::window::WindowView;
-use crate::access::Permissions;
+use crate::auth::Permissions;
 use crate::pages::Root;
 use std::sync::Arc;
 

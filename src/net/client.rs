@@ -2,9 +2,9 @@
 
 use super::connections::Connections;
 use super::handler::Handler;
-use super::ids::Behalf;
+use super::ids::ParentRequest;
 use super::local::LocalCall;
-use super::local_calls::Answer;
+use super::local_calls::LocalEvent;
 use crate::grpc::Status;
 use crate::http::HeaderList;
 use bytes::Bytes;
@@ -15,13 +15,13 @@ use std::time::Duration;
 /// Makes [local calls](super::local) on behalf of somebody, with metadata that says who that is.
 pub struct LocalClient<H: Handler> {
     connections: Connections<H>,
-    behalf: Behalf,
+    behalf: ParentRequest,
     metadata: Vec<(String, Vec<u8>)>,
 }
 
 impl<H: Handler> LocalClient<H> {
     /// For calls with these fields, by their names in lower case.
-    pub fn new(connections: Connections<H>, behalf: Behalf, metadata: Vec<(String, Vec<u8>)>) -> LocalClient<H> {
+    pub fn new(connections: Connections<H>, behalf: ParentRequest, metadata: Vec<(String, Vec<u8>)>) -> LocalClient<H> {
         LocalClient {
             connections,
             behalf,
@@ -39,7 +39,7 @@ impl<H: Handler> LocalClient<H> {
     }
 
     /// Makes a unary call.
-    pub async fn ask<A: Message + Default>(&self, method: (&str, &str), request: &impl Message) -> Result<A, Status> {
+    pub async fn unary<A: Message + Default>(&self, method: (&str, &str), request: &impl Message) -> Result<A, Status> {
         let mut stream = self.stream(method)?;
         stream.call.send(request.encode_to_vec().into(), true).await;
         let answer = stream.next().await?;
@@ -80,12 +80,12 @@ impl<H: Handler, A: Message + Default> LocalStream<H, A> {
         let mut left = None;
         while left != Some(0) {
             match self.call.next().await {
-                Answer::Message(length) => left = Some(length),
-                Answer::Part(part) => {
+                LocalEvent::Message(length) => left = Some(length),
+                LocalEvent::Part(part) => {
                     left = left.map(|left: usize| left.saturating_sub(part.len()));
                     parts.push(part);
                 }
-                Answer::End(status) => {
+                LocalEvent::End(status) => {
                     self.is_over = true;
                     return if status == Status::OK { Ok(None) } else { Err(status) };
                 }

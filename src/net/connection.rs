@@ -1,7 +1,7 @@
 //! One connection as the driver sees it: what it speaks, its calls, what it holds.
 
 use super::ids::ClientInfo;
-use super::memory::Held;
+use super::memory::MemoryUsage;
 use super::plain::PlainRequests;
 use super::protocol::Protocol;
 use crate::grpc::CallId;
@@ -41,7 +41,7 @@ pub(super) struct Connection {
     pub(super) plain: PlainRequests,
     pub(super) writing: Option<Writing>,
     /// What it held when that was last looked at.
-    pub(super) counted: Held,
+    pub(super) counted: MemoryUsage,
     /// An empty buffer for the next output.
     pub(super) spare: Vec<u8>,
     /// Wake who makes answers in parts.
@@ -75,8 +75,8 @@ impl Connection {
     }
 
     /// What the connection holds.
-    pub(super) fn held(&self) -> Held {
-        let (answers, requests) = match &self.protocol {
+    pub(super) fn held(&self) -> MemoryUsage {
+        let (responses, requests) = match &self.protocol {
             Protocol::Unknown(bytes) => (0, bytes.len()),
             Protocol::Grpc(grpc) => {
                 let unfinished = grpc.unfinished_bytes() + self.plain.unfinished_bytes();
@@ -84,8 +84,8 @@ impl Connection {
             }
             Protocol::Http1(http1) => http1.held_bytes(),
         };
-        Held {
-            answers: answers + self.writing.map_or(0, |writing| writing.length),
+        MemoryUsage {
+            responses: responses + self.writing.map_or(0, |writing| writing.length),
             requests,
         }
     }

@@ -1,6 +1,6 @@
 //! All connections of one serve core: accepting, reading, the turn, the timer, shutdown.
 
-use super::drive::{Driver, Flushed};
+use super::driver::{Driver, Flushed};
 use super::handler::Handler;
 use super::ids::{ClientInfo, ConnectionKey};
 use super::local_events;

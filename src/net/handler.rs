@@ -36,9 +36,9 @@ pub trait Handler: 'static {
     fn half_closed(&mut self, net: &mut Net, call: Call, tag: u64);
 
     /// The caller has sent all it had to, and ended within a message.
-    fn cut_off(&mut self, net: &mut Net, call: Call, tag: u64) {
+    fn truncated(&mut self, net: &mut Net, call: Call, tag: u64) {
         // A call that is gone needs no status.
-        let _ = net.finish(call, &Status::cut_off_stream());
+        let _ = net.finish(call, &Status::truncated_stream());
         self.cancelled(net, call, tag);
     }
 

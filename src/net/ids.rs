@@ -44,19 +44,19 @@ pub(super) struct LocalId {
 
 /// Whose request makes a task of the core call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behalf {
+pub enum ParentRequest {
     /// That of a call, with the tag that the handler gave it.
     Call(Call, u64),
     /// One of plain HTTP.
     Exchange(Exchange),
 }
 
-impl Behalf {
+impl ParentRequest {
     /// The connection it came in by.
     pub fn connection(&self) -> ConnectionKey {
         match self {
-            Behalf::Call(call, _) => call.connection,
-            Behalf::Exchange(exchange) => exchange.connection,
+            ParentRequest::Call(call, _) => call.connection,
+            ParentRequest::Exchange(exchange) => exchange.connection,
         }
     }
 

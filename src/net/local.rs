@@ -6,8 +6,8 @@
 
 use super::connections::Connections;
 use super::handler::Handler;
-use super::ids::{Behalf, Call};
-use super::local_calls::Answer;
+use super::ids::{Call, ParentRequest};
+use super::local_calls::LocalEvent;
 use super::local_events as events;
 use crate::grpc::Status;
 use crate::http::HeaderList;
@@ -29,7 +29,7 @@ impl<H: Handler> LocalCall<H> {
     /// Begins a call with these headers, which are those of gRPC. Not to be used within [`Connections::with`].
     pub fn begin(
         connections: &Connections<H>,
-        behalf: Behalf,
+        behalf: ParentRequest,
         headers: &HeaderList,
         timeout: Option<Duration>,
     ) -> Result<LocalCall<H>, Status> {
@@ -64,7 +64,7 @@ impl<H: Handler> LocalCall<H> {
     }
 
     /// What comes next of the call. Nothing comes behind its end.
-    pub async fn next(&mut self) -> Answer {
+    pub async fn next(&mut self) -> LocalEvent {
         loop {
             if let Some(answer) = self.try_next() {
                 return answer;
@@ -74,7 +74,7 @@ impl<H: Handler> LocalCall<H> {
     }
 
     /// What comes next of the call, if it is there.
-    pub fn try_next(&mut self) -> Option<Answer> {
+    pub fn try_next(&mut self) -> Option<LocalEvent> {
         self.connections.with(|_, net| net.take_answer(self.call))
     }
 

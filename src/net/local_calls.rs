@@ -1,8 +1,8 @@
 //! Calls of a core's own tasks, as the [`Net`](super::Net) keeps them: what was answered waits in memory until the task
 //! takes it, as many bytes of it as a stream may have queued.
 
-use super::ids::{Behalf, Call, Id, LocalId};
-use super::memory::Held;
+use super::ids::{Call, Id, LocalId, ParentRequest};
+use super::memory::MemoryUsage;
 use crate::grpc::Status;
 use crate::http::SendError;
 use crate::limits::HTTP_STREAM_QUEUE_BYTES;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// What comes of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum LocalEvent {
     /// A message of so many bytes begins.
     Message(usize),
     /// The next part of it.
@@ -37,11 +37,11 @@ pub(super) struct LocalCalls {
 /// What is kept of one.
 pub(super) struct Local {
     generation: u32,
-    pub(super) behalf: Behalf,
+    pub(super) behalf: ParentRequest,
     /// What the handler has named it.
     pub(super) tag: u64,
     pub(super) deadline: Option<Duration>,
-    answers: VecDeque<Answer>,
+    responses: VecDeque<LocalEvent>,
     /// Of the parts among them.
     bytes: usize,
     is_over: bool,
@@ -71,7 +71,7 @@ impl LocalCalls {
     }
 
     /// Takes note of a call that begins, with what wakes its task.
-    pub(super) fn insert(&mut self, behalf: Behalf, deadline: Option<Duration>, changed: Rc<Notify>) -> LocalId {
+    pub(super) fn insert(&mut self, behalf: ParentRequest, deadline: Option<Duration>, changed: Rc<Notify>) -> LocalId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         let slot = self.calls.insert(Local {
@@ -79,7 +79,7 @@ impl LocalCalls {
             behalf,
             tag: 0,
             deadline,
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             bytes: 0,
             is_over: false,
             is_paused: false,
@@ -116,9 +116,9 @@ impl Local {
         !self.is_over
     }
 
-    pub(super) fn held(&self) -> Held {
-        Held {
-            answers: self.bytes,
+    pub(super) fn held(&self) -> MemoryUsage {
+        MemoryUsage {
+            responses: self.bytes,
             requests: 0,
         }
     }
@@ -145,7 +145,7 @@ impl Local {
     }
 
     pub(super) fn begin_message(&mut self, length: usize) -> Result<(), SendError> {
-        self.push(Answer::Message(length))
+        self.push(LocalEvent::Message(length))
     }
 
     pub(super) fn send_part(&mut self, part: Bytes) -> Result<(), SendError> {
@@ -153,7 +153,7 @@ impl Local {
             return Ok(());
         }
         let length = part.len();
-        self.push(Answer::Part(part))?;
+        self.push(LocalEvent::Part(part))?;
         self.bytes += length;
         Ok(())
     }
@@ -164,23 +164,23 @@ impl Local {
     }
 
     pub(super) fn finish(&mut self, status: &Status) -> Result<(), SendError> {
-        self.push(Answer::End(status.clone()))?;
+        self.push(LocalEvent::End(status.clone()))?;
         self.is_over = true;
         Ok(())
     }
 
-    fn push(&mut self, answer: Answer) -> Result<(), SendError> {
+    fn push(&mut self, answer: LocalEvent) -> Result<(), SendError> {
         if self.is_over {
             return Err(SendError::Gone);
         }
-        self.answers.push_back(answer);
+        self.responses.push_back(answer);
         self.changed.notify();
         Ok(())
     }
 
-    pub(super) fn take(&mut self) -> Option<Answer> {
-        let answer = self.answers.pop_front()?;
-        if let Answer::Part(part) = &answer {
+    pub(super) fn take(&mut self) -> Option<LocalEvent> {
+        let answer = self.responses.pop_front()?;
+        if let LocalEvent::Part(part) = &answer {
             self.bytes -= part.len();
         }
         Some(answer)

@@ -1,9 +1,9 @@
 //! What the handler hears of the calls of its core's own tasks.
 
-use super::drive::Driver;
+use super::driver::Driver;
 use super::handler::Handler;
-use super::ids::{Behalf, Call, ClientInfo, Id};
-use super::memory::Held;
+use super::ids::{Call, ClientInfo, Id, ParentRequest};
+use super::memory::MemoryUsage;
 use crate::grpc::{Code, Request, Status};
 use crate::http::HeaderList;
 use crate::limits::NET_LOCAL_CALLS;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A call begins, whose task `changed` wakes.
 pub(super) fn begin<H: Handler>(
     driver: &mut Driver<H>,
-    behalf: Behalf,
+    behalf: ParentRequest,
     headers: &HeaderList,
     timeout: Option<Duration>,
     changed: Rc<Notify>,
@@ -25,7 +25,7 @@ pub(super) fn begin<H: Handler>(
         return Err(cancelled());
     };
     // Not only at the next tick: who has given up waiting for a lock would get it meanwhile.
-    if matches!(behalf, Behalf::Call(call, _) if !net.is_open(call)) {
+    if matches!(behalf, ParentRequest::Call(call, _) if !net.is_open(call)) {
         return Err(cancelled());
     }
     if net.locals.len() >= NET_LOCAL_CALLS {
@@ -38,7 +38,7 @@ pub(super) fn begin<H: Handler>(
         ..peer.clone()
     };
     let mut head = handler.head(&Request::new(headers), &peer);
-    if let Behalf::Call(parent, tag) = behalf {
+    if let ParentRequest::Call(parent, tag) = behalf {
         handler.inherit(&mut head, parent, tag);
     }
     let deadline = timeout.map(|timeout| net.now().saturating_add(timeout));
@@ -90,7 +90,7 @@ pub(super) fn forget_dropped<H: Handler>(driver: &mut Driver<H>) {
         let Some(local) = driver.net.locals.remove(id) else {
             continue;
         };
-        driver.net.memory.change(local.held(), Held::default());
+        driver.net.memory.change(local.held(), MemoryUsage::default());
         if local.is_open() {
             driver.handler.cancelled(&mut driver.net, call, local.tag);
         }
@@ -104,7 +104,7 @@ pub(super) fn expire<H: Handler>(driver: &mut Driver<H>) {
         let is_late = local.deadline.is_some_and(|deadline| net.now() >= deadline);
         let status = is_late.then(Status::deadline_exceeded);
         // A nested unary call completes by itself, and its task has to learn what it wrote in order to undo that.
-        let completes = local.is_unary && matches!(local.behalf, Behalf::Call(..));
+        let completes = local.is_unary && matches!(local.behalf, ParentRequest::Call(..));
         let status = status.or_else(|| (!completes && !net.is_awaited(&local.behalf)).then(cancelled));
         Some((call, local.tag, status?))
     });

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 /// Bytes held for peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct MemoryUsage {
     /// To be sent.
-    pub answers: usize,
+    pub responses: usize,
     /// Received, and not a whole message yet.
     pub requests: usize,
 }
@@ -33,19 +33,19 @@ pub struct Held {
 /// Room for a part of an answer that is being made: it counts as if the part were queued. Dropped once that is, or will
 /// not be.
 #[derive(Debug)]
-pub struct Reserved {
+pub struct Reservation {
     promised: Rc<Cell<usize>>,
     bytes: usize,
 }
 
-impl Reserved {
+impl Reservation {
     /// Its size.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-impl Drop for Reserved {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.promised.set(self.promised.get() - self.bytes);
     }
@@ -55,8 +55,8 @@ impl Drop for Reserved {
 pub(super) struct Memory {
     answers_max: usize,
     requests_max: usize,
-    pub(super) held: Held,
-    /// To be queued before long, see [`Reserved`].
+    pub(super) held: MemoryUsage,
+    /// To be queued before long, see [`Reservation`].
     promised: Rc<Cell<usize>>,
     /// The most that answers took since the allocator was last told to give back.
     answers_peak: usize,
@@ -72,7 +72,7 @@ impl Memory {
         Memory {
             answers_max,
             requests_max,
-            held: Held::default(),
+            held: MemoryUsage::default(),
             promised: Rc::default(),
             answers_peak: 0,
             received: BurstDetector::new(NET_BURST_RECEIVED_BYTES),
@@ -82,27 +82,27 @@ impl Memory {
     }
 
     /// Takes note that a connection held `before` and holds `now`.
-    pub(super) fn change(&mut self, before: Held, now: Held) {
-        self.held.answers = self.held.answers + now.answers - before.answers;
+    pub(super) fn change(&mut self, before: MemoryUsage, now: MemoryUsage) {
+        self.held.responses = self.held.responses + now.responses - before.responses;
         self.held.requests = self.held.requests + now.requests - before.requests;
     }
 
     /// The most that is to be held.
-    pub(super) fn limits(&self) -> Held {
-        Held {
-            answers: self.answers_max,
+    pub(super) fn limits(&self) -> MemoryUsage {
+        MemoryUsage {
+            responses: self.answers_max,
             requests: self.requests_max,
         }
     }
 
     /// Whether answers take all there is for them.
     pub(super) fn is_full(&self) -> bool {
-        self.held.answers >= self.answers_max
+        self.held.responses >= self.answers_max
     }
 
     /// Whether answers take more than there is for them.
     pub(super) fn is_overfull(&self) -> bool {
-        self.held.answers > self.answers_max
+        self.held.responses > self.answers_max
     }
 
     /// Whether requests that are not whole take more than there is for them.
@@ -118,19 +118,19 @@ impl Memory {
     /// Whether a call with a window may produce for it. `flows` tells whether its peer takes what it gets right away.
     pub(super) fn admits(&self, flows: impl FnOnce() -> bool) -> bool {
         // What answers take, and will before long.
-        let held = self.held.answers + self.promised.get();
+        let held = self.held.responses + self.promised.get();
         held < self.answers_max / 2 || held < self.answers_max && flows()
     }
 
     /// Reserves room for a part of an answer.
-    pub(super) fn reserve(&self, bytes: usize) -> Reserved {
+    pub(super) fn reserve(&self, bytes: usize) -> Reservation {
         let promised = self.promised.clone();
         promised.set(promised.get() + bytes);
-        Reserved { promised, bytes }
+        Reservation { promised, bytes }
     }
 
     /// How much a connection that holds `own` may hold of unfinished messages.
-    pub(super) fn assembly_max(&self, own: Held) -> usize {
+    pub(super) fn assembly_max(&self, own: MemoryUsage) -> usize {
         let others = self.held.requests - own.requests;
         self.requests_max.saturating_sub(others).min(GRPC_ASSEMBLY_BYTES)
     }
@@ -138,8 +138,8 @@ impl Memory {
     /// Above how many bytes queued on a connection that holds `own` new calls of it are refused: not while all
     /// connections together hold less than half of the share. A client with one connection reads large records and
     /// calls beside that.
-    pub(super) fn queue_max(&self, own: Held) -> usize {
-        let others = self.held.answers - own.answers;
+    pub(super) fn queue_max(&self, own: MemoryUsage) -> usize {
+        let others = self.held.responses - own.responses;
         (self.answers_max / 2)
             .saturating_sub(others)
             .max(HTTP_CONNECTION_QUEUE_BYTES)
@@ -167,10 +167,10 @@ impl Memory {
     /// Has the allocator give back what a burst of requests or answers left behind it. `received` counts all bytes that
     /// ever came.
     pub(super) fn give_back(&mut self, now: Duration, received: u64) {
-        self.answers_peak = self.held.answers.max(self.answers_peak);
-        let answered = self.answers_peak >= NET_BURST_BYTES && self.held.answers < self.answers_peak / 4;
+        self.answers_peak = self.held.responses.max(self.answers_peak);
+        let answered = self.answers_peak >= NET_BURST_BYTES && self.held.responses < self.answers_peak / 4;
         if answered {
-            self.answers_peak = self.held.answers;
+            self.answers_peak = self.held.responses;
         }
         if self.received.is_over(now, received) || answered {
             allocator::trim();

@@ -12,7 +12,7 @@
 mod client;
 mod connection;
 mod connections;
-mod drive;
+mod driver;
 mod handler;
 mod ids;
 mod local;
@@ -28,11 +28,11 @@ mod table;
 pub use client::{LocalClient, LocalStream};
 pub use connections::Connections;
 pub use handler::Handler;
-pub use ids::{Behalf, Call, ClientInfo, ConnectionKey, Exchange};
+pub use ids::{Call, ClientInfo, ConnectionKey, Exchange, ParentRequest};
 pub use local::LocalCall;
-pub use local_calls::Answer;
-pub use memory::{Held, Reserved};
-pub use options::{Listener, Options, Speaks};
+pub use local_calls::LocalEvent;
+pub use memory::{MemoryUsage, Reservation};
+pub use options::{Listener, Options, Protocols};
 pub use table::{Net, Statistics};
 
 #[cfg(test)]

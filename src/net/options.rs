@@ -17,9 +17,9 @@ pub struct Options {
     /// Connections that the core takes; more are closed at once.
     pub connections: usize,
     /// What may wait to be sent on all of them, in bytes.
-    pub answers_bytes: usize,
+    pub response_bytes_max: usize,
     /// What they may hold of messages that are not whole, in bytes.
-    pub requests_bytes: usize,
+    pub request_bytes_max: usize,
     /// The listeners, by their numbers; further ones are plain and speak everything.
     pub listeners: Arc<[Listener]>,
 }
@@ -28,7 +28,7 @@ pub struct Options {
 #[derive(Clone, Debug, Default)]
 pub struct Listener {
     /// What is spoken.
-    pub speaks: Speaks,
+    pub protocols: Protocols,
     /// What secures them, if that is wanted.
     pub security: Option<Arc<Acceptor>>,
     /// If its port serves both with TLS and without: the listener of the connections that do not begin with TLS.
@@ -37,7 +37,7 @@ pub struct Listener {
 
 /// What the peers of a listener may speak.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Speaks {
+pub enum Protocols {
     /// HTTP/2 with gRPC, and HTTP/1.1: the first bytes tell.
     #[default]
     Both,

@@ -5,7 +5,7 @@ mod exchanges;
 use super::connection::Connection;
 use super::ids::{Call, ClientInfo, ConnectionKey, Id};
 use super::local_calls::{self, Local, LocalCalls};
-use super::memory::{Held, Memory, Reserved};
+use super::memory::{Memory, MemoryUsage, Reservation};
 use super::options::Options;
 use super::plain::PlainRequests;
 use super::protocol::Protocol;
@@ -69,7 +69,7 @@ impl Net {
             held: VecDeque::new(),
             locals: LocalCalls::default(),
             statistics: Statistics::default(),
-            memory: Memory::new(options.answers_bytes, options.requests_bytes),
+            memory: Memory::new(options.response_bytes_max, options.request_bytes_max),
             options,
             greeting: 0,
             closing: false,
@@ -113,7 +113,7 @@ impl Net {
     }
 
     /// What connections hold in memory, and the most that they are to.
-    pub fn memory(&self) -> (Held, Held) {
+    pub fn memory(&self) -> (MemoryUsage, MemoryUsage) {
         (self.memory.held, self.memory.limits())
     }
 
@@ -209,12 +209,12 @@ impl Net {
     pub fn queued(&self, call: Call) -> usize {
         match call.id {
             Id::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.queued(id)),
-            Id::Local(id) => self.locals.get(id).map_or(0, |local| local.held().answers),
+            Id::Local(id) => self.locals.get(id).map_or(0, |local| local.held().responses),
         }
     }
 
     /// Tells that an event took a look at `keys` keys: its connection gets its next turn the sooner.
-    pub fn spend(&mut self, keys: usize) {
+    pub fn charge_keys(&mut self, keys: usize) {
         self.spent += keys / limits::NET_KEYS_PER_EVENT;
     }
 
@@ -227,7 +227,7 @@ impl Net {
     }
 
     /// Hands out and reads nothing more of a connection until it may go on. What is sent on it still leaves.
-    pub fn hold(&mut self, connection: ConnectionKey) {
+    pub fn pause_reading(&mut self, connection: ConnectionKey) {
         let Some(slot) = self.find(connection) else { return };
         if !std::mem::replace(&mut self.connections[slot].held, true) {
             self.held.push_back(connection);
@@ -235,7 +235,7 @@ impl Net {
     }
 
     /// Has so many of the connections that wait go on, those first that have waited the longest.
-    pub fn go_on(&mut self, count: usize) {
+    pub fn resume_reading(&mut self, count: usize) {
         for _ in 0..count {
             let Some(connection) = self.held.pop_front() else {
                 return;
@@ -312,7 +312,7 @@ impl Net {
     /// Reserves room for `bytes` of an answer, if its peer takes any now and others leave some: then even for more than
     /// that, since a record is not divided. Else, as after [`Net::notify_writable`], the handler is told when there may
     /// be.
-    pub fn reserve(&mut self, call: Call, bytes: usize) -> Option<Reserved> {
+    pub fn reserve(&mut self, call: Call, bytes: usize) -> Option<Reservation> {
         if self.capacity(call) == 0 {
             self.notify_writable(call);
             return None;
@@ -321,7 +321,7 @@ impl Net {
     }
 
     /// Counts `bytes` that somebody holds for a peer as if they were queued.
-    pub fn promise(&self, bytes: usize) -> Reserved {
+    pub fn force_reserve(&self, bytes: usize) -> Reservation {
         self.memory.reserve(bytes)
     }
 
@@ -341,7 +341,7 @@ impl Net {
             calls: Vec::new(),
             plain: PlainRequests::default(),
             writing: None,
-            counted: Held::default(),
+            counted: MemoryUsage::default(),
             spare: Vec::new(),
             drained: Vec::new(),
             dirty: false,
@@ -405,7 +405,7 @@ impl Net {
     }
 
     /// Takes the next answer to one, and has the handler go on if it has waited for that.
-    pub(super) fn take_answer(&mut self, call: Call) -> Option<local_calls::Answer> {
+    pub(super) fn take_answer(&mut self, call: Call) -> Option<local_calls::LocalEvent> {
         let Id::Local(id) = call.id else { return None };
         let local = self.locals.get_mut(id)?;
         let before = local.held();

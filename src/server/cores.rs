@@ -442,8 +442,8 @@ fn net_options(config: &Config, security: &TlsContexts, budget: &Budget, cores: 
         max_body: max_body as u64,
         connections: CONNECTIONS_PER_CORE,
         // Each core must fit the largest message, however many cores there are.
-        answers_bytes: (budget.answers / cores).max(max_message),
-        requests_bytes: (budget.requests / cores).min(NET_UNFINISHED_BYTES_MAX).max(max_body),
+        response_bytes_max: (budget.answers / cores).max(max_message),
+        request_bytes_max: (budget.requests / cores).min(NET_UNFINISHED_BYTES_MAX).max(max_body),
         listeners: security.listeners(config),
     }
 }

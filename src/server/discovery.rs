@@ -1,7 +1,7 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::client::unary::{CallError, Patience, call};
+use crate::client::unary::{CallError, Timeouts, call};
 use crate::config::Config;
 use crate::config::cluster::{InitialCluster, Registry, ServiceRecords};
 use crate::config::urls::{self, Url};
@@ -146,7 +146,7 @@ impl DiscoveryClient<'_> {
 
     /// Sends a request, retrying over all endpoints with exponential backoff until one responds.
     fn request<R: prost::Message + Default>(&mut self, path: &str, request: &impl prost::Message) -> R {
-        let patience = Patience {
+        let patience = Timeouts {
             dial: self.registry.dial_timeout,
             request: self.registry.request_timeout,
         };
@@ -175,7 +175,7 @@ impl DiscoveryClient<'_> {
         endpoint: &Url,
         path: &str,
         request: &impl prost::Message,
-        patience: Patience,
+        patience: Timeouts,
     ) -> Result<R, CallError> {
         let (address, security) = (&endpoint.address, endpoint.uses_tls().then_some(&*self.security));
         if let (None, Some((name, password))) = (&self.auth_token, &self.registry.user) {

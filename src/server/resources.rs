@@ -4,7 +4,7 @@ use super::ServerError;
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::values::{NetAddress, bind_address};
-use crate::net::Speaks;
+use crate::net::Protocols;
 use crate::reactor::ListenSocket;
 use crate::reactor::accept::Placement;
 use crate::reactor::socket::{ListenAddress, ListenOptions};
@@ -25,8 +25,8 @@ struct SocketSpec<'a> {
 /// The sockets for the listen URLs. As in etcd, client URLs with the same address share one socket.
 fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
     let client = match config.listen_client_http_urls.is_empty() {
-        true => Speaks::Both,
-        false => Speaks::Grpc,
+        true => Protocols::Both,
+        false => Protocols::Grpc,
     };
     let lists = [
         (
@@ -38,19 +38,19 @@ fn socket_specs(config: &Config) -> Vec<SocketSpec<'_>> {
         (
             "listen-client-http-urls",
             &config.listen_client_http_urls,
-            Speaks::Http1,
+            Protocols::Http1,
             ListenerRole::Client,
         ),
         (
             "listen-metrics-urls",
             &config.listen_metrics_urls,
-            Speaks::Http1,
+            Protocols::Http1,
             ListenerRole::Metrics,
         ),
         (
             "listen-peer-urls",
             &config.listen_peer_urls,
-            Speaks::Http1,
+            Protocols::Http1,
             ListenerRole::Peer,
         ),
     ];
@@ -117,7 +117,7 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerE
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerKind {
     /// The protocols that it serves.
-    pub speaks: Speaks,
+    pub speaks: Protocols,
     /// The services that it exposes.
     pub offer: ListenerRole,
     /// Whether it uses TLS.

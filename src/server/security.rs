@@ -5,7 +5,7 @@ use super::resources::{ListenerKind, listener_kinds};
 use crate::api::http::response::ListenerRole;
 use crate::config::Config;
 use crate::config::security::TlsSettings;
-use crate::net::{Listener, Speaks};
+use crate::net::{Listener, Protocols};
 use crate::tls::{Acceptor, Security};
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl TlsContexts {
     /// The listeners, each with its TLS acceptor if it uses TLS.
     pub fn listeners(&self, config: &Config) -> Arc<[Listener]> {
         let listener = |kind: ListenerKind| Listener {
-            speaks: kind.speaks,
+            protocols: kind.speaks,
             security: kind.uses_tls.then(|| Arc::new(self.acceptor(config, kind))),
             plaintext: kind.plaintext,
         };
@@ -55,9 +55,9 @@ impl TlsContexts {
             protocols: match kind.speaks {
                 // etcd peers do not use ALPN or HTTP/2.
                 _ if is_peer => &[],
-                Speaks::Both => &["h2", "http/1.1"],
-                Speaks::Grpc => &["h2"],
-                Speaks::Http1 => &["http/1.1"],
+                Protocols::Both => &["h2", "http/1.1"],
+                Protocols::Grpc => &["h2"],
+                Protocols::Http1 => &["http/1.1"],
             },
             checks_address: match kind.offer {
                 ListenerRole::Peer => config.peer_tls.checks_address,
@@ -65,7 +65,7 @@ impl TlsContexts {
                 ListenerRole::Metrics => true,
                 ListenerRole::Client => false,
             },
-            of: if is_peer { "peer endpoint" } else { "client endpoint" },
+            endpoint: if is_peer { "peer endpoint" } else { "client endpoint" },
         }
     }
 }

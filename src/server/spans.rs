@@ -4,7 +4,7 @@
 //! fit are dropped, and their number is logged periodically.
 
 use crate::api::core::spans::{Span, SpanContext, Tracer};
-use crate::client::unary::{CallError, Patience, call};
+use crate::client::unary::{CallError, Timeouts, call};
 use crate::config::distributed_tracing::DistributedTracing;
 use crate::grpc::Code;
 use crate::limits::spans::{
@@ -41,7 +41,7 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-const TIMEOUTS: Patience = Patience {
+const TIMEOUTS: Timeouts = Timeouts {
     dial: SPANS_DIAL,
     request: SPANS_REQUEST,
 };

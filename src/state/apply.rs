@@ -1,6 +1,6 @@
 //! Applies a log entry: checks alarms and permissions, then dispatches on the request type.
 
-use crate::access::AccessError;
+use crate::auth::AuthError;
 use crate::mvcc::index::Tree;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::WindowView;
@@ -203,7 +203,7 @@ impl State {
     }
 
     /// Checks the permissions of the user who proposed the request.
-    fn check_permission(&self, request: &InternalRaftRequest) -> Result<(), AccessError> {
+    fn check_permission(&self, request: &InternalRaftRequest) -> Result<(), AuthError> {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
         };

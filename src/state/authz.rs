@@ -2,16 +2,16 @@
 //!
 //! These checks must reject exactly what etcd rejects at apply time, because all members have to agree.
 
-use crate::access::{AccessError, Asker};
+use crate::auth::{AuthError, Principal};
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
 use crate::state::lease::Lessor;
 
-type Permitted = Result<(), AccessError>;
+type Permitted = Result<(), AuthError>;
 
 /// Checks the key or lease request of a log entry.
-pub(super) fn check_entry(asker: Asker<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> Permitted {
+pub(super) fn check_entry(asker: Principal<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> Permitted {
     if let Some(range) = &request.range {
         check_range(asker, range)
     } else if let Some(put) = &request.put {
@@ -28,16 +28,16 @@ pub(super) fn check_entry(asker: Asker<'_>, request: &InternalRaftRequest, lesso
 }
 
 /// Checks a range.
-pub fn check_range(asker: Asker<'_>, range: &RangeRequest) -> Permitted {
+pub fn check_range(asker: Principal<'_>, range: &RangeRequest) -> Permitted {
     asker.may_read(&range.key, &range.range_end)
 }
 
 /// Checks a transaction that only reads.
-pub fn check_read_txn(asker: Asker<'_>, txn: &TxnRequest) -> Permitted {
+pub fn check_read_txn(asker: Principal<'_>, txn: &TxnRequest) -> Permitted {
     check_txn(asker, txn, &|put| asker.may_write(&put.key, b""))
 }
 
-fn check_put(asker: Asker<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
+fn check_put(asker: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
     asker.may_write(&put.key, b"")?;
     // Attaching a key to a lease requires permission to revoke that lease.
     may_write_lease(asker, put.lease, lessor)?;
@@ -47,7 +47,7 @@ fn check_put(asker: Asker<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
     }
 }
 
-fn check_delete(asker: Asker<'_>, delete: &DeleteRangeRequest) -> Permitted {
+fn check_delete(asker: Principal<'_>, delete: &DeleteRangeRequest) -> Permitted {
     asker.may_write(&delete.key, &delete.range_end)?;
     match delete.prev_kv {
         true => asker.may_read(&delete.key, &delete.range_end),
@@ -56,7 +56,7 @@ fn check_delete(asker: Asker<'_>, delete: &DeleteRangeRequest) -> Permitted {
 }
 
 /// Checks both branches and all nested transactions. `depth` has bounded the nesting, and with it the recursion.
-fn check_txn(asker: Asker<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> Permitted) -> Permitted {
+fn check_txn(asker: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> Permitted) -> Permitted {
     for compare in &txn.compare {
         asker.may_read(&compare.key, &compare.range_end)?;
     }
@@ -73,12 +73,12 @@ fn check_txn(asker: Asker<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest)
 }
 
 /// Requires write permission on every key of the lease. An unknown lease has no keys, so it passes.
-fn may_write_lease(asker: Asker<'_>, id: i64, lessor: &Lessor) -> Permitted {
+fn may_write_lease(asker: Principal<'_>, id: i64, lessor: &Lessor) -> Permitted {
     check_leases(asker, Some(id), true, lessor)
 }
 
 /// Requires read (or, if `writes`, write) permission on every key of the lease, or of all leases if `id` is `None`.
-pub(super) fn check_leases(asker: Asker<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> Permitted {
+pub(super) fn check_leases(asker: Principal<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> Permitted {
     if asker.may_administer().is_ok() {
         return Ok(());
     }

@@ -4,7 +4,7 @@
 //! etcd keeps in its `cluster` and `meta` buckets, under the same keys. The revision, applied index and term are in the
 //! page store's own commit fields.
 
-use crate::access::{Accounts, Change};
+use crate::auth::{Accounts, Change};
 use crate::io::corruption::REMEDY;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::index::{self, IndexWriter, NEWEST, RestoreBatch, Tree};

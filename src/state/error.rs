@@ -3,7 +3,7 @@
 //! `Display` returns etcd's wire message, so the API layer only adds the status code. Variants that etcd never returns
 //! to a client have messages of their own.
 
-use crate::access::AccessError;
+use crate::auth::AuthError;
 use crate::mvcc::revision::Revision;
 
 /// Why a request failed. The same request on the same state fails the same way on every member.
@@ -50,7 +50,7 @@ pub enum StateError {
     Corrupt,
     /// An authentication or authorization error.
     #[error(transparent)]
-    Access(#[from] AccessError),
+    Access(#[from] AuthError),
     /// No lease has this id.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,

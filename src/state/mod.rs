@@ -43,7 +43,7 @@ pub use changes::{Changes, Restore, RestoreError, Update};
 pub use compaction::CompactionProgress;
 pub use error::StateError;
 
-use crate::access::{AccessError, Accounts};
+use crate::auth::{Accounts, AuthError};
 use crate::mvcc::index::{Index, IndexWriter, Tree};
 use crate::mvcc::view::View;
 use crate::mvcc::window::WindowWriter;
@@ -159,11 +159,11 @@ impl State {
 
     /// Checks that `user`, at auth revision `revision`, may read (or, if `writes`, write) every key attached to the
     /// lease, or to any lease if `id` is `None`.
-    pub fn check_lease(&self, user: &str, revision: u64, id: Option<i64>, writes: bool) -> Result<(), AccessError> {
+    pub fn check_lease(&self, user: &str, revision: u64, id: Option<i64>, writes: bool) -> Result<(), AuthError> {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
         };
-        authz::check_leases(permissions.asker(user, revision), id, writes, &self.lessor)
+        authz::check_leases(permissions.principal(user, revision), id, writes, &self.lessor)
     }
 
     /// Advances the applied index past an entry without a request: a new leader's empty entry or a configuration

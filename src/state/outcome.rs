@@ -3,7 +3,7 @@
 //! The serve core with the waiting client encodes the response from the view that accompanies the outcome; other
 //! members discard it. That member also fills in the header fields other than the revision.
 
-use crate::access;
+use crate::auth;
 use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::state::error::StateError;
@@ -107,7 +107,7 @@ pub enum ApplyResponse {
     /// A cluster version, member attribute or downgrade request.
     Cluster,
     /// An auth request.
-    Access(access::Answer),
+    Access(auth::AuthResponse),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -86,7 +86,7 @@ impl File {
     }
 
     /// An error about it.
-    pub fn wrong(&self, problem: impl ToString) -> TlsError {
+    pub fn error(&self, problem: impl ToString) -> TlsError {
         TlsError {
             flag: self.flag.clone(),
             path: self.path.clone(),
@@ -96,17 +96,17 @@ impl File {
 
     /// Reads it if it may have changed. Whether it has.
     pub fn refresh(&mut self) -> Result<bool, TlsError> {
-        let wrong = |error: io::Error| self.wrong(error);
+        let wrong = |error: io::Error| self.error(error);
         let metadata = fs::metadata(&self.path).map_err(wrong)?;
         let stamp = Stamp::of(&metadata);
         if self.stamp == Some(stamp) {
             return Ok(false);
         }
         if !metadata.is_file() {
-            return Err(self.wrong("it is no file"));
+            return Err(self.error("it is no file"));
         }
         if metadata.len() > FILE_BYTES_MAX {
-            return Err(self.wrong(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20)));
+            return Err(self.error(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20)));
         }
         let bytes = fs::read(&self.path).map_err(wrong)?;
         self.stamp = stamp.is_settled().then_some(stamp);
@@ -125,7 +125,7 @@ impl File {
             }
         }
         match found.is_empty() {
-            true => Err(self.wrong(self.missing("certificate", "CERTIFICATE"))),
+            true => Err(self.error(self.missing("certificate", "CERTIFICATE"))),
             false => Ok(found),
         }
     }
@@ -134,7 +134,7 @@ impl File {
     pub fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
         let found: Result<Vec<_>, _> = self.labelled("X509 CRL").map(|der| der.map(Into::into)).collect();
         match found? {
-            found if found.is_empty() => Err(self.wrong(self.missing("revocation list", "X509 CRL"))),
+            found if found.is_empty() => Err(self.error(self.missing("revocation list", "X509 CRL"))),
             found => Ok(found),
         }
     }
@@ -147,7 +147,7 @@ impl File {
     /// The public key in it, as a `SubjectPublicKeyInfo` or an `RSAPublicKey`; that of a certificate, too.
     pub fn public_key(&self) -> Result<Vec<u8>, TlsError> {
         let found = self.labelled("PUBLIC KEY").chain(self.labelled("CERTIFICATE")).next();
-        let der = found.ok_or_else(|| self.wrong(self.missing("public key", "PUBLIC KEY")))??;
+        let der = found.ok_or_else(|| self.error(self.missing("public key", "PUBLIC KEY")))??;
         Ok(match Certificate::parse(&der[..].into()) {
             Ok(certificate) => certificate.public_key.to_vec(),
             Err(_) => der,
@@ -157,12 +157,12 @@ impl File {
     /// The private key in it. As in Go, its content tells the format, and not its label.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let found = self.labelled("PRIVATE KEY").next();
-        let der = found.ok_or_else(|| self.wrong(self.missing("private key", "PRIVATE KEY")))??;
+        let der = found.ok_or_else(|| self.error(self.missing("private key", "PRIVATE KEY")))??;
         PrivateKeyDer::try_from(der).map_err(|_| match self.text().contains("ENCRYPTED") {
-            true => self.wrong(
+            true => self.error(
                 "the key is encrypted; give one without a passphrase (`openssl pkey -in KEY -out PLAIN` makes it)",
             ),
-            false => self.wrong("the key is not in the format PKCS#8, PKCS#1 or SEC1"),
+            false => self.error("the key is not in the format PKCS#8, PKCS#1 or SEC1"),
         })
     }
 
@@ -178,7 +178,7 @@ impl File {
         if !text.contains("-----BEGIN") && self.bytes.first() == Some(&0x30) {
             return vec![(String::new(), Ok(self.bytes.clone()))];
         }
-        let damaged = |problem: &dyn Display| self.wrong(format!("its PEM is damaged: {problem}"));
+        let damaged = |problem: &dyn Display| self.error(format!("its PEM is damaged: {problem}"));
         let decode = |label: &str, rest: &str| {
             let end = format!("-----END {label}-----");
             let (body, _) = rest

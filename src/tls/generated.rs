@@ -27,7 +27,7 @@ pub(super) fn pair(generated: &Generated) -> Result<KeyPair, TlsError> {
         key: named("key.pem"),
     };
     if !pair.key.path.exists() || !counts(&pair.certificate) {
-        let wrong = |error: io::Error| File::new(&pair.certificate).wrong(format!("it can't be made: {error}"));
+        let wrong = |error: io::Error| File::new(&pair.certificate).error(format!("it can't be made: {error}"));
         make(generated, &pair).map_err(wrong)?;
     }
     Ok(pair)

@@ -15,10 +15,10 @@ use x509_parser::revocation_list::CertificateRevocationList;
 pub(super) fn certified_key(files: &[File]) -> Result<CertifiedKey, TlsError> {
     let (shown, secret) = (&files[0], &files[1]);
     let key =
-        any_supported_type(&secret.key()?).map_err(|error| secret.wrong(format!("this key can't be used: {error}")))?;
+        any_supported_type(&secret.key()?).map_err(|error| secret.error(format!("this key can't be used: {error}")))?;
     let mut left = Vec::new();
     for der in shown.certificates()? {
-        let certificate = Certificate::parse(&der).map_err(|error| shown.wrong(error))?;
+        let certificate = Certificate::parse(&der).map_err(|error| shown.error(error))?;
         left.push((certificate, der));
     }
     let public = key.public_key();
@@ -27,7 +27,7 @@ pub(super) fn certified_key(files: &[File]) -> Result<CertifiedKey, TlsError> {
         .position(|(certificate, _)| public.as_ref() == Some(&certificate.public_key));
     let Some(own) = own else {
         let problem = format!("it has no certificate of the key in {}", secret.path().display());
-        return Err(shown.wrong(problem));
+        return Err(shown.error(problem));
     };
     let mut chain = vec![left.remove(own)];
     while !left.is_empty() {
@@ -43,7 +43,7 @@ pub(super) fn certified_key(files: &[File]) -> Result<CertifiedKey, TlsError> {
 pub(super) fn authorities(files: &[File]) -> Result<Authorities, TlsError> {
     let file = &files[0];
     let parsed: Result<Vec<Certificate>, _> = file.certificates()?.iter().map(Certificate::parse).collect();
-    parsed.map(Authorities::new).map_err(|error| file.wrong(error))
+    parsed.map(Authorities::new).map_err(|error| file.error(error))
 }
 
 /// Serial numbers of certificates that count no more. As in etcd the issuer does not matter.
@@ -54,7 +54,7 @@ pub struct Revocations {
 
 impl Revocations {
     /// Whether one of these certificates was revoked.
-    pub fn have(&self, shown: &[CertificateDer<'_>]) -> bool {
+    pub fn contains_any(&self, shown: &[CertificateDer<'_>]) -> bool {
         let mut parsed = shown.iter().filter_map(|der| Certificate::parse(der).ok());
         !self.serials.is_empty() && parsed.any(|certificate| self.serials.contains(&certificate.serial))
     }
@@ -65,7 +65,7 @@ pub(super) fn revocations(files: &[File]) -> Result<Revocations, TlsError> {
     let file = &files[0];
     let mut serials = HashSet::new();
     for der in file.revocation_lists()? {
-        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|error| file.wrong(error))?;
+        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|error| file.error(error))?;
         serials.extend(
             list.iter_revoked_certificates()
                 .map(|revoked| plain_serial(revoked.raw_serial()).to_vec()),

@@ -2,9 +2,9 @@
 
 use super::chain::Authorities;
 use super::files::{File, TlsError};
-use super::kept::Kept;
 use super::material::{self, Revocations};
 use super::rejection::RejectionLog;
+use super::reload::Reloadable;
 use super::resumption::{Expiry, Sessions};
 use super::verifier::Verifier;
 use super::{generated, protocol, sni};
@@ -28,10 +28,10 @@ pub struct Security {
 
 #[derive(Default)]
 struct State {
-    own: Option<Kept<CertifiedKey>>,
-    connecting: Option<Kept<CertifiedKey>>,
-    authorities: Option<Kept<Authorities>>,
-    revocations: Option<Kept<Revocations>>,
+    own: Option<Reloadable<CertifiedKey>>,
+    connecting: Option<Reloadable<CertifiedKey>>,
+    authorities: Option<Reloadable<Authorities>>,
+    revocations: Option<Reloadable<Revocations>>,
     /// Built from the files, until one changes or `expiry` passes. Resumable sessions are dropped with them, because a
     /// resumed session is not verified again.
     accepts: Option<Arc<ServerConfigs>>,
@@ -73,7 +73,7 @@ impl Security {
     pub fn open(settings: &TlsSettings) -> Result<Arc<Security>, TlsError> {
         let load = |pair: &KeyPair| {
             let files = vec![File::new(&pair.certificate), File::new(&pair.key)];
-            Kept::load(files, material::certified_key)
+            Reloadable::load(files, material::certified_key)
         };
         let generated = settings.generated.as_ref().map(generated::pair).transpose()?;
         let own = settings.key_pair.as_ref().or(generated.as_ref());
@@ -83,10 +83,10 @@ impl Security {
             own: own.map(load).transpose()?,
             connecting: settings.client_key_pair.as_ref().map(load).transpose()?,
             authorities: authorities
-                .map(|file| Kept::load(vec![File::new(file)], material::authorities))
+                .map(|file| Reloadable::load(vec![File::new(file)], material::authorities))
                 .transpose()?,
             revocations: revocations
-                .map(|file| Kept::load(vec![File::new(file)], material::revocations))
+                .map(|file| Reloadable::load(vec![File::new(file)], material::revocations))
                 .transpose()?,
             ..State::default()
         };
@@ -191,10 +191,10 @@ impl Security {
 impl State {
     fn refresh(&mut self) {
         let mut is_new = false;
-        is_new |= self.own.as_mut().is_some_and(Kept::refresh);
-        is_new |= self.connecting.as_mut().is_some_and(Kept::refresh);
-        is_new |= self.authorities.as_mut().is_some_and(Kept::refresh);
-        is_new |= self.revocations.as_mut().is_some_and(Kept::refresh);
+        is_new |= self.own.as_mut().is_some_and(Reloadable::refresh);
+        is_new |= self.connecting.as_mut().is_some_and(Reloadable::refresh);
+        is_new |= self.authorities.as_mut().is_some_and(Reloadable::refresh);
+        is_new |= self.revocations.as_mut().is_some_and(Reloadable::refresh);
         if is_new || self.expiry.has_passed() {
             (self.accepts, self.connects, self.expiry) = (None, None, Arc::default());
         }
@@ -225,7 +225,7 @@ pub struct Acceptor {
     /// Whether a certificate must be of the address that it comes from.
     pub checks_address: bool,
     /// Whose connections these are, for the log.
-    pub of: &'static str,
+    pub endpoint: &'static str,
 }
 
 impl Acceptor {
@@ -242,6 +242,6 @@ impl Acceptor {
 
     /// Logs a failed handshake, at a limited rate.
     pub fn log_rejection(&self, address: Option<SocketAddr>, error: &io::Error) {
-        self.security.rejections.log(self.of, address, error);
+        self.security.rejections.log(self.endpoint, address, error);
     }
 }

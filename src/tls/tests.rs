@@ -117,7 +117,7 @@ fn connect(client: &Security, server: &Arc<Security>) -> Result<bool, rustls::Er
         security: server.clone(),
         protocols: &["h2"],
         checks_address: false,
-        of: "client endpoint",
+        endpoint: "client endpoint",
     };
     shake(
         client.connect("127.0.0.1", &["h2"]).unwrap(),

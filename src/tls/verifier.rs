@@ -133,7 +133,7 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.judge(shown, others, Usage::Client, now)?;
-        if self.revocations.have(std::slice::from_ref(shown)) || self.revocations.have(others) {
+        if self.revocations.contains_any(std::slice::from_ref(shown)) || self.revocations.contains_any(others) {
             return Err(CertificateError::Revoked.into());
         }
         Ok(ClientCertVerified::assertion())

@@ -7,7 +7,7 @@
 use crate::config::auth::TokenKind;
 use crate::limits::access::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
 use crate::reactor::serve;
-use crate::tls::{File, Kept, TlsError};
+use crate::tls::{File, Reloadable, TlsError};
 use aws_lc_rs::error::{KeyRejected, Unspecified};
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -130,10 +130,10 @@ impl Keys {
         };
         if let Some(file) = private {
             keys.pair = match &kind {
-                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.wrong("it is empty, and no secret")),
+                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.error("it is empty, and no secret")),
                 Scheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
                 _ => pair(&kind, &file.key()?)
-                    .map_err(|problem| file.wrong(format!("it has no key for {algorithm}: {problem}")))?,
+                    .map_err(|problem| file.error(format!("it has no key for {algorithm}: {problem}")))?,
             };
         }
         let verifier: &'static dyn VerificationAlgorithm = match kind {
@@ -153,7 +153,7 @@ impl Keys {
             && !matches!(keys.pair, SigningKey::None)
             && !keys.verify(b"", &signature)
         {
-            return Err(file.wrong("it is not the public key of priv-key"));
+            return Err(file.error("it is not the public key of priv-key"));
         }
         Ok(keys)
     }
@@ -218,7 +218,7 @@ pub(in crate::api) struct JwtProvider {
 }
 
 /// The files of the keys, and what is in them.
-pub type KeyFiles = Kept<Keys>;
+pub type KeyFiles = Reloadable<Keys>;
 
 /// Reads the keys that the settings name; none if tokens are not signed.
 pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
@@ -229,7 +229,7 @@ pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
     let has_private = settings.private_key.is_some();
     let method = settings.method.clone();
     let files = named.into_iter().flatten().map(File::new).collect();
-    let loaded = Kept::load(files, move |files| {
+    let loaded = Reloadable::load(files, move |files| {
         let (private, public) = match has_private {
             true => (files.first(), files.get(1)),
             false => (None, files.first()),

@@ -2,10 +2,10 @@
 
 use super::ApiCore;
 use super::caller::Caller;
-use crate::access::{AccessError, Asker, Permissions, User};
 use crate::api::auth::jwt::JwtProvider;
 use crate::api::error;
 use crate::api::method::Permission;
+use crate::auth::{AuthError, Permissions, Principal, User};
 use crate::grpc::Status;
 use crate::limits::access::CREDENTIAL_CACHE_ENTRIES;
 use crate::mvcc::view::View;
@@ -116,13 +116,15 @@ pub fn all_readable(view: &View) -> ReadableRevisions {
 
 /// Whose a signed token is. It counts until its owner, or the password, is another one; in etcd until any user or role
 /// changes, which is too soon for tokens that were signed elsewhere.
-fn owner<'a>(signed: &JwtProvider, token: &[u8], permissions: &'a Permissions) -> Result<Asker<'a>, AccessError> {
-    let claims = signed.read(token).ok_or(AccessError::InvalidToken)?;
-    let asker = permissions.known(&claims.username).ok_or(AccessError::InvalidToken)?;
+fn owner<'a>(signed: &JwtProvider, token: &[u8], permissions: &'a Permissions) -> Result<Principal<'a>, AuthError> {
+    let claims = signed.read(token).ok_or(AuthError::InvalidToken)?;
+    let asker = permissions
+        .existing_user(&claims.username)
+        .ok_or(AuthError::InvalidToken)?;
     let since = asker.account().map_or(u64::MAX, |account| account.since);
     match claims.revision >= since as f64 {
         true => Ok(asker),
-        false => Err(AccessError::OldRevision),
+        false => Err(AuthError::OldRevision),
     }
 }
 
@@ -150,10 +152,10 @@ impl ApiCore {
         &'a self,
         caller: Caller,
         permissions: &'a Permissions,
-    ) -> Result<Asker<'a>, AccessError> {
+    ) -> Result<Principal<'a>, AuthError> {
         match self.calls.get(caller) {
             Some(state) => self.identify(&state.credentials, permissions),
-            None => Ok(permissions.nobody()),
+            None => Ok(permissions.anonymous()),
         }
     }
 
@@ -181,13 +183,13 @@ impl ApiCore {
         &'a self,
         credentials: &'a Credentials,
         permissions: &'a Permissions,
-    ) -> Result<Asker<'a>, AccessError> {
+    ) -> Result<Principal<'a>, AuthError> {
         let at = (permissions.revision(), self.now_s);
         if let Some(Known { name, user, .. }) = credentials.known.get().filter(|known| known.at == at) {
             return Ok(permissions.user_with(name, user));
         }
         if let Some(Pinned { name, since }) = &credentials.pinned
-            && let Some(asker) = permissions.known(name)
+            && let Some(asker) = permissions.existing_user(name)
             && asker.account().is_some_and(|account| account.since == *since)
         {
             return Ok(asker);
@@ -195,14 +197,14 @@ impl ApiCore {
         let Some(token) = &credentials.token else {
             return Ok(match &credentials.common_name {
                 Some(name) => permissions.user(name),
-                None => permissions.nobody(),
+                None => permissions.anonymous(),
             });
         };
         let asker = match &self.signed_tokens {
             Some(signed) => owner(signed, token, permissions)?,
             None => {
                 let now = self.settings.log_core_epoch.elapsed();
-                permissions.token(token, now).ok_or(AccessError::InvalidToken)?
+                permissions.token(token, now).ok_or(AuthError::InvalidToken)?
             }
         };
         if let Some(user) = permissions.account(asker.name) {
@@ -243,7 +245,7 @@ impl ApiCore {
         };
         let asker = self.asker(caller, permissions).map_err(error::access)?;
         match asker.revision {
-            0 => Err(error::access(AccessError::UserEmpty)),
+            0 => Err(error::access(AuthError::UserEmpty)),
             _ if asker.may_administer().is_ok() => Ok(None),
             revision => Ok(Some((asker.name.to_string(), revision))),
         }
@@ -261,7 +263,7 @@ impl ApiCore {
         let asker = self.asker(caller, permissions).map_err(error::access)?;
         let permitted = match permission {
             Permission::Root => asker.may_administer(),
-            _ if asker.revision == 0 => Err(AccessError::UserEmpty),
+            _ if asker.revision == 0 => Err(AuthError::UserEmpty),
             _ => Ok(()),
         };
         permitted.map_err(error::access)

@@ -80,7 +80,7 @@ impl ApiCore {
         self.pages.shed(self.index.pin().view());
         let (metrics, pages) = (self.metrics(), self.pages.cache().usage());
         let (held, limits) = net.memory();
-        metrics.answers.set(held.answers, limits.answers);
+        metrics.answers.set(held.responses, limits.responses);
         metrics.requests.set(held.requests, limits.requests);
         metrics.page_cache.set(pages.bytes, pages.capacity);
         metrics.page_hits.set(pages.hits);

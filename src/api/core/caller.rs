@@ -3,7 +3,7 @@
 use crate::grpc::Status;
 use crate::http::SendError;
 use crate::limits::API_DIRECT_BYTES;
-use crate::net::{Call, Net, Reserved};
+use crate::net::{Call, Net, Reservation};
 use bytes::Bytes;
 
 /// A call and the key of its state.
@@ -67,7 +67,7 @@ impl Caller {
     }
 
     /// Takes hold of memory for a part, if that is left and the caller takes more.
-    pub fn reserve(self, net: &mut Net, bytes: usize) -> Option<Reserved> {
+    pub fn reserve(self, net: &mut Net, bytes: usize) -> Option<Reservation> {
         net.reserve(self.call, bytes)
     }
 

@@ -12,11 +12,11 @@ use super::log_client::{propose, query};
 use super::read_index::read_index;
 use super::slow_log::CallProgress;
 use super::store::Store;
-use crate::access::Permissions;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::read::memory::{Grant, GrowResult, ReadMemory};
 use crate::api::read::records::{PageReader, RecordError, Records};
+use crate::auth::Permissions;
 use crate::grpc::Status;
 use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX};
 use crate::log_core::mailbox::messages::{Dropped, Request};
@@ -24,7 +24,7 @@ use crate::log_core::mailbox::rpc::{self, Applied, Rpc};
 use crate::mvcc::index::Index;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::net::{Behalf, Connections, LocalClient, Net, Reserved};
+use crate::net::{Connections, LocalClient, Net, ParentRequest, Reservation};
 use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
 use crate::proto::schema::HasSchema;
 use crate::reactor::serve::{self, Notify};
@@ -241,7 +241,7 @@ impl Context {
     pub(in crate::api) fn client(&self) -> LocalClient<ApiCore> {
         self.connections.with(|core, _| core.pin_identity(self.caller));
         let Caller { call, tag } = self.caller;
-        LocalClient::new(self.connections.clone(), Behalf::Call(call, tag), Vec::new())
+        LocalClient::new(self.connections.clone(), ParentRequest::Call(call, tag), Vec::new())
     }
 
     /// Asks the log core.
@@ -423,7 +423,7 @@ impl Context {
 
     /// Waits until the caller takes more and others leave memory for `bytes` of it, and takes hold of that. Who has it
     /// waits for no other memory. `None` when a compaction has waited long enough for what is read.
-    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reserved>, TaskExit> {
+    pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, TaskExit> {
         loop {
             self.check_open()?;
             if self.is_overdue() {

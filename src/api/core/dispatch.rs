@@ -215,12 +215,12 @@ impl Handler for ApiCore {
         }
     }
 
-    fn cut_off(&mut self, net: &mut Net, call: Call, tag: u64) {
+    fn truncated(&mut self, net: &mut Net, call: Call, tag: u64) {
         let caller = Caller { call, tag };
         let Some(state) = self.state(caller) else { return };
         let status = match state.method.is_unary() {
-            true => Status::cut_off_unary(),
-            false => Status::cut_off_stream(),
+            true => Status::truncated_unary(),
+            false => Status::truncated_stream(),
         };
         self.fail(net, caller, &status);
     }

@@ -339,7 +339,7 @@ impl ApiCore {
         let connection = caller.call.connection;
         match self.requests.writes.admit(connection.slot()) {
             WriteAdmission::Accept => {}
-            WriteAdmission::AcceptAndPause => net.hold(connection),
+            WriteAdmission::AcceptAndPause => net.pause_reading(connection),
             WriteAdmission::Reject => return Err(error::dropped(Dropped::TooManyRequests)),
         }
         let Proposal { field, message, .. } = *proposal;
@@ -376,7 +376,7 @@ impl ApiCore {
 
     /// Reads on where reading was held for too many writes, as far as there is room for more.
     pub(super) fn read_on(&mut self, net: &mut Net) {
-        net.go_on(self.requests.writes.resumable_connections());
+        net.resume_reading(self.requests.writes.resumable_connections());
     }
 
     /// Sends a request that is not answered.

@@ -4,9 +4,9 @@
 
 use super::ApiCore;
 use super::caller::Caller;
-use crate::access::AccessError;
 use crate::api::error;
 use crate::api::method::Method;
+use crate::auth::AuthError;
 use crate::limits::access::TOKEN_WAITERS_MAX;
 use crate::net::Net;
 use bytes::Bytes;
@@ -73,7 +73,7 @@ impl ApiCore {
         for ahead in due {
             match ahead.index < applied {
                 true => self.dispatch(net, ahead.caller, ahead.method, ahead.message),
-                false => self.fail(net, ahead.caller, &error::access(AccessError::InvalidToken)),
+                false => self.fail(net, ahead.caller, &error::access(AuthError::InvalidToken)),
             }
         }
     }

@@ -4,10 +4,10 @@ use super::caller::Caller;
 use super::watch_sink::Sink;
 use super::write_queue::WatchBackpressure;
 use super::{ApiCore, Settings};
-use crate::access::{AccessError, Permissions};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::read::records::PageReader;
+use crate::auth::{AuthError, Permissions};
 use crate::grpc::Status;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::metrics::CoreMetrics;
@@ -355,14 +355,14 @@ impl ApiCore {
         let calls = &self.calls;
         self.watches.end(net, view, metrics, |stream, key, range_end| {
             let watcher = calls.by_tag(stream).and_then(|state| state.watcher.as_deref());
-            let asker = watcher.map_or(permissions.nobody(), |name| permissions.user(name));
+            let asker = watcher.map_or(permissions.anonymous(), |name| permissions.user(name));
             asker.may_read(key, range_end).err().map(reason)
         });
     }
 }
 
 /// A refusal as Go prints the status that stands for it.
-fn reason(refusal: AccessError) -> String {
+fn reason(refusal: AuthError) -> String {
     let Status { code, message } = error::access(refusal);
     format!("rpc error: code = {code:?} desc = {message}")
 }

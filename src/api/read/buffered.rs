@@ -338,7 +338,7 @@ fn run_short(ranges: &mut [RangeRun], keys: &impl KeyReader, net: &mut Net) -> b
     let mut left = API_SLICE_ROWS;
     ranges.iter_mut().all(|run| {
         let is_whole = run.step(keys);
-        net.spend(run.counted());
+        net.charge_keys(run.counted());
         let is_short = is_whole && run.rows().len() <= left;
         left = left.saturating_sub(run.rows().len());
         is_short

@@ -9,7 +9,7 @@ use crate::api::error;
 use crate::api::read::memory::{Grant, GrowResult};
 use crate::api::read::walk::{Walk, fill, row_length, with_row};
 use crate::limits::API_PART_BYTES;
-use crate::net::Reserved;
+use crate::net::Reservation;
 use crate::reactor::serve;
 use crate::state::StateError;
 
@@ -25,7 +25,7 @@ pub(super) struct Output<'a> {
 /// What accounts for `Output::part`.
 enum Memory {
     None,
-    Part(Reserved),
+    Part(Reservation),
     /// The whole rest of the message.
     Rest {
         _grant: Grant,

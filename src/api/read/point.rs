@@ -128,7 +128,7 @@ fn try_reply_row(
     if length > API_PART_BYTES || !caller.has_memory(net, length) {
         return false;
     }
-    net.spend(1);
+    net.charge_keys(1);
     reply_get(core, net, caller, length, |out| {
         out.extend_from_slice(header);
         encode::put_single_row(out, row_length, write);

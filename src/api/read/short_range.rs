@@ -85,7 +85,7 @@ pub(in crate::api) fn serve_range(
     let mut run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
     // One row more tells that the range is long.
     let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
-    net.spend(run.counted());
+    net.charge_keys(run.counted());
     let short = match found && run.rows().len() <= API_DIRECT_ROWS {
         true => encode_short_range(&run, pinned, view, &core.pages, core.settings.identity),
         false => ShortRange::SlowPath,

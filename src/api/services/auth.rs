@@ -1,9 +1,9 @@
 //! The Auth service. Users and roles are replicated state: all but passwords is decided there.
 
-use crate::access::{AccessError, Answer as Accounts};
 use crate::api::core::{ApiCore, Context};
 use crate::api::error;
 use crate::api::peers::versions;
+use crate::auth::{AuthError, AuthResponse};
 use crate::grpc::{Code, Status};
 use crate::limits::access::LOGINS_WAITING_MAX;
 use crate::limits::pages::KEY_MAX_BYTES;
@@ -29,7 +29,7 @@ macro_rules! entry {
 }
 
 /// Puts a request through the log.
-async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, Accounts), Status> {
+async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
     match cx.propose(request, 0).await? {
         (header, ApplyResponse::Access(answer)) => Ok((Some(header), answer)),
         (_, other) => unreachable!("{other:?} is no answer about users"),
@@ -99,7 +99,7 @@ pub(super) async fn disable(cx: &Context, request: AuthDisableRequest) -> Result
 pub(super) async fn status(cx: &Context, request: AuthStatusRequest) -> Result<AuthStatusResponse, Status> {
     let request = entry!(auth_status, request);
     match propose(cx, request).await? {
-        (header, Accounts::Status(enabled, auth_revision)) => Ok(AuthStatusResponse {
+        (header, AuthResponse::Status(enabled, auth_revision)) => Ok(AuthStatusResponse {
             header,
             enabled,
             auth_revision,
@@ -115,7 +115,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
     let password: Arc<str> = password.into();
     cx.read_index().await?;
     loop {
-        let permissions = cx.permissions().ok_or_else(|| error::access(AccessError::NotEnabled))?;
+        let permissions = cx.permissions().ok_or_else(|| error::access(AuthError::NotEnabled))?;
         let hash = permissions
             .user(&name)
             .account()
@@ -123,7 +123,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
         let (passwords, given) = (cx.connections.with(|core, _| core.passwords.clone()), password.clone());
         if !run_password_job(cx, move || passwords.verify(&given, hash.as_deref())).await? {
             tracing::warn!(user = name, "refused a log-in: wrong name or password");
-            return Err(error::access(AccessError::AuthFailed));
+            return Err(error::access(AuthError::AuthFailed));
         }
         let signed = cx.connections.with(|core, _| core.signed_tokens.clone());
         let letters = (0..TOKEN_LETTERS).map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char);
@@ -147,7 +147,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
                 let token = run_password_job(cx, signed.signer(name, permissions.revision())).await?;
                 token.map_err(|reason| Status::new(Code::Unknown, reason))?
             }
-            (None, Accounts::Token(token)) => token,
+            (None, AuthResponse::Token(token)) => token,
             (None, other) => unreachable!("{other:?} is no token"),
         };
         return Ok(AuthenticateResponse { header, token });
@@ -179,7 +179,7 @@ pub(super) async fn user_list(cx: &Context, request: AuthUserListRequest) -> Res
 
 async fn names(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, Vec<String>), Status> {
     match propose(cx, request).await? {
-        (header, Accounts::Names(names)) => Ok((header, names)),
+        (header, AuthResponse::Names(names)) => Ok((header, names)),
         (_, other) => unreachable!("{other:?} has no names"),
     }
 }
@@ -238,7 +238,7 @@ pub(super) async fn role_add(cx: &Context, request: AuthRoleAddRequest) -> Resul
 pub(super) async fn role_get(cx: &Context, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse, Status> {
     let request = entry!(auth_role_get, request);
     match propose(cx, request).await? {
-        (header, Accounts::Permissions(perm)) => Ok(AuthRoleGetResponse { header, perm }),
+        (header, AuthResponse::Permissions(perm)) => Ok(AuthRoleGetResponse { header, perm }),
         (_, other) => unreachable!("{other:?} has no permissions"),
     }
 }

@@ -56,7 +56,7 @@ impl<'a> WaitQueue<'a> {
 
     /// Makes a call in the caller's name.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
-        self.client.ask(method.path(), request).await.map_err(as_client_error)
+        self.client.unary(method.path(), request).await.map_err(as_client_error)
     }
 
     /// The lease for a key: a new one for who has none.

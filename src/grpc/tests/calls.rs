@@ -160,10 +160,10 @@ fn a_call_that_ends_within_a_message_is_cut_off() {
         let expected = if length < 5 {
             Event::HalfClosed { call }
         } else {
-            Event::CutOff { call }
+            Event::Truncated { call }
         };
         assert_eq!(caller.data(1, &whole[..length], true), [expected], "{length} bytes");
-        caller.server.finish(call, &Status::cut_off_unary()).unwrap();
+        caller.server.finish(call, &Status::truncated_unary()).unwrap();
         assert_refused(&caller.answer(1), "200", "2", "unexpected EOF");
     }
 }

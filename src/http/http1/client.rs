@@ -47,7 +47,7 @@ pub enum ClientError {
     TooLarge,
     /// The peer ended the connection before the response was whole.
     #[error("the connection ended within a response")]
-    Cut,
+    Truncated,
 }
 
 /// Reads the responses on one connection, one after the other.
@@ -116,7 +116,11 @@ impl Responses {
     }
 
     fn want(&self) -> Result<Option<ResponseEvent>, ClientError> {
-        if self.ended { Err(ClientError::Cut) } else { Ok(None) }
+        if self.ended {
+            Err(ClientError::Truncated)
+        } else {
+            Ok(None)
+        }
     }
 
     fn head(&mut self) -> Result<Option<ResponseEvent>, ClientError> {
@@ -191,7 +195,7 @@ mod tests {
                     Ok(Some(event)) => event,
                     Ok(None) => break,
                     // Between two responses a connection may end.
-                    Err(ClientError::Cut) if events.last() == Some(&ResponseEvent::End) => break,
+                    Err(ClientError::Truncated) if events.last() == Some(&ResponseEvent::End) => break,
                     Err(error) => return Err(error),
                 };
                 match (events.last_mut(), event) {
@@ -238,7 +242,7 @@ mod tests {
         let cases = [
             ("SSH-2.0-x\r\n", ClientError::Malformed("no head of a response")),
             ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nok", ClientError::TooLarge),
-            ("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", ClientError::Cut),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", ClientError::Truncated),
             ("HTTP/1.1 200 OK\r\n\r\n0123456789", ClientError::TooLarge),
             (
                 "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
@@ -248,7 +252,7 @@ mod tests {
                 "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n",
                 ClientError::Malformed("malformed chunk size"),
             ),
-            ("HTTP/1.1 2", ClientError::Cut),
+            ("HTTP/1.1 2", ClientError::Truncated),
         ];
         for (bytes, error) in cases {
             assert_eq!(read(bytes.as_bytes(), 1, 9), Err(error), "{bytes:?}");

@@ -1,7 +1,7 @@
 //! Applies committed entries in batches. Each batch publishes a view before its replies are sent.
 
 use super::{Fatal, LogCore};
-use crate::access;
+use crate::auth;
 use crate::consensus::position::Position;
 use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
@@ -118,7 +118,7 @@ impl LogCore {
         {
             return Err(Fatal::TooOld(problem));
         }
-        if let Some(name) = access::name_too_long(&request) {
+        if let Some(name) = auth::name_too_long(&request) {
             return Err(Fatal::Entry {
                 index: position.index,
                 reason: format!(

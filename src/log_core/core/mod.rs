@@ -39,7 +39,7 @@ use super::storage::checkpoint::{Checkpoints, Event};
 use super::storage::compression::Compression;
 use super::storage::space::{self, Space};
 use super::storage::views::Views;
-use crate::access::ROOT;
+use crate::auth::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::io::disk::{Completion, Disk};

@@ -3,7 +3,7 @@
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one core are handled
 //! in order, but replies may arrive in any order.
 
-use crate::access::AccessError;
+use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::Counters;
 use crate::log_core::memory::MemoryUse;
@@ -167,7 +167,7 @@ pub enum Reply {
     LeaseChecked {
         token: u64,
         /// The error if permission is denied.
-        permitted: Result<(), AccessError>,
+        permitted: Result<(), AuthError>,
     },
     /// A lease's remaining TTL.
     TimeToLive {

@@ -3,7 +3,7 @@
 use super::messages::{
     DbSize, Dropped, LeaderAddress, MemberChange, MemberError, MoveError, NotPrimary, Reply, Request,
 };
-use crate::access::AccessError;
+use crate::auth::AuthError;
 use crate::mvcc::readers::Hold;
 use crate::mvcc::view::View;
 use crate::state::lease::{Renewer, TimeToLive as LeaseTimeToLive};
@@ -96,7 +96,7 @@ rpcs! {
         TimeToLive { lease } => lease
     }
     /// Checks that a user may read, or write, all keys of a lease.
-    CheckLease { user: (String, u64), id: Option<i64>, writes: bool } -> Result<(), AccessError> {
+    CheckLease { user: (String, u64), id: Option<i64>, writes: bool } -> Result<(), AuthError> {
         LeaseChecked { permitted } => permitted
     }
     /// Lists all lease IDs.

@@ -5,7 +5,7 @@ use crate::grpc::CallId;
 use crate::http::{self, http1::ResponseError};
 use crate::limits;
 use crate::net::connection::Connection;
-use crate::net::ids::{Behalf, Call, Exchange, RequestId};
+use crate::net::ids::{Call, Exchange, ParentRequest, RequestId};
 use crate::net::plain::PlainRequests;
 use crate::net::protocol::{Answer, Http1, Protocol};
 use crate::reactor::serve::Notify;
@@ -129,7 +129,7 @@ impl Net {
         let connection = &mut self.connections[slot];
         let has_room = match (&mut connection.protocol, exchange.request) {
             (Protocol::Grpc(grpc), RequestId::Stream(id)) => !grpc.http().is_open(id) || grpc.capacity(id) > 0,
-            _ => connection.held().answers < limits::HTTP_OUTPUT_BYTES,
+            _ => connection.held().responses < limits::HTTP_OUTPUT_BYTES,
         };
         if has_room {
             return None;
@@ -141,10 +141,10 @@ impl Net {
 
     /// Whether somebody still waits for what is done on their behalf. Who has ended their side of a connection of
     /// HTTP/1.1 is taken for gone, as by Go's server, though what is ready soon still gets there.
-    pub(in crate::net) fn is_awaited(&self, behalf: &Behalf) -> bool {
+    pub(in crate::net) fn is_awaited(&self, behalf: &ParentRequest) -> bool {
         let exchange = match behalf {
-            Behalf::Call(call, _) => return self.is_open(*call),
-            Behalf::Exchange(exchange) => *exchange,
+            ParentRequest::Call(call, _) => return self.is_open(*call),
+            ParentRequest::Exchange(exchange) => *exchange,
         };
         let Some(slot) = self.find(exchange.connection) else {
             return false;

@@ -1,7 +1,7 @@
 //! HTTP/1.1 on the port of gRPC.
 
 use super::*;
-use crate::net::{Listener, Speaks};
+use crate::net::{Listener, Protocols};
 
 /// Answers a request that was taken over with the length of its body, and ends the connection.
 pub async fn count_body(stream: Stream, mut connection: http::http1::Connection) {
@@ -78,26 +78,26 @@ fn the_service_learns_that_an_http1_peer_is_gone() {
     drop(socket);
 }
 
-fn listeners(speaks: Speaks) -> Arc<[Listener]> {
+fn listeners(protocols: Protocols) -> Arc<[Listener]> {
     Arc::new([Listener {
-        speaks,
+        protocols,
         ..Listener::default()
     }])
 }
 
 #[test]
 fn a_listener_for_one_protocol_speaks_no_other() {
-    let speaking = |speaks| {
+    let speaking = |protocols| {
         Server::start(Options {
-            listeners: listeners(speaks),
+            listeners: listeners(protocols),
             ..options()
         })
     };
-    let grpc = speaking(Speaks::Grpc);
+    let grpc = speaking(Protocols::Grpc);
     assert_eq!(exchange(&grpc, "GET /echo HTTP/1.1\r\nHost: x\r\n\r\n", false), "");
     with_client(&grpc, |client| async move { drop(client) });
     grpc.stop();
-    let http1 = speaking(Speaks::Http1);
+    let http1 = speaking(Protocols::Http1);
     let preface = exchange(&http1, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", true);
     assert!(preface.starts_with("HTTP/1.1 505"), "{preface}");
     let answer = exchange(&http1, "GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n", true);
@@ -108,7 +108,7 @@ fn a_listener_for_one_protocol_speaks_no_other() {
 #[test]
 fn the_service_takes_connections_of_peers_over() {
     let server = Server::start(Options {
-        listeners: listeners(Speaks::Http1),
+        listeners: listeners(Protocols::Http1),
         ..options()
     });
     let body = "x".repeat(100_000);

@@ -2,22 +2,22 @@
 
 use super::*;
 use crate::http::HeaderList;
-use crate::net::{Answer, Behalf, LocalCall, LocalClient};
+use crate::net::{LocalCall, LocalClient, LocalEvent, ParentRequest};
 
 /// How much of an endless answer is taken.
 const TAKEN: usize = 4 << 20;
 
 /// Has a conversation of messages, and answers with what was said.
 pub async fn converse(connections: Connections<Echo>, exchange: Exchange) {
-    let client = LocalClient::new(connections.clone(), Behalf::Exchange(exchange), Vec::new());
-    let said: String = client.ask(("echo", "Later"), &"unary".to_string()).await.unwrap();
+    let client = LocalClient::new(connections.clone(), ParentRequest::Exchange(exchange), Vec::new());
+    let said: String = client.unary(("echo", "Later"), &"unary".to_string()).await.unwrap();
     let mut said = vec![said];
     let mut stream = client.stream::<String>(("echo", "Unary")).unwrap();
     for text in ["one", "", "two"] {
         stream.send(&text.to_string()).await;
         said.push(stream.next().await.unwrap().unwrap());
     }
-    let refused = client.ask::<String>(("echo", "Nothing"), &0u32).await;
+    let refused = client.unary::<String>(("echo", "Nothing"), &0u32).await;
     said.push(refused.unwrap_err().message.to_string());
     connections.with(|_, net| net.respond(exchange, 200, &[], said.join(",").as_bytes()).unwrap());
 }
@@ -27,7 +27,7 @@ pub async fn converse(connections: Connections<Echo>, exchange: Exchange) {
 pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: String, message: Vec<u8>) {
     let headers = HeaderList::of([(":path", path.as_bytes())]);
     let timeout = (path == "/echo/Silent" && !message.is_empty()).then_some(Duration::from_millis(100));
-    let mut call = LocalCall::begin(&connections, Behalf::Exchange(exchange), &headers, timeout).unwrap();
+    let mut call = LocalCall::begin(&connections, ParentRequest::Exchange(exchange), &headers, timeout).unwrap();
     call.send(message.into(), true).await;
     if path == "/echo/Endless" {
         // Nothing is taken for a while.
@@ -36,9 +36,9 @@ pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: S
     let (mut lengths, mut bytes) = (Vec::new(), Vec::new());
     let code = loop {
         match call.next().await {
-            Answer::Message(length) => lengths.push(length.to_string()),
-            Answer::Part(part) => bytes.extend_from_slice(&part),
-            Answer::End(status) => break status.code.digits(),
+            LocalEvent::Message(length) => lengths.push(length.to_string()),
+            LocalEvent::Part(part) => bytes.extend_from_slice(&part),
+            LocalEvent::End(status) => break status.code.digits(),
         }
         if bytes.len() >= TAKEN {
             bytes.clear();

@@ -3,14 +3,14 @@
 use super::*;
 
 /// Longer than a test: nothing is given up for want of progress.
-fn patient(answers_bytes: usize, requests_bytes: usize) -> Options {
+fn patient(response_bytes_max: usize, request_bytes_max: usize) -> Options {
     Options {
         http: Arc::new(http::Config {
             stall: Duration::from_secs(600),
             ..http::Config::default()
         }),
-        answers_bytes,
-        requests_bytes,
+        response_bytes_max,
+        request_bytes_max,
         ..options()
     }
 }

@@ -66,12 +66,12 @@ impl Handler for Echo {
                 4
             }
             "/echo/Hold" => {
-                net.hold(call.connection);
+                net.pause_reading(call.connection);
                 net.finish(call, &Status::OK).unwrap();
                 0
             }
             "/echo/GoOn" => {
-                net.go_on(1);
+                net.resume_reading(1);
                 net.finish(call, &Status::OK).unwrap();
                 0
             }
@@ -203,8 +203,8 @@ fn options() -> Options {
         }),
         max_body: 1000,
         connections: 64,
-        answers_bytes: 64 << 20,
-        requests_bytes: 64 << 20,
+        response_bytes_max: 64 << 20,
+        request_bytes_max: 64 << 20,
         listeners: Arc::new([]),
     }
 }

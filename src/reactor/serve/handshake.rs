@@ -37,7 +37,7 @@ pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<
     // The handshake used the CRL from when it began, and the check of open connections may already have run.
     if acceptor.security.can_revoke() {
         let (security, chain) = (acceptor.security.clone(), stream.certificates());
-        if run_handshake(move || security.revocations().have(&chain)).await {
+        if run_handshake(move || security.revocations().contains_any(&chain)).await {
             return Err(handshake_error(&CertificateError::Revoked.into()));
         }
     }

@@ -2,7 +2,7 @@
 
 use super::harness::Member;
 use super::requests::{delete, nested, put, txn};
-use crate::access::{AccessError, Answer};
+use crate::auth::{AuthError, AuthResponse};
 use crate::proto::authpb::{Permission, permission::Type};
 use crate::proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGetRequest,
@@ -60,7 +60,7 @@ fn apply_as(
     member: &mut Member,
     name: &str,
     request: InternalRaftRequest,
-) -> Result<outcome::ApplyResponse, AccessError> {
+) -> Result<outcome::ApplyResponse, AuthError> {
     let header = RequestHeader {
         username: name.into(),
         auth_revision: member.state.accounts().revision(),
@@ -80,7 +80,7 @@ fn apply_as(
 #[test]
 fn apply_enforces_permissions() {
     let mut member = member();
-    let denied = Err(AccessError::PermissionDenied);
+    let denied = Err(AuthError::PermissionDenied);
     assert!(apply_as(&mut member, "ann", entry!(put: put("a", "v"))).is_ok());
     assert_eq!(apply_as(&mut member, "ann", entry!(put: put("c", "v"))), denied);
     assert_eq!(apply_as(&mut member, "", entry!(put: put("a", "v"))), denied);
@@ -129,7 +129,7 @@ fn users_survive_a_restart() {
         entry!(authenticate: request)
     };
     let index = member.index;
-    let token = outcome::ApplyResponse::Access(Answer::Token(format!("abc.{index}")));
+    let token = outcome::ApplyResponse::Access(AuthResponse::Token(format!("abc.{index}")));
     assert_eq!(apply_as(&mut member, "", login()), Ok(token));
     let revision = member.state.accounts().revision();
     let token_user = |member: &Member| {
@@ -146,12 +146,12 @@ fn users_survive_a_restart() {
         assert_eq!(token_user(&member), None);
         assert!(apply_as(&mut member, "ann", entry!(put: put("a", "v"))).is_ok());
         let denied = apply_as(&mut member, "ann", entry!(put: put("c", "v")));
-        assert_eq!(denied, Err(AccessError::PermissionDenied));
+        assert_eq!(denied, Err(AuthError::PermissionDenied));
         let roles = entry!(auth_user_get: AuthUserGetRequest { name: "ann".into() });
         let roles = apply_as(&mut member, "ann", roles);
         assert_eq!(
             roles,
-            Ok(outcome::ApplyResponse::Access(Answer::Names(vec!["role".into()])))
+            Ok(outcome::ApplyResponse::Access(AuthResponse::Names(vec!["role".into()])))
         );
     }
 }

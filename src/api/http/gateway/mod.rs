@@ -13,7 +13,7 @@ use crate::api::method::Method;
 use crate::grpc::{Code, Status, parse_timeout};
 use crate::http::http1::Request;
 use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::net::{Behalf, Exchange, LocalClient, Net};
+use crate::net::{Exchange, LocalClient, Net, ParentRequest};
 use crate::proto::json::{self, write_string};
 use crate::proto::schema::{self, Schema};
 use crate::reactor::serve;
@@ -42,7 +42,7 @@ pub(super) fn handle(
     let connections = core.connections().ok_or_else(error::stopped);
     match parsed.and_then(|parsed| Ok((parsed, connections?))) {
         Ok((parsed, connections)) => serve::spawn(async move {
-            let client = LocalClient::new(connections.clone(), Behalf::Exchange(exchange), parsed.metadata);
+            let client = LocalClient::new(connections.clone(), ParentRequest::Exchange(exchange), parsed.metadata);
             let mut responder =
                 Responder::new(connections, exchange, allowed_origin, parsed.method.streams_responses());
             let result = match client.begin(parsed.method.path(), parsed.timeout) {

@@ -13,7 +13,7 @@ use crate::api::read::memory::{Grant, GrowResult};
 use crate::grpc::{Code, Status};
 use crate::http::http1::ResponseError;
 use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
-use crate::net::{Answer, Connections, Exchange, LocalCall};
+use crate::net::{Connections, Exchange, LocalCall, LocalEvent};
 use crate::proto::json::Writer;
 use crate::proto::schema::Schema;
 use crate::reactor::serve;
@@ -77,7 +77,7 @@ pub(super) trait JsonSink {
             };
             left = left.saturating_sub(part.len());
             // While the client is waited for, the part counts as if it were still queued.
-            let _held = self.connections().with(|_, net| net.promise(part.len()));
+            let _held = self.connections().with(|_, net| net.force_reserve(part.len()));
             for piece in part.chunks(API_PART_BYTES) {
                 writer.feed(piece, self.out());
                 if self.out().len() >= API_PART_BYTES {
@@ -144,11 +144,11 @@ impl Responder {
                 continue;
             };
             match answer {
-                Answer::Message(length) if self.is_stream => self.send_line(&mut call, schema, length).await?,
-                Answer::Message(length) => self.write(&mut call, schema, length).await?,
-                Answer::Part(_) => return Err(truncated().into()),
-                Answer::End(status) if status == Status::OK => return Ok(()),
-                Answer::End(status) => return Err(status.into()),
+                LocalEvent::Message(length) if self.is_stream => self.send_line(&mut call, schema, length).await?,
+                LocalEvent::Message(length) => self.write(&mut call, schema, length).await?,
+                LocalEvent::Part(_) => return Err(truncated().into()),
+                LocalEvent::End(status) if status == Status::OK => return Ok(()),
+                LocalEvent::End(status) => return Err(status.into()),
             }
         }
     }
@@ -281,9 +281,9 @@ async fn reserve(grant: &mut Grant, bytes: usize) -> bool {
 /// The next part of the message in progress, or why there is none.
 async fn next_part(call: &mut LocalCall<ApiCore>) -> Result<Bytes, Status> {
     match call.next().await {
-        Answer::Part(part) => Ok(part),
-        Answer::End(status) if status != Status::OK => Err(status),
-        Answer::End(_) | Answer::Message(_) => Err(truncated()),
+        LocalEvent::Part(part) => Ok(part),
+        LocalEvent::End(status) if status != Status::OK => Err(status),
+        LocalEvent::End(_) | LocalEvent::Message(_) => Err(truncated()),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::api::http::response::{AllowedOrigin, Response, respond};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::http::http1::Request;
-use crate::net::{Answer, Behalf, Connections, Exchange, LocalCall, LocalClient, Net};
+use crate::net::{Connections, Exchange, LocalCall, LocalClient, LocalEvent, Net, ParentRequest};
 use crate::proto::schema::Schema;
 use crate::reactor::serve::{self, Notify};
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -88,7 +88,7 @@ pub(super) fn handle(
     serve::spawn(async move {
         let mut socket = Socket::new(connections.clone(), exchange, readable, message_max);
         socket.is_stream = is_stream;
-        let client = LocalClient::new(connections, Behalf::Exchange(exchange), metadata);
+        let client = LocalClient::new(connections, ParentRequest::Exchange(exchange), metadata);
         let begun = begun.and_then(|(method, schemas)| Ok((client.begin(method.path(), None)?, method, schemas)));
         let result = match begun {
             Ok((call, method, schemas)) => socket.serve(call, method, schemas).await,
@@ -190,10 +190,10 @@ impl Socket {
             let answer = call.try_next();
             let is_idle = answer.is_none();
             match answer {
-                Some(Answer::Message(length)) => self.send_message(&mut call, response, length).await?,
-                Some(Answer::End(status)) if status == Status::OK => return Ok(()),
-                Some(Answer::End(status)) => return Err(status.into()),
-                Some(Answer::Part(_)) | None => {}
+                Some(LocalEvent::Message(length)) => self.send_message(&mut call, response, length).await?,
+                Some(LocalEvent::End(status)) if status == Status::OK => return Ok(()),
+                Some(LocalEvent::End(status)) => return Err(status.into()),
+                Some(LocalEvent::Part(_)) | None => {}
             }
             while let Some(message) = waiting.front() {
                 if !call.try_send(message, method.is_unary()) {

@@ -73,7 +73,9 @@ impl Connections {
     /// Closes the connections whose certificates were revoked.
     pub fn close_revoked(&self, revocations: &Revocations) {
         let open = self.open.borrow();
-        let revoked = open.values().filter(|stream| revocations.have(&stream.certificates()));
+        let revoked = open
+            .values()
+            .filter(|stream| revocations.contains_any(&stream.certificates()));
         revoked.for_each(|stream| stream.shutdown(Shutdown::Both));
     }
 

@@ -24,7 +24,7 @@ fn acceptor(security: &Arc<Security>) -> Arc<Acceptor> {
         security: security.clone(),
         protocols: &[],
         checks_address: false,
-        of: "peer endpoint",
+        endpoint: "peer endpoint",
     })
 }
 

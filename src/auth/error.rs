@@ -2,7 +2,7 @@
 
 /// A refusal; `Display` gives the text that etcd puts on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AccessError {
+pub enum AuthError {
     /// Authentication is to be turned on, and there is no user `root`.
     #[error("etcdserver: root user does not exist")]
     NoRootUser,

@@ -1,7 +1,7 @@
 //! What of users and roles decides requests: immutable, for as long as nothing of them changes.
 
 use super::ROOT;
-use super::error::AccessError;
+use super::error::AuthError;
 use super::keys::KeySet;
 use super::tokens::Tokens;
 use crate::proto::authpb;
@@ -63,7 +63,7 @@ pub(super) fn has_password(user: &authpb::User) -> bool {
 
 /// Who asks for something: a user as of some permissions, or nobody.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker<'a> {
+pub struct Principal<'a> {
     /// The name; empty for nobody.
     pub name: &'a str,
     /// The revision of users and roles that the request was let in at; 0 for nobody's.
@@ -79,9 +79,9 @@ impl Permissions {
     }
 
     /// Somebody whom a request names.
-    pub fn asker<'a>(&'a self, name: &'a str, revision: u64) -> Asker<'a> {
+    pub fn principal<'a>(&'a self, name: &'a str, revision: u64) -> Principal<'a> {
         let user = self.users.get(name).map(|user| &**user);
-        Asker {
+        Principal {
             name,
             revision,
             user,
@@ -90,27 +90,27 @@ impl Permissions {
     }
 
     /// In whose name an entry was proposed.
-    pub fn proposer<'a>(&'a self, request: &'a InternalRaftRequest) -> Asker<'a> {
+    pub fn proposer<'a>(&'a self, request: &'a InternalRaftRequest) -> Principal<'a> {
         match &request.header {
-            Some(header) => self.asker(&header.username, header.auth_revision),
-            None => self.nobody(),
+            Some(header) => self.principal(&header.username, header.auth_revision),
+            None => self.anonymous(),
         }
     }
 
     /// Somebody who is known now.
-    pub fn user<'a>(&'a self, name: &'a str) -> Asker<'a> {
-        self.asker(name, self.revision)
+    pub fn user<'a>(&'a self, name: &'a str) -> Principal<'a> {
+        self.principal(name, self.revision)
     }
 
     /// A user of this name, if there is one.
-    pub fn known(&self, name: &str) -> Option<Asker<'_>> {
+    pub fn existing_user(&self, name: &str) -> Option<Principal<'_>> {
         let (name, _) = self.users.get_key_value(name)?;
         Some(self.user(name))
     }
 
     /// A user that was looked up before, at the same revision.
-    pub fn user_with<'a>(&'a self, name: &'a str, user: &'a User) -> Asker<'a> {
-        Asker {
+    pub fn user_with<'a>(&'a self, name: &'a str, user: &'a User) -> Principal<'a> {
+        Principal {
             name,
             revision: self.revision,
             user: Some(user),
@@ -124,53 +124,53 @@ impl Permissions {
     }
 
     /// Who has not said who it is.
-    pub fn nobody(&self) -> Asker<'_> {
-        self.asker("", 0)
+    pub fn anonymous(&self) -> Principal<'_> {
+        self.principal("", 0)
     }
 
     /// Who has a token that was given out at a log-in.
-    pub fn token(&self, text: &[u8], now: Duration) -> Option<Asker<'_>> {
+    pub fn token(&self, text: &[u8], now: Duration) -> Option<Principal<'_>> {
         self.tokens.user(text, now).map(|name| self.user(name))
     }
 }
 
-impl<'a> Asker<'a> {
+impl<'a> Principal<'a> {
     /// What is known of the user, if there is such a one.
     pub fn account(&self) -> Option<&'a User> {
         self.user
     }
 
     /// Refuses all but those with the role `root`.
-    pub fn may_administer(&self) -> Result<(), AccessError> {
+    pub fn may_administer(&self) -> Result<(), AuthError> {
         if self.name.is_empty() {
-            return Err(AccessError::UserEmpty);
+            return Err(AuthError::UserEmpty);
         }
-        match self.user.ok_or(AccessError::UserNotFound)?.is_root {
+        match self.user.ok_or(AuthError::UserNotFound)?.is_root {
             true => Ok(()),
-            false => Err(AccessError::PermissionDenied),
+            false => Err(AuthError::PermissionDenied),
         }
     }
 
     /// Refuses who may not read all keys of an interval.
-    pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AccessError> {
+    pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         self.may(|user| &user.reads, key, range_end)
     }
 
     /// Refuses who may not write all keys of an interval.
-    pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AccessError> {
+    pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         self.may(|user| &user.writes, key, range_end)
     }
 
-    fn may(&self, keys: impl Fn(&User) -> &KeySet, key: &[u8], range_end: &[u8]) -> Result<(), AccessError> {
+    fn may(&self, keys: impl Fn(&User) -> &KeySet, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         if self.revision == 0 {
-            return Err(AccessError::UserEmpty);
+            return Err(AuthError::UserEmpty);
         }
         if self.revision < self.permissions.revision {
-            return Err(AccessError::OldRevision);
+            return Err(AuthError::OldRevision);
         }
         match self.user {
             Some(user) if user.is_root || keys(user).contains(key, range_end) => Ok(()),
-            _ => Err(AccessError::PermissionDenied),
+            _ => Err(AuthError::PermissionDenied),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 type Make<T> = Box<dyn Fn(&[File]) -> Result<T, TlsError> + Send + Sync>;
 
 /// The value, and the files. While these make none, as when one of two was exchanged, the last one stays.
-pub struct Kept<T> {
+pub struct Reloadable<T> {
     files: Vec<File>,
     make: Make<T>,
     value: Arc<T>,
@@ -17,17 +17,17 @@ pub struct Kept<T> {
     told: Option<TlsError>,
 }
 
-impl<T> Kept<T> {
+impl<T> Reloadable<T> {
     /// Reads the files for the first time.
     pub fn load(
         mut files: Vec<File>,
         make: impl Fn(&[File]) -> Result<T, TlsError> + Send + Sync + 'static,
-    ) -> Result<Kept<T>, TlsError> {
+    ) -> Result<Reloadable<T>, TlsError> {
         for file in &mut files {
             file.refresh()?;
         }
         let value = Arc::new(make(&files)?);
-        Ok(Kept {
+        Ok(Reloadable {
             files,
             make: Box::new(make),
             value,

@@ -1,9 +1,9 @@
 //! The replicated state of users and roles. Each request does exactly what etcd's members do with it.
 
-use super::error::AccessError;
+use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::tokens::Tokens;
-use super::{Asker, ROOT};
+use super::{Principal, ROOT};
 use crate::limits::access::SIMPLE_TOKEN_TTL;
 use crate::limits::pages::KEY_MAX_BYTES;
 use crate::proto::authpb::{self, Permission, Role};
@@ -57,7 +57,7 @@ pub enum Change {
 
 /// What a request about users and roles is answered with.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum AuthResponse {
     /// It was done.
     Done,
     /// Whether authentication is on, and how often users and roles have changed.
@@ -70,7 +70,7 @@ pub enum Answer {
     Token(String),
 }
 
-type Answered = Result<Answer, AccessError>;
+type Answered = Result<AuthResponse, AuthError>;
 
 /// When an entry is applied, for what it does to tokens.
 #[derive(Clone, Copy, Debug)]
@@ -182,29 +182,36 @@ impl Accounts {
             return None;
         }
         let permissions = self.permissions().cloned();
-        let asker = permissions.as_ref().map(|permissions| permissions.proposer(request));
-        if let Some(answer) = self.apply_open(request, asker.as_ref(), Moment { index: before, now }) {
+        let principal = permissions.as_ref().map(|permissions| permissions.proposer(request));
+        if let Some(answer) = self.apply_open(request, principal.as_ref(), Moment { index: before, now }) {
             return Some(answer);
         }
-        let permitted = asker.map_or(Ok(()), |asker| asker.may_administer());
+        let permitted = principal.map_or(Ok(()), |principal| principal.may_administer());
         Some(permitted.and_then(|()| self.manage(request)))
     }
 
     /// What others than root may ask, too.
-    fn apply_open(&mut self, request: &InternalRaftRequest, asker: Option<&Asker<'_>>, at: Moment) -> Option<Answered> {
+    fn apply_open(
+        &mut self,
+        request: &InternalRaftRequest,
+        principal: Option<&Principal<'_>>,
+        at: Moment,
+    ) -> Option<Answered> {
         if request.auth_status.is_some() {
-            return Some(Ok(Answer::Status(self.is_enabled, self.revision)));
+            return Some(Ok(AuthResponse::Status(self.is_enabled, self.revision)));
         }
         if let Some(request) = &request.authenticate {
             return Some(self.authenticate(request, at));
         }
         if let Some(AuthUserGetRequest { name }) = &request.auth_user_get {
-            let refusal = asker.and_then(|asker| asker.may_administer().err().filter(|_| asker.name != name));
+            let refusal =
+                principal.and_then(|principal| principal.may_administer().err().filter(|_| principal.name != name));
             return Some(refusal.map_or_else(|| self.user_roles(name), Err));
         }
         if let Some(AuthRoleGetRequest { role }) = &request.auth_role_get {
             let has_role = |name: &str| self.users.get(name).is_some_and(|user| user.roles.contains(role));
-            let refusal = asker.and_then(|asker| asker.may_administer().err().filter(|_| !has_role(asker.name)));
+            let refusal =
+                principal.and_then(|principal| principal.may_administer().err().filter(|_| !has_role(principal.name)));
             return Some(refusal.map_or_else(|| self.role_permissions(role), Err));
         }
         None
@@ -216,7 +223,7 @@ impl Accounts {
             self.enable()
         } else if request.auth_disable.is_some() {
             self.disable();
-            Ok(Answer::Done)
+            Ok(AuthResponse::Done)
         } else if let Some(request) = &request.auth_user_add {
             self.add_user(request)
         } else if let Some(request) = &request.auth_user_delete {
@@ -236,23 +243,23 @@ impl Accounts {
         } else if let Some(request) = &request.auth_role_revoke_permission {
             self.revoke_permission(request)
         } else if request.auth_user_list.is_some() {
-            Ok(Answer::Names(self.users.keys().cloned().collect()))
+            Ok(AuthResponse::Names(self.users.keys().cloned().collect()))
         } else {
-            Ok(Answer::Names(self.roles.keys().cloned().collect()))
+            Ok(AuthResponse::Names(self.roles.keys().cloned().collect()))
         }
     }
 
     fn enable(&mut self) -> Answered {
         if self.is_enabled {
-            return Ok(Answer::Done);
+            return Ok(AuthResponse::Done);
         }
-        let root = self.users.get(ROOT).ok_or(AccessError::NoRootUser)?;
+        let root = self.users.get(ROOT).ok_or(AuthError::NoRootUser)?;
         if !root.roles.iter().any(|role| role == ROOT) {
-            return Err(AccessError::NoRootRole);
+            return Err(AuthError::NoRootRole);
         }
         (self.is_enabled, self.is_enabled_changed) = (true, true);
         self.permit_all();
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn disable(&mut self) {
@@ -266,11 +273,11 @@ impl Accounts {
     /// The password was checked before this was proposed.
     fn authenticate(&mut self, request: &InternalAuthenticateRequest, at: Moment) -> Answered {
         if !self.is_enabled {
-            return Err(AccessError::NotEnabled);
+            return Err(AuthError::NotEnabled);
         }
-        let user = self.users.get(&request.name).ok_or(AccessError::AuthFailed)?;
+        let user = self.users.get(&request.name).ok_or(AuthError::AuthFailed)?;
         if !has_password(user) {
-            return Err(AccessError::AuthFailed);
+            return Err(AuthError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, at.index);
         // Members whose tokens are signed propose none.
@@ -278,17 +285,17 @@ impl Accounts {
             let tokens = &mut Arc::make_mut(&mut self.permissions).tokens;
             tokens.give(token.as_bytes(), &request.name, at.now);
         }
-        Ok(Answer::Token(token))
+        Ok(AuthResponse::Token(token))
     }
 
     fn user_roles(&self, name: &str) -> Answered {
-        let user = self.users.get(name).ok_or(AccessError::UserNotFound)?;
-        Ok(Answer::Names(user.roles.clone()))
+        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
+        Ok(AuthResponse::Names(user.roles.clone()))
     }
 
     fn role_permissions(&self, name: &str) -> Answered {
-        let role = self.roles.get(name).ok_or(AccessError::RoleNotFound)?;
-        Ok(Answer::Permissions(match name {
+        let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
+        Ok(AuthResponse::Permissions(match name {
             ROOT => vec![Permission {
                 perm_type: authpb::permission::Type::Readwrite as i32,
                 key: Bytes::new(),
@@ -300,10 +307,10 @@ impl Accounts {
 
     fn add_user(&mut self, request: &AuthUserAddRequest) -> Answered {
         if request.name.is_empty() {
-            return Err(AccessError::UserEmpty);
+            return Err(AuthError::UserEmpty);
         }
         if self.users.contains_key(&request.name) {
-            return Err(AccessError::UserExists);
+            return Err(AuthError::UserExists);
         }
         let options = request.options.unwrap_or_default();
         let password = match options.no_password {
@@ -319,21 +326,21 @@ impl Accounts {
         };
         self.users.insert(request.name.clone(), user);
         self.user_changed(&request.name);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn delete_user(&mut self, name: &str) -> Answered {
         if self.is_enabled && name == ROOT {
-            return Err(AccessError::InvalidManagement);
+            return Err(AuthError::InvalidManagement);
         }
-        self.users.remove(name).ok_or(AccessError::UserNotFound)?;
+        self.users.remove(name).ok_or(AuthError::UserNotFound)?;
         Arc::make_mut(&mut self.permissions).tokens.take(name);
         self.user_changed(name);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Answered {
-        let user = self.users.get_mut(&request.name).ok_or(AccessError::UserNotFound)?;
+        let user = self.users.get_mut(&request.name).ok_or(AuthError::UserNotFound)?;
         user.password = match has_password(user) {
             true => password(&request.hashed_password)?,
             false => Bytes::new(),
@@ -341,42 +348,42 @@ impl Accounts {
         user.changed_revision = self.revision + 1;
         Arc::make_mut(&mut self.permissions).tokens.take(&request.name);
         self.user_changed(&request.name);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Answered {
-        let user = self.users.get_mut(&request.user).ok_or(AccessError::UserNotFound)?;
+        let user = self.users.get_mut(&request.user).ok_or(AuthError::UserNotFound)?;
         if request.role != ROOT && !self.roles.contains_key(&request.role) {
-            return Err(AccessError::RoleNotFound);
+            return Err(AuthError::RoleNotFound);
         }
         let Err(place) = user.roles.binary_search(&request.role) else {
-            return Ok(Answer::Done);
+            return Ok(AuthResponse::Done);
         };
         user.roles.insert(place, request.role.clone());
         self.user_changed(&request.user);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Answered {
         if self.is_enabled && request.name == ROOT && request.role == ROOT {
-            return Err(AccessError::InvalidManagement);
+            return Err(AuthError::InvalidManagement);
         }
-        let user = self.users.get_mut(&request.name).ok_or(AccessError::UserNotFound)?;
+        let user = self.users.get_mut(&request.name).ok_or(AuthError::UserNotFound)?;
         let before = user.roles.len();
         user.roles.retain(|role| *role != request.role);
         if user.roles.len() == before {
-            return Err(AccessError::RoleNotGranted);
+            return Err(AuthError::RoleNotGranted);
         }
         self.user_changed(&request.name);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn add_role(&mut self, name: &str) -> Answered {
         if name.is_empty() {
-            return Err(AccessError::RoleEmpty);
+            return Err(AuthError::RoleEmpty);
         }
         if self.roles.contains_key(name) {
-            return Err(AccessError::RoleExists);
+            return Err(AuthError::RoleExists);
         }
         let role = Role {
             name: Bytes::copy_from_slice(name.as_bytes()),
@@ -384,14 +391,14 @@ impl Accounts {
         };
         self.roles.insert(name.into(), role);
         self.role_changed(name);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn delete_role(&mut self, name: &str) -> Answered {
         if self.is_enabled && name == ROOT {
-            return Err(AccessError::InvalidManagement);
+            return Err(AuthError::InvalidManagement);
         }
-        self.roles.remove(name).ok_or(AccessError::RoleNotFound)?;
+        self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
         // Who had it is looked up before it goes from there.
         self.role_changed(name);
         for (user, account) in &mut self.users {
@@ -400,16 +407,16 @@ impl Accounts {
                 self.changed.insert(Name::User(user.clone()));
             }
         }
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> Answered {
-        let granted = request.perm.as_ref().ok_or(AccessError::PermissionNotGiven)?;
+        let granted = request.perm.as_ref().ok_or(AuthError::PermissionNotGiven)?;
         let end = RangeEnd::from_request(&granted.range_end);
         if granted.key.is_empty() || end.is_empty(&granted.key) {
-            return Err(AccessError::InvalidManagement);
+            return Err(AuthError::InvalidManagement);
         }
-        let role = self.roles.get_mut(&request.name).ok_or(AccessError::RoleNotFound)?;
+        let role = self.roles.get_mut(&request.name).ok_or(AuthError::RoleNotFound)?;
         let permissions = &mut role.key_permission;
         // Of those that begin at one key etcd looks at the first alone.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
@@ -429,19 +436,19 @@ impl Accounts {
             }
         }
         self.role_changed(&request.name);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn revoke_permission(&mut self, request: &AuthRoleRevokePermissionRequest) -> Answered {
-        let role = self.roles.get_mut(&request.role).ok_or(AccessError::RoleNotFound)?;
+        let role = self.roles.get_mut(&request.role).ok_or(AuthError::RoleNotFound)?;
         let before = role.key_permission.len();
         role.key_permission
             .retain(|permission| (&permission.key, &permission.range_end) != (&request.key, &request.range_end));
         if role.key_permission.len() == before {
-            return Err(AccessError::PermissionNotGranted);
+            return Err(AuthError::PermissionNotGranted);
         }
         self.role_changed(&request.role);
-        Ok(Answer::Done)
+        Ok(AuthResponse::Done)
     }
 
     fn count_change(&mut self) {
@@ -517,8 +524,8 @@ pub fn name_too_long(request: &InternalRaftRequest) -> Option<&str> {
 }
 
 /// The hash of a password, as it is proposed.
-fn password(hash: &str) -> Result<Bytes, AccessError> {
-    STANDARD.decode(hash).map(Bytes::from).map_err(|_| AccessError::BadHash)
+fn password(hash: &str) -> Result<Bytes, AuthError> {
+    STANDARD.decode(hash).map(Bytes::from).map_err(|_| AuthError::BadHash)
 }
 
 /// The name of a stored user or role, which stands in its key and its value.

@@ -3,8 +3,8 @@
 use super::connection::{Connection, Slot, Writing};
 use super::handler::Handler;
 use super::ids::{Call, ConnectionKey, Exchange, Id, RequestId};
-use super::memory::Held;
-use super::options::Speaks;
+use super::memory::MemoryUsage;
+use super::options::Protocols;
 use super::plain::News;
 use super::protocol::{Answer, Http1, Protocol};
 use super::table::Net;
@@ -49,12 +49,17 @@ impl<H: Handler> Driver<H> {
                 seen.extend_from_slice(&bytes);
                 let sniffed = http::sniff(seen);
                 let listener = self.net.connections[slot].info.listener;
-                let speaks = self.net.options.listeners.get(listener).map(|listener| listener.speaks);
-                match (speaks.unwrap_or_default(), sniffed) {
+                let protocols = self
+                    .net
+                    .options
+                    .listeners
+                    .get(listener)
+                    .map(|listener| listener.protocols);
+                match (protocols.unwrap_or_default(), sniffed) {
                     (_, Sniffed::More) => return,
-                    (Speaks::Grpc, Sniffed::Http1) => return self.disconnect(slot),
-                    (Speaks::Http1, _) | (Speaks::Both, Sniffed::Http1) => self.begin_http1(slot, now),
-                    (Speaks::Grpc | Speaks::Both, Sniffed::Http2) => self.begin_http2(slot, now),
+                    (Protocols::Grpc, Sniffed::Http1) => return self.disconnect(slot),
+                    (Protocols::Http1, _) | (Protocols::Both, Sniffed::Http1) => self.begin_http1(slot, now),
+                    (Protocols::Grpc | Protocols::Both, Sniffed::Http2) => self.begin_http2(slot, now),
                 }
             }
         }
@@ -90,7 +95,7 @@ impl<H: Handler> Driver<H> {
         let listener = self.net.options.listeners.get(connection.info.listener);
         // As in etcd, whose server of HTTP takes part where there is TLS alone.
         let plain_http =
-            listener.is_some_and(|listener| listener.security.is_some() && listener.speaks == Speaks::Both);
+            listener.is_some_and(|listener| listener.security.is_some() && listener.protocols == Protocols::Both);
         let config = match plain_http {
             false => self.net.options.grpc.clone(),
             true => Arc::new(grpc::Config {
@@ -179,9 +184,9 @@ impl<H: Handler> Driver<H> {
                     self.handler.half_closed(&mut self.net, named(id), tag);
                 }
             }
-            Event::CutOff { call: id } => {
+            Event::Truncated { call: id } => {
                 if let Some(tag) = self.net.tag(named(id)) {
-                    self.handler.cut_off(&mut self.net, named(id), tag);
+                    self.handler.truncated(&mut self.net, named(id), tag);
                 }
             }
             Event::Cancelled { call: id } => {
@@ -307,7 +312,7 @@ impl<H: Handler> Driver<H> {
     /// a socket with unread input would make the kernel throw away what is still on its way.
     fn remove(&mut self, slot: usize, side: Shutdown) {
         let connection = self.net.connections.remove(slot);
-        self.net.memory.change(connection.counted, Held::default());
+        self.net.memory.change(connection.counted, MemoryUsage::default());
         connection.stream.shutdown(side);
         connection.drained.iter().for_each(|drained| drained.notify());
         connection.resume.notify();
@@ -389,7 +394,7 @@ impl<H: Handler> Driver<H> {
             .connections
             .iter()
             .filter(|(_, each)| is_of(each.info.listener));
-        let revoked = secured.filter(|(_, each)| revocations.have(&each.stream.certificates()));
+        let revoked = secured.filter(|(_, each)| revocations.contains_any(&each.stream.certificates()));
         let revoked: Vec<usize> = revoked.map(|(slot, _)| slot).collect();
         for slot in revoked {
             let peer = self.net.connections[slot].info.address;
@@ -468,7 +473,7 @@ impl<H: Handler> Driver<H> {
         }
         self.net.given_away.push(self.net.key_of(slot));
         let connection = self.net.connections.remove(slot);
-        self.net.memory.change(connection.counted, Held::default());
+        self.net.memory.change(connection.counted, MemoryUsage::default());
         connection.resume.notify();
         if let Protocol::Http1(http1) = connection.protocol {
             self.handler.take_over(connection.stream, http1.connection, request);
@@ -551,7 +556,7 @@ impl<H: Handler> Driver<H> {
             };
             let since = writing.into_iter().chain(stalled).min();
             if let Some(since) =
-                since.filter(|since| connection.counted.answers > 0 && now >= *since + limits::NET_SHED_AFTER)
+                since.filter(|since| connection.counted.responses > 0 && now >= *since + limits::NET_SHED_AFTER)
             {
                 standing.push((since, slot));
             }
@@ -563,7 +568,7 @@ impl<H: Handler> Driver<H> {
             }
             tracing::warn!(
                 peer = ?self.net.connections[slot].info.address,
-                bytes = self.net.connections[slot].counted.answers,
+                bytes = self.net.connections[slot].counted.responses,
                 "closed a connection that is not read: answers take all that --memory-budget has for them"
             );
             self.disconnect(slot);
