@@ -1,4 +1,4 @@
-//! What a task of the core has to call methods with, as a client has its library.
+//! A typed gRPC client for calls that a task makes to the handler of its own core.
 
 use super::connections::Connections;
 use super::handler::Handler;
@@ -12,68 +12,68 @@ use prost::Message;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-/// Makes [local calls](super::local) on behalf of somebody, with metadata that says who that is.
+/// Makes [local calls](super::local) for a parent request, with metadata that identifies the user.
 pub struct LocalClient<H: Handler> {
     connections: Connections<H>,
-    behalf: ParentRequest,
+    parent: ParentRequest,
     metadata: Vec<(String, Vec<u8>)>,
 }
 
 impl<H: Handler> LocalClient<H> {
-    /// For calls with these fields, by their names in lower case.
-    pub fn new(connections: Connections<H>, behalf: ParentRequest, metadata: Vec<(String, Vec<u8>)>) -> LocalClient<H> {
+    /// Creates a client that sends `metadata` with each call. Field names must be in lower case.
+    pub fn new(connections: Connections<H>, parent: ParentRequest, metadata: Vec<(String, Vec<u8>)>) -> LocalClient<H> {
         LocalClient {
             connections,
-            behalf,
+            parent,
             metadata,
         }
     }
 
-    /// Begins a call of a service's method, of whose answers the task makes what it likes.
+    /// Starts a call of `(service, method)` and leaves its responses undecoded.
     pub fn begin(&self, method: (&str, &str), timeout: Option<Duration>) -> Result<LocalCall<H>, Status> {
         let path = format!("/{}/{}", method.0, method.1);
         let fields = self.metadata.iter();
         let fields = fields.map(|(name, value)| (name.as_str(), value.as_slice()));
         let headers = HeaderList::of([(":path", path.as_bytes())].into_iter().chain(fields));
-        LocalCall::begin(&self.connections, self.behalf, &headers, timeout)
+        LocalCall::begin(&self.connections, self.parent, &headers, timeout)
     }
 
     /// Makes a unary call.
     pub async fn unary<A: Message + Default>(&self, method: (&str, &str), request: &impl Message) -> Result<A, Status> {
         let mut stream = self.stream(method)?;
         stream.call.send(request.encode_to_vec().into(), true).await;
-        let answer = stream.next().await?;
-        // The status comes behind it.
+        let response = stream.next().await?;
+        // The status follows the message.
         stream.next().await?;
-        answer.ok_or_else(Status::no_unary_message)
+        response.ok_or_else(Status::no_unary_message)
     }
 
-    /// Begins a call whose answers come one by one.
+    /// Starts a streaming call.
     pub fn stream<A: Message + Default>(&self, method: (&str, &str)) -> Result<LocalStream<H, A>, Status> {
         Ok(LocalStream {
             call: self.begin(method, None)?,
-            is_over: false,
-            answers: PhantomData,
+            is_finished: false,
+            responses: PhantomData,
         })
     }
 }
 
-/// A call whose answers come one by one, until it is dropped.
+/// A streaming local call. Dropping it cancels the call.
 pub struct LocalStream<H: Handler, A> {
     call: LocalCall<H>,
-    is_over: bool,
-    answers: PhantomData<A>,
+    is_finished: bool,
+    responses: PhantomData<A>,
 }
 
 impl<H: Handler, A: Message + Default> LocalStream<H, A> {
-    /// Asks for something, once that is taken.
+    /// Sends a request, waiting while the handler has paused the call.
     pub async fn send(&mut self, request: &impl Message) {
         self.call.send(request.encode_to_vec().into(), false).await;
     }
 
-    /// The next answer; `None` when there are no more.
+    /// Returns the next response, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Result<Option<A>, Status> {
-        if self.is_over {
+        if self.is_finished {
             return Ok(None);
         }
         let mut parts: Vec<Bytes> = Vec::new();
@@ -86,7 +86,7 @@ impl<H: Handler, A: Message + Default> LocalStream<H, A> {
                     parts.push(part);
                 }
                 LocalEvent::End(status) => {
-                    self.is_over = true;
+                    self.is_finished = true;
                     return if status == Status::OK { Ok(None) } else { Err(status) };
                 }
             }

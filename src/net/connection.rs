@@ -1,4 +1,4 @@
-//! One connection as the driver sees it: what it speaks, its calls, what it holds.
+//! The driver's state for one connection: its protocol, its calls and its buffered bytes.
 
 use super::ids::ClientInfo;
 use super::memory::MemoryUsage;
@@ -9,48 +9,48 @@ use crate::reactor::serve::{Notify, Stream};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A call as the driver remembers it, by its stream's slot.
+/// The driver's record of a call, indexed by the slot of its stream.
 #[derive(Clone, Copy)]
-pub(super) struct Slot {
+pub(super) struct CallEntry {
     pub(super) id: CallId,
     pub(super) tag: u64,
     pub(super) deadline: Option<Duration>,
 }
 
-/// A buffer that the socket did not take whole, while its own task writes the rest.
+/// A buffer that the socket accepted only in part. A separate task writes the rest.
 #[derive(Clone, Copy)]
-pub(super) struct Writing {
+pub(super) struct PendingWrite {
     pub(super) left: usize,
-    /// The whole buffer, which goes when all of it is written.
+    /// The length of the whole buffer, which stays allocated until all of it is written.
     pub(super) length: usize,
-    /// When the socket last took something.
+    /// When the socket last accepted bytes.
     pub(super) progressed: Duration,
 }
 
-/// One connection.
+/// One accepted connection.
 pub(super) struct Connection {
     pub(super) generation: u32,
     pub(super) info: ClientInfo,
     pub(super) stream: Stream,
     pub(super) protocol: Protocol,
     pub(super) opened: Duration,
-    /// When something last came.
+    /// When bytes were last received.
     pub(super) received: Duration,
-    pub(super) calls: Vec<Option<Slot>>,
-    /// Requests over HTTP/2 that are no calls.
+    pub(super) calls: Vec<Option<CallEntry>>,
+    /// HTTP/2 requests that are not gRPC calls.
     pub(super) plain: PlainRequests,
-    pub(super) writing: Option<Writing>,
-    /// What it held when that was last looked at.
+    pub(super) writing: Option<PendingWrite>,
+    /// The usage last added to the core's totals by `Net::recount`.
     pub(super) counted: MemoryUsage,
     /// An empty buffer for the next output.
     pub(super) spare: Vec<u8>,
-    /// Wake who makes answers in parts.
+    /// Wakes the producers of streamed HTTP responses when the output has drained.
     pub(super) drained: Vec<Rc<Notify>>,
     pub(super) dirty: bool,
-    /// Events were left for the next turn; nothing is read before they are handed out.
-    pub(super) behind: bool,
-    /// They are left until the handler has it go on.
-    pub(super) held: bool,
+    /// Events were deferred to the next turn. Nothing is read until they are dispatched.
+    pub(super) has_backlog: bool,
+    /// Backpressure: events are deferred until the handler calls `Net::resume_reading`.
+    pub(super) paused: bool,
     /// Wakes the reading task when it may read again.
     pub(super) resume: Rc<Notify>,
 }
@@ -60,13 +60,13 @@ impl Connection {
         self.writing.map_or(0, |writing| writing.left) + self.protocol.buffered_bytes()
     }
 
-    /// The driver's notes on a call.
-    pub(super) fn slot(&self, id: CallId) -> Option<&Slot> {
+    /// Returns the record of a call.
+    pub(super) fn slot(&self, id: CallId) -> Option<&CallEntry> {
         self.calls.get(id.slot())?.as_ref().filter(|slot| slot.id == id)
     }
 
-    /// Takes notes on a call that began.
-    pub(super) fn remember(&mut self, slot: Slot) {
+    /// Records a call that has started.
+    pub(super) fn remember(&mut self, slot: CallEntry) {
         let index = slot.id.slot();
         if self.calls.len() <= index {
             self.calls.resize(index + 1, None);
@@ -74,8 +74,8 @@ impl Connection {
         self.calls[index] = Some(slot);
     }
 
-    /// What the connection holds.
-    pub(super) fn held(&self) -> MemoryUsage {
+    /// The bytes that the connection currently buffers.
+    pub(super) fn memory_usage(&self) -> MemoryUsage {
         let (responses, requests) = match &self.protocol {
             Protocol::Unknown(bytes) => (0, bytes.len()),
             Protocol::Grpc(grpc) => {

@@ -1,4 +1,4 @@
-//! All connections of one serve core: accepting, reading, the turn, the timer, shutdown.
+//! The tasks behind a serve core's connections: accept, read, write, end-of-turn flush, timer and shutdown.
 
 use super::driver::{Driver, Flushed};
 use super::handler::Handler;
@@ -17,7 +17,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The connections and the handler of the calling serve core. Clones are the same.
+/// The connections and the handler of the current serve core. Clones share the same state.
 pub struct Connections<H: Handler> {
     shared: Rc<Shared<H>>,
 }
@@ -35,7 +35,7 @@ impl<H: Handler> Clone for Connections<H> {
 }
 
 impl<H: Handler> Connections<H> {
-    /// Without connections yet; starts the tasks of the turn and of the timer on the calling core.
+    /// Creates an empty set, and spawns its flush, timer and revocation tasks on the current core.
     pub fn new(handler: H, options: Options) -> Connections<H> {
         let net = Net::new(options);
         let core = Connections {
@@ -46,18 +46,18 @@ impl<H: Handler> Connections<H> {
         };
         serve::spawn(core.clone().run_turns());
         serve::spawn(run_timer(Rc::downgrade(&core.shared)));
-        for security in core.revocable() {
+        for security in core.configs_with_crl() {
             let secured = security.clone();
             let end = move |shared, revocations: &_| {
-                Connections { shared }.drive(|driver| driver.end_revoked(&secured, revocations));
+                Connections { shared }.drive(|driver| driver.close_revoked(&secured, revocations));
             };
             serve::spawn(serve::watch_revocations(Rc::downgrade(&core.shared), security, end));
         }
         core
     }
 
-    /// Lets the handler do something outside of a connection's events, say with a mailbox's messages. What it sends is
-    /// flushed, and `turn_end` called, at the end of the turn.
+    /// Runs the handler outside of a connection event, for example on mailbox messages. At the end of the turn,
+    /// `turn_end` is called and the output is flushed.
     pub fn with<R>(&self, act: impl FnOnce(&mut H, &mut Net) -> R) -> R {
         self.drive(|driver| act(&mut driver.handler, &mut driver.net))
     }
@@ -71,12 +71,12 @@ impl<H: Handler> Connections<H> {
         result
     }
 
-    /// Has a turn come.
+    /// Schedules the end-of-turn flush.
     pub(super) fn wake(&self) {
         self.shared.turn.notify();
     }
 
-    /// Takes connections from the acceptor until it has stopped.
+    /// Receives connections from the acceptor thread until it stops.
     pub async fn accept_all(&self, mut accepted: AcceptedReceiver, mut waiter: BellWaiter) {
         loop {
             match accepted.pop() {
@@ -91,14 +91,14 @@ impl<H: Handler> Connections<H> {
         }
     }
 
-    /// Takes one connection.
+    /// Adds an accepted connection, or closes it if the core is at its limit or shutting down.
     pub fn accept(&self, connection: Accepted) {
         let net = &mut self.shared.driver.borrow_mut().net;
-        let open = net.connections.len() + net.lingering.len() + net.greeting;
+        let open = net.connections.len() + net.lingering.len() + net.handshakes;
         if net.closing || open >= net.options.connections {
             tracing::warn!(
                 limit = net.options.connections,
-                "closed a new connection: too many, or shutting down"
+                "rejected connection: connection limit reached, or server is shutting down"
             );
             return;
         }
@@ -107,8 +107,8 @@ impl<H: Handler> Connections<H> {
         let plaintext = listener.and_then(|listener| listener.plaintext);
         match listener.and_then(|listener| listener.security.clone()) {
             Some(acceptor) => {
-                net.greeting += 1;
-                serve::spawn(greet(
+                net.handshakes += 1;
+                serve::spawn(tls_handshake(
                     Rc::downgrade(&self.shared),
                     stream,
                     connection.listener,
@@ -120,21 +120,21 @@ impl<H: Handler> Connections<H> {
         }
     }
 
-    /// Begins with a connection that is ready to speak HTTP.
+    /// Registers a connection that is ready for HTTP, and spawns its read task.
     fn begin(&self, net: &mut Net, stream: Stream, listener: usize) {
         let address = stream.peer_address();
-        let shown = stream.certificates();
+        let chain = stream.certificates();
         let info = ClientInfo {
             address,
             listener,
-            common_name: shown.first().and_then(common_name).map(Rc::from),
+            common_name: chain.first().and_then(common_name).map(Rc::from),
         };
         let (key, resume) = net.insert(stream.clone(), info);
         serve::spawn(self.clone().read(key, stream, resume));
     }
 
-    /// What secures connections and knows of revoked certificates.
-    fn revocable(&self) -> Vec<Arc<Security>> {
+    /// The distinct TLS configurations of the listeners that have a certificate revocation list (CRL).
+    fn configs_with_crl(&self) -> Vec<Arc<Security>> {
         let listeners = self.shared.driver.borrow().net.options.listeners.clone();
         let acceptors = listeners.iter().filter_map(|listener| listener.security.as_ref());
         let mut found: Vec<Arc<Security>> = Vec::new();
@@ -146,8 +146,8 @@ impl<H: Handler> Connections<H> {
         found
     }
 
-    /// Ends all connections: tells the handler and the peers, waits at most `bound` for calls to end, and closes what
-    /// is left. Connections no longer accepted are not this core's business: stop the acceptor first.
+    /// Shuts down gracefully: notifies the handler and the peers, waits at most `bound` for calls to complete, and
+    /// closes the remaining connections. Stop the acceptor first.
     pub async fn shutdown(&self, bound: Duration) {
         self.drive(|driver| {
             driver.handler.shutting_down(&mut driver.net);
@@ -161,7 +161,7 @@ impl<H: Handler> Connections<H> {
             let slots: Vec<usize> = driver.net.connections.iter().map(|(slot, _)| slot).collect();
             slots.into_iter().for_each(|slot| driver.disconnect(slot));
         });
-        // Lets the peers read the last of it.
+        // Let the peers read the final bytes.
         while Instant::now() < until && !self.shared.driver.borrow().net.lingering.is_empty() {
             serve::sleep(Duration::from_millis(5)).await;
         }
@@ -171,14 +171,15 @@ impl<H: Handler> Connections<H> {
                 .drain(..)
                 .for_each(|(_, stream)| stream.shutdown(Shutdown::Both));
         });
-        // The tasks go with their sockets, so that the handler, and the mailboxes it holds, go with the last clone.
+        // Tasks exit once their sockets close. Wait for them, so that the last clone drops the handler and its
+        // mailboxes.
         let until = Instant::now() + limits::NET_TASK_EXIT_TIMEOUT;
         while Instant::now() < until && Rc::strong_count(&self.shared) > 1 {
             serve::sleep(Duration::from_millis(1)).await;
         }
     }
 
-    /// A connection's reading task.
+    /// The read task of a connection.
     async fn read(self, key: ConnectionKey, stream: Stream, resume: Rc<Notify>) {
         loop {
             let wants_read = {
@@ -191,7 +192,7 @@ impl<H: Handler> Connections<H> {
                     resume.notified().await;
                     continue;
                 }
-                None if self.shared.driver.borrow_mut().was_given_away(key) => return,
+                None if self.shared.driver.borrow_mut().was_handed_off(key) => return,
                 None => return self.drain(&stream).await,
             }
             let received = stream.receive().await;
@@ -206,7 +207,7 @@ impl<H: Handler> Connections<H> {
         }
     }
 
-    /// Reads away what a peer still sends on a connection that is over, until it ends or the timer closes the socket.
+    /// Discards input on a closed connection, until the peer closes its side or the timer closes the socket.
     async fn drain(&self, stream: &Stream) {
         while stream.receive().await.is_ok_and(|bytes| !bytes.is_empty()) {}
         let closed = |other: &Stream| other.is_same(stream);
@@ -214,12 +215,12 @@ impl<H: Handler> Connections<H> {
         lingering.retain(|(_, other)| !closed(other));
     }
 
-    /// Writes what a socket did not take at once.
+    /// Writes the rest of a buffer that the socket did not accept at once.
     async fn write(self, key: ConnectionKey, stream: Stream, buffer: Vec<u8>, mut sent: usize) {
         let mut failed = false;
         while sent < buffer.len() && !failed {
             match stream.write(&buffer[sent..]).await {
-                Ok(taken) if taken > 0 => sent += taken,
+                Ok(written) if written > 0 => sent += written,
                 _ => failed = true,
             }
             let net = &mut self.shared.driver.borrow_mut().net;
@@ -242,7 +243,7 @@ impl<H: Handler> Connections<H> {
         });
     }
 
-    /// At the end of every turn: the handler sends what it has gathered, then every marked connection is flushed.
+    /// At the end of every turn, lets the handler send its batched work and then flushes every dirty connection.
     async fn run_turns(self) {
         let mut marked = Vec::new();
         loop {
@@ -269,7 +270,7 @@ impl<H: Handler> Connections<H> {
                     let (key, stream) = (driver.net.key_of(slot), driver.net.connections[slot].stream.clone());
                     serve::spawn(self.clone().write(key, stream, buffer, sent));
                 }
-                driver.give_away(slot);
+                driver.hand_off(slot);
             }
             any_events |= driver.wake_waiting();
             if any_events || !driver.net.dirty.is_empty() {
@@ -279,8 +280,8 @@ impl<H: Handler> Connections<H> {
     }
 }
 
-/// Shakes hands with who has connected; only then it is a connection.
-async fn greet<H: Handler>(
+/// Performs the TLS handshake, and registers the connection if it succeeds.
+async fn tls_handshake<H: Handler>(
     shared: Weak<Shared<H>>,
     stream: Stream,
     listener: usize,
@@ -300,7 +301,7 @@ async fn greet<H: Handler>(
     let Some(shared) = shared.upgrade() else { return };
     let core = Connections { shared };
     let net = &mut core.shared.driver.borrow_mut().net;
-    net.greeting -= 1;
+    net.handshakes -= 1;
     match result.unwrap_or_else(|| Err(io::Error::other("TLS handshake timed out"))) {
         Ok((stream, listener)) if !net.closing => core.begin(net, stream, listener),
         Ok(_) => {}
@@ -308,7 +309,7 @@ async fn greet<H: Handler>(
     }
 }
 
-/// Looks at the connections' clocks again and again while there is a core.
+/// Checks timeouts every `NET_TICK`, until the connections are dropped.
 async fn run_timer<H: Handler>(shared: Weak<Shared<H>>) {
     loop {
         serve::sleep(limits::NET_TICK).await;

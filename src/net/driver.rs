@@ -1,12 +1,12 @@
-//! One connection's part of a turn: bytes in, events to the handler, output to the socket.
+//! Drives one connection through a turn: parses input, dispatches events to the handler and flushes output.
 
-use super::connection::{Connection, Slot, Writing};
+use super::connection::{CallEntry, Connection, PendingWrite};
 use super::handler::Handler;
 use super::ids::{Call, ConnectionKey, Exchange, Id, RequestId};
 use super::memory::MemoryUsage;
 use super::options::Protocols;
-use super::plain::News;
-use super::protocol::{Answer, Http1, Protocol};
+use super::plain::PlainEvent;
+use super::protocol::{Http1, Protocol, ResponseState};
 use super::table::Net;
 use crate::grpc::{self, Code, Event, Status};
 use crate::http::{self, Sniffed, http1};
@@ -18,26 +18,26 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How a flush left a connection.
+/// The state of a connection after a flush.
 pub(super) enum Flushed {
-    /// Everything is out.
+    /// All output was written.
     Done,
-    /// The socket took enough for one turn; the rest goes in the next.
+    /// The connection has used up its budget for this turn; the rest follows in the next.
     Again,
-    /// The socket is full: this buffer is to be written from here on, by a task of its own.
+    /// The socket is full. A separate task must write this buffer from this offset on.
     Blocked(Vec<u8>, usize),
-    /// The connection is over and was removed.
-    Over,
+    /// The connection was closed and removed.
+    Closed,
 }
 
-/// A core's connections, and who answers them.
+/// A core's connections and their handler.
 pub(super) struct Driver<H> {
     pub(super) handler: H,
     pub(super) net: Net,
 }
 
 impl<H: Handler> Driver<H> {
-    /// Takes what the socket gave.
+    /// Processes bytes read from the socket.
     pub(super) fn receive(&mut self, slot: usize, bytes: Bytes) {
         let now = self.net.tick();
         self.net.statistics.received_bytes += bytes.len() as u64;
@@ -68,11 +68,11 @@ impl<H: Handler> Driver<H> {
         self.net.recount(slot);
         let connection = &self.net.connections[slot];
         let has_body = matches!(connection.protocol, Protocol::Http1(_)) && connection.counted.requests > 0;
-        if has_body && self.net.memory.has_too_many_requests() {
-            tracing::warn!("closed an HTTP/1.1 connection: bodies take all that --memory-budget has for requests");
+        if has_body && self.net.memory.requests_over_limit() {
+            tracing::warn!("closed HTTP/1.1 connection: request bodies exceed their share of --memory-budget");
             return self.disconnect(slot);
         }
-        self.give_away(slot);
+        self.hand_off(slot);
     }
 
     fn begin_http1(&mut self, slot: usize, now: Duration) {
@@ -93,7 +93,7 @@ impl<H: Handler> Driver<H> {
         let seen = Bytes::from(std::mem::take(seen));
         let http = http::Connection::new(self.net.options.http.clone(), connection.opened);
         let listener = self.net.options.listeners.get(connection.info.listener);
-        // As in etcd, whose server of HTTP takes part where there is TLS alone.
+        // As in etcd, whose HTTP server handles HTTP/2 only over TLS.
         let plain_http =
             listener.is_some_and(|listener| listener.security.is_some() && listener.protocols == Protocols::Both);
         let config = match plain_http {
@@ -108,41 +108,41 @@ impl<H: Handler> Driver<H> {
         connection.protocol = Protocol::Grpc(Box::new(grpc));
     }
 
-    /// Hands events to the handler, so many that the other connections have their turn soon; the rest follows in the
-    /// next turn. Whether there were any.
+    /// Dispatches at most `NET_EVENTS_PER_TURN` events, so that other connections are not starved; the rest follows in
+    /// the next turn. Returns whether there were any.
     fn pump(&mut self, slot: usize) -> bool {
-        let held = self.net.connections[slot].counted;
-        let (assembly_max, queue_max) = (self.net.memory.assembly_max(held), self.net.memory.queue_max(held));
+        let usage = self.net.connections[slot].counted;
+        let (assembly_max, queue_max) = (self.net.memory.assembly_max(usage), self.net.memory.queue_max(usage));
         if let Protocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
             grpc.set_assembly_max(assembly_max);
             grpc.http().set_queue_max(queue_max);
         }
         self.net.spent = 0;
         let mut count = 0;
-        while count + self.net.spent < limits::NET_EVENTS_PER_TURN && !self.net.connections[slot].held {
+        while count + self.net.spent < limits::NET_EVENTS_PER_TURN && !self.net.connections[slot].paused {
             if !self.next_event(slot) {
-                self.net.connections[slot].behind = false;
+                self.net.connections[slot].has_backlog = false;
                 return count > 0;
             }
             count += 1;
         }
-        self.net.connections[slot].behind = true;
-        if !self.net.connections[slot].held {
+        self.net.connections[slot].has_backlog = true;
+        if !self.net.connections[slot].paused {
             self.net.mark(slot);
         }
         count > 0
     }
 
-    /// Hands out every event there is, at the end of a connection.
+    /// Dispatches all remaining events of a connection that is closing.
     fn pump_all(&mut self, slot: usize) {
-        self.net.connections[slot].behind = true;
-        while self.net.connections[slot].behind {
-            self.net.connections[slot].held = false;
+        self.net.connections[slot].has_backlog = true;
+        while self.net.connections[slot].has_backlog {
+            self.net.connections[slot].paused = false;
             self.pump(slot);
         }
     }
 
-    /// Handles the next event. Whether there was one.
+    /// Dispatches the next event. Returns whether there was one.
     fn next_event(&mut self, slot: usize) -> bool {
         let Protocol::Grpc(grpc) = &mut self.net.connections[slot].protocol else {
             return self.next_http1(slot);
@@ -168,7 +168,7 @@ impl<H: Handler> Driver<H> {
                 let head = self.handler.head(&grpc.request(), info);
                 let tag = self.handler.started(&mut self.net, named(id), head, timeout);
                 let deadline = timeout.map(|timeout| self.net.now().saturating_add(timeout));
-                self.net.connections[slot].remember(Slot { id, tag, deadline });
+                self.net.connections[slot].remember(CallEntry { id, tag, deadline });
             }
             Event::Message {
                 call: id,
@@ -203,7 +203,7 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Something came of a request over HTTP/2 that is no call.
+    /// Handles an event of an HTTP/2 request that is not a gRPC call.
     fn plain_event(&mut self, slot: usize, event: http::Event) {
         let key = self.net.key_of(slot);
         let max_body = self.net.options.max_body;
@@ -215,23 +215,23 @@ impl<H: Handler> Driver<H> {
             connection: key,
             request: RequestId::Stream(stream),
         };
-        match connection.plain.take(event, grpc.http(), max_body) {
+        match connection.plain.on_event(event, grpc.http(), max_body) {
             None => {}
-            Some(News::Request(id, request, body)) => {
+            Some(PlainEvent::Request(id, request, body)) => {
                 self.handler.http_request(&mut self.net, named(id), request, body);
             }
-            Some(News::Gone(id)) => self.handler.http_gone(&mut self.net, named(id)),
+            Some(PlainEvent::Gone(id)) => self.handler.http_gone(&mut self.net, named(id)),
         }
         self.net.mark(slot);
     }
 
-    /// Sends what a marked connection has to send, as far as the socket takes it. Sets `any_events` if room that came
-    /// up made the handler do something.
+    /// Writes the output of a dirty connection, as far as the socket accepts it. Sets `any_events` if the handler
+    /// received events meanwhile, as it does when send capacity frees up.
     pub(super) fn flush(&mut self, slot: usize, any_events: &mut bool) -> Flushed {
         let mut sent = 0;
         loop {
             *any_events |= self.pump(slot);
-            let behind = self.net.connections[slot].behind;
+            let has_backlog = self.net.connections[slot].has_backlog;
             let now = self.net.now();
             let connection = &mut self.net.connections[slot];
             if connection.writing.is_some() {
@@ -242,63 +242,63 @@ impl<H: Handler> Driver<H> {
             if output.is_empty() {
                 connection.spare = shrunk(output);
                 connection.drained.drain(..).for_each(|drained| drained.notify());
-                if behind {
+                if has_backlog {
                     return Flushed::Again;
                 }
                 return self.after_flush(slot);
             }
             self.net.statistics.sends += 1;
-            let taken = match self.net.connections[slot].stream.try_write(&output) {
-                Ok(taken) => taken,
+            let written = match self.net.connections[slot].stream.try_write(&output) {
+                Ok(written) => written,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => {
                     self.disconnect(slot);
-                    return Flushed::Over;
+                    return Flushed::Closed;
                 }
             };
-            self.net.statistics.sent_bytes += taken as u64;
+            self.net.statistics.sent_bytes += written as u64;
             let connection = &mut self.net.connections[slot];
-            if taken < output.len() {
+            if written < output.len() {
                 let length = output.len();
-                connection.writing = Some(Writing {
-                    left: length - taken,
+                connection.writing = Some(PendingWrite {
+                    left: length - written,
                     length,
                     progressed: now,
                 });
-                return Flushed::Blocked(output, taken);
+                return Flushed::Blocked(output, written);
             }
             connection.spare = output;
             connection.spare.clear();
-            sent += taken;
-            let goes_on = behind && !self.net.connections[slot].held;
-            if sent >= limits::NET_FLUSH_BYTES || goes_on {
+            sent += written;
+            let has_more_events = has_backlog && !self.net.connections[slot].paused;
+            if sent >= limits::NET_FLUSH_BYTES || has_more_events {
                 self.net.mark(slot);
                 return Flushed::Again;
             }
         }
     }
 
-    /// Nothing is left to be sent: ends a connection that is over, lets the others read.
+    /// Once all output is written, removes the connection if it is closed, or else resumes reading.
     fn after_flush(&mut self, slot: usize) -> Flushed {
         let connection = &mut self.net.connections[slot];
         if let Some(reason) = connection.protocol.closed() {
             tracing::debug!(peer = ?connection.info.address, "connection closed: {reason}");
             self.forget_exchange(slot);
             self.remove(slot, Shutdown::Write);
-            return Flushed::Over;
+            return Flushed::Closed;
         }
         connection.resume.notify();
         Flushed::Done
     }
 
-    /// Whether the connection's task should read on.
+    /// Whether the read task should read. Not reading propagates backpressure to the peer through TCP.
     pub(super) fn wants_read(&mut self, slot: usize) -> bool {
         let is_full = self.net.memory.is_full();
         let connection = &mut self.net.connections[slot];
-        !connection.behind && connection.protocol.wants_read() && !(is_full && connection.writing.is_some())
+        !connection.has_backlog && connection.protocol.wants_read() && !(is_full && connection.writing.is_some())
     }
 
-    /// The socket is gone: tells the handler of every call, and forgets the connection.
+    /// Handles a lost socket: cancels every call and removes the connection.
     pub(super) fn disconnect(&mut self, slot: usize) {
         if let Protocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
             grpc.http().disconnect();
@@ -308,8 +308,8 @@ impl<H: Handler> Driver<H> {
         self.remove(slot, Shutdown::Both);
     }
 
-    /// Forgets a connection. With `Shutdown::Write` the peer gets time to read the end and to close its side: closing
-    /// a socket with unread input would make the kernel throw away what is still on its way.
+    /// Removes a connection. With `Shutdown::Write` the socket lingers, so that the peer can read the final bytes and
+    /// close its side: closing a socket with unread input makes the kernel discard the output in flight.
     fn remove(&mut self, slot: usize, side: Shutdown) {
         let connection = self.net.connections.remove(slot);
         self.net.memory.change(connection.counted, MemoryUsage::default());
@@ -323,10 +323,10 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Does what is due by the clock, on every connection.
+    /// Enforces deadlines, timeouts and memory limits on every connection.
     pub(super) fn on_timer(&mut self) {
         let now = self.net.tick();
-        let crowded = self.net.memory.is_crowded();
+        let request_pressure = self.net.memory.has_request_pressure();
         let slots: Vec<usize> = self.net.connections.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
             self.expire_calls(slot, now);
@@ -337,15 +337,17 @@ impl<H: Handler> Driver<H> {
                 .is_some_and(|writing| now >= writing.progressed + stall);
             let silent = matches!(connection.protocol, Protocol::Unknown(_))
                 && now >= connection.opened + Duration::from_secs(limits::HTTP_PREFACE_SECONDS);
-            // Parts of requests that nobody goes on with make room for others.
-            let hoarding = crowded && connection.counted.requests > 0 && now >= connection.received + stall;
-            if stalled || silent || hoarding {
+            // Under memory pressure, drop stalled partial requests to free memory for other clients.
+            let request_stalled =
+                request_pressure && connection.counted.requests > 0 && now >= connection.received + stall;
+            if stalled || silent || request_stalled {
                 self.disconnect(slot);
                 continue;
             }
-            // What is being written gets on, or else it has stalled.
-            let is_written = connection.writing.is_some() && matches!(connection.protocol, Protocol::Http1(_));
-            if !is_written && connection.protocol.on_timer(now) {
+            // An HTTP/1.1 write in flight is making progress, or the stall check above would have closed the
+            // connection.
+            let is_writing = connection.writing.is_some() && matches!(connection.protocol, Protocol::Http1(_));
+            if !is_writing && connection.protocol.on_timer(now) {
                 self.net.mark(slot);
             }
         }
@@ -360,7 +362,7 @@ impl<H: Handler> Driver<H> {
         });
     }
 
-    /// Ends the calls whose time is over, as grpc-go's server does.
+    /// Fails the calls whose deadline has passed, as grpc-go's server does.
     fn expire_calls(&mut self, slot: usize, now: Duration) {
         for index in 0..self.net.connections[slot].calls.len() {
             let Connection { calls, protocol, .. } = &mut self.net.connections[slot];
@@ -382,10 +384,10 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Ends the connections that `security` secures and whose certificates were revoked.
-    pub(super) fn end_revoked(&mut self, security: &Arc<Security>, revocations: &Revocations) {
+    /// Closes the connections that use `security` and whose client certificates were revoked.
+    pub(super) fn close_revoked(&mut self, security: &Arc<Security>, revocations: &Revocations) {
         let listeners = self.net.options.listeners.clone();
-        let is_of = |listener: usize| {
+        let uses_config = |listener: usize| {
             let acceptor = listeners.get(listener).and_then(|listener| listener.security.as_ref());
             acceptor.is_some_and(|acceptor| Arc::ptr_eq(&acceptor.security, security))
         };
@@ -393,17 +395,17 @@ impl<H: Handler> Driver<H> {
             .net
             .connections
             .iter()
-            .filter(|(_, each)| is_of(each.info.listener));
+            .filter(|(_, each)| uses_config(each.info.listener));
         let revoked = secured.filter(|(_, each)| revocations.contains_any(&each.stream.certificates()));
         let revoked: Vec<usize> = revoked.map(|(slot, _)| slot).collect();
         for slot in revoked {
             let peer = self.net.connections[slot].info.address;
-            tracing::warn!(?peer, "ended a connection: its certificate was revoked");
+            tracing::warn!(?peer, "closed connection: client certificate was revoked");
             self.disconnect(slot);
         }
     }
 
-    /// Announces the end to every connection.
+    /// Starts a graceful shutdown of every connection.
     pub(super) fn announce_shutdown(&mut self) {
         let now = self.net.tick();
         self.net.closing = true;
@@ -418,28 +420,28 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Handles the next event of an HTTP/1.1 connection. Whether there was one.
+    /// Dispatches the next event of an HTTP/1.1 connection. Returns whether there was one.
     fn next_http1(&mut self, slot: usize) -> bool {
         let connection = self.net.key_of(slot);
         let listener = self.net.connections[slot].info.listener;
         let Protocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
             return false;
         };
-        if let Some(heard) = http1.heard.as_ref().filter(|_| http1.connection.has_received()) {
-            heard.notify();
+        if let Some(upgrade_input) = http1.upgrade_input.as_ref().filter(|_| http1.connection.has_received()) {
+            upgrade_input.notify();
         }
-        if http1.taken.is_some() {
+        if http1.takeover.is_some() {
             return false;
         }
         match http1.connection.next_event() {
             None => return false,
             Some(http1::Event::Request(request)) if self.handler.takes_over(listener, &request) => {
-                http1.taken = Some(request);
+                http1.takeover = Some(request);
                 return false;
             }
             Some(http1::Event::Request(request)) => http1.incoming = Some((request, Vec::new())),
             Some(http1::Event::Body(part)) => {
-                // Of a request that was answered early the rest is dropped.
+                // If the request already has its response, the rest of its body is dropped.
                 if let Some((_, body)) = &mut http1.incoming {
                     body.extend_from_slice(&part);
                 }
@@ -447,7 +449,7 @@ impl<H: Handler> Driver<H> {
             Some(http1::Event::End) => {
                 if let Some((request, body)) = http1.incoming.take() {
                     http1.number = http1.number.wrapping_add(1);
-                    http1.answer = Answer::Due;
+                    http1.response = ResponseState::Due;
                     let number = http1.number;
                     self.handler
                         .http_request(&mut self.net, exchange(connection, number), request, body);
@@ -457,9 +459,9 @@ impl<H: Handler> Driver<H> {
         true
     }
 
-    /// Gives a connection away if it was taken over. One whose earlier answers are still being written is ended
-    /// instead: its peer tries again.
-    pub(super) fn give_away(&mut self, slot: usize) {
+    /// Hands a connection to the handler if `Handler::takes_over` claimed it. If earlier responses are still being
+    /// written, the connection is closed instead, and the peer retries.
+    pub(super) fn hand_off(&mut self, slot: usize) {
         let Some(Connection {
             protocol: Protocol::Http1(http1),
             ..
@@ -467,11 +469,11 @@ impl<H: Handler> Driver<H> {
         else {
             return;
         };
-        let Some(request) = http1.taken.take() else { return };
+        let Some(request) = http1.takeover.take() else { return };
         if self.net.connections[slot].writing.is_some() {
             return self.disconnect(slot);
         }
-        self.net.given_away.push(self.net.key_of(slot));
+        self.net.handed_off.push(self.net.key_of(slot));
         let connection = self.net.connections.remove(slot);
         self.net.memory.change(connection.counted, MemoryUsage::default());
         connection.resume.notify();
@@ -480,14 +482,14 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Whether a connection was given away. Told once.
-    pub(super) fn was_given_away(&mut self, key: ConnectionKey) -> bool {
-        let before = self.net.given_away.len();
-        self.net.given_away.retain(|other| *other != key);
-        self.net.given_away.len() < before
+    /// Whether a connection was handed off. Returns `true` only once.
+    pub(super) fn was_handed_off(&mut self, key: ConnectionKey) -> bool {
+        let before = self.net.handed_off.len();
+        self.net.handed_off.retain(|other| *other != key);
+        self.net.handed_off.len() < before
     }
 
-    /// Tells the handler that nobody waits for its answer any more.
+    /// Aborts an HTTP/1.1 connection, and notifies the handler if a response is outstanding.
     fn forget_exchange(&mut self, slot: usize) {
         let connection = self.net.key_of(slot);
         let Protocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
@@ -495,20 +497,21 @@ impl<H: Handler> Driver<H> {
         };
         let number = http1.number;
         http1.connection.abort();
-        if let Some(heard) = http1.heard.take() {
-            heard.notify();
+        if let Some(upgrade_input) = http1.upgrade_input.take() {
+            upgrade_input.notify();
         }
-        if std::mem::replace(&mut http1.answer, Answer::None) != Answer::None {
+        if std::mem::replace(&mut http1.response, ResponseState::None) != ResponseState::None {
             self.handler.http_gone(&mut self.net, exchange(connection, number));
         }
     }
 
-    /// The peer has ended its side of the connection. A request that came whole is still answered; whether it was so.
+    /// Handles a half-close by the peer. Returns `true` if a complete HTTP/1.1 request still awaits its response, which
+    /// will be sent.
     pub(super) fn end_input(&mut self, slot: usize) -> bool {
         let Protocol::Http1(http1) = &mut self.net.connections[slot].protocol else {
             return false;
         };
-        let is_waiting = http1.answer == Answer::Due;
+        let is_waiting = http1.response == ResponseState::Due;
         if is_waiting {
             http1.input_ended = true;
             http1.connection.shutdown();
@@ -516,7 +519,7 @@ impl<H: Handler> Driver<H> {
         is_waiting
     }
 
-    /// Wakes calls that have waited for room in the share. Whether there were any.
+    /// Wakes the calls that wait for response memory. Returns whether any was woken.
     pub(super) fn wake_waiting(&mut self) -> bool {
         let mut woken = false;
         for _ in 0..limits::NET_WAKE.min(self.net.memory.waiting()) {
@@ -528,11 +531,11 @@ impl<H: Handler> Driver<H> {
             };
             let net = &self.net;
             let Some(tag) = net.tag(call) else { continue };
-            let (room, worth) = (net.may_produce(call), net.own_capacity(call) > 0);
-            if worth && room {
+            let (has_memory, has_window) = (net.may_produce(call), net.own_capacity(call) > 0);
+            if has_window && has_memory {
                 self.handler.writable(&mut self.net, call, tag);
                 woken = true;
-            } else if worth {
+            } else if has_window {
                 self.net.memory.wait(call);
             } else {
                 self.net.notify_writable(call);
@@ -541,13 +544,12 @@ impl<H: Handler> Driver<H> {
         woken
     }
 
-    /// Closes connections that stand still while answers take more than there is for them, those first that have done
-    /// so the longest.
+    /// Load shedding: while responses exceed their share of memory, closes stalled connections, longest stalled first.
     fn shed(&mut self, now: Duration) {
         if !self.net.memory.is_overfull() {
             return;
         }
-        let mut standing: Vec<(Duration, usize)> = Vec::new();
+        let mut candidates: Vec<(Duration, usize)> = Vec::new();
         for (slot, connection) in &mut self.net.connections {
             let writing = connection.writing.map(|writing| writing.progressed);
             let stalled = match &mut connection.protocol {
@@ -558,18 +560,18 @@ impl<H: Handler> Driver<H> {
             if let Some(since) =
                 since.filter(|since| connection.counted.responses > 0 && now >= *since + limits::NET_SHED_AFTER)
             {
-                standing.push((since, slot));
+                candidates.push((since, slot));
             }
         }
-        standing.sort_unstable();
-        for (_, slot) in standing {
+        candidates.sort_unstable();
+        for (_, slot) in candidates {
             if !self.net.memory.is_overfull() {
                 return;
             }
             tracing::warn!(
                 peer = ?self.net.connections[slot].info.address,
                 bytes = self.net.connections[slot].counted.responses,
-                "closed a connection that is not read: answers take all that --memory-budget has for them"
+                "closed connection to a client that is not reading: responses exceed their share of --memory-budget"
             );
             self.disconnect(slot);
         }
@@ -581,7 +583,7 @@ fn exchange(connection: ConnectionKey, number: u32) -> Exchange {
     Exchange { connection, request }
 }
 
-/// An output buffer that once grew large is not kept.
+/// Frees an output buffer that has grown large.
 fn shrunk(mut buffer: Vec<u8>) -> Vec<u8> {
     if buffer.capacity() > limits::NET_SPARE_BYTES {
         buffer = Vec::new();

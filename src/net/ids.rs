@@ -1,10 +1,10 @@
-//! What names connections, calls and exchanges, and who is behind a connection.
+//! Identifiers of connections, gRPC calls and HTTP exchanges, and information about a connection's client.
 
 use crate::grpc::CallId;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-/// Names a connection of a core for as long as the core runs.
+/// Identifies a connection for the lifetime of its core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionKey {
     pub(super) slot: u32,
@@ -18,41 +18,41 @@ impl ConnectionKey {
     }
 }
 
-/// Names a call on a core. A call that is over is named by nothing again.
+/// Identifies a gRPC call on a core. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Call {
-    /// The connection it came in by, or on whose behalf it is made.
+    /// The connection that the call, or its parent request, arrived on.
     pub connection: ConnectionKey,
     pub(super) id: Id,
 }
 
-/// Names a call on its connection, or beside all.
+/// Identifies a call among the streams of its connection, or among the core's local calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum Id {
-    /// It came in.
+    /// A call from a client.
     Stream(CallId),
-    /// A task makes it.
+    /// A call made by a task of this core.
     Local(LocalId),
 }
 
-/// Names a local call of a core.
+/// Identifies a local call on a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct LocalId {
     pub(super) slot: u32,
     pub(super) generation: u32,
 }
 
-/// Whose request makes a task of the core call.
+/// The client request on whose behalf a local call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParentRequest {
-    /// That of a call, with the tag that the handler gave it.
+    /// A gRPC call, with the tag that the handler gave it.
     Call(Call, u64),
-    /// One of plain HTTP.
+    /// A plain HTTP request.
     Exchange(Exchange),
 }
 
 impl ParentRequest {
-    /// The connection it came in by.
+    /// The connection that the request arrived on.
     pub fn connection(&self) -> ConnectionKey {
         match self {
             ParentRequest::Call(call, _) => call.connection,
@@ -60,17 +60,17 @@ impl ParentRequest {
         }
     }
 
-    /// A call on it.
+    /// The identifier of a local call made for this request.
     pub(super) fn call(&self, id: Id) -> Call {
         let connection = self.connection();
         Call { connection, id }
     }
 }
 
-/// Names one request and its answer on a core. An exchange that is over is named by nothing again.
+/// Identifies a plain HTTP request and its response on a core. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Exchange {
-    /// The connection it came in by.
+    /// The connection that the request arrived on.
     pub connection: ConnectionKey,
     pub(super) request: RequestId,
 }
@@ -82,22 +82,22 @@ impl Exchange {
     }
 }
 
-/// Names a request on its connection.
+/// Identifies a request on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum RequestId {
-    /// Over HTTP/1.1, where one comes after the other.
+    /// The sequence number of an HTTP/1.1 request.
     Number(u32),
-    /// Over HTTP/2.
+    /// The stream of an HTTP/2 request.
     Stream(CallId),
 }
 
-/// Who is on the other side.
+/// The address and identity of a connection's client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientInfo {
     /// The peer's address; `None` on a Unix socket.
     pub address: Option<SocketAddr>,
-    /// Which of the listeners it came in by.
+    /// The index of the listener that accepted the connection.
     pub listener: usize,
-    /// The common name of the certificate that it has shown, and that was found good.
+    /// The common name (CN) of the verified client certificate.
     pub common_name: Option<Rc<str>>,
 }

@@ -1,8 +1,9 @@
-//! Calls that tasks of a core make themselves, on behalf of somebody whose request needs them: one who speaks JSON,
-//! say.
+//! Local calls: gRPC calls that a task makes to the handler of its own core on behalf of a client request, as the JSON
+//! gateway does.
 //!
-//! The handler sees them as it sees all others, and answers them through the same [`Net`](super::Net). They end with
-//! the task's hold on them, and when who is behind them has gone, which is looked at in every tick.
+//! The handler treats them like calls from the network, and responds through the same [`Net`](super::Net). A local call
+//! is cancelled when its handle is dropped, or when the client of its parent request is gone, which is checked at every
+//! tick.
 
 use super::connections::Connections;
 use super::handler::Handler;
@@ -17,7 +18,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A task's hold on its call, which ends with it.
+/// A task's handle to a local call. Dropping it cancels the call.
 pub struct LocalCall<H: Handler> {
     connections: Connections<H>,
     call: Call,
@@ -26,16 +27,16 @@ pub struct LocalCall<H: Handler> {
 }
 
 impl<H: Handler> LocalCall<H> {
-    /// Begins a call with these headers, which are those of gRPC. Not to be used within [`Connections::with`].
+    /// Starts a call with these gRPC headers. Must not be called within [`Connections::with`].
     pub fn begin(
         connections: &Connections<H>,
-        behalf: ParentRequest,
+        parent: ParentRequest,
         headers: &HeaderList,
         timeout: Option<Duration>,
     ) -> Result<LocalCall<H>, Status> {
         let changed = Rc::new(Notify::new());
         connections.drive(|driver| {
-            let call = events::begin(driver, behalf, headers, timeout, changed.clone())?;
+            let call = events::begin(driver, parent, headers, timeout, changed.clone())?;
             Ok(LocalCall {
                 connections: connections.clone(),
                 call,
@@ -45,40 +46,40 @@ impl<H: Handler> LocalCall<H> {
         })
     }
 
-    /// Sends a message, once it is taken; with `last` no other follows.
+    /// Sends a message, waiting while the handler has paused the call. With `last` it also half-closes.
     pub async fn send(&mut self, message: Bytes, last: bool) {
         while !self.try_send(&message, last) {
             self.changed.notified().await;
         }
     }
 
-    /// Sends a message if it is taken now; whether it was.
+    /// Sends a message unless the call is paused. Returns `false` if it is.
     pub fn try_send(&mut self, message: &Bytes, last: bool) -> bool {
         self.connections
             .drive(|driver| events::message(driver, self.call, message, last))
     }
 
-    /// Says that no other message follows, for whose last was not sent as such.
+    /// Half-closes a call whose final message was sent without `last`.
     pub fn half_close(&mut self) {
         self.connections.drive(|driver| events::half_close(driver, self.call));
     }
 
-    /// What comes next of the call. Nothing comes behind its end.
+    /// Waits for the next event. No event follows [`LocalEvent::End`].
     pub async fn next(&mut self) -> LocalEvent {
         loop {
-            if let Some(answer) = self.try_next() {
-                return answer;
+            if let Some(event) = self.try_next() {
+                return event;
             }
             self.changed.notified().await;
         }
     }
 
-    /// What comes next of the call, if it is there.
+    /// Returns the next event if one is queued.
     pub fn try_next(&mut self) -> Option<LocalEvent> {
-        self.connections.with(|_, net| net.take_answer(self.call))
+        self.connections.with(|_, net| net.take_event(self.call))
     }
 
-    /// Waits until there may be more of it, or a message may be taken that was not.
+    /// Waits until an event may be queued, or the call may have been resumed.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -86,7 +87,7 @@ impl<H: Handler> LocalCall<H> {
 
 impl<H: Handler> Drop for LocalCall<H> {
     fn drop(&mut self) {
-        // The handler may be at work now, and hears of it at the end of the turn.
+        // The handler may be running now, so it is notified at the end of the turn.
         self.dropped.borrow_mut().push(self.call);
         self.connections.wake();
     }

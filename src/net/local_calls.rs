@@ -1,5 +1,5 @@
-//! Calls of a core's own tasks, as the [`Net`](super::Net) keeps them: what was answered waits in memory until the task
-//! takes it, as many bytes of it as a stream may have queued.
+//! The [`Net`](super::Net)'s table of local calls. Responses are queued in memory until the calling task consumes them,
+//! with the same backpressure limit as the queue of an HTTP/2 stream.
 
 use super::ids::{Call, Id, LocalId, ParentRequest};
 use super::memory::MemoryUsage;
@@ -14,14 +14,14 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What comes of a call.
+/// A piece of the response to a local call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalEvent {
-    /// A message of so many bytes begins.
+    /// A message of this many bytes begins.
     Message(usize),
-    /// The next part of it.
+    /// The next part of the current message.
     Part(Bytes),
-    /// The call is over.
+    /// The call has completed.
     End(Status),
 }
 
@@ -30,28 +30,28 @@ pub enum LocalEvent {
 pub(super) struct LocalCalls {
     calls: Slab<Local>,
     generation: u32,
-    /// Those that their tasks have let go of.
+    /// The calls whose handles were dropped.
     pub(super) dropped: Rc<RefCell<Vec<Call>>>,
 }
 
-/// What is kept of one.
+/// The state of one local call.
 pub(super) struct Local {
     generation: u32,
-    pub(super) behalf: ParentRequest,
-    /// What the handler has named it.
+    pub(super) parent: ParentRequest,
+    /// The tag that the handler gave the call.
     pub(super) tag: u64,
     pub(super) deadline: Option<Duration>,
-    responses: VecDeque<LocalEvent>,
-    /// Of the parts among them.
+    events: VecDeque<LocalEvent>,
+    /// Total length of the queued parts.
     bytes: usize,
-    is_over: bool,
-    /// The handler takes no more messages for now.
+    is_finished: bool,
+    /// The handler currently accepts no messages.
     pub(super) is_paused: bool,
     /// The task has sent its only message.
     pub(super) is_unary: bool,
-    /// The handler waits for room.
-    wants_room: bool,
-    /// Wakes the task.
+    /// The handler is waiting for send capacity.
+    wants_capacity: bool,
+    /// Wakes the calling task.
     pub(super) changed: Rc<Notify>,
 }
 
@@ -70,21 +70,21 @@ impl LocalCalls {
         local.filter(|local| local.generation == id.generation)
     }
 
-    /// Takes note of a call that begins, with what wakes its task.
-    pub(super) fn insert(&mut self, behalf: ParentRequest, deadline: Option<Duration>, changed: Rc<Notify>) -> LocalId {
+    /// Registers a new call. `changed` wakes its task.
+    pub(super) fn insert(&mut self, parent: ParentRequest, deadline: Option<Duration>, changed: Rc<Notify>) -> LocalId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         let slot = self.calls.insert(Local {
             generation,
-            behalf,
+            parent,
             tag: 0,
             deadline,
-            responses: VecDeque::new(),
+            events: VecDeque::new(),
             bytes: 0,
-            is_over: false,
+            is_finished: false,
             is_paused: false,
             is_unary: false,
-            wants_room: false,
+            wants_capacity: false,
             changed,
         });
         LocalId {
@@ -98,7 +98,7 @@ impl LocalCalls {
         Some(self.calls.remove(id.slot as usize))
     }
 
-    /// Those that are not over.
+    /// The calls that have not completed.
     pub(super) fn open(&self) -> impl Iterator<Item = (Call, &Local)> {
         let open = self.calls.iter().filter(|(_, local)| local.is_open());
         open.map(|(slot, local)| {
@@ -106,17 +106,17 @@ impl LocalCalls {
                 slot: slot as u32,
                 generation: local.generation,
             };
-            (local.behalf.call(Id::Local(id)), local)
+            (local.parent.call(Id::Local(id)), local)
         })
     }
 }
 
 impl Local {
     pub(super) fn is_open(&self) -> bool {
-        !self.is_over
+        !self.is_finished
     }
 
-    pub(super) fn held(&self) -> MemoryUsage {
+    pub(super) fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage {
             responses: self.bytes,
             requests: 0,
@@ -124,19 +124,19 @@ impl Local {
     }
 
     pub(super) fn capacity(&self) -> usize {
-        match self.is_over {
+        match self.is_finished {
             true => 0,
             false => HTTP_STREAM_QUEUE_BYTES.saturating_sub(self.bytes),
         }
     }
 
-    /// Whether the task takes what it gets right away.
+    /// Whether the task has consumed every part sent so far.
     pub(super) fn flows(&self) -> bool {
         self.bytes == 0
     }
 
-    pub(super) fn await_room(&mut self) {
-        self.wants_room = true;
+    pub(super) fn notify_writable(&mut self) {
+        self.wants_capacity = true;
     }
 
     pub(super) fn set_paused(&mut self, is_paused: bool) {
@@ -165,29 +165,29 @@ impl Local {
 
     pub(super) fn finish(&mut self, status: &Status) -> Result<(), SendError> {
         self.push(LocalEvent::End(status.clone()))?;
-        self.is_over = true;
+        self.is_finished = true;
         Ok(())
     }
 
-    fn push(&mut self, answer: LocalEvent) -> Result<(), SendError> {
-        if self.is_over {
+    fn push(&mut self, event: LocalEvent) -> Result<(), SendError> {
+        if self.is_finished {
             return Err(SendError::Gone);
         }
-        self.responses.push_back(answer);
+        self.events.push_back(event);
         self.changed.notify();
         Ok(())
     }
 
     pub(super) fn take(&mut self) -> Option<LocalEvent> {
-        let answer = self.responses.pop_front()?;
-        if let LocalEvent::Part(part) = &answer {
+        let event = self.events.pop_front()?;
+        if let LocalEvent::Part(part) = &event {
             self.bytes -= part.len();
         }
-        Some(answer)
+        Some(event)
     }
 
-    /// Whether there is room now that the handler has waited for. Told once.
-    pub(super) fn take_room(&mut self) -> bool {
-        self.capacity() > 0 && std::mem::take(&mut self.wants_room)
+    /// Whether the handler was waiting for capacity and now has some. Returns `true` only once per wait.
+    pub(super) fn take_writable(&mut self) -> bool {
+        self.capacity() > 0 && std::mem::take(&mut self.wants_capacity)
     }
 }

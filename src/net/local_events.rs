@@ -1,4 +1,4 @@
-//! What the handler hears of the calls of its core's own tasks.
+//! Dispatches the events of local calls to the handler.
 
 use super::driver::Driver;
 use super::handler::Handler;
@@ -12,24 +12,24 @@ use bytes::Bytes;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A call begins, whose task `changed` wakes.
+/// Starts a local call. `changed` wakes its task.
 pub(super) fn begin<H: Handler>(
     driver: &mut Driver<H>,
-    behalf: ParentRequest,
+    parent: ParentRequest,
     headers: &HeaderList,
     timeout: Option<Duration>,
     changed: Rc<Notify>,
 ) -> Result<Call, Status> {
     let Driver { handler, net } = driver;
-    let Some(peer) = net.peer(behalf.connection()) else {
+    let Some(peer) = net.peer(parent.connection()) else {
         return Err(cancelled());
     };
-    // Not only at the next tick: who has given up waiting for a lock would get it meanwhile.
-    if matches!(behalf, ParentRequest::Call(call, _) if !net.is_open(call)) {
+    // Check now, not only at the next tick: a client that stopped waiting for a lock could acquire it meanwhile.
+    if matches!(parent, ParentRequest::Call(call, _) if !net.is_open(call)) {
         return Err(cancelled());
     }
     if net.locals.len() >= NET_LOCAL_CALLS {
-        return Err(Status::new(Code::ResourceExhausted, "too many calls are under way"));
+        return Err(Status::new(Code::ResourceExhausted, "too many calls in flight"));
     }
     // A local call never gets the connection's certificate: a browser presents it for any page's request. A nested
     // call inherits the identity of its parent instead.
@@ -38,12 +38,12 @@ pub(super) fn begin<H: Handler>(
         ..peer.clone()
     };
     let mut head = handler.head(&Request::new(headers), &peer);
-    if let ParentRequest::Call(parent, tag) = behalf {
-        handler.inherit(&mut head, parent, tag);
+    if let ParentRequest::Call(parent_call, tag) = parent {
+        handler.inherit(&mut head, parent_call, tag);
     }
     let deadline = timeout.map(|timeout| net.now().saturating_add(timeout));
-    let id = net.locals.insert(behalf, deadline, changed);
-    let call = behalf.call(Id::Local(id));
+    let id = net.locals.insert(parent, deadline, changed);
+    let call = parent.call(Id::Local(id));
     let tag = handler.started(net, call, head, timeout);
     if let Some(local) = net.locals.get_mut(id) {
         local.tag = tag;
@@ -51,7 +51,7 @@ pub(super) fn begin<H: Handler>(
     Ok(call)
 }
 
-/// A message comes, unless the handler takes none for now. Whether that is over with.
+/// Delivers a message, or discards it if the call has completed. Returns `false` if the call is paused.
 pub(super) fn message<H: Handler>(driver: &mut Driver<H>, call: Call, message: &Bytes, last: bool) -> bool {
     let Some(local) = driver.net.local(call).filter(|local| local.is_open()) else {
         return true;
@@ -70,7 +70,7 @@ pub(super) fn message<H: Handler>(driver: &mut Driver<H>, call: Call, message: &
     !is_paused
 }
 
-/// The task has sent all it had to.
+/// Reports that the task has finished sending.
 pub(super) fn half_close<H: Handler>(driver: &mut Driver<H>, call: Call) {
     let tag = driver
         .net
@@ -82,7 +82,7 @@ pub(super) fn half_close<H: Handler>(driver: &mut Driver<H>, call: Call) {
     }
 }
 
-/// Forgets the calls that no task holds any more.
+/// Removes the calls whose handles were dropped, and cancels those still open.
 pub(super) fn forget_dropped<H: Handler>(driver: &mut Driver<H>) {
     let dropped = std::mem::take(&mut *driver.net.locals.dropped.borrow_mut());
     for call in dropped {
@@ -90,22 +90,22 @@ pub(super) fn forget_dropped<H: Handler>(driver: &mut Driver<H>) {
         let Some(local) = driver.net.locals.remove(id) else {
             continue;
         };
-        driver.net.memory.change(local.held(), MemoryUsage::default());
+        driver.net.memory.change(local.memory_usage(), MemoryUsage::default());
         if local.is_open() {
             driver.handler.cancelled(&mut driver.net, call, local.tag);
         }
     }
 }
 
-/// Ends the calls whose time is over, and those for which nobody waits.
+/// Cancels the calls whose deadline has passed or whose client is gone.
 pub(super) fn expire<H: Handler>(driver: &mut Driver<H>) {
     let net = &driver.net;
     let over = net.locals.open().filter_map(|(call, local)| {
         let is_late = local.deadline.is_some_and(|deadline| net.now() >= deadline);
         let status = is_late.then(Status::deadline_exceeded);
         // A nested unary call completes by itself, and its task has to learn what it wrote in order to undo that.
-        let completes = local.is_unary && matches!(local.behalf, ParentRequest::Call(..));
-        let status = status.or_else(|| (!completes && !net.is_awaited(&local.behalf)).then(cancelled));
+        let completes = local.is_unary && matches!(local.parent, ParentRequest::Call(..));
+        let status = status.or_else(|| (!completes && !net.is_awaited(&local.parent)).then(cancelled));
         Some((call, local.tag, status?))
     });
     let over: Vec<(Call, u64, Status)> = over.collect();

@@ -1,16 +1,20 @@
-//! What a core's connections hold in memory, against the core's shares of the memory budget.
+//! Memory accounting and backpressure for a core's connections, against the core's shares of the memory budget.
 //!
-//! A part of an answer that takes a while to make has its room reserved first, so that many which begin together do not
-//! all find the same room.
+//! Memory for a response part that takes a while to produce is reserved first, so that producers that start together do
+//! not all count on the same free memory.
 //!
-//! Up to half of the share for answers, whoever has a window open may fill it. In the other half only those produce
-//! more whose peers take it right away. When the share is used up nobody does, connections whose sockets are full are
-//! not read, and those that have stood still the longest are closed. So peers that do not read cost the others
-//! nothing but half of the share, and the server no more than all of it. New calls of a connection with much queued are
-//! refused only beyond that half, and only if many of its responses are complete and unsent.
+//! Backpressure on responses has three stages:
 //!
-//! Of requests that are not whole, the call that goes beyond the share fails. While they take more than half of it,
-//! connections that leave theirs unfinished for the time of a stall are closed.
+//! * Below half of the share, any call with an open flow control window may produce.
+//! * Above half, only calls whose clients consume the output immediately may produce. New calls on a connection with a
+//!   long queue are refused only from here on, and only if many of its responses are complete and unsent.
+//! * When the share is used up, no call produces, connections with a full socket are not read, and the connections that
+//!   have been stalled the longest are closed.
+//!
+//! So clients that do not read cost the other clients at most half of the share, and the server at most all of it.
+//!
+//! Partially received requests have their own share, and the call that exceeds it fails. While they use more than half
+//! of it, connections whose partial requests make no progress for the stall timeout are closed.
 
 use super::ids::Call;
 use crate::limits::{GRPC_ASSEMBLY_BYTES, HTTP_CONNECTION_QUEUE_BYTES, NET_BURST_BYTES, NET_BURST_RECEIVED_BYTES};
@@ -21,25 +25,25 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Bytes held for peers.
+/// Bytes buffered for clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
-    /// To be sent.
+    /// Bytes waiting to be sent.
     pub responses: usize,
-    /// Received, and not a whole message yet.
+    /// Bytes of partially received requests.
     pub requests: usize,
 }
 
-/// Room for a part of an answer that is being made: it counts as if the part were queued. Dropped once that is, or will
-/// not be.
+/// Memory reserved for a response part that is being produced; it counts as if the part were queued. Drop it once the
+/// part is queued or abandoned.
 #[derive(Debug)]
 pub struct Reservation {
-    promised: Rc<Cell<usize>>,
+    reserved: Rc<Cell<usize>>,
     bytes: usize,
 }
 
 impl Reservation {
-    /// Its size.
+    /// The number of bytes reserved.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -47,132 +51,132 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.promised.set(self.promised.get() - self.bytes);
+        self.reserved.set(self.reserved.get() - self.bytes);
     }
 }
 
-/// All connections together, against the shares for answers and for requests that are not whole.
+/// The total usage of a core's connections, and its limits for responses and for partial requests.
 pub(super) struct Memory {
-    answers_max: usize,
+    responses_max: usize,
     requests_max: usize,
-    pub(super) held: MemoryUsage,
-    /// To be queued before long, see [`Reservation`].
-    promised: Rc<Cell<usize>>,
-    /// The most that answers took since the allocator was last told to give back.
-    answers_peak: usize,
+    pub(super) used: MemoryUsage,
+    /// The sum of all live [`Reservation`]s.
+    reserved: Rc<Cell<usize>>,
+    /// Peak response bytes since a burst of responses last caused memory to be returned to the OS.
+    responses_peak: usize,
     received: BurstDetector,
-    /// Calls that wait for room in the share, not for their peers, in turn.
+    /// Calls that wait for memory rather than for their clients, in FIFO order.
     waiting: VecDeque<Call>,
     is_waiting: FxHashSet<Call>,
 }
 
 impl Memory {
-    /// For a core without connections, with its shares in bytes.
-    pub(super) fn new(answers_max: usize, requests_max: usize) -> Memory {
+    /// Creates the accounting for an idle core, with its shares in bytes.
+    pub(super) fn new(responses_max: usize, requests_max: usize) -> Memory {
         Memory {
-            answers_max,
+            responses_max,
             requests_max,
-            held: MemoryUsage::default(),
-            promised: Rc::default(),
-            answers_peak: 0,
+            used: MemoryUsage::default(),
+            reserved: Rc::default(),
+            responses_peak: 0,
             received: BurstDetector::new(NET_BURST_RECEIVED_BYTES),
             waiting: VecDeque::new(),
             is_waiting: FxHashSet::default(),
         }
     }
 
-    /// Takes note that a connection held `before` and holds `now`.
+    /// Records that a connection's usage changed from `before` to `now`.
     pub(super) fn change(&mut self, before: MemoryUsage, now: MemoryUsage) {
-        self.held.responses = self.held.responses + now.responses - before.responses;
-        self.held.requests = self.held.requests + now.requests - before.requests;
+        self.used.responses = self.used.responses + now.responses - before.responses;
+        self.used.requests = self.used.requests + now.requests - before.requests;
     }
 
-    /// The most that is to be held.
+    /// The core's shares.
     pub(super) fn limits(&self) -> MemoryUsage {
         MemoryUsage {
-            responses: self.answers_max,
+            responses: self.responses_max,
             requests: self.requests_max,
         }
     }
 
-    /// Whether answers take all there is for them.
+    /// Whether responses use their whole share.
     pub(super) fn is_full(&self) -> bool {
-        self.held.responses >= self.answers_max
+        self.used.responses >= self.responses_max
     }
 
-    /// Whether answers take more than there is for them.
+    /// Whether responses exceed their share.
     pub(super) fn is_overfull(&self) -> bool {
-        self.held.responses > self.answers_max
+        self.used.responses > self.responses_max
     }
 
-    /// Whether requests that are not whole take more than there is for them.
-    pub(super) fn has_too_many_requests(&self) -> bool {
-        self.held.requests > self.requests_max
+    /// Whether partial requests exceed their share.
+    pub(super) fn requests_over_limit(&self) -> bool {
+        self.used.requests > self.requests_max
     }
 
-    /// Whether they take more than half of it.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.held.requests > self.requests_max / 2
+    /// Whether partial requests use more than half of their share.
+    pub(super) fn has_request_pressure(&self) -> bool {
+        self.used.requests > self.requests_max / 2
     }
 
-    /// Whether a call with a window may produce for it. `flows` tells whether its peer takes what it gets right away.
+    /// Whether a call with an open window may produce output. `flows` returns whether its client consumes output
+    /// immediately.
     pub(super) fn admits(&self, flows: impl FnOnce() -> bool) -> bool {
-        // What answers take, and will before long.
-        let held = self.held.responses + self.promised.get();
-        held < self.answers_max / 2 || held < self.answers_max && flows()
+        let used = self.used.responses + self.reserved.get();
+        used < self.responses_max / 2 || used < self.responses_max && flows()
     }
 
-    /// Reserves room for a part of an answer.
+    /// Reserves memory for a response part.
     pub(super) fn reserve(&self, bytes: usize) -> Reservation {
-        let promised = self.promised.clone();
-        promised.set(promised.get() + bytes);
-        Reservation { promised, bytes }
+        let reserved = self.reserved.clone();
+        reserved.set(reserved.get() + bytes);
+        Reservation { reserved, bytes }
     }
 
-    /// How much a connection that holds `own` may hold of unfinished messages.
+    /// The limit on partial messages for a connection that currently uses `own`.
     pub(super) fn assembly_max(&self, own: MemoryUsage) -> usize {
-        let others = self.held.requests - own.requests;
+        let others = self.used.requests - own.requests;
         self.requests_max.saturating_sub(others).min(GRPC_ASSEMBLY_BYTES)
     }
 
-    /// Above how many bytes queued on a connection that holds `own` new calls of it are refused: not while all
-    /// connections together hold less than half of the share. A client with one connection reads large records and
-    /// calls beside that.
+    /// The queue length in bytes above which a connection that uses `own` refuses new calls. It is not reached while
+    /// all connections together use less than half of the share, because a client with a single connection may read
+    /// large records and make other calls concurrently.
     pub(super) fn queue_max(&self, own: MemoryUsage) -> usize {
-        let others = self.held.responses - own.responses;
-        (self.answers_max / 2)
+        let others = self.used.responses - own.responses;
+        (self.responses_max / 2)
             .saturating_sub(others)
             .max(HTTP_CONNECTION_QUEUE_BYTES)
     }
 
-    /// Has a call woken when there is room.
+    /// Queues a call to be woken when memory is available.
     pub(super) fn wait(&mut self, call: Call) {
         if self.is_waiting.insert(call) {
             self.waiting.push_back(call);
         }
     }
 
-    /// How many calls wait for room.
+    /// The number of calls waiting for memory.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The call that has waited the longest, which waits no more.
+    /// Dequeues the call that has waited the longest.
     pub(super) fn next_waiting(&mut self) -> Option<Call> {
         let call = self.waiting.pop_front()?;
         self.is_waiting.remove(&call);
         Some(call)
     }
 
-    /// Has the allocator give back what a burst of requests or answers left behind it. `received` counts all bytes that
-    /// ever came.
+    /// Returns free memory to the OS after a burst of requests or responses. `received` is the total of bytes received
+    /// since startup.
     pub(super) fn give_back(&mut self, now: Duration, received: u64) {
-        self.answers_peak = self.held.responses.max(self.answers_peak);
-        let answered = self.answers_peak >= NET_BURST_BYTES && self.held.responses < self.answers_peak / 4;
-        if answered {
-            self.answers_peak = self.held.responses;
+        self.responses_peak = self.used.responses.max(self.responses_peak);
+        let burst_ended = self.responses_peak >= NET_BURST_BYTES && self.used.responses < self.responses_peak / 4;
+        if burst_ended {
+            self.responses_peak = self.used.responses;
         }
-        if self.received.is_over(now, received) || answered {
+        if self.received.is_over(now, received) || burst_ended {
             allocator::trim();
         }
     }

@@ -1,13 +1,15 @@
 //! Listeners and the connection driver that moves bytes between a socket and `http`.
 //!
-//! A serve core has one [`Connections`]: all its connections, the [`Handler`] that answers them, and the turn that
-//! flushes. A connection has one task that reads; bytes become events of the handler at once. What it sends, from an
-//! event or later from a mailbox, only marks the connection; at the end of the turn, behind everything that was
-//! runnable, the handler hears [`Handler::turn_end`] and every marked connection is flushed in one send. A peer that
-//! does not read blocks only itself: what it leaves unsent is bounded by `http`, and reading from it stops.
+//! A serve core has one [`Connections`], which owns its connections and the [`Handler`] that responds to them. Each
+//! connection has one read task, which turns bytes into handler events immediately. Sending, whether from an event or
+//! later for a mailbox message, only marks the connection dirty. At the end of the turn (one iteration of the core's
+//! loop), after all runnable tasks, [`Handler::turn_end`] is called and every dirty connection is flushed in one send.
 //!
-//! The protocol is told by the first bytes: HTTP/2 goes to gRPC, anything else to HTTP/1.1, as far as the listener
-//! allows.
+//! Backpressure is per connection: a client that does not read blocks only itself. `http` bounds its unsent output, and
+//! reading from it stops. `memory` bounds the total over all connections.
+//!
+//! The protocol is detected from the first bytes: HTTP/2 goes to gRPC and anything else to HTTP/1.1, if the listener
+//! allows it.
 
 mod client;
 mod connection;
@@ -22,7 +24,7 @@ mod memory;
 mod options;
 mod plain;
 mod protocol;
-mod receiver;
+mod sink;
 mod table;
 
 pub use client::{LocalClient, LocalStream};

@@ -14,35 +14,35 @@ pub struct Options {
     pub grpc: Arc<grpc::Config>,
     /// Longest body of an HTTP/1.1 request, in bytes.
     pub max_body: u64,
-    /// Connections that the core takes; more are closed at once.
+    /// Maximum number of connections on the core; further ones are closed immediately.
     pub connections: usize,
-    /// What may wait to be sent on all of them, in bytes.
+    /// Limit on the unsent response bytes of all connections together.
     pub response_bytes_max: usize,
-    /// What they may hold of messages that are not whole, in bytes.
+    /// Limit on the bytes of partially received requests of all connections together.
     pub request_bytes_max: usize,
-    /// The listeners, by their numbers; further ones are plain and speak everything.
+    /// Settings by listener index. A listener without an entry has no TLS and accepts both protocols.
     pub listeners: Arc<[Listener]>,
 }
 
-/// What goes for the connections of one listener.
+/// Settings of one listener's connections.
 #[derive(Clone, Debug, Default)]
 pub struct Listener {
-    /// What is spoken.
+    /// The accepted protocols.
     pub protocols: Protocols,
-    /// What secures them, if that is wanted.
+    /// The TLS acceptor; `None` for plaintext.
     pub security: Option<Arc<Acceptor>>,
-    /// If its port serves both with TLS and without: the listener of the connections that do not begin with TLS.
+    /// For a port that serves both TLS and plaintext: the listener index for connections that do not begin with TLS.
     pub plaintext: Option<usize>,
 }
 
-/// What the peers of a listener may speak.
+/// The protocols that a listener accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocols {
-    /// HTTP/2 with gRPC, and HTTP/1.1: the first bytes tell.
+    /// gRPC over HTTP/2, and HTTP/1.1, detected from the first bytes.
     #[default]
     Both,
-    /// gRPC; who begins with something else is disconnected.
+    /// gRPC only; a client that sends anything else is disconnected.
     Grpc,
-    /// HTTP/1.1; HTTP/2 is refused in its words.
+    /// HTTP/1.1 only; the HTTP/2 preface gets an HTTP/1.1 error response.
     Http1,
 }

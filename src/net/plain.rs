@@ -1,52 +1,52 @@
-//! Requests over HTTP/2 that are no calls of gRPC. Their handler sees them as those over HTTP/1.1.
+//! HTTP/2 requests that are not gRPC calls. The handler sees them like HTTP/1.1 requests.
 
 use crate::grpc::CallId;
 use crate::http::http1::{Request, ResponseError};
 use crate::http::{Connection, ErrorCode, Event, Field, SendError};
 use bytes::Bytes;
 
-/// The requests of one connection that are not answered.
+/// The requests of one connection whose responses are not complete.
 #[derive(Default)]
 pub(super) struct PlainRequests {
-    open: Vec<Open>,
+    open: Vec<PendingRequest>,
 }
 
-struct Open {
+struct PendingRequest {
     id: CallId,
-    /// Until its body is whole.
+    /// `Some` until the body is complete.
     request: Option<Request>,
     body: Vec<u8>,
-    /// The answer has no body, whatever the handler gives it.
+    /// For HEAD the response has no body, even if the handler supplies one.
     is_head: bool,
 }
 
-/// What a handler hears.
-pub(super) enum News {
-    /// A whole request.
+/// An event for the handler.
+pub(super) enum PlainEvent {
+    /// A complete request.
     Request(CallId, Request, Vec<u8>),
-    /// Nobody waits for the answer any more.
+    /// The stream was reset; no response can be sent.
     Gone(CallId),
 }
 
 impl PlainRequests {
-    /// Takes an event of such a request.
-    pub(super) fn take(&mut self, event: Event, http: &mut Connection, max_body: u64) -> Option<News> {
+    /// Handles an HTTP/2 event of a plain request.
+    pub(super) fn on_event(&mut self, event: Event, http: &mut Connection, max_body: u64) -> Option<PlainEvent> {
         match event {
             Event::Request { stream, end } => {
                 let request = Request::of_http2(http.request());
-                self.open.push(Open {
+                self.open.push(PendingRequest {
                     id: stream,
                     is_head: request.method == "HEAD",
                     request: Some(request),
                     body: Vec::new(),
                 });
-                end.then(|| self.whole(stream)).flatten()
+                end.then(|| self.complete(stream)).flatten()
             }
             Event::Data { stream, data, end } => {
                 http.release(stream, data.len());
                 let open = self.open.iter_mut().find(|open| open.id == stream)?;
                 if (open.body.len() + data.len()) as u64 > max_body {
-                    // The answer to a request that is gone is of no interest.
+                    // An error only means that the stream is already closed.
                     let _ = self.respond(
                         http,
                         stream,
@@ -57,34 +57,34 @@ impl PlainRequests {
                     return None;
                 }
                 open.body.extend_from_slice(&data);
-                end.then(|| self.whole(stream)).flatten()
+                end.then(|| self.complete(stream)).flatten()
             }
-            Event::Trailers { stream } => self.whole(stream),
+            Event::Trailers { stream } => self.complete(stream),
             Event::Reset { stream, .. } => {
                 let open = self.remove(stream)?;
-                open.request.is_none().then_some(News::Gone(stream))
+                open.request.is_none().then_some(PlainEvent::Gone(stream))
             }
             Event::Writable { .. } => None,
         }
     }
 
-    fn whole(&mut self, id: CallId) -> Option<News> {
+    fn complete(&mut self, id: CallId) -> Option<PlainEvent> {
         let open = self.open.iter_mut().find(|open| open.id == id)?;
         let request = open.request.take()?;
-        Some(News::Request(id, request, std::mem::take(&mut open.body)))
+        Some(PlainEvent::Request(id, request, std::mem::take(&mut open.body)))
     }
 
-    fn remove(&mut self, id: CallId) -> Option<Open> {
+    fn remove(&mut self, id: CallId) -> Option<PendingRequest> {
         let at = self.open.iter().position(|open| open.id == id)?;
         Some(self.open.swap_remove(at))
     }
 
-    /// Bytes of bodies that are not whole.
+    /// Total bytes of partially received bodies.
     pub(super) fn unfinished_bytes(&self) -> usize {
         self.open.iter().map(|open| open.body.len()).sum()
     }
 
-    /// Sends a whole answer.
+    /// Sends a complete response.
     pub(super) fn respond(
         &mut self,
         http: &mut Connection,
@@ -104,7 +104,7 @@ impl PlainRequests {
         }
     }
 
-    /// Begins an answer whose body comes in parts.
+    /// Starts a streamed response.
     pub(super) fn start(
         &self,
         http: &mut Connection,
@@ -116,19 +116,19 @@ impl PlainRequests {
         begin(http, id, status, fields, false)
     }
 
-    /// Sends a part of it.
+    /// Sends a part of a streamed response.
     pub(super) fn send_part(&self, http: &mut Connection, id: CallId, part: &[u8]) -> Result<(), ResponseError> {
         self.has(id)?;
         sent(http.send_data(id, Bytes::copy_from_slice(part), false))
     }
 
-    /// Ends it.
+    /// Ends a streamed response.
     pub(super) fn finish(&mut self, http: &mut Connection, id: CallId) -> Result<(), ResponseError> {
         self.remove(id).ok_or(ResponseError::NoRequest)?;
         sent(http.send_data(id, Bytes::new(), true))
     }
 
-    /// Gives it up.
+    /// Aborts a response by resetting its stream.
     pub(super) fn abort(&mut self, http: &mut Connection, id: CallId) {
         if self.remove(id).is_some() {
             http.reset(id, ErrorCode::INTERNAL_ERROR);
@@ -152,7 +152,7 @@ fn begin(
     fields: &[(&str, &str)],
     end: bool,
 ) -> Result<(), ResponseError> {
-    // HTTP/2 has names in lower case, and no fields about its connection.
+    // HTTP/2 requires lower-case names and forbids connection-specific fields.
     let names: Vec<String> = fields.iter().map(|(name, _)| name.to_ascii_lowercase()).collect();
     let named = names.iter().zip(fields).filter(|(name, _)| *name != "connection");
     let fields: Vec<Field<'_>> = named

@@ -1,4 +1,4 @@
-//! What a connection speaks, as one thing to the driver.
+//! A common interface over a connection's protocol state machines, for the driver.
 
 use crate::grpc;
 use crate::http::http1;
@@ -6,42 +6,42 @@ use crate::reactor::serve::Notify;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What the connection's first bytes made it.
+/// The protocol of a connection, detected from its first bytes.
 pub(super) enum Protocol {
-    /// Too few bytes to tell.
+    /// Too few bytes have arrived to detect it.
     Unknown(Vec<u8>),
-    /// HTTP/2 with gRPC on it.
+    /// gRPC over HTTP/2.
     Grpc(Box<grpc::Connection>),
     /// HTTP/1.1.
     Http1(Box<Http1>),
 }
 
-/// An HTTP/1.1 connection and the request at hand.
+/// An HTTP/1.1 connection and its current request.
 pub(super) struct Http1 {
     pub(super) connection: http1::Connection,
-    /// A request whose body is still on its way.
+    /// A request whose body is still being received.
     pub(super) incoming: Option<(http1::Request, Vec<u8>)>,
-    /// The request with which somebody else takes the connection over.
-    pub(super) taken: Option<http1::Request>,
-    /// Counts the requests handed to the handler.
+    /// The request with which the handler takes over the connection.
+    pub(super) takeover: Option<http1::Request>,
+    /// Counts the requests dispatched to the handler.
     pub(super) number: u32,
-    pub(super) answer: Answer,
-    /// The peer has ended its side: the answer to the request at hand is the last.
+    pub(super) response: ResponseState,
+    /// The peer has half-closed, so the current response is the last.
     pub(super) input_ended: bool,
-    /// Wakes who speaks another protocol on the connection.
-    pub(super) heard: Option<Rc<Notify>>,
-    /// Bytes of the other protocol that are held elsewhere until more comes.
+    /// After a protocol upgrade, wakes the task that reads the new protocol.
+    pub(super) upgrade_input: Option<Rc<Notify>>,
+    /// Bytes of the upgraded protocol that this task buffers until more arrive.
     pub(super) unfinished: usize,
 }
 
-/// Where the handler is with the request at hand.
+/// The state of the response to the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
-    /// There is no request, or it is answered.
+pub(super) enum ResponseState {
+    /// There is no request, or its response is complete.
     None,
-    /// Not begun.
+    /// Not started.
     Due,
-    /// Begun, in parts.
+    /// Started, with a streamed body.
     Streaming,
 }
 
@@ -50,16 +50,16 @@ impl Http1 {
         Http1 {
             connection: http1::Connection::new(max_body, now),
             incoming: None,
-            taken: None,
+            takeover: None,
             number: 0,
-            answer: Answer::None,
+            response: ResponseState::None,
             input_ended: false,
-            heard: None,
+            upgrade_input: None,
             unfinished: 0,
         }
     }
 
-    /// Bytes to be sent, and of a body that is not whole.
+    /// Returns the unsent bytes and the bytes of a partially received request.
     pub(super) fn held_bytes(&self) -> (usize, usize) {
         let body = self.incoming.as_ref().map_or(0, |(_, body)| body.len());
         (self.connection.output_length(), body + self.unfinished)
@@ -72,7 +72,7 @@ impl Http1 {
 }
 
 impl Protocol {
-    /// Everything to send now, `spare` (an empty buffer) taking its place.
+    /// Takes all pending output, and replaces it with the empty buffer `spare`.
     pub(super) fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> Vec<u8> {
         match self {
             Protocol::Unknown(_) => spare,
@@ -81,7 +81,7 @@ impl Protocol {
         }
     }
 
-    /// Why the connection is over, if it is.
+    /// The reason why the connection is closed, if it is.
     pub(super) fn closed(&self) -> Option<String> {
         match self {
             Protocol::Unknown(_) => None,
@@ -89,7 +89,7 @@ impl Protocol {
             Protocol::Http1(http1) => http1
                 .connection
                 .is_closed()
-                .then(|| "HTTP/1.1 exchange over".to_string()),
+                .then(|| "HTTP/1.1 exchange ended".to_string()),
         }
     }
 
@@ -97,7 +97,7 @@ impl Protocol {
         match self {
             Protocol::Unknown(_) => true,
             Protocol::Grpc(grpc) => grpc.http().wants_read(),
-            Protocol::Http1(http1) => http1.connection.wants_read() && !http1.input_ended && http1.taken.is_none(),
+            Protocol::Http1(http1) => http1.connection.wants_read() && !http1.input_ended && http1.takeover.is_none(),
         }
     }
 
@@ -109,7 +109,7 @@ impl Protocol {
         }
     }
 
-    /// Does what is due by the clock. Whether that was anything.
+    /// Runs the timers that are due. Returns whether the connection needs a flush.
     pub(super) fn on_timer(&mut self, now: Duration) -> bool {
         match self {
             Protocol::Unknown(_) => false,
@@ -128,7 +128,7 @@ impl Protocol {
         }
     }
 
-    /// Announces the end to the peer.
+    /// Starts a graceful shutdown.
     pub(super) fn shutdown(&mut self, now: Duration) {
         match self {
             Protocol::Unknown(_) => {}

@@ -1,4 +1,4 @@
-//! The connections of one serve core, and what can be sent on them.
+//! The connection table of one serve core, and the API for sending responses.
 
 mod exchanges;
 
@@ -9,7 +9,7 @@ use super::memory::{Memory, MemoryUsage, Reservation};
 use super::options::Options;
 use super::plain::PlainRequests;
 use super::protocol::Protocol;
-use super::receiver::Receiver;
+use super::sink::ResponseSink;
 use crate::grpc::{self, Status};
 use crate::http::{ErrorCode, SendError};
 use crate::limits;
@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Counters of one core since its start.
+/// Counters of one core since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// Connections open now.
@@ -30,32 +30,32 @@ pub struct Statistics {
     pub received_bytes: u64,
     /// Bytes sent.
     pub sent_bytes: u64,
-    /// Sends, each of one connection's output of a turn.
+    /// Socket writes, each with one connection's output of a turn.
     pub sends: u64,
 }
 
-/// The connections of one serve core. What is sent is flushed at the end of the turn.
+/// The connections of one serve core. Output is buffered, and flushed at the end of the turn.
 pub struct Net {
     pub(super) connections: Slab<Connection>,
     pub(super) dirty: Vec<usize>,
-    /// Connections that were told to wait, in turn.
-    held: VecDeque<ConnectionKey>,
+    /// Connections paused by [`Net::pause_reading`], in FIFO order.
+    paused: VecDeque<ConnectionKey>,
     /// Calls of the core's own tasks.
     pub(super) locals: LocalCalls,
     pub(super) statistics: Statistics,
     pub(super) memory: Memory,
     pub(super) options: Options,
-    /// Connections whose handshake is under way.
-    pub(super) greeting: usize,
+    /// The number of TLS handshakes in flight.
+    pub(super) handshakes: usize,
     pub(super) closing: bool,
-    /// The turns are over.
+    /// Shutdown is complete, and the flush task exits.
     pub(super) ended: bool,
-    /// Sockets whose last output is out, until the peer has closed its side or the time comes.
+    /// Fully flushed sockets, each kept until the peer closes its side or the deadline passes.
     pub(super) lingering: Vec<(Duration, Stream)>,
-    /// Connections that somebody else has taken over, until their reading tasks have ended.
-    pub(super) given_away: Vec<ConnectionKey>,
+    /// Connections that the handler has taken over, until their read tasks exit.
+    pub(super) handed_off: Vec<ConnectionKey>,
     pub(super) began: Instant,
-    /// What the events handed out in the running pump have cost beyond themselves, in events.
+    /// Extra work caused by the events of the current `pump`, in units of events.
     pub(super) spent: usize,
     now: Duration,
     generation: u32,
@@ -66,16 +66,16 @@ impl Net {
         Net {
             connections: Slab::new(),
             dirty: Vec::new(),
-            held: VecDeque::new(),
+            paused: VecDeque::new(),
             locals: LocalCalls::default(),
             statistics: Statistics::default(),
             memory: Memory::new(options.response_bytes_max, options.request_bytes_max),
             options,
-            greeting: 0,
+            handshakes: 0,
             closing: false,
             ended: false,
             lingering: Vec::new(),
-            given_away: Vec::new(),
+            handed_off: Vec::new(),
             began: Instant::now(),
             spent: 0,
             now: Duration::ZERO,
@@ -83,12 +83,12 @@ impl Net {
         }
     }
 
-    /// The core's time, since it began, as of the last event.
+    /// The time since the core started, as of the last event.
     pub fn now(&self) -> Duration {
         self.now
     }
 
-    /// The same for those whose time begins elsewhere.
+    /// [`Net::now`] as an [`Instant`].
     pub fn instant(&self) -> Instant {
         self.began + self.now
     }
@@ -99,7 +99,7 @@ impl Net {
         self.now
     }
 
-    /// Counters since the start.
+    /// Counters since startup.
     pub fn statistics(&self) -> Statistics {
         Statistics {
             connections: self.connections.len(),
@@ -107,44 +107,44 @@ impl Net {
         }
     }
 
-    /// Where a peer reached this process; `None` if the connection is gone, or a socket in the file system.
+    /// The local address of a connection; `None` if it is closed or on a Unix socket.
     pub fn local_address(&self, connection: ConnectionKey) -> Option<SocketAddr> {
         self.connections[self.find(connection)?].stream.local_address()
     }
 
-    /// What connections hold in memory, and the most that they are to.
+    /// Returns the memory usage of all connections, and its limits.
     pub fn memory(&self) -> (MemoryUsage, MemoryUsage) {
-        (self.memory.held, self.memory.limits())
+        (self.memory.used, self.memory.limits())
     }
 
-    /// Who is behind a connection that is still open.
+    /// The client of a connection that is still open.
     pub fn peer(&self, connection: ConnectionKey) -> Option<&ClientInfo> {
         let slot = self.find(connection)?;
         Some(&self.connections[slot].info)
     }
 
-    /// Answers a unary call: header, one message of exactly `length` bytes that `write` appends, status OK.
+    /// Completes a unary call: headers, one message of exactly `length` bytes that `write` appends, and status OK.
     ///
     /// # Panics
-    /// If `write` appends another number of bytes.
+    /// If `write` appends a different number of bytes.
     pub fn reply(&mut self, call: Call, length: usize, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
         self.sending(call, |to| to.reply(length, write))
     }
 
-    /// Sends the response's header if it is not out, for callers that wait for it.
+    /// Sends the response headers unless they were already sent, for clients that wait for them.
     pub fn send_header(&mut self, call: Call) -> Result<(), SendError> {
         self.sending(call, |to| to.send_header())
     }
 
-    /// Sends a message without copying it until its turn comes.
+    /// Sends a message. It is not copied until it is written to the output buffer.
     pub fn send_message(&mut self, call: Call, message: Bytes) -> Result<(), SendError> {
         self.sending(call, |to| to.send_message(message))
     }
 
-    /// Sends a message of exactly `length` bytes, which `write` appends in place if it can go at once.
+    /// Sends a message of exactly `length` bytes, which `write` appends in place if it can be sent immediately.
     ///
     /// # Panics
-    /// If `write` appends another number of bytes.
+    /// If `write` appends a different number of bytes.
     pub fn send_message_with(
         &mut self,
         call: Call,
@@ -154,12 +154,12 @@ impl Net {
         self.sending(call, |to| to.send_message_with(length, write))
     }
 
-    /// Begins a message of `length` bytes that comes in parts, as room for it comes up.
+    /// Begins a message of `length` bytes that is sent in parts, as capacity becomes available.
     pub fn begin_message(&mut self, call: Call, length: usize) -> Result<(), SendError> {
         self.sending(call, |to| to.begin_message(length))
     }
 
-    /// Sends the next part of the message begun last.
+    /// Sends the next part of the current message.
     ///
     /// # Panics
     /// If the parts are longer than the message.
@@ -167,12 +167,12 @@ impl Net {
         self.sending(call, |to| to.send_part(part))
     }
 
-    /// Ends a call.
+    /// Completes a call with a status.
     pub fn finish(&mut self, call: Call, status: &Status) -> Result<(), SendError> {
         self.sending(call, |to| to.finish(status))
     }
 
-    /// Ends a call without a status.
+    /// Aborts a call without a status.
     pub fn cancel(&mut self, call: Call, code: ErrorCode) {
         let _ = self.sending(call, |to| {
             to.cancel(code);
@@ -180,7 +180,7 @@ impl Net {
         });
     }
 
-    /// While paused, a call's caller may send no more than its window.
+    /// Applies backpressure to one call: while it is paused, its client can send at most its flow control window.
     pub fn set_paused(&mut self, call: Call, paused: bool) {
         let _ = self.sending(call, |to| {
             to.set_paused(paused);
@@ -188,7 +188,7 @@ impl Net {
         });
     }
 
-    /// Bytes that are worth producing for a call now, and that there is memory for; 0 if it is over.
+    /// The bytes that a call should produce now, given flow control and the memory budget; 0 if the call is closed.
     pub fn capacity(&self, call: Call) -> usize {
         match self.may_produce(call) {
             true => self.own_capacity(call),
@@ -205,20 +205,20 @@ impl Net {
         connection.writing.is_none() && matches!(&connection.protocol, Protocol::Grpc(grpc) if grpc.is_flushing(id))
     }
 
-    /// Bytes that were sent on a call and wait for its peer.
+    /// The bytes queued on a call that its client has not consumed yet.
     pub fn queued(&self, call: Call) -> usize {
         match call.id {
             Id::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.queued(id)),
-            Id::Local(id) => self.locals.get(id).map_or(0, |local| local.held().responses),
+            Id::Local(id) => self.locals.get(id).map_or(0, |local| local.memory_usage().responses),
         }
     }
 
-    /// Tells that an event took a look at `keys` keys: its connection gets its next turn the sooner.
+    /// Charges the current event for visiting `keys` keys, so that its connection yields to others sooner.
     pub fn charge_keys(&mut self, keys: usize) {
         self.spent += keys / limits::NET_KEYS_PER_EVENT;
     }
 
-    /// Throws away what a caller still sends; see [`grpc::Connection::ignore_input`](crate::grpc::Connection).
+    /// Discards further input of a call; see [`grpc::Connection::ignore_input`](crate::grpc::Connection).
     pub fn ignore_input(&mut self, call: Call) {
         let _ = self.sending(call, |to| {
             to.ignore_input();
@@ -226,28 +226,29 @@ impl Net {
         });
     }
 
-    /// Hands out and reads nothing more of a connection until it may go on. What is sent on it still leaves.
+    /// Applies backpressure to a connection: nothing is read or dispatched until [`Net::resume_reading`]. Output is
+    /// still sent.
     pub fn pause_reading(&mut self, connection: ConnectionKey) {
         let Some(slot) = self.find(connection) else { return };
-        if !std::mem::replace(&mut self.connections[slot].held, true) {
-            self.held.push_back(connection);
+        if !std::mem::replace(&mut self.connections[slot].paused, true) {
+            self.paused.push_back(connection);
         }
     }
 
-    /// Has so many of the connections that wait go on, those first that have waited the longest.
+    /// Resumes up to `count` paused connections, longest paused first.
     pub fn resume_reading(&mut self, count: usize) {
         for _ in 0..count {
-            let Some(connection) = self.held.pop_front() else {
+            let Some(connection) = self.paused.pop_front() else {
                 return;
             };
             if let Some(slot) = self.find(connection) {
-                self.connections[slot].held = false;
+                self.connections[slot].paused = false;
                 self.mark(slot);
             }
         }
     }
 
-    /// Bytes that a call's peer is ready to take.
+    /// The bytes that flow control allows on a call, regardless of the memory budget.
     pub(super) fn own_capacity(&self, call: Call) -> usize {
         match call.id {
             Id::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.capacity(id)),
@@ -255,19 +256,19 @@ impl Net {
         }
     }
 
-    /// Asks for one [`Handler::writable`](super::Handler::writable) when there is room.
+    /// Requests one [`Handler::writable`](super::Handler::writable) when the call has send capacity.
     pub fn notify_writable(&mut self, call: Call) {
         let is_local = matches!(call.id, Id::Local(_));
         if self.own_capacity(call) > 0 && (is_local || self.capacity(call) == 0) {
             return self.memory.wait(call);
         }
         let _ = self.sending(call, |to| {
-            to.await_room();
+            to.notify_writable();
             Ok(())
         });
     }
 
-    /// Whether a call can still be answered.
+    /// Whether a response can still be sent on a call.
     pub fn is_open(&self, call: Call) -> bool {
         match call.id {
             Id::Stream(id) => self.grpc(call.connection).is_some_and(|grpc| grpc.is_open(id)),
@@ -275,7 +276,7 @@ impl Net {
         }
     }
 
-    /// Bytes held for all peers: received and not handed on, queued, or waiting to be sent.
+    /// The bytes buffered for all clients: received but not dispatched, queued, or waiting to be sent.
     pub fn buffered_bytes(&self) -> usize {
         self.connections
             .iter()
@@ -283,17 +284,17 @@ impl Net {
             .sum()
     }
 
-    /// Counts anew what a connection holds.
+    /// Updates the memory accounting with a connection's current usage.
     pub(super) fn recount(&mut self, slot: usize) {
         let Some(connection) = self.connections.get_mut(slot) else {
             return;
         };
-        let now = connection.held();
+        let now = connection.memory_usage();
         let before = std::mem::replace(&mut connection.counted, now);
         self.memory.change(before, now);
     }
 
-    /// Whether a call with a window may produce for it.
+    /// Whether the memory budget lets a call produce output.
     pub(super) fn may_produce(&self, call: Call) -> bool {
         self.memory.admits(|| match call.id {
             Id::Local(id) => self.locals.get(id).is_some_and(Local::flows),
@@ -304,14 +305,13 @@ impl Net {
         })
     }
 
-    /// Whether there is memory for answers to a call, however much its peer takes now.
+    /// Whether there is memory for a call's responses, regardless of its current send capacity.
     pub fn has_memory(&self, call: Call) -> bool {
         self.may_produce(call) || !self.is_open(call)
     }
 
-    /// Reserves room for `bytes` of an answer, if its peer takes any now and others leave some: then even for more than
-    /// that, since a record is not divided. Else, as after [`Net::notify_writable`], the handler is told when there may
-    /// be.
+    /// Reserves `bytes` of response memory if the call has any [`capacity`](Net::capacity). The reservation may exceed
+    /// the capacity, because a record is not split. Otherwise returns `None` and calls [`Net::notify_writable`].
     pub fn reserve(&mut self, call: Call, bytes: usize) -> Option<Reservation> {
         if self.capacity(call) == 0 {
             self.notify_writable(call);
@@ -320,7 +320,7 @@ impl Net {
         Some(self.memory.reserve(bytes))
     }
 
-    /// Counts `bytes` that somebody holds for a peer as if they were queued.
+    /// Reserves `bytes` unconditionally, for response data that the caller already buffers.
     pub fn force_reserve(&self, bytes: usize) -> Reservation {
         self.memory.reserve(bytes)
     }
@@ -345,8 +345,8 @@ impl Net {
             spare: Vec::new(),
             drained: Vec::new(),
             dirty: false,
-            behind: false,
-            held: false,
+            has_backlog: false,
+            paused: false,
             resume: resume.clone(),
         });
         let slot = u32::try_from(slot).expect("descriptors are fewer than 2^32");
@@ -368,7 +368,7 @@ impl Net {
         }
     }
 
-    /// What the handler has named a call that is not over.
+    /// The tag that the handler gave an open call.
     pub(super) fn tag(&self, call: Call) -> Option<u64> {
         match call.id {
             Id::Stream(id) => Some(self.connections[self.find(call.connection)?].slot(id)?.tag),
@@ -380,7 +380,7 @@ impl Net {
         }
     }
 
-    /// Has a connection flushed at the end of the turn.
+    /// Marks a connection dirty, so that it is flushed at the end of the turn.
     pub(super) fn mark(&mut self, slot: usize) {
         let connection = &mut self.connections[slot];
         if !connection.dirty {
@@ -396,7 +396,7 @@ impl Net {
         }
     }
 
-    /// One of the core's own calls.
+    /// The state of a local call.
     pub(super) fn local(&self, call: Call) -> Option<&Local> {
         match call.id {
             Id::Local(id) => self.locals.get(id),
@@ -404,39 +404,39 @@ impl Net {
         }
     }
 
-    /// Takes the next answer to one, and has the handler go on if it has waited for that.
-    pub(super) fn take_answer(&mut self, call: Call) -> Option<local_calls::LocalEvent> {
+    /// Dequeues the next event of a local call, and schedules a wakeup if the handler was waiting for capacity.
+    pub(super) fn take_event(&mut self, call: Call) -> Option<local_calls::LocalEvent> {
         let Id::Local(id) = call.id else { return None };
         let local = self.locals.get_mut(id)?;
-        let before = local.held();
-        let answer = local.take()?;
-        self.memory.change(before, local.held());
-        if local.take_room() {
+        let before = local.memory_usage();
+        let event = local.take()?;
+        self.memory.change(before, local.memory_usage());
+        if local.take_writable() {
             self.memory.wait(call);
         }
-        Some(answer)
+        Some(event)
     }
 
-    /// Sends something on a call, and counts what is held by it.
+    /// Runs a send operation on a call, and updates the memory accounting.
     fn sending(
         &mut self,
         call: Call,
-        act: impl FnOnce(Receiver<'_>) -> Result<(), SendError>,
+        act: impl FnOnce(ResponseSink<'_>) -> Result<(), SendError>,
     ) -> Result<(), SendError> {
         let id = match call.id {
             Id::Stream(id) => id,
             Id::Local(id) => {
                 let local = self.locals.get_mut(id).ok_or(SendError::Gone)?;
-                let before = local.held();
-                let result = act(Receiver::Local(local));
-                self.memory.change(before, local.held());
+                let before = local.memory_usage();
+                let result = act(ResponseSink::Local(local));
+                self.memory.change(before, local.memory_usage());
                 return result;
             }
         };
         let slot = self.find(call.connection).ok_or(SendError::Gone)?;
         self.mark(slot);
         let result = match &mut self.connections[slot].protocol {
-            Protocol::Grpc(grpc) => act(Receiver::Stream(grpc, id)),
+            Protocol::Grpc(grpc) => act(ResponseSink::Stream(grpc, id)),
             _ => Err(SendError::Gone),
         };
         self.recount(slot);

@@ -7,21 +7,21 @@ use crate::limits;
 use crate::net::connection::Connection;
 use crate::net::ids::{Call, Exchange, ParentRequest, RequestId};
 use crate::net::plain::PlainRequests;
-use crate::net::protocol::{Answer, Http1, Protocol};
+use crate::net::protocol::{Http1, Protocol, ResponseState};
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
 use std::rc::Rc;
 
-/// The connection of a request that is not answered yet.
-enum Answering<'a> {
-    /// Over HTTP/1.1.
-    Single(&'a mut Http1),
-    /// Over HTTP/2, one among others.
+/// The destination of the response to a pending request.
+enum ResponseTarget<'a> {
+    /// An HTTP/1.1 connection.
+    Http1(&'a mut Http1),
+    /// A stream of an HTTP/2 connection.
     Stream(&'a mut PlainRequests, &'a mut http::Connection, CallId),
 }
 
 impl Net {
-    /// Sends a whole answer to a request.
+    /// Sends a complete response.
     pub fn respond(
         &mut self,
         exchange: Exchange,
@@ -29,109 +29,109 @@ impl Net {
         fields: &[(&str, &str)],
         body: &[u8],
     ) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.respond(http, id, status, fields, body),
-            Answering::Single(http1) => {
+        match self.response_target(exchange)? {
+            ResponseTarget::Stream(plain, http, id) => plain.respond(http, id, status, fields, body),
+            ResponseTarget::Http1(http1) => {
                 http1.connection.respond(status, fields, body)?;
-                http1.answer = Answer::None;
+                http1.response = ResponseState::None;
                 Ok(())
             }
         }
     }
 
-    /// Begins an answer whose body comes in parts.
+    /// Starts a response with a streamed body.
     pub fn start_response(
         &mut self,
         exchange: Exchange,
         status: u16,
         fields: &[(&str, &str)],
     ) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.start(http, id, status, fields),
-            Answering::Single(http1) => {
+        match self.response_target(exchange)? {
+            ResponseTarget::Stream(plain, http, id) => plain.start(http, id, status, fields),
+            ResponseTarget::Http1(http1) => {
                 http1.connection.start_response(status, fields)?;
-                http1.answer = Answer::Streaming;
+                http1.response = ResponseState::Streaming;
                 Ok(())
             }
         }
     }
 
-    /// Sends a part of the body of an answer begun. Wait for [`Self::response_drained`] then.
+    /// Sends a part of a streamed body. For backpressure, wait for [`Self::response_drained`] afterwards.
     pub fn send_response_part(&mut self, exchange: Exchange, part: &[u8]) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.send_part(http, id, part),
-            Answering::Single(http1) => http1.connection.send_part(part),
+        match self.response_target(exchange)? {
+            ResponseTarget::Stream(plain, http, id) => plain.send_part(http, id, part),
+            ResponseTarget::Http1(http1) => http1.connection.send_part(part),
         }
     }
 
     /// Makes one HTTP/1.1 chunk of the next parts, which must have `length` bytes in all. HTTP/2 has no chunks.
     pub fn begin_response_chunk(&mut self, exchange: Exchange, length: usize) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(..) => Ok(()),
-            Answering::Single(http1) => http1.connection.begin_chunk(length),
+        match self.response_target(exchange)? {
+            ResponseTarget::Stream(..) => Ok(()),
+            ResponseTarget::Http1(http1) => http1.connection.begin_chunk(length),
         }
     }
 
-    /// Speaks another protocol on a connection of HTTP/1.1 from the answer to this request on: its bytes go as parts of
-    /// the answer. What is returned wakes when [`Self::take_received`] has something to tell.
+    /// Upgrades an HTTP/1.1 connection to another protocol, whose bytes are then sent as parts of the response. The
+    /// returned handle is notified when [`Self::take_received`] has data or an error.
     pub fn switch_protocols(
         &mut self,
         exchange: Exchange,
         fields: &[(&str, &str)],
     ) -> Result<Rc<Notify>, ResponseError> {
-        let Answering::Single(http1) = self.answering(exchange)? else {
+        let ResponseTarget::Http1(http1) = self.response_target(exchange)? else {
             return Err(ResponseError::Begun);
         };
         http1.connection.switch_protocols(fields)?;
-        http1.answer = Answer::Streaming;
-        Ok(http1.heard.insert(Rc::new(Notify::new())).clone())
+        http1.response = ResponseState::Streaming;
+        Ok(http1.upgrade_input.insert(Rc::new(Notify::new())).clone())
     }
 
-    /// What came of the other protocol; an error when the peer is gone. `unfinished` bytes of what came before are held
-    /// until more comes, and count as those of a request.
+    /// Takes the bytes received after an upgrade; fails if the peer has disconnected. `unfinished` is the number of
+    /// earlier bytes that the caller still buffers, which count as a partial request.
     pub fn take_received(&mut self, exchange: Exchange, unfinished: usize) -> Result<Bytes, ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Single(http1) => {
+        match self.response_target(exchange)? {
+            ResponseTarget::Http1(http1) => {
                 http1.unfinished = unfinished;
                 Ok(http1.connection.take_received())
             }
-            Answering::Stream(..) => Err(ResponseError::NotStreaming),
+            ResponseTarget::Stream(..) => Err(ResponseError::NotStreaming),
         }
     }
 
-    /// Ends an answer that came in parts.
+    /// Ends a streamed response.
     pub fn finish_response(&mut self, exchange: Exchange) -> Result<(), ResponseError> {
-        match self.answering(exchange)? {
-            Answering::Stream(plain, http, id) => plain.finish(http, id),
-            Answering::Single(http1) => {
+        match self.response_target(exchange)? {
+            ResponseTarget::Stream(plain, http, id) => plain.finish(http, id),
+            ResponseTarget::Http1(http1) => {
                 http1.connection.finish_response()?;
-                http1.answer = Answer::None;
+                http1.response = ResponseState::None;
                 Ok(())
             }
         }
     }
 
-    /// Gives up an answer that was begun: the peer sees that it is cut.
+    /// Aborts a started response, so that the client sees it truncated.
     pub fn abort_response(&mut self, exchange: Exchange) {
-        match self.answering(exchange) {
-            Ok(Answering::Stream(plain, http, id)) => plain.abort(http, id),
-            Ok(Answering::Single(http1)) => {
+        match self.response_target(exchange) {
+            Ok(ResponseTarget::Stream(plain, http, id)) => plain.abort(http, id),
+            Ok(ResponseTarget::Http1(http1)) => {
                 http1.connection.abort();
-                http1.answer = Answer::None;
+                http1.response = ResponseState::None;
             }
             Err(_) => {}
         }
     }
 
-    /// What wakes when a peer has taken more of an answer in parts, if enough of it waits to be sent.
+    /// If too much of a streamed response is unsent, returns a handle that is notified when the output has drained.
     pub fn response_drained(&mut self, exchange: Exchange) -> Option<Rc<Notify>> {
         let slot = self.find(exchange.connection)?;
         let connection = &mut self.connections[slot];
-        let has_room = match (&mut connection.protocol, exchange.request) {
+        let has_capacity = match (&mut connection.protocol, exchange.request) {
             (Protocol::Grpc(grpc), RequestId::Stream(id)) => !grpc.http().is_open(id) || grpc.capacity(id) > 0,
-            _ => connection.held().responses < limits::HTTP_OUTPUT_BYTES,
+            _ => connection.memory_usage().responses < limits::HTTP_OUTPUT_BYTES,
         };
-        if has_room {
+        if has_capacity {
             return None;
         }
         let drained = Rc::new(Notify::new());
@@ -139,10 +139,10 @@ impl Net {
         Some(drained)
     }
 
-    /// Whether somebody still waits for what is done on their behalf. Who has ended their side of a connection of
-    /// HTTP/1.1 is taken for gone, as by Go's server, though what is ready soon still gets there.
-    pub(in crate::net) fn is_awaited(&self, behalf: &ParentRequest) -> bool {
-        let exchange = match behalf {
+    /// Whether the client of a parent request is still waiting. As in Go's server, an HTTP/1.1 client that has
+    /// half-closed counts as gone, although a response that is ready soon still reaches it.
+    pub(in crate::net) fn is_awaited(&self, parent: &ParentRequest) -> bool {
+        let exchange = match parent {
             ParentRequest::Call(call, _) => return self.is_open(*call),
             ParentRequest::Exchange(exchange) => *exchange,
         };
@@ -152,30 +152,30 @@ impl Net {
         let connection = &self.connections[slot];
         match (&connection.protocol, exchange.request) {
             (Protocol::Http1(http1), RequestId::Number(number)) => {
-                http1.number == number && http1.answer != Answer::None && !http1.input_ended
+                http1.number == number && http1.response != ResponseState::None && !http1.input_ended
             }
             (_, RequestId::Stream(id)) => connection.plain.has(id).is_ok(),
             _ => false,
         }
     }
 
-    /// Whether a call is over, or is a local one that nobody waits for and that the next tick will cancel.
+    /// Whether a call is closed, or is a local call whose client is gone and that the next tick will cancel.
     pub fn is_abandoned(&self, call: Call) -> bool {
-        !self.is_open(call) || self.local(call).is_some_and(|local| !self.is_awaited(&local.behalf))
+        !self.is_open(call) || self.local(call).is_some_and(|local| !self.is_awaited(&local.parent))
     }
 
-    /// Where a request that is not answered yet is to be answered.
-    fn answering(&mut self, exchange: Exchange) -> Result<Answering<'_>, ResponseError> {
+    /// Looks up the destination for a pending request, and marks its connection dirty.
+    fn response_target(&mut self, exchange: Exchange) -> Result<ResponseTarget<'_>, ResponseError> {
         let slot = self.find(exchange.connection).ok_or(ResponseError::NoRequest)?;
         self.mark(slot);
         let Connection { protocol, plain, .. } = &mut self.connections[slot];
         match (protocol, exchange.request) {
             (Protocol::Http1(http1), RequestId::Number(number))
-                if http1.number == number && http1.answer != Answer::None =>
+                if http1.number == number && http1.response != ResponseState::None =>
             {
-                Ok(Answering::Single(http1))
+                Ok(ResponseTarget::Http1(http1))
             }
-            (Protocol::Grpc(grpc), RequestId::Stream(id)) => Ok(Answering::Stream(plain, grpc.http(), id)),
+            (Protocol::Grpc(grpc), RequestId::Stream(id)) => Ok(ResponseTarget::Stream(plain, grpc.http(), id)),
             _ => Err(ResponseError::NoRequest),
         }
     }

@@ -1,11 +1,11 @@
-//! HTTP/1.1 on the port of gRPC.
+//! HTTP/1.1 on the gRPC port.
 
 use super::*;
 use crate::net::{Listener, Protocols};
 
-/// Answers a request that was taken over with the length of its body, and ends the connection.
+/// Responds on a connection that was taken over with the length of the request body, then closes it.
 pub async fn count_body(stream: Stream, mut connection: http::http1::Connection) {
-    // Longer than what is kept in memory for services.
+    // Larger than the limit on bodies that are buffered for the handler.
     connection.set_max_body(1 << 20);
     let mut length = 0;
     loop {
@@ -22,57 +22,57 @@ pub async fn count_body(stream: Stream, mut connection: http::http1::Connection)
     stream.write_all(&output).await.unwrap();
 }
 
-/// Sends `request`, ends the sending side if `half_close`, and reads to the end.
+/// Sends `request`, optionally half-closes, and reads until EOF.
 fn exchange(server: &Server, request: &str, half_close: bool) -> String {
     let mut socket = TcpStream::connect(server.address).unwrap();
-    socket.set_read_timeout(Some(BOUND)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(request.as_bytes()).unwrap();
     if half_close {
         socket.shutdown(std::net::Shutdown::Write).unwrap();
     }
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
-fn http1_requests_are_answered_on_the_same_port() {
+fn http1_requests_are_served_on_the_grpc_port() {
     let server = Server::start(options());
     let close = "Connection: close\r\n\r\n";
-    let answer = exchange(
+    let response = exchange(
         &server,
         &format!("POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n{close}hello"),
         false,
     );
     assert!(
-        answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\r\n\r\nhello"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("\r\n\r\nhello"),
+        "{response}"
     );
-    assert!(answer.contains("X-Method: POST\r\n"), "{answer}");
+    assert!(response.contains("X-Method: POST\r\n"), "{response}");
     let two = format!("GET /later HTTP/1.1\r\nHost: x\r\n\r\nGET /parts HTTP/1.1\r\nHost: x\r\n{close}");
-    let answer = exchange(&server, &two, false);
+    let response = exchange(&server, &two, false);
     assert!(
-        answer.contains("later") && answer.ends_with("3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n"),
-        "{answer}"
+        response.contains("later") && response.ends_with("3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n"),
+        "{response}"
     );
-    // A peer that has nothing more to say still gets its answer.
-    let answer = exchange(&server, "GET /later HTTP/1.1\r\nHost: x\r\n\r\n", true);
-    assert!(answer.ends_with("later"), "{answer}");
-    let answer = exchange(&server, "GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n", true);
-    assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    // A client that has half-closed still gets its response.
+    let response = exchange(&server, "GET /later HTTP/1.1\r\nHost: x\r\n\r\n", true);
+    assert!(response.ends_with("later"), "{response}");
+    let response = exchange(&server, "GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n", true);
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     let large = "POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\n\r\n";
     assert!(exchange(&server, large, false).starts_with("HTTP/1.1 413"));
     server.stop();
 }
 
 #[test]
-fn the_service_learns_that_an_http1_peer_is_gone() {
+fn handler_is_notified_when_http1_connection_closes() {
     let server = Server::start(options());
     let mut socket = TcpStream::connect(server.address).unwrap();
     socket.write_all(b"GET /never HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let began = Instant::now();
     while server.seen.started.load(Ordering::Relaxed) == 0 {
-        assert!(began.elapsed() < BOUND);
+        assert!(began.elapsed() < TIMEOUT);
     }
     server.stop_now();
     drop(socket);
@@ -86,7 +86,7 @@ fn listeners(protocols: Protocols) -> Arc<[Listener]> {
 }
 
 #[test]
-fn a_listener_for_one_protocol_speaks_no_other() {
+fn single_protocol_listener_rejects_the_other_protocol() {
     let speaking = |protocols| {
         Server::start(Options {
             listeners: listeners(protocols),
@@ -100,13 +100,13 @@ fn a_listener_for_one_protocol_speaks_no_other() {
     let http1 = speaking(Protocols::Http1);
     let preface = exchange(&http1, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", true);
     assert!(preface.starts_with("HTTP/1.1 505"), "{preface}");
-    let answer = exchange(&http1, "GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n", true);
-    assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    let response = exchange(&http1, "GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n", true);
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     http1.stop();
 }
 
 #[test]
-fn the_service_takes_connections_of_peers_over() {
+fn handler_can_take_over_a_connection() {
     let server = Server::start(Options {
         listeners: listeners(Protocols::Http1),
         ..options()
@@ -114,12 +114,12 @@ fn the_service_takes_connections_of_peers_over() {
     let body = "x".repeat(100_000);
     let take = format!("POST /take HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n{body}");
     assert!(exchange(&server, &take, false).ends_with("\r\n\r\n100000"));
-    // Behind one that is answered here, now and later.
+    // Pipelined after a request that the handler responds to immediately, or at the end of the turn.
     for first in ["/echo", "/later"] {
         let two = format!("GET {first} HTTP/1.1\r\nHost: x\r\n\r\n{take}");
-        let answer = exchange(&server, &two, false);
-        assert_eq!(answer.matches("HTTP/1.1 200 OK").count(), 2, "{answer}");
-        assert!(answer.ends_with("\r\n\r\n100000"), "{answer}");
+        let response = exchange(&server, &two, false);
+        assert_eq!(response.matches("HTTP/1.1 200 OK").count(), 2, "{response}");
+        assert!(response.ends_with("\r\n\r\n100000"), "{response}");
     }
     let large = "POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\n\r\n";
     assert!(exchange(&server, large, false).starts_with("HTTP/1.1 413"));

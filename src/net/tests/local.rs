@@ -1,36 +1,35 @@
-//! Calls that the server's own tasks make, here for clients of HTTP/1.1.
+//! Local calls, made on behalf of HTTP/1.1 clients.
 
 use super::*;
 use crate::http::HeaderList;
 use crate::net::{LocalCall, LocalClient, LocalEvent, ParentRequest};
 
-/// How much of an endless answer is taken.
-const TAKEN: usize = 4 << 20;
+/// The number of bytes consumed from an endless response.
+const CONSUMED_BYTES: usize = 4 << 20;
 
-/// Has a conversation of messages, and answers with what was said.
+/// Makes unary and streaming calls, and responds with the messages received.
 pub async fn converse(connections: Connections<Echo>, exchange: Exchange) {
     let client = LocalClient::new(connections.clone(), ParentRequest::Exchange(exchange), Vec::new());
-    let said: String = client.unary(("echo", "Later"), &"unary".to_string()).await.unwrap();
-    let mut said = vec![said];
+    let received: String = client.unary(("echo", "Later"), &"unary".to_string()).await.unwrap();
+    let mut received = vec![received];
     let mut stream = client.stream::<String>(("echo", "Unary")).unwrap();
     for text in ["one", "", "two"] {
         stream.send(&text.to_string()).await;
-        said.push(stream.next().await.unwrap().unwrap());
+        received.push(stream.next().await.unwrap().unwrap());
     }
     let refused = client.unary::<String>(("echo", "Nothing"), &0u32).await;
-    said.push(refused.unwrap_err().message.to_string());
-    connections.with(|_, net| net.respond(exchange, 200, &[], said.join(",").as_bytes()).unwrap());
+    received.push(refused.unwrap_err().message.to_string());
+    connections.with(|_, net| net.respond(exchange, 200, &[], received.join(",").as_bytes()).unwrap());
 }
 
-/// Calls `path` with `message`, and answers with what comes of it: the status' number, the messages' lengths, the
-/// bytes.
+/// Calls `path` with `message`, and responds with the status code, the lengths of the messages and their bytes.
 pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: String, message: Vec<u8>) {
     let headers = HeaderList::of([(":path", path.as_bytes())]);
     let timeout = (path == "/echo/Silent" && !message.is_empty()).then_some(Duration::from_millis(100));
     let mut call = LocalCall::begin(&connections, ParentRequest::Exchange(exchange), &headers, timeout).unwrap();
     call.send(message.into(), true).await;
     if path == "/echo/Endless" {
-        // Nothing is taken for a while.
+        // Consume nothing for a while.
         sleep(Duration::from_millis(200)).await;
     }
     let (mut lengths, mut bytes) = (Vec::new(), Vec::new());
@@ -40,7 +39,7 @@ pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: S
             LocalEvent::Part(part) => bytes.extend_from_slice(&part),
             LocalEvent::End(status) => break status.code.digits(),
         }
-        if bytes.len() >= TAKEN {
+        if bytes.len() >= CONSUMED_BYTES {
             bytes.clear();
             lengths.clear();
             break "taken";
@@ -48,13 +47,13 @@ pub async fn forward(connections: Connections<Echo>, exchange: Exchange, path: S
     };
     drop(call);
     let fields = [("X-Code", code), ("X-Lengths", &lengths.join("+"))];
-    // Its client may be gone.
+    // The client may have disconnected.
     let _ = connections.with(|_, net| net.respond(exchange, 200, &fields, &bytes));
 }
 
 fn call(server: &Server, path: &str, message: &str) -> TcpStream {
     let mut socket = TcpStream::connect(server.address).unwrap();
-    socket.set_read_timeout(Some(BOUND)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = message.len();
     let request = format!(
         "POST /call{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{message}"
@@ -63,58 +62,61 @@ fn call(server: &Server, path: &str, message: &str) -> TcpStream {
     socket
 }
 
-fn answer(server: &Server, path: &str, message: &str) -> String {
-    let mut answer = String::new();
-    call(server, path, message).read_to_string(&mut answer).unwrap();
-    answer
+fn response(server: &Server, path: &str, message: &str) -> String {
+    let mut response = String::new();
+    call(server, path, message).read_to_string(&mut response).unwrap();
+    response
 }
 
-fn wait_until(mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + BOUND;
-    while !is_so() {
+fn wait_until(mut condition: impl FnMut() -> bool) {
+    let until = Instant::now() + TIMEOUT;
+    while !condition() {
         assert!(Instant::now() < until);
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
-fn tasks_make_calls_as_clients_do() {
+fn local_calls_return_responses_errors_and_timeouts() {
     let server = Server::start(options());
     for path in ["/echo/Unary", "/echo/Later"] {
-        let answer = answer(&server, path, "hello");
-        assert!(answer.contains("X-Code: 0\r\nX-Lengths: 5\r\n"), "{answer}");
-        assert!(answer.ends_with("\r\n\r\nhello"), "{answer}");
+        let response = response(&server, path, "hello");
+        assert!(response.contains("X-Code: 0\r\nX-Lengths: 5\r\n"), "{response}");
+        assert!(response.ends_with("\r\n\r\nhello"), "{response}");
     }
-    assert!(answer(&server, "/echo/Nothing", "").contains("X-Code: 12\r\n"));
-    assert!(answer(&server, "/echo/Silent", "for a time").contains("X-Code: 4\r\n"));
+    assert!(response(&server, "/echo/Nothing", "").contains("X-Code: 12\r\n"));
+    assert!(response(&server, "/echo/Silent", "for a time").contains("X-Code: 4\r\n"));
     assert_eq!(server.seen.cancelled.load(Ordering::Relaxed), 1);
     server.stop();
 }
 
 #[test]
-fn messages_go_back_and_forth() {
+fn local_client_supports_unary_and_bidirectional_calls() {
     let server = Server::start(options());
-    let answer = answer(&server, "/converse", "");
-    assert!(answer.ends_with("\r\n\r\nunary,one,,two,no such method"), "{answer}");
+    let response = response(&server, "/converse", "");
+    assert!(
+        response.ends_with("\r\n\r\nunary,one,,two,no such method"),
+        "{response}"
+    );
     server.stop();
 }
 
 #[test]
-fn what_a_task_does_not_take_is_not_made() {
+fn slow_local_caller_applies_backpressure() {
     let server = Server::start(options());
-    assert!(answer(&server, "/echo/Endless", "").contains("X-Code: taken\r\n"));
-    let made = server.seen.endless_bytes.load(Ordering::Relaxed);
+    assert!(response(&server, "/echo/Endless", "").contains("X-Code: taken\r\n"));
+    let collect_message = server.seen.endless_bytes.load(Ordering::Relaxed);
     assert!(
-        (TAKEN..TAKEN + limits::HTTP_STREAM_QUEUE_BYTES + 2 * CHUNK).contains(&made),
-        "{made}"
+        (CONSUMED_BYTES..CONSUMED_BYTES + limits::HTTP_STREAM_QUEUE_BYTES + 2 * CHUNK).contains(&collect_message),
+        "{collect_message}"
     );
-    // A task that lets go of its call cancels it.
+    // Dropping the handle cancels the call.
     wait_until(|| server.seen.cancelled.load(Ordering::Relaxed) == 1);
     server.stop();
 }
 
 #[test]
-fn a_call_ends_with_whom_it_is_for() {
+fn local_call_is_cancelled_when_its_client_disconnects() {
     let server = Server::start(options());
     let client = call(&server, "/echo/Silent", "");
     wait_until(|| server.seen.started.load(Ordering::Relaxed) == 1);

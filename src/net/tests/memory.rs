@@ -1,9 +1,9 @@
-//! A core's shares of the memory budget hold, whatever its peers do, and those who read are served.
+//! A core's shares of the memory budget hold whatever clients do, and clients that read are still served.
 
 use super::*;
 
-/// Longer than a test: nothing is given up for want of progress.
-fn patient(response_bytes_max: usize, request_bytes_max: usize) -> Options {
+/// Options with a stall timeout longer than any test.
+fn no_stall_timeout(response_bytes_max: usize, request_bytes_max: usize) -> Options {
     Options {
         http: Arc::new(http::Config {
             stall: Duration::from_secs(600),
@@ -15,13 +15,13 @@ fn patient(response_bytes_max: usize, request_bytes_max: usize) -> Options {
     }
 }
 
-/// What can be held beyond a share for a moment: a part for each of the peers that were allowed one at the same time.
+/// The allowed transient overshoot of a share: one part for each client that was admitted concurrently.
 const SLACK: usize = 1 << 20;
 
 #[test]
-fn peers_that_do_not_read_leave_half_of_the_share_to_those_that_do() {
+fn stalled_clients_leave_half_of_response_memory_to_readers() {
     const SHARE: usize = 4 << 20;
-    let server = Server::start(patient(SHARE, 1 << 20));
+    let server = Server::start(no_stall_timeout(SHARE, 1 << 20));
     let idle: Vec<_> = (0..40)
         .map(|_| {
             let mut socket = connect_raw(server.address, 0x7fff_ffff);
@@ -47,17 +47,17 @@ fn peers_that_do_not_read_leave_half_of_the_share_to_those_that_do() {
             }
         });
     }
-    let most = server.seen.most_buffered.load(Ordering::Relaxed);
-    assert!((SHARE / 4..SHARE + SLACK).contains(&most), "{most} bytes were held");
+    let max = server.seen.max_buffered.load(Ordering::Relaxed);
+    assert!((SHARE / 4..SHARE + SLACK).contains(&max), "{max} bytes were held");
     drop(idle);
     server.stop();
 }
 
-/// Answers that were asked for come whether there is room or not; who then does not take them is closed.
+/// Unary responses are queued even without free memory, so clients that do not read them must be closed.
 #[test]
-fn peers_that_ask_and_do_not_read_are_closed_when_the_share_is_used_up() {
+fn stalled_clients_are_closed_when_response_memory_is_exhausted() {
     const SHARE: usize = 2 << 20;
-    let server = Server::start(patient(SHARE, 1 << 20));
+    let server = Server::start(no_stall_timeout(SHARE, 1 << 20));
     let mut sockets: Vec<_> = (0..8)
         .map(|_| {
             let mut socket = connect_raw(server.address, 0);
@@ -66,20 +66,20 @@ fn peers_that_ask_and_do_not_read_are_closed_when_the_share_is_used_up() {
                 let length = (message.len() as u32).to_be_bytes();
                 let data = [&length[1..], &[0, 1, 0, 0, 0, stream][..], &message].concat();
                 let request = [request_frame("/echo/Unary", stream), data].concat();
-                // Closed already, maybe.
+                // The server may have closed the connection already.
                 if socket.write_all(&request).is_err() {
                     break;
                 }
             }
-            socket.set_read_timeout(Some(BOUND)).unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             socket
         })
         .collect();
-    // Some 960 KB are asked for on each: two may stay.
+    // Each connection requests about 960 KB, so two fit in the share.
     let began = Instant::now();
     let mut closed = 0;
     while closed < 5 {
-        assert!(began.elapsed() < BOUND, "{closed} connections were closed");
+        assert!(began.elapsed() < TIMEOUT, "{closed} connections were closed");
         sockets.retain_mut(|socket| {
             socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
             let read = socket.read(&mut [0; 65_536]);
@@ -94,16 +94,16 @@ fn peers_that_ask_and_do_not_read_are_closed_when_the_share_is_used_up() {
     with_client(&server, |mut client| async move {
         let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
         body.send_data(framed(b"meanwhile"), true).unwrap();
-        assert_eq!(answer(response).await.1, "0");
+        assert_eq!(read_response(response).await.1, "0");
     });
-    assert!(sockets.len() >= 2, "no more are closed than have to be");
+    assert!(sockets.len() >= 2, "more connections were closed than necessary");
     server.stop();
 }
 
-/// A client with one connection may read large answers slowly and call beside that, as long as there is memory for it.
+/// While memory lasts, a client may read large responses slowly and make other calls on the same connection.
 #[test]
-fn calls_beside_large_answers_are_not_refused() {
-    let server = Server::start(patient(64 << 20, 16 << 20));
+fn calls_concurrent_with_large_responses_are_not_refused() {
+    let server = Server::start(no_stall_timeout(64 << 20, 16 << 20));
     with_client(&server, |mut client| async move {
         let mut call = |message: Bytes| {
             let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
@@ -112,12 +112,12 @@ fn calls_beside_large_answers_are_not_refused() {
         };
         let mut large = Vec::new();
         for _ in 0..4 {
-            // Its head is here; the rest waits for the windows.
+            // The headers have arrived; the body waits for flow control.
             large.push(call(framed(&vec![7; 900_000])).await.unwrap());
         }
         let small: Vec<_> = (0..10).map(|_| call(framed(b"small"))).collect();
         let large = large.into_iter().map(body);
-        let small = small.into_iter().map(answer);
+        let small = small.into_iter().map(read_response);
         let (large, small) =
             futures::future::join(futures::future::join_all(large), futures::future::join_all(small)).await;
         assert!(large.iter().all(|(_, status)| status == "0"));
@@ -130,23 +130,23 @@ fn calls_beside_large_answers_are_not_refused() {
     server.stop();
 }
 
-/// Waits until what is held of unfinished requests is as wanted, or something else has happened.
-async fn held_or(server: &Server, is_wanted: impl Fn(usize) -> bool, has_happened: impl Fn() -> bool) {
+/// Waits until the bytes of partial requests satisfy `is_wanted`, or until `has_happened`.
+async fn wait_for_request_bytes(server: &Server, is_wanted: impl Fn(usize) -> bool, has_happened: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_wanted(server.seen.requests_held.load(Ordering::Relaxed)) && !has_happened() {
         let held = server.seen.requests_held.load(Ordering::Relaxed);
         assert!(
-            began.elapsed() < BOUND,
-            "{held} bytes are held, which is not what should be"
+            began.elapsed() < TIMEOUT,
+            "timed out with {held} bytes of partial requests buffered"
         );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
 #[test]
-fn unfinished_messages_of_all_connections_have_one_bound() {
+fn partial_requests_share_one_limit_across_connections() {
     const SHARE: usize = 1 << 20;
-    let server = Server::start(patient(1 << 20, SHARE));
+    let server = Server::start(no_stall_timeout(1 << 20, SHARE));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -162,10 +162,10 @@ fn unfinished_messages_of_all_connections_have_one_bound() {
             let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
             let message = framed(&vec![7; 900_000]);
             body.send_data(message.slice(..300_000), false).unwrap();
-            let response = tokio::spawn(answer(response));
+            let response = tokio::spawn(read_response(response));
             // Without the prefixes.
             let all_held = (open.len() + 1) * (300_000 - 5);
-            held_or(&server, |held| held >= all_held, || response.is_finished()).await;
+            wait_for_request_bytes(&server, |held| held >= all_held, || response.is_finished()).await;
             if response.is_finished() {
                 assert_eq!(response.await.unwrap().1, "8");
                 refused += 1;
@@ -173,11 +173,11 @@ fn unfinished_messages_of_all_connections_have_one_bound() {
                 open.push((client, response, body, message));
             }
         }
-        assert_eq!((open.len(), refused), (3, 5), "three have room");
-        // With the others gone one may go on.
+        assert_eq!((open.len(), refused), (3, 5), "three fit in the share");
+        // Once the others are aborted, the remaining request can complete.
         let (_client, response, mut body, message) = open.pop().unwrap();
         open.into_iter().for_each(|(_, response, ..)| response.abort());
-        held_or(&server, |held| held < 400_000, || false).await;
+        wait_for_request_bytes(&server, |held| held < 400_000, || false).await;
         body.send_data(message.slice(300_000..), true).unwrap();
         assert_eq!(response.await.unwrap().1, "0");
     });
@@ -185,13 +185,13 @@ fn unfinished_messages_of_all_connections_have_one_bound() {
 }
 
 #[test]
-fn connections_that_leave_their_messages_unfinished_make_room() {
+fn stalled_partial_requests_are_closed_under_memory_pressure() {
     let server = Server::start(Options {
         http: Arc::new(http::Config {
             stall: Duration::from_secs(2),
             ..http::Config::default()
         }),
-        ..patient(1 << 20, 1 << 20)
+        ..no_stall_timeout(1 << 20, 1 << 20)
     });
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -212,16 +212,16 @@ fn connections_that_leave_their_messages_unfinished_make_room() {
         for (_, _, body, _) in &mut calls {
             body.send_data(message.slice(..299_000), false).unwrap();
         }
-        // One that goes on is left alone, however slow it is.
+        // A request that makes progress is not closed, however slow it is.
         let mut rest = message;
         while rest.len() > 10_000 {
             slow.send_data(rest.split_to(10_000), false).unwrap();
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
         slow.send_data(rest, true).unwrap();
-        assert_eq!(answer(response).await.1, "0");
+        assert_eq!(read_response(response).await.1, "0");
         for (over, response, ..) in calls {
-            let closed = tokio::time::timeout(BOUND, over).await;
+            let closed = tokio::time::timeout(TIMEOUT, over).await;
             assert!(closed.is_ok() && response.await.is_err());
         }
     });

@@ -16,31 +16,31 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-const BOUND: Duration = Duration::from_secs(20);
-/// The largest message of `/echo/Endless`, sent again and again as there is room.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The largest message of `/echo/Endless`, which is sent whenever there is capacity.
 const CHUNK: usize = 64 * 1024;
 
-/// What the tests look at from outside.
+/// Counters that the tests read from their own thread.
 #[derive(Default)]
-struct Seen {
+struct Counters {
     started: AtomicUsize,
     cancelled: AtomicUsize,
     gone: AtomicUsize,
     turns: AtomicUsize,
     endless_bytes: AtomicUsize,
-    most_buffered: AtomicUsize,
+    max_buffered: AtomicUsize,
     requests_held: AtomicUsize,
     sends: AtomicUsize,
 }
 
-/// `/echo/Unary` answers a message by itself; `/echo/Later` does so at the end of the turn; `/echo/Silent` never
-/// answers; `/echo/Endless` streams as fast as the peer reads. `/echo/Hold` has its connection wait until somebody
-/// calls `/echo/GoOn`.
+/// `/echo/Unary` echoes a message immediately; `/echo/Later` does so at the end of the turn; `/echo/Silent` never
+/// responds; `/echo/Endless` streams as fast as the client reads. `/echo/Pause` pauses its connection until
+/// `/echo/Resume` is called.
 ///
-/// Over HTTP/1.1 `/call/echo/Unary` makes that call itself.
+/// Over HTTP/1.1, `/call/echo/Unary` makes a local call of `/echo/Unary`.
 struct Echo {
     connections: Option<Connections<Echo>>,
-    seen: Arc<Seen>,
+    seen: Arc<Counters>,
     later: Vec<(Call, Bytes)>,
     open: Vec<Call>,
     exchanges: Vec<Exchange>,
@@ -65,12 +65,12 @@ impl Handler for Echo {
                 net.notify_writable(call);
                 4
             }
-            "/echo/Hold" => {
+            "/echo/Pause" => {
                 net.pause_reading(call.connection);
                 net.finish(call, &Status::OK).unwrap();
                 0
             }
-            "/echo/GoOn" => {
+            "/echo/Resume" => {
                 net.resume_reading(1);
                 net.finish(call, &Status::OK).unwrap();
                 0
@@ -110,13 +110,13 @@ impl Handler for Echo {
 
     fn writable(&mut self, net: &mut Net, call: Call, _: u64) {
         let length = net.capacity(call).min(CHUNK);
-        // Its client may have ended the call since there was room.
+        // The client may have cancelled the call since the event was queued.
         if net.send_message(call, Bytes::from(vec![7; length])).is_err() {
             return;
         }
         self.seen.endless_bytes.fetch_add(length, Ordering::Relaxed);
         self.seen
-            .most_buffered
+            .max_buffered
             .fetch_max(net.buffered_bytes(), Ordering::Relaxed);
         net.notify_writable(call);
     }
@@ -172,7 +172,7 @@ impl Handler for Echo {
             .store(net.statistics().sends as usize, Ordering::Relaxed);
         self.seen
             .requests_held
-            .store(net.memory.held.requests, Ordering::Relaxed);
+            .store(net.memory.used.requests, Ordering::Relaxed);
     }
 
     fn shutting_down(&mut self, net: &mut Net) {
@@ -186,7 +186,7 @@ impl Handler for Echo {
 /// An echo server on one core.
 struct Server {
     address: SocketAddr,
-    seen: Arc<Seen>,
+    seen: Arc<Counters>,
     acceptor: Option<Acceptor>,
     core: Option<ServeCore>,
 }
@@ -217,7 +217,7 @@ impl Server {
             panic!()
         };
         let (acceptor_bell, bell) = (Doorbell::new("accept").unwrap(), Doorbell::new("serve").unwrap());
-        let seen = Arc::new(Seen::default());
+        let seen = Arc::new(Counters::default());
         let (pass, passed) = mpsc::channel();
         let (core_bell, core_seen) = (bell.clone(), seen.clone());
         let core_options = CoreOptions {
@@ -250,16 +250,16 @@ impl Server {
         }
     }
 
-    /// Stops while a request is never answered, which takes the whole bound and then tells the service.
+    /// Stops while a request has no response. Shutdown waits for its timeout and then notifies the handler.
     fn stop_now(mut self) {
         self.acceptor.take().unwrap().stop();
-        assert!(self.core.take().unwrap().join(BOUND));
+        assert!(self.core.take().unwrap().join(TIMEOUT));
         assert_eq!(self.seen.gone.load(Ordering::Relaxed), 1);
     }
 
     fn stop(mut self) {
         self.acceptor.take().unwrap().stop();
-        assert!(self.core.take().unwrap().join(BOUND));
+        assert!(self.core.take().unwrap().join(TIMEOUT));
     }
 }
 
@@ -267,12 +267,12 @@ impl Drop for Server {
     fn drop(&mut self) {
         drop(self.acceptor.take());
         if let Some(core) = self.core.take() {
-            core.join(BOUND);
+            core.join(TIMEOUT);
         }
     }
 }
 
-/// The crate allows a number of small DATA frames at once that grows with the connection's window.
+/// `h2` limits bursts of small DATA frames in proportion to the connection window, so use a large one.
 async fn handshake(
     socket: tokio::net::TcpStream,
 ) -> (
@@ -294,7 +294,7 @@ fn with_client<F: Future<Output = ()>>(server: &Server, test: impl FnOnce(h2::cl
         let socket = tokio::net::TcpStream::connect(server.address).await.unwrap();
         let (client, connection) = handshake(socket).await;
         tokio::spawn(connection);
-        tokio::time::timeout(BOUND, test(client.ready().await.unwrap()))
+        tokio::time::timeout(TIMEOUT, test(client.ready().await.unwrap()))
             .await
             .unwrap();
     });
@@ -325,11 +325,11 @@ fn framed(message: &[u8]) -> Bytes {
 }
 
 /// Body and grpc-status of a response.
-async fn answer(response: h2::client::ResponseFuture) -> (Vec<u8>, String) {
+async fn read_response(response: h2::client::ResponseFuture) -> (Vec<u8>, String) {
     body(response.await.unwrap()).await
 }
 
-/// The rest of an answer whose head is here.
+/// Reads the body and grpc-status of a response whose headers have arrived.
 async fn body(response: http_types::Response<h2::RecvStream>) -> (Vec<u8>, String) {
     let (head, mut body) = response.into_parts();
     let mut bytes = Vec::new();
@@ -343,29 +343,29 @@ async fn body(response: http_types::Response<h2::RecvStream>) -> (Vec<u8>, Strin
 }
 
 #[test]
-fn a_connection_that_is_held_is_read_when_it_may_go_on() {
+fn paused_connection_is_not_read_until_resumed() {
     let server = Server::start(options());
     let Server { address, seen, .. } = &server;
     with_client(&server, |mut held| async move {
-        let (response, _) = held.send_request(request("/echo/Hold"), true).unwrap();
-        assert_eq!(answer(response).await.1, "0");
+        let (response, _) = held.send_request(request("/echo/Pause"), true).unwrap();
+        assert_eq!(read_response(response).await.1, "0");
         let (later, mut body) = held.send_request(request("/echo/Unary"), false).unwrap();
         body.send_data(framed(b"later"), true).unwrap();
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let (mut other, connection) = handshake(socket).await;
         tokio::spawn(connection);
         let (response, _) = other.send_request(request("/echo/Other"), true).unwrap();
-        answer(response).await;
+        read_response(response).await;
         assert_eq!(seen.started.load(Ordering::Relaxed), 2, "one on each connection");
-        let (response, _) = other.send_request(request("/echo/GoOn"), true).unwrap();
-        assert_eq!(answer(response).await.1, "0");
-        assert_eq!(answer(later).await, (framed(b"later").to_vec(), "0".to_string()));
+        let (response, _) = other.send_request(request("/echo/Resume"), true).unwrap();
+        assert_eq!(read_response(response).await.1, "0");
+        assert_eq!(read_response(later).await, (framed(b"later").to_vec(), "0".to_string()));
     });
     server.stop();
 }
 
 #[test]
-fn unary_calls_are_answered_at_once_or_later() {
+fn unary_calls_complete_immediately_or_at_turn_end() {
     let server = Server::start(options());
     with_client(&server, |mut client| async move {
         for path in ["/echo/Unary", "/echo/Later"] {
@@ -373,21 +373,21 @@ fn unary_calls_are_answered_at_once_or_later() {
                 let message = vec![size as u8; size];
                 let (response, mut body) = client.send_request(request(path), false).unwrap();
                 body.send_data(framed(&message), true).unwrap();
-                let (bytes, status) = answer(response).await;
+                let (bytes, status) = read_response(response).await;
                 assert_eq!(status, "0");
                 assert_eq!(bytes, framed(&message));
             }
         }
         let (response, _) = client.send_request(request("/echo/Missing"), true).unwrap();
-        assert_eq!(answer(response).await, (Vec::new(), "12".to_string()));
+        assert_eq!(read_response(response).await, (Vec::new(), "12".to_string()));
     });
     assert_eq!(server.seen.started.load(Ordering::Relaxed), 9);
     server.stop();
 }
 
-/// A batch of calls that arrives in one read is answered in few sends.
+/// A batch of calls that arrives in one read needs few sends for its responses.
 #[test]
-fn the_answers_of_a_turn_leave_together() {
+fn responses_of_a_turn_are_batched() {
     const CALLS: usize = 200;
     let server = Server::start(options());
     with_client(&server, |mut client| async move {
@@ -397,34 +397,34 @@ fn the_answers_of_a_turn_leave_together() {
             body.send_data(framed(b"x"), true).unwrap();
             responses.push(response);
         }
-        for (_, status) in futures::future::join_all(responses.into_iter().map(answer)).await {
+        for (_, status) in futures::future::join_all(responses.into_iter().map(read_response)).await {
             assert_eq!(status, "0");
         }
     });
     let sends = server.seen.sends.load(Ordering::Relaxed);
-    assert!(sends < CALLS / 4, "{sends} sends for {CALLS} answers");
+    assert!(sends < CALLS / 4, "{sends} sends for {CALLS} responses");
     server.stop();
 }
 
 #[test]
-fn a_call_ends_with_its_deadline_and_with_its_caller() {
+fn call_is_cancelled_by_deadline_or_client_reset() {
     let server = Server::start(options());
     with_client(&server, |mut client| async move {
         let mut late = request("/echo/Silent");
         late.headers_mut().insert("grpc-timeout", "100m".parse().unwrap());
         let (response, _body) = client.send_request(late, false).unwrap();
-        assert_eq!(answer(response).await.1, "4");
+        assert_eq!(read_response(response).await.1, "4");
         let (_response, mut body) = client.send_request(request("/echo/Silent"), false).unwrap();
         body.send_reset(h2::Reason::CANCEL);
         let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
         body.send_data(framed(b"after"), true).unwrap();
-        assert_eq!(answer(response).await.1, "0");
+        assert_eq!(read_response(response).await.1, "0");
     });
     assert_eq!(server.seen.cancelled.load(Ordering::Relaxed), 2);
     server.stop();
 }
 
-/// A connection by hand, with this window for its streams and a large one for itself. What is sent is not read.
+/// Opens a raw HTTP/2 connection with this stream window and a large connection window. Reads nothing.
 fn connect_raw(address: SocketAddr, window: u32) -> TcpStream {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(http::frame::PREFACE).unwrap();
@@ -434,7 +434,7 @@ fn connect_raw(address: SocketAddr, window: u32) -> TcpStream {
     socket
 }
 
-/// HEADERS that begin a call.
+/// A HEADERS frame that starts a call.
 fn request_frame(path: &str, stream: u8) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     for (name, value) in [
@@ -452,33 +452,33 @@ fn request_frame(path: &str, stream: u8) -> Vec<u8> {
     [&[0, 0, block.len() as u8, 1, 4, 0, 0, 0, stream][..], &block].concat()
 }
 
-/// A peer that opens a stream and never reads is held to the bounds, and is given up after the stall time.
+/// A client that opens a stream and never reads uses bounded memory, and is dropped after the stall timeout.
 #[test]
-fn a_peer_that_does_not_read_is_bounded_and_given_up() {
+fn client_that_does_not_read_is_bounded_and_times_out() {
     let server = Server::start(options());
     let mut socket = connect_raw(server.address, 0x7fff_ffff);
     let began = Instant::now();
     socket.write_all(&request_frame("/echo/Endless", 1)).unwrap();
     while server.seen.cancelled.load(Ordering::Relaxed) == 0 {
-        assert!(began.elapsed() < BOUND, "the stalled call was never given up");
+        assert!(began.elapsed() < TIMEOUT, "the stalled call was never cancelled");
         // Others are served meanwhile.
         with_client(&server, |mut client| async move {
             let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
             body.send_data(framed(b"meanwhile"), true).unwrap();
-            assert_eq!(answer(response).await.1, "0");
+            assert_eq!(read_response(response).await.1, "0");
         });
         std::thread::sleep(Duration::from_millis(20));
     }
     assert!(began.elapsed() >= Duration::from_millis(600));
     assert!(server.seen.endless_bytes.load(Ordering::Relaxed) > CHUNK);
-    let most = server.seen.most_buffered.load(Ordering::Relaxed);
-    assert!(most < 4 << 20, "{most} bytes were held for one peer");
+    let max = server.seen.max_buffered.load(Ordering::Relaxed);
+    assert!(max < 4 << 20, "{max} bytes were held for one peer");
     drop(socket);
     server.stop();
 }
 
 #[test]
-fn a_peer_that_reads_gets_an_endless_stream() {
+fn client_that_reads_receives_an_endless_stream() {
     let server = Server::start(options());
     with_client(&server, |mut client| async move {
         let (response, _) = client.send_request(request("/echo/Endless"), false).unwrap();
@@ -493,7 +493,7 @@ fn a_peer_that_reads_gets_an_endless_stream() {
     server.stop();
 }
 
-/// Stopping tells the peers with GOAWAY, ends endless calls with a status, and leaves nothing open.
+/// Shutdown sends GOAWAY, finishes endless calls with a status, and leaves nothing open.
 #[test]
 fn shutdown_is_announced_and_bounded() {
     let server = Server::start(options());
@@ -512,25 +512,29 @@ fn shutdown_is_announced_and_bounded() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let stopping = std::thread::spawn(move || server.stop());
-        assert_eq!(answer(response).await.1, "14");
-        tokio::time::timeout(BOUND, connection).await.unwrap().unwrap().unwrap();
+        assert_eq!(read_response(response).await.1, "14");
+        tokio::time::timeout(TIMEOUT, connection)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
         stopping.join().unwrap();
     });
     assert!(TcpStream::connect(address).is_err());
 }
 
-/// A connection that never says what it speaks is given up; the core's clock is set ahead instead of waiting.
+/// A connection that never completes its preface is closed. The test advances the core's clock instead of waiting.
 #[test]
-fn a_silent_connection_is_given_up() {
+fn connection_without_preface_times_out() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     client.write_all(b"PR").unwrap();
-    client.set_read_timeout(Some(BOUND)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let core_options = CoreOptions {
         name: "silent".to_string(),
         ..CoreOptions::default()
     };
-    let (told, tell) = mpsc::channel();
+    let (count_sender, count_receiver) = mpsc::channel();
     let core = ServeCore::start(core_options, move || async move {
         let echo = Echo {
             connections: None,
@@ -548,15 +552,17 @@ fn a_silent_connection_is_given_up() {
             net.began -= Duration::from_secs(limits::HTTP_PREFACE_SECONDS);
         });
         let began = Instant::now();
-        while core.with(|_, net| net.statistics().connections) > 0 && began.elapsed() < BOUND {
+        while core.with(|_, net| net.statistics().connections) > 0 && began.elapsed() < TIMEOUT {
             sleep(limits::NET_TICK).await;
         }
-        told.send(core.with(|_, net| net.statistics().connections)).unwrap();
+        count_sender
+            .send(core.with(|_, net| net.statistics().connections))
+            .unwrap();
     })
     .unwrap();
     assert_eq!(client.read(&mut [0; 1]).unwrap(), 0);
-    assert_eq!(tell.recv_timeout(BOUND).unwrap(), 0);
-    assert!(core.join(BOUND));
+    assert_eq!(count_receiver.recv_timeout(TIMEOUT).unwrap(), 0);
+    assert!(core.join(TIMEOUT));
 }
 
 #[test]
@@ -567,7 +573,7 @@ fn too_many_connections_are_closed() {
     });
     let kept: Vec<TcpStream> = (0..2).map(|_| TcpStream::connect(server.address).unwrap()).collect();
     let mut third = TcpStream::connect(server.address).unwrap();
-    third.set_read_timeout(Some(BOUND)).unwrap();
+    third.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(third.read(&mut [0; 1]).unwrap(), 0);
     drop(kept);
     server.stop();

@@ -1,14 +1,14 @@
-//! Answers that come from another thread.
+//! Responses that are produced on another thread.
 
 use super::*;
 use crate::reactor::mailbox;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Passes each call on to another thread.
+/// Forwards each call to another thread.
 struct Relay {
     requests: mailbox::Sender<(Call, u8), 1>,
-    answers: Rc<Cell<usize>>,
+    responses: Rc<Cell<usize>>,
 }
 
 impl Handler for Relay {
@@ -29,8 +29,8 @@ impl Handler for Relay {
     fn shutting_down(&mut self, _: &mut Net) {}
 }
 
-/// Calls on one connection, each answered with the byte after its own.
-fn ask_a_hundred_times(address: std::net::SocketAddr) {
+/// Makes calls on one connection; each response must be the request's byte plus one.
+fn make_100_calls(address: std::net::SocketAddr) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -46,31 +46,31 @@ fn ask_a_hundred_times(address: std::net::SocketAddr) {
             body.send_data(framed(&[number]), true).unwrap();
             responses.push(response);
         }
-        let answers = futures::future::join_all(responses.into_iter().map(answer));
-        for (number, answer) in tokio::time::timeout(BOUND, answers)
+        let responses = futures::future::join_all(responses.into_iter().map(read_response));
+        for (number, response) in tokio::time::timeout(TIMEOUT, responses)
             .await
             .unwrap()
             .into_iter()
             .enumerate()
         {
-            let (bytes, status) = answer;
+            let (bytes, status) = response;
             assert_eq!((bytes, status.as_str()), (framed(&[number as u8 + 1]).to_vec(), "0"));
         }
     });
 }
 
-/// Answers that come by a mailbox, from another thread, by the name of the call.
+/// Responses arrive from another thread through a mailbox, addressed by `Call`.
 #[test]
-fn answers_come_by_mailbox() {
+fn responses_from_a_mailbox_reach_their_calls() {
     let (other_bell, bell) = (Doorbell::new("other").unwrap(), Doorbell::new("serve").unwrap());
     let (requests, mut taken) = mailbox::mailbox::<(Call, u8), 1>([256], &other_bell, &bell);
-    let (mut answers, mut arrived) = mailbox::mailbox::<(Call, u8), 1>([256], &bell, &other_bell);
+    let (mut responses, mut arrived) = mailbox::mailbox::<(Call, u8), 1>([256], &bell, &other_bell);
     let other = std::thread::spawn(move || {
         while !taken.is_closed() || !taken.is_empty() {
             while let Some((call, byte)) = taken.pop() {
-                answers.push(0, (call, byte + 1)).unwrap();
+                responses.push(0, (call, byte + 1)).unwrap();
             }
-            answers.ring();
+            responses.ring();
             other_bell.sleep_unless(None, || taken.is_closed() || !taken.is_empty());
         }
     });
@@ -82,8 +82,8 @@ fn answers_come_by_mailbox() {
     };
     let core = ServeCore::start(core_options, move || async move {
         let count = Rc::new(Cell::new(0));
-        let answers = count.clone();
-        let core = Connections::new(Relay { requests, answers }, options());
+        let responses = count.clone();
+        let core = Connections::new(Relay { requests, responses }, options());
         let socket = run_blocking(move || listener.accept().unwrap().0).await;
         let socket = socket.into();
         core.accept(Accepted { socket, listener: 0 });
@@ -92,7 +92,7 @@ fn answers_come_by_mailbox() {
             core.with(|relay, net| {
                 while let Some((call, byte)) = arrived.pop() {
                     net.reply(call, 1, |out| out.push(byte)).unwrap();
-                    relay.answers.set(relay.answers.get() + 1);
+                    relay.responses.set(relay.responses.get() + 1);
                 }
             });
             waiter.wait_unless(|| count.get() == 100 || !arrived.is_empty()).await;
@@ -100,7 +100,7 @@ fn answers_come_by_mailbox() {
         core.shutdown(Duration::from_secs(2)).await;
     })
     .unwrap();
-    ask_a_hundred_times(address);
-    assert!(core.join(BOUND));
+    make_100_calls(address);
+    assert!(core.join(TIMEOUT));
     other.join().unwrap();
 }
