@@ -1,7 +1,7 @@
 //! One gRPC connection of a server: calls over [`http::Connection`](crate::http::Connection).
 //!
-//! Violations of the protocol are answered here, in grpc-go's words, and never reach the services. Everything else
-//! about bytes, time, output and closing is the `http` connection's; see there for the driver's turn.
+//! Protocol violations get their error status here, with grpc-go's texts, and never reach the services. The `http`
+//! connection handles bytes, timers, output and closing; see there for how to drive it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::CallId;
 use super::gzip;
 use super::message::{Framed, MessageReader, PREFIX_LENGTH, compressed_prefix, message_prefix};
-use super::request::{Request, Subtype, Verdict, judge, not_grpc};
+use super::request::{Request, Subtype, Validation, not_grpc, validate};
 use super::status::{Code, Status, encode_message};
 use crate::http::{self, CloseReason, ErrorCode, Field, SendError};
 use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_COMPRESSED_BYTES};
@@ -21,57 +21,57 @@ use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_COMPRESSED_BYTES};
 pub struct Config {
     /// Largest message accepted, in bytes.
     pub max_message: usize,
-    /// Whether requests that are not gRPC are handed on as [`Event::Http`] instead of being refused.
+    /// Whether requests that are not gRPC are passed on as [`Event::Http`] instead of being rejected.
     pub plain_http: bool,
 }
 
-/// What happened on a connection.
+/// An event on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A call began. [`Connection::request`] shows path and metadata until the next call of `next_event`. `timeout`
-    /// counts from now; keeping it is the receiver's business.
+    /// A call started. [`Connection::request`] returns its path and metadata until the next call of `next_event`.
+    /// `timeout` counts from now, and the consumer of the event must enforce it.
     Started { call: CallId, timeout: Option<Duration> },
-    /// A whole message. With `last` the caller has sent all it had to; no `HalfClosed` follows. The bytes may share the
-    /// driver's receive buffer: copy them to keep them for long.
+    /// A complete message. With `last` the client has also half-closed, and no `HalfClosed` follows. The bytes may
+    /// share the driver's receive buffer: copy them to keep them for long.
     Message { call: CallId, message: Bytes, last: bool },
-    /// The caller has sent all it had to, and it did not end with a message.
+    /// The client has finished sending, and no `Message` had `last` set.
     HalfClosed { call: CallId },
-    /// The caller has sent all it had to, and the last message is not whole. Finish the call with
+    /// The client has finished sending in the middle of a message. Finish the call with
     /// [`Status::truncated_unary`] or [`Status::truncated_stream`].
     Truncated { call: CallId },
-    /// The call is over without [`Connection::finish`]: canceled by the caller, broken, stalled, or gone with its
+    /// The call was closed without [`Connection::finish`]: cancelled by the client, failed, stalled, or lost with its
     /// connection. Nothing more can be sent.
     Cancelled { call: CallId },
-    /// There is room again after [`Connection::notify_writable`].
+    /// The call has send capacity again, as requested by [`Connection::notify_writable`].
     Writable { call: CallId },
-    /// An event of a request that is not gRPC; answer it through [`Connection::http`].
+    /// An event of a request that is not gRPC; respond through [`Connection::http`].
     Http(http::Event),
 }
 
-/// A call's own state, found by its stream's slot.
+/// The state of a call, indexed by the slot of its stream.
 #[derive(Debug)]
 struct Call {
     id: u64,
     reader: MessageReader,
     subtype: Subtype,
-    /// `grpc-encoding`. With gzip the answer is compressed as well.
+    /// `grpc-encoding`. With gzip the response is compressed as well.
     encoding: Vec<u8>,
     is_grpc: bool,
     header_sent: bool,
     paused: bool,
-    /// Whether what comes is thrown away.
+    /// Whether further input is discarded.
     ignoring: bool,
-    /// Bytes received while paused, not yet given back to the caller's window.
-    owed: usize,
+    /// Bytes received while paused, and not yet returned to the flow control window.
+    unreleased: usize,
     /// Bytes of the message begun by [`Connection::begin_message`] that are still to come.
     message_left: usize,
-    /// Nothing of that message is sent, its prefix neither.
-    message_waits: bool,
+    /// Nothing of that message was sent yet, not even its prefix.
+    prefix_pending: bool,
 }
 
-/// DATA being cut into messages.
+/// A DATA payload that is being split into messages.
 #[derive(Debug)]
-struct Current {
+struct PendingData {
     call: CallId,
     data: Bytes,
     end: bool,
@@ -83,12 +83,12 @@ pub struct Connection {
     http: http::Connection,
     config: Arc<Config>,
     calls: Vec<Option<Call>>,
-    current: Option<Current>,
-    /// Bytes of unfinished messages of all calls, and how many there may be.
+    current: Option<PendingData>,
+    /// Bytes of partial messages of all calls; `assembly_max` is their limit.
     assembling: usize,
     assembly_max: usize,
-    /// Bytes compressed and decompressed, since somebody asked.
-    packed: usize,
+    /// Bytes compressed or decompressed since the last `take_gzip_bytes`.
+    gzip_bytes: usize,
 }
 
 impl Connection {
@@ -101,16 +101,16 @@ impl Connection {
             current: None,
             assembling: 0,
             assembly_max: GRPC_ASSEMBLY_BYTES,
-            packed: 0,
+            gzip_bytes: 0,
         }
     }
 
-    /// The connection beneath, for timers, output, closing, and answers to requests that are not gRPC.
+    /// The underlying connection, for timers, output, closing, and responses to requests that are not gRPC.
     pub fn http(&mut self) -> &mut http::Connection {
         &mut self.http
     }
 
-    /// Takes bytes from the peer; see [`http::Connection::receive`].
+    /// Buffers bytes from the peer; see [`http::Connection::receive`].
     pub fn receive(&mut self, bytes: Bytes, now: Duration) {
         self.http.receive(bytes, now);
     }
@@ -130,30 +130,30 @@ impl Connection {
         Request::new(self.http.request())
     }
 
-    /// Says how many bytes of unfinished messages the connection may hold; the call that goes beyond it fails. An
-    /// unfinished header list has as much.
+    /// Sets the connection's limit on bytes of partial messages; the call that exceeds it fails. A partial header block
+    /// gets the same limit.
     pub fn set_assembly_max(&mut self, bytes: usize) {
         self.assembly_max = bytes;
         self.http.set_block_max(bytes);
     }
 
-    /// Bytes that wait to be sent.
+    /// Bytes waiting to be sent.
     pub fn unsent_bytes(&self) -> usize {
         self.http.unsent_bytes()
     }
 
-    /// Bytes received that are not a whole message yet.
+    /// Bytes received that do not form a complete message yet.
     pub fn unfinished_bytes(&self) -> usize {
         self.http.buffered_bytes() - self.http.unsent_bytes() + self.assembling
     }
 
-    /// How many bytes were compressed and decompressed since this was last asked: what they cost is not seen by the
-    /// number of messages.
-    pub fn take_packed_bytes(&mut self) -> usize {
-        std::mem::take(&mut self.packed)
+    /// Returns the bytes compressed or decompressed since the last call. The number of messages does not reflect that
+    /// cost.
+    pub fn take_gzip_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.gzip_bytes)
     }
 
-    /// Whether what is sent on the call now leaves at once, as far as windows go.
+    /// Whether flow control lets data on the call be sent immediately.
     pub fn flows(&self, call: CallId) -> bool {
         self.http.flows(call)
     }
@@ -163,7 +163,7 @@ impl Connection {
         self.http.is_flushing(call)
     }
 
-    /// Bytes held for the peer.
+    /// Bytes buffered for the peer.
     pub fn buffered_bytes(&self) -> usize {
         self.http.buffered_bytes() + self.assembling
     }
@@ -192,7 +192,7 @@ impl Connection {
                 if !self.call(stream)?.is_grpc {
                     return Some(Event::Http(http::Event::Data { stream, data, end }));
                 }
-                self.current = Some(Current {
+                self.current = Some(PendingData {
                     call: stream,
                     data,
                     end,
@@ -225,13 +225,13 @@ impl Connection {
     }
 
     fn start(&mut self, call: CallId, end: bool) -> Option<Event> {
-        let (subtype, timeout, encoding) = match judge(self.http.request()) {
-            Verdict::Call {
+        let (subtype, timeout, encoding) = match validate(self.http.request()) {
+            Validation::Call {
                 subtype,
                 timeout,
                 encoding,
             } => (subtype, timeout, encoding),
-            Verdict::Refused {
+            Validation::Refused {
                 http_status,
                 status,
                 subtype,
@@ -239,18 +239,18 @@ impl Connection {
                 self.send_status(call, Some((http_status, &subtype)), &status);
                 return None;
             }
-            Verdict::NotGrpc { .. } if self.config.plain_http => {
+            Validation::NotGrpc { .. } if self.config.plain_http => {
                 self.remember(call, Subtype::None, Vec::new(), false);
                 return Some(Event::Http(http::Event::Request { stream: call, end }));
             }
-            Verdict::NotGrpc { content_type } => {
+            Validation::NotGrpc { content_type } => {
                 self.send_status(call, Some((415, &Subtype::None)), &not_grpc(&content_type));
                 return None;
             }
         };
         self.remember(call, subtype, encoding, true);
         if end {
-            self.current = Some(Current {
+            self.current = Some(PendingData {
                 call,
                 data: Bytes::new(),
                 end: true,
@@ -272,13 +272,13 @@ impl Connection {
             header_sent: false,
             paused: false,
             ignoring: false,
-            owed: 0,
+            unreleased: 0,
             message_left: 0,
-            message_waits: false,
+            prefix_pending: false,
         };
-        // A stream that was ended below, through `http`, left its call behind.
+        // A stream that was ended directly through `http` leaves a stale entry.
         if let Some(stale) = self.calls[id.slot()].replace(call) {
-            self.assembling -= stale.reader.held();
+            self.assembling -= stale.reader.buffered_bytes();
         }
     }
 
@@ -293,17 +293,17 @@ impl Connection {
     fn forget(&mut self, id: CallId) -> Option<Call> {
         self.call(id)?;
         let call = self.calls.get_mut(id.slot())?.take()?;
-        self.assembling -= call.reader.held();
-        // Streams that end together, as with their connection, are all closed before the first call hears of it.
+        self.assembling -= call.reader.buffered_bytes();
+        // Streams that close together, as with their connection, are all removed before their events are delivered.
         if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > 64 {
             self.calls = Vec::new();
         }
         Some(call)
     }
 
-    /// Cuts the next message off DATA. What is received goes back to the caller's window at once unless the call is
-    /// paused: the bytes are the services' by now, or counted as unfinished.
-    fn next_message(&mut self, mut current: Current) -> Option<Event> {
+    /// Splits the next message off a DATA payload. Unless the call is paused, the bytes return to the flow control
+    /// window immediately: by now they belong to the services, or are counted as a partial message.
+    fn next_message(&mut self, mut current: PendingData) -> Option<Event> {
         let max = self.config.max_message;
         let id = current.call;
         let call = self.call(id)?;
@@ -311,16 +311,16 @@ impl Connection {
             self.http.release(id, current.data.len());
             return None;
         }
-        let (before, held) = (current.data.len(), call.reader.held());
+        let (before, buffered) = (current.data.len(), call.reader.buffered_bytes());
         let result = call.reader.next(&mut current.data, max, &call.encoding);
-        let (used, still_held) = (before - current.data.len(), call.reader.held());
+        let (used, still_buffered) = (before - current.data.len(), call.reader.buffered_bytes());
         if call.paused {
-            call.owed += used;
+            call.unreleased += used;
         } else if used > 0 {
             self.http.release(id, used);
         }
-        self.assembling = self.assembling - held + still_held;
-        match result.and_then(|framed| framed.map(|framed| self.unpack(framed)).transpose()) {
+        self.assembling = self.assembling - buffered + still_buffered;
+        match result.and_then(|framed| framed.map(|framed| self.decompress(framed)).transpose()) {
             Ok(Some(message)) => {
                 let last = current.end && current.data.is_empty();
                 if !current.data.is_empty() {
@@ -333,21 +333,21 @@ impl Connection {
                 })
             }
             Ok(None) if current.end => self.half_close(id),
-            Ok(None) if self.assembling > self.assembly_max => self.break_off(id, &Status::too_much_unfinished()),
+            Ok(None) if self.assembling > self.assembly_max => self.fail_call(id, &Status::reassembly_limit_exceeded()),
             Ok(None) => None,
-            Err(status) => self.break_off(id, &status),
+            Err(status) => self.fail_call(id, &status),
         }
     }
 
-    /// The message itself. While it is decompressed it counts as unfinished.
+    /// Decompresses a message if needed. The result counts against the limit on partial messages.
     #[inline]
-    fn unpack(&mut self, framed: Framed) -> Result<Bytes, Status> {
+    fn decompress(&mut self, framed: Framed) -> Result<Bytes, Status> {
         if !framed.is_compressed {
             return Ok(framed.bytes);
         }
-        let room = self.assembly_max.saturating_sub(self.assembling + framed.bytes.len());
-        let message = gzip::decompress(&framed.bytes, self.config.max_message, room);
-        self.packed += message.as_ref().map_or(self.config.max_message, Bytes::len);
+        let available = self.assembly_max.saturating_sub(self.assembling + framed.bytes.len());
+        let message = gzip::decompress(&framed.bytes, self.config.max_message, available);
+        self.gzip_bytes += message.as_ref().map_or(self.config.max_message, Bytes::len);
         message
     }
 
@@ -362,14 +362,13 @@ impl Connection {
         Some(Event::Truncated { call: id })
     }
 
-    /// Ends a call for the caller's fault.
-    fn break_off(&mut self, id: CallId, status: &Status) -> Option<Event> {
+    /// Fails a call because of a client error.
+    fn fail_call(&mut self, id: CallId, status: &Status) -> Option<Event> {
         self.finish(id, status).ok()?;
         Some(Event::Cancelled { call: id })
     }
 
-    /// Sends the response's header if it is not out: clients that wait for it before they send learn that the call
-    /// stands.
+    /// Sends the response headers unless they were already sent. Some clients wait for them before they send.
     pub fn send_header(&mut self, call: CallId) -> Result<(), SendError> {
         let found = self.calls.get_mut(call.slot()).and_then(|call| call.as_mut());
         let found = found.filter(|found| found.id == call.to_u64()).ok_or(SendError::Gone)?;
@@ -386,16 +385,17 @@ impl Connection {
         self.http.respond(call, 200, &fields[..count], false)
     }
 
-    /// Answers a unary call: header, one message, status OK. `write` appends the message of exactly `length` bytes.
+    /// Completes a unary call: headers, one message and status OK. `write` appends the message of exactly `length`
+    /// bytes.
     ///
     /// # Panics
-    /// If `write` appends another number of bytes.
+    /// If `write` appends a different number of bytes.
     pub fn reply(&mut self, call: CallId, length: usize, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
         self.send_message_with(call, length, write)?;
         self.finish(call, &Status::OK)
     }
 
-    /// Sends a message without copying it until its turn comes.
+    /// Sends a message. It is not copied until it is written to the output buffer.
     pub fn send_message(&mut self, call: CallId, message: Bytes) -> Result<(), SendError> {
         self.send_header(call)?;
         if self.compresses(call, message.len()) {
@@ -405,16 +405,17 @@ impl Connection {
             .send_prefixed(call, &message_prefix(message.len()), message, false)
     }
 
-    /// Whether a message of `length` bytes is sent compressed: if the call's own are, and it is not empty, as grpc-go
-    /// does it. A long one, which would hold up others, is sent as it is, which every client reads.
+    /// Whether a message of `length` bytes is sent compressed. As in grpc-go, it is if the call uses gzip and the
+    /// message is not empty. A long one would delay other calls, so it is sent uncompressed, which every client
+    /// accepts.
     #[inline]
     fn compresses(&mut self, call: CallId, length: usize) -> bool {
-        let is_asked = self.call(call).is_some_and(|found| found.encoding == gzip::NAME);
-        is_asked && (1..=GRPC_COMPRESSED_BYTES).contains(&length)
+        let uses_gzip = self.call(call).is_some_and(|found| found.encoding == gzip::NAME);
+        uses_gzip && (1..=GRPC_COMPRESSED_BYTES).contains(&length)
     }
 
     fn send_compressed(&mut self, call: CallId, message: Bytes) -> Result<(), SendError> {
-        self.packed += message.len();
+        self.gzip_bytes += message.len();
         let (prefix, payload) = match gzip::compress(&message) {
             Ok(compressed) => (compressed_prefix(compressed.len()), Bytes::from(compressed)),
             Err(_) => (message_prefix(message.len()), message),
@@ -422,10 +423,10 @@ impl Connection {
         self.http.send_prefixed(call, &prefix, payload, false)
     }
 
-    /// Sends a message of exactly `length` bytes, which `write` appends in place if it can go at once.
+    /// Sends a message of exactly `length` bytes, which `write` appends in place if it can be sent immediately.
     ///
     /// # Panics
-    /// If `write` appends another number of bytes.
+    /// If `write` appends a different number of bytes.
     pub fn send_message_with(
         &mut self,
         call: CallId,
@@ -445,8 +446,8 @@ impl Connection {
         })
     }
 
-    /// Begins a message of `length` bytes that comes in parts, as room for it comes up. What frames it leaves with the
-    /// first of them.
+    /// Begins a message of `length` bytes that is sent in parts, as capacity becomes available. Its prefix is sent with
+    /// the first part.
     pub fn begin_message(&mut self, call: CallId, length: usize) -> Result<(), SendError> {
         if length == 0 {
             return self.send_message(call, Bytes::new());
@@ -454,11 +455,11 @@ impl Connection {
         let found = self.call(call).ok_or(SendError::Gone)?;
         let id = call.id();
         assert_eq!(found.message_left, 0, "message begun inside another on call {id}");
-        (found.message_left, found.message_waits) = (length, true);
+        (found.message_left, found.prefix_pending) = (length, true);
         Ok(())
     }
 
-    /// Sends the next part of the message begun last.
+    /// Sends the next part of the current message.
     ///
     /// # Panics
     /// If the parts are longer than the message.
@@ -467,7 +468,7 @@ impl Connection {
         let length = found.message_left;
         let left = length.checked_sub(part.len());
         found.message_left = left.unwrap_or_else(|| panic!("message on call {} longer than begun", call.id()));
-        if std::mem::take(&mut found.message_waits) {
+        if std::mem::take(&mut found.prefix_pending) {
             if part.len() == length {
                 return self.send_message(call, part);
             }
@@ -477,11 +478,11 @@ impl Connection {
         self.http.send_data(call, part, false)
     }
 
-    /// Ends a call. Without a message sent before, the whole response is one header frame.
+    /// Completes a call. If nothing was sent before, the response is trailers-only: a single HEADERS frame.
     pub fn finish(&mut self, call: CallId, status: &Status) -> Result<(), SendError> {
         let found = self.forget(call).ok_or(SendError::Gone)?;
-        if found.message_left > 0 && !found.message_waits {
-            // The caller would wait for the rest of the message; no status can be told any more.
+        if found.message_left > 0 && !found.prefix_pending {
+            // The client would wait for the rest of the message, so a status cannot be delivered.
             self.http.reset(call, ErrorCode::INTERNAL_ERROR);
             return Ok(());
         }
@@ -513,35 +514,40 @@ impl Connection {
                 self.http.respond(call, http_status, &all[..1 + fields.len()], true)
             }
         };
-        // Gone means that the caller is, which its own event tells; the order is this file's.
+        // `Gone` means that the client reset the stream, which has its own event. `OutOfOrder` would be a bug here.
         debug_assert!(!matches!(sent, Err(SendError::OutOfOrder(_))), "{sent:?}");
     }
 
-    /// Ends a call without a status, for a caller that is not to be answered.
+    /// Aborts a call with RST_STREAM, without a status.
     pub fn cancel(&mut self, call: CallId, code: ErrorCode) {
         self.forget(call);
         self.http.reset(call, code);
     }
 
-    /// While paused, a call's caller may send no more than its window; what was received is given back on resuming.
+    /// Applies backpressure: while a call is paused, its flow control window is not replenished. Resuming returns the
+    /// bytes received meanwhile.
     pub fn set_paused(&mut self, call: CallId, paused: bool) {
         let Some(found) = self.call(call) else { return };
         found.paused = paused;
-        let owed = if paused { 0 } else { std::mem::take(&mut found.owed) };
-        if owed > 0 {
-            self.http.release(call, owed);
+        let unreleased = if paused {
+            0
+        } else {
+            std::mem::take(&mut found.unreleased)
+        };
+        if unreleased > 0 {
+            self.http.release(call, unreleased);
         }
     }
 
-    /// Throws away what the caller still sends, whatever it is, as grpc-go does once a unary call has its message. No
-    /// event tells of it, nor that the caller has sent all.
+    /// Discards all further input of a call, as grpc-go does once a unary call has its message. No event reports that
+    /// input or the half-close.
     pub fn ignore_input(&mut self, call: CallId) {
         if let Some(found) = self.call(call) {
             found.ignoring = true;
         }
     }
 
-    /// Bytes that are worth producing now; see [`http::Connection::capacity`].
+    /// The bytes that a producer may queue now; see [`http::Connection::capacity`].
     pub fn capacity(&self, call: CallId) -> usize {
         self.http.capacity(call)
     }
@@ -551,12 +557,12 @@ impl Connection {
         self.http.queued(call)
     }
 
-    /// Asks for one [`Event::Writable`]; see [`http::Connection::notify_writable`].
+    /// Requests one [`Event::Writable`]; see [`http::Connection::notify_writable`].
     pub fn notify_writable(&mut self, call: CallId) {
         self.http.notify_writable(call);
     }
 
-    /// Whether the call can still be answered.
+    /// Whether a response can still be sent on the call.
     pub fn is_open(&self, call: CallId) -> bool {
         let found = self.calls.get(call.slot()).and_then(|call| call.as_ref());
         found.is_some_and(|found| found.id == call.to_u64())

@@ -1,5 +1,5 @@
-//! Entries for fuzzers: arbitrary bytes through every parser of this module. None may panic, and none may hold memory
-//! out of proportion to its bounds.
+//! Fuzz entry points that feed arbitrary bytes to every parser of this module. None may panic or exceed its memory
+//! bounds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub fn values(input: &[u8]) {
     let _ = quote(input);
 }
 
-/// A stream of messages, cut at every byte that the first byte divides.
+/// A stream of messages, split into pieces whose length the first byte sets.
 pub fn messages(input: &[u8]) {
     let Some((cut, rest)) = input.split_first() else { return };
     let mut reader = MessageReader::default();
@@ -33,11 +33,11 @@ pub fn messages(input: &[u8]) {
                 Err(_) => return,
             }
         }
-        assert!(data.is_empty() && reader.held() <= 1_000);
+        assert!(data.is_empty() && reader.buffered_bytes() <= 1_000);
     }
 }
 
-/// A connection that opens a few calls, each with a header field of the input's, and then takes the input as frames.
+/// Opens a few calls, each with a header value from the input, and then feeds the rest of the input as frames.
 pub fn connection(input: &[u8]) {
     let (head, wire) = input.split_at(input.len() / 4);
     let now = Duration::from_secs(1);
@@ -62,7 +62,7 @@ pub fn connection(input: &[u8]) {
     for part in bytes.chunks(61) {
         connection.receive(Bytes::copy_from_slice(part), now);
         while let Some(event) = connection.next_event() {
-            answer(&mut connection, event);
+            handle_event(&mut connection, event);
         }
         assert!(connection.buffered_bytes() <= GRPC_ASSEMBLY_BYTES);
         connection.take_output(Vec::new(), now);
@@ -97,8 +97,8 @@ fn write_call(out: &mut Vec<u8>, stream: u32, name: &str, value: &[u8]) {
     }
 }
 
-fn answer(connection: &mut Connection, event: Event) {
-    // What is out of order is refused, which is part of what is tried.
+fn handle_event(connection: &mut Connection, event: Event) {
+    // Out-of-order sends fail, and are part of what is tested.
     let _ = match event {
         Event::Started { call, .. } => {
             let request = connection.request();

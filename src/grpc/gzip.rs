@@ -1,4 +1,4 @@
-//! Messages compressed with gzip, the one encoding that etcd takes beside none.
+//! gzip compression of messages, the only compression that etcd supports.
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
@@ -10,14 +10,14 @@ use flate2::{Compression, Crc};
 
 use super::status::{Code, Status};
 
-/// Its name in `grpc-encoding`.
+/// The value of `grpc-encoding`.
 pub(super) const NAME: &[u8] = b"gzip";
 
-/// What begins a gzip stream without a name, a time or a system (RFC 1952 §2.3).
+/// A gzip header without a file name, timestamp or operating system (RFC 1952 §2.3).
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 thread_local! {
-    /// Kept, since its tables take longer to make than a small message to compress.
+    /// Reused, because building its tables takes longer than compressing a small message.
     static ENCODER: RefCell<DeflateEncoder<Vec<u8>>> =
         RefCell::new(DeflateEncoder::new(Vec::new(), Compression::fast()));
 }
@@ -36,9 +36,9 @@ pub(super) fn compress(message: &[u8]) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Reads a compressed message of at most `max` bytes, for which there is `room`. It stops at the first byte beyond
-/// either, however long the rest is. The errors are grpc-go's.
-pub(super) fn decompress(compressed: &[u8], max: usize, room: usize) -> Result<Bytes, Status> {
+/// Decompresses a message. `max` is the message size limit and `available` the free memory; decompression stops at the
+/// first byte beyond either. Errors have grpc-go's texts, except for the lack of memory.
+pub(super) fn decompress(compressed: &[u8], max: usize, available: usize) -> Result<Bytes, Status> {
     let mut decoder = MultiGzDecoder::new(compressed);
     if decoder.header().is_none() {
         let reason = match compressed.len() {
@@ -50,7 +50,7 @@ pub(super) fn decompress(compressed: &[u8], max: usize, room: usize) -> Result<B
         return Err(Status::new(Code::Internal, text));
     }
     let mut message = Vec::new();
-    let limit = max.min(room);
+    let limit = max.min(available);
     let read = decoder.by_ref().take(limit as u64 + 1).read_to_end(&mut message);
     if let Err(error) = read {
         let reason = match error.kind() {
@@ -64,8 +64,8 @@ pub(super) fn decompress(compressed: &[u8], max: usize, room: usize) -> Result<B
         let text = format!("grpc: received message after decompression larger than max {max}");
         return Err(Status::new(Code::ResourceExhausted, text));
     }
-    if message.len() > room {
-        return Err(Status::too_much_unfinished());
+    if message.len() > available {
+        return Err(Status::reassembly_limit_exceeded());
     }
     Ok(Bytes::from(message))
 }
@@ -75,20 +75,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn refusal(compressed: &[u8], max: usize, room: usize) -> String {
-        decompress(compressed, max, room).unwrap_err().to_string()
+    fn error(compressed: &[u8], max: usize, available: usize) -> String {
+        decompress(compressed, max, available).unwrap_err().to_string()
     }
 
     #[test]
-    fn a_message_is_unpacked_no_further_than_its_bounds() {
+    fn decompression_stops_at_its_limits() {
         let bomb = compress(&vec![0; 10 << 20]).unwrap();
         assert!(bomb.len() < 100_000);
         assert_eq!(
-            refusal(&bomb, 1000, 2000),
+            error(&bomb, 1000, 2000),
             "ResourceExhausted: grpc: received message after decompression larger than max 1000"
         );
         assert_eq!(
-            refusal(&bomb, 2000, 1000),
+            error(&bomb, 2000, 1000),
             "ResourceExhausted: grpc: too many bytes of unfinished messages"
         );
         let exact = compress(&[7; 1000]).unwrap();
@@ -98,38 +98,38 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_gzip_is_refused_in_grpc_gos_words() {
+    fn invalid_gzip_fails_with_grpc_go_errors() {
         let whole = compress(b"a message").unwrap();
         let begins =
             |text: &str, part: &str| assert!(text.starts_with(&format!("Internal: grpc: failed to {part}")), "{text}");
         assert_eq!(
-            refusal(b"", 9, 9),
+            error(b"", 9, 9),
             "Internal: grpc: failed to decompress the message: EOF"
         );
-        begins(&refusal(&whole[..5], 9, 9), "decompress the message: unexpected EOF");
+        begins(&error(&whole[..5], 9, 9), "decompress the message: unexpected EOF");
         begins(
-            &refusal(b"no gzip at all", 9, 9),
+            &error(b"no gzip at all", 9, 9),
             "decompress the message: gzip: invalid header",
         );
-        begins(&refusal(&whole[..15], 9, 9), "read decompressed data: unexpected EOF");
-        let mut damaged = whole.clone();
-        let checksum = damaged.len() - 8;
-        damaged[checksum] ^= 1;
-        begins(&refusal(&damaged, 9, 9), "read decompressed data: ");
-        // Several streams behind each other are one, as in Go.
+        begins(&error(&whole[..15], 9, 9), "read decompressed data: unexpected EOF");
+        let mut corrupt = whole.clone();
+        let checksum = corrupt.len() - 8;
+        corrupt[checksum] ^= 1;
+        begins(&error(&corrupt, 9, 9), "read decompressed data: ");
+        // Concatenated gzip streams decode as one, as in Go.
         let twice = [&whole[..], &whole[..]].concat();
         assert_eq!(decompress(&twice, 100, 100).unwrap(), "a messagea message");
     }
 
     proptest! {
         #[test]
-        fn any_message_comes_back(message in proptest::collection::vec(any::<u8>(), 0..5000)) {
+        fn compression_round_trips(message in proptest::collection::vec(any::<u8>(), 0..5000)) {
             let compressed = compress(&message).unwrap();
             prop_assert_eq!(decompress(&compressed, 5000, 5000).unwrap(), message);
         }
 
         #[test]
-        fn anything_is_read_or_refused(input: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(input: Vec<u8>) {
             let _ = decompress(&[&HEADER[..], &input].concat(), 1000, 1000);
             let _ = decompress(&input, 1000, 1000);
         }

@@ -6,7 +6,7 @@ use super::gzip;
 use super::status::{Code, Status, quote};
 use crate::limits::GRPC_ASSEMBLY_FIRST_BYTES;
 
-/// Bytes ahead of each message.
+/// The length of the prefix before each message.
 pub const PREFIX_LENGTH: usize = 5;
 
 /// The prefix of an uncompressed message.
@@ -14,7 +14,7 @@ pub fn message_prefix(length: usize) -> [u8; PREFIX_LENGTH] {
     prefix(0, length)
 }
 
-/// The prefix of a compressed message, `length` being what it has on the wire.
+/// The prefix of a compressed message; `length` is the compressed length.
 pub(super) fn compressed_prefix(length: usize) -> [u8; PREFIX_LENGTH] {
     prefix(1, length)
 }
@@ -25,18 +25,18 @@ fn prefix(flags: u8, length: usize) -> [u8; PREFIX_LENGTH] {
     [flags, length[0], length[1], length[2], length[3]]
 }
 
-/// A whole message as it came.
+/// A complete message as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Framed {
     pub bytes: Bytes,
-    /// Whether the bytes are gzip's.
+    /// Whether the bytes are gzip-compressed.
     pub is_compressed: bool,
 }
 
-/// Cuts a stream of bytes into messages.
+/// Splits a stream of bytes into messages.
 ///
-/// A message that lies whole within one piece of input is a slice of it; one that spans pieces is put together in a
-/// buffer that grows with what has come, not with what was announced.
+/// A message that lies entirely within one piece of input is a slice of it. One that spans pieces is reassembled in a
+/// buffer that grows with the bytes received, not with the declared length.
 #[derive(Debug, Default)]
 pub struct MessageReader {
     prefix: [u8; PREFIX_LENGTH],
@@ -45,9 +45,9 @@ pub struct MessageReader {
 }
 
 impl MessageReader {
-    /// Takes the next whole message off the front of `data`, or all of `data` if none is whole yet. A message larger
-    /// than `max` is refused as soon as its prefix is known. `encoding` is the call's `grpc-encoding`, empty if there
-    /// was none; only by gzip may a message be compressed.
+    /// Consumes the next complete message from `data`, or all of `data` if none is complete yet. A message larger than
+    /// `max` is rejected as soon as its prefix is known. `encoding` is the call's `grpc-encoding`, empty if there was
+    /// none; only gzip is supported.
     #[inline]
     pub fn next(&mut self, data: &mut Bytes, max: usize, encoding: &[u8]) -> Result<Option<Framed>, Status> {
         if self.prefix_filled == 0 {
@@ -92,12 +92,12 @@ impl MessageReader {
         Ok(Some(Framed { bytes, is_compressed }))
     }
 
-    /// Bytes held of an unfinished message.
-    pub fn held(&self) -> usize {
+    /// The buffered bytes of a partial message.
+    pub fn buffered_bytes(&self) -> usize {
         self.body.len()
     }
 
-    /// Whether the input may end here: not in a message. A prefix that is cut off passes, as in grpc-go.
+    /// Whether the input may end here, outside a message body. A truncated prefix is accepted, as in grpc-go.
     pub fn may_end(&self) -> bool {
         usize::from(self.prefix_filled) < PREFIX_LENGTH
     }
@@ -111,7 +111,7 @@ fn message_length(prefix: &[u8; PREFIX_LENGTH], max: usize) -> Result<usize, Sta
     Ok(length)
 }
 
-/// Whether a message is compressed, by its flags. Judges them as grpc-go does when it has gzip alone.
+/// Returns whether a message is compressed. Validates its flags as grpc-go does when only gzip is registered.
 #[inline]
 fn check_flags(flags: u8, encoding: &[u8]) -> Result<bool, Status> {
     match flags {
@@ -129,7 +129,7 @@ fn check_flags(flags: u8, encoding: &[u8]) -> Result<bool, Status> {
     }
 }
 
-/// The refusal of a call that announces an encoding.
+/// The status for an unsupported `grpc-encoding`.
 pub(super) fn no_decompressor(encoding: &[u8]) -> Status {
     let text = format!(
         "grpc: Decompressor is not installed for grpc-encoding {}",
@@ -165,29 +165,29 @@ mod tests {
     }
 
     #[test]
-    fn too_large_and_compressed_messages_are_refused_in_grpc_gos_words() {
-        let refusal = |bytes: &[u8], encoding: &[u8]| read(bytes, 10, encoding).unwrap_err().to_string();
+    fn oversized_and_wrongly_flagged_messages_fail_with_grpc_go_errors() {
+        let error = |bytes: &[u8], encoding: &[u8]| read(bytes, 10, encoding).unwrap_err().to_string();
         assert_eq!(
-            refusal(&message_prefix(11), b""),
+            error(&message_prefix(11), b""),
             "ResourceExhausted: grpc: received message larger than max (11 vs. 10)"
         );
         assert_eq!(
-            refusal(&[1, 0, 0, 0, 0], b""),
+            error(&[1, 0, 0, 0, 0], b""),
             "Internal: grpc: compressed flag set with identity or empty encoding"
         );
         assert_eq!(
-            refusal(&[1, 0, 0, 0, 0], b"snappy"),
+            error(&[1, 0, 0, 0, 0], b"snappy"),
             "Unimplemented: grpc: Decompressor is not installed for grpc-encoding \"snappy\""
         );
         assert_eq!(
-            refusal(&[7, 0, 0, 0, 0], b""),
+            error(&[7, 0, 0, 0, 0], b""),
             "Internal: grpc: received unexpected payload format 7"
         );
         assert!(!read(&framed(&[1; 10]), 10, b"gzip").unwrap().unwrap().is_compressed);
         assert!(read(&[1, 0, 0, 0, 0], 10, b"gzip").unwrap().unwrap().is_compressed);
     }
 
-    /// grpc-go reads a prefix cut off as the end of the stream, and only a body cut off as an error.
+    /// grpc-go treats a truncated prefix as the end of the stream, and only a truncated body as an error.
     #[test]
     fn input_may_end_in_a_prefix_and_not_in_a_body() {
         let whole = framed(b"ab");
@@ -200,18 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn memory_grows_with_what_came_not_with_what_was_announced() {
+    fn buffer_grows_with_received_bytes_not_declared_length() {
         let mut reader = MessageReader::default();
         let mut data = Bytes::from([&message_prefix(1 << 30)[..], b"x"].concat());
         assert_eq!(reader.next(&mut data, 1 << 31, b"").unwrap(), None);
         assert!(reader.body.capacity() <= 2 * GRPC_ASSEMBLY_FIRST_BYTES);
-        assert_eq!(reader.held(), 1);
+        assert_eq!(reader.buffered_bytes(), 1);
         assert!(!reader.may_end());
     }
 
     proptest! {
         #[test]
-        fn messages_come_out_as_they_went_in_however_they_are_cut(
+        fn messages_round_trip_for_any_split(
             messages in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 0..10),
             cuts in proptest::collection::vec(1usize..100, 1..20),
         ) {

@@ -1,7 +1,7 @@
 //! Sans-IO gRPC over `http`: message framing, status and trailers, metadata, deadlines.
 //!
-//! [`Connection`] is one connection of a server: calls and their messages come out as events, replies go in. It knows
-//! the wire protocol and the texts by which grpc-go reports its violations, and nothing of the services.
+//! [`Connection`] is one connection of a server: calls and their messages come out as events, and responses go in. It
+//! knows the wire protocol and grpc-go's error texts for protocol violations, and nothing of the services.
 
 mod connection;
 pub mod fuzz;

@@ -1,4 +1,4 @@
-//! What a call's header list says: path, metadata, and the checks that grpc-go's server makes.
+//! The headers of a call: path, metadata, and the checks that grpc-go's server makes.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// That of a call with these headers.
+    /// Wraps a call's header list.
     pub fn new(headers: &'a HeaderList) -> Self {
         Self { headers }
     }
@@ -26,13 +26,12 @@ impl<'a> Request<'a> {
         self.headers.path()
     }
 
-    /// Service and method of the path. The error is what grpc-go answers to a path that names none.
+    /// The service and method in the path. A malformed path gets grpc-go's error.
     pub fn method(&self) -> Result<(&'a str, &'a str), Status> {
         split_path(self.path())
     }
 
-    /// What grpc-go answers when the call announces an encoding that it does not have; it does so once the method is
-    /// known.
+    /// grpc-go's status for an unsupported `grpc-encoding`. grpc-go checks this only after it has resolved the method.
     pub fn refused_encoding(&self) -> Option<Status> {
         let encoding = self.headers.get("grpc-encoding")?;
         let is_refused = !encoding.is_empty() && encoding != b"identity" && encoding != gzip::NAME;
@@ -50,7 +49,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Cuts a path into service and method.
+/// Splits a path into service and method.
 pub(super) fn split_path(path: &[u8]) -> Result<(&str, &str), Status> {
     let names = path.strip_prefix(b"/").and_then(|rest| {
         let slash = memchr::memrchr(b'/', rest)?;
@@ -62,7 +61,7 @@ pub(super) fn split_path(path: &[u8]) -> Result<(&str, &str), Status> {
     names.ok_or_else(|| Status::new(Code::Unimplemented, format!("malformed method name: {}", quote(path))))
 }
 
-/// The fields of a call that belong to its caller and callee rather than to gRPC.
+/// The application's header fields of a call, without those that gRPC reserves.
 #[derive(Clone, Copy, Debug)]
 pub struct Metadata<'a> {
     headers: &'a HeaderList,
@@ -76,7 +75,7 @@ impl<'a> Metadata<'a> {
             .map(|(_, value)| value)
     }
 
-    /// All fields as they came, gRPC's own among them and nothing decoded: for who picks a few by name.
+    /// All fields as received, including reserved ones and undecoded, for callers that pick a few by name.
     pub fn as_sent(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.headers.iter()
     }
@@ -85,14 +84,14 @@ impl<'a> Metadata<'a> {
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Cow<'a, [u8]>)> + use<'a> {
         let fields = self.headers.iter().filter(|(name, _)| !is_reserved(name));
         fields.map(|(name, value)| {
-            // Checked when the call began, so the text itself never stands in for bytes.
+            // Validated when the call started, so the fallback to the undecoded text is never taken.
             let decoded = name.ends_with(b"-bin").then(|| decode_binary(value).ok()).flatten();
             (name, decoded.map_or(Cow::Borrowed(value), Cow::Owned))
         })
     }
 }
 
-/// Fields that are gRPC's own. `user-agent` is the caller's, as in grpc-go.
+/// Fields that gRPC reserves. `user-agent` is application metadata, as in grpc-go.
 fn is_reserved(name: &[u8]) -> bool {
     matches!(
         name,
@@ -100,18 +99,18 @@ fn is_reserved(name: &[u8]) -> bool {
     )
 }
 
-/// What the header list of a request amounts to.
+/// The result of validating a request's headers.
 #[derive(Debug)]
-pub(super) enum Verdict {
-    /// Not gRPC at all: no content type of it.
+pub(super) enum Validation {
+    /// The request does not have a gRPC content type.
     NotGrpc { content_type: Vec<u8> },
-    /// A call that is refused with this HTTP status.
+    /// A call that is rejected with this HTTP status.
     Refused {
         http_status: u16,
         status: Status,
         subtype: Subtype,
     },
-    /// A call.
+    /// A valid call.
     Call {
         subtype: Subtype,
         timeout: Option<Duration>,
@@ -119,7 +118,7 @@ pub(super) enum Verdict {
     },
 }
 
-/// What follows `application/grpc` in the content type; the response repeats it.
+/// The suffix after `application/grpc` in the content type. The response repeats it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Subtype {
     None,
@@ -128,7 +127,7 @@ pub(super) enum Subtype {
 }
 
 impl Subtype {
-    /// The subtype of a content type of gRPC.
+    /// Parses the subtype of a gRPC content type.
     fn of(content_type: &[u8]) -> Option<Self> {
         match content_type.strip_prefix(b"application/grpc")? {
             [] | [b'+' | b';'] => Some(Self::None),
@@ -147,14 +146,14 @@ impl Subtype {
     }
 }
 
-/// Judges a request in the order in which grpc-go does.
-pub(super) fn judge(headers: &HeaderList) -> Verdict {
-    let mut found = Found::default();
+/// Validates a request, with the checks in grpc-go's order.
+pub(super) fn validate(headers: &HeaderList) -> Validation {
+    let mut found = ParsedHeaders::default();
     for (name, value) in headers.iter() {
         found.field(name, value);
     }
     let subtype = found.subtype.unwrap_or(Subtype::None);
-    let refused = |http_status, code, text: String, subtype| Verdict::Refused {
+    let refused = |http_status, code, text: String, subtype| Validation::Refused {
         http_status,
         status: Status::new(code, text),
         subtype,
@@ -169,7 +168,7 @@ pub(super) fn judge(headers: &HeaderList) -> Verdict {
         return refused(400, Code::Internal, text, subtype);
     }
     if !found.is_grpc {
-        return Verdict::NotGrpc {
+        return Validation::NotGrpc {
             content_type: found.content_type,
         };
     }
@@ -182,20 +181,20 @@ pub(super) fn judge(headers: &HeaderList) -> Verdict {
         return refused(405, Code::Internal, text, subtype);
     }
     if found.timeout == Some(Duration::ZERO) {
-        return Verdict::Refused {
+        return Validation::Refused {
             http_status: 200,
             status: Status::deadline_exceeded(),
             subtype,
         };
     }
-    Verdict::Call {
+    Validation::Call {
         subtype,
         timeout: found.timeout,
         encoding: found.encoding,
     }
 }
 
-/// The answer to a request that is not gRPC.
+/// The status for a request that is not gRPC.
 pub(super) fn not_grpc(content_type: &[u8]) -> Status {
     Status::new(
         Code::InvalidArgument,
@@ -204,7 +203,7 @@ pub(super) fn not_grpc(content_type: &[u8]) -> Status {
 }
 
 #[derive(Default)]
-struct Found {
+struct ParsedHeaders {
     is_grpc: bool,
     subtype: Option<Subtype>,
     content_type: Vec<u8>,
@@ -214,7 +213,7 @@ struct Found {
     error: Option<String>,
 }
 
-impl Found {
+impl ParsedHeaders {
     #[inline]
     fn field(&mut self, name: &[u8], value: &[u8]) {
         match name {
@@ -232,10 +231,10 @@ impl Found {
             b"grpc-encoding" => self.encoding = value.to_vec(),
             b"host" => self.hosts += 1,
             _ if name.ends_with(b"-bin") => {
-                if let Err(place) = decode_binary(value) {
+                if let Err(offset) = decode_binary(value) {
                     let (value, name) = (quote(value), quote(name));
                     self.error = Some(format!(
-                        "malformed binary metadata {value} in header {name}: illegal base64 data at input byte {place}"
+                        "malformed binary metadata {value} in header {name}: illegal base64 data at input byte {offset}"
                     ));
                 }
             }
@@ -246,7 +245,7 @@ impl Found {
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// The form of binary metadata on the wire: base64 without padding.
+/// Encodes binary metadata as base64 without padding.
 pub fn encode_binary(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
@@ -260,8 +259,8 @@ pub fn encode_binary(bytes: &[u8]) -> String {
     out
 }
 
-/// Reads binary metadata as grpc-go does: a length of whole groups of four is base64 with padding, any other without.
-/// The error is the place of the byte at which Go's decoder gives up.
+/// Decodes binary metadata as grpc-go does: as padded base64 if the length is a multiple of four, otherwise as
+/// unpadded. The error is the offset at which Go's decoder fails.
 pub fn decode_binary(text: &[u8]) -> Result<Vec<u8>, usize> {
     let padding = text.len().is_multiple_of(4).then_some(b'=');
     let mut out = Vec::with_capacity(text.len().div_ceil(4) * 3);
@@ -274,16 +273,16 @@ pub fn decode_binary(text: &[u8]) -> Result<Vec<u8>, usize> {
                     group |= value << (18 - 6 * digits);
                     digits += 1;
                 }
-                Some((place, byte)) if padding == Some(*byte) && digits >= 2 => {
+                Some((offset, byte)) if padding == Some(*byte) && digits >= 2 => {
                     if digits == 2 && rest.next_if(|(_, byte)| **byte == b'=').is_none() {
-                        return Err(if rest.peek().is_some() { place } else { text.len() });
+                        return Err(if rest.peek().is_some() { offset } else { text.len() });
                     }
                     match rest.next() {
                         Some((trailing, _)) => return Err(trailing),
                         None => break,
                     }
                 }
-                Some((place, _)) => return Err(place),
+                Some((offset, _)) => return Err(offset),
                 None if digits == 1 || padding.is_some() => return Err(text.len() - digits),
                 None => break,
             }
@@ -311,7 +310,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn paths_are_cut_as_grpc_go_cuts_them() {
+    fn paths_are_split_as_in_grpc_go() {
         assert_eq!(split_path(b"/etcdserverpb.KV/Put"), Ok(("etcdserverpb.KV", "Put")));
         assert_eq!(split_path(b"/a/b/C"), Ok(("a/b", "C")));
         assert_eq!(split_path(b"//"), Ok(("", "")));
@@ -324,7 +323,7 @@ mod tests {
 
     #[test]
     fn content_types_are_those_of_grpc_go() {
-        for (text, subtype, answer) in [
+        for (text, subtype, response) in [
             ("application/grpc", Subtype::None, "application/grpc"),
             ("application/grpc+", Subtype::None, "application/grpc"),
             ("application/grpc+proto", Subtype::Proto, "application/grpc+proto"),
@@ -341,7 +340,7 @@ mod tests {
         ] {
             let found = Subtype::of(text.as_bytes()).unwrap();
             assert_eq!(found, subtype);
-            assert_eq!(&found.content_type()[..], answer.as_bytes());
+            assert_eq!(&found.content_type()[..], response.as_bytes());
         }
         for text in ["application/json", "application/grpcx", "application/grpc-web", ""] {
             assert_eq!(Subtype::of(text.as_bytes()), None);
@@ -361,7 +360,7 @@ mod tests {
             assert_eq!(decode_binary(text.as_bytes()).unwrap(), bytes.as_bytes());
             assert_eq!(encode_binary(bytes.as_bytes()), text.trim_end_matches('='));
         }
-        for (text, place) in [
+        for (text, offset) in [
             ("A", 0),
             ("A===", 1),
             ("====", 0),
@@ -374,7 +373,7 @@ mod tests {
             ("Zm9vZg=\0", 6),
             ("Zm9vZ", 4),
         ] {
-            assert_eq!(decode_binary(text.as_bytes()), Err(place), "{text}");
+            assert_eq!(decode_binary(text.as_bytes()), Err(offset), "{text}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Status codes, and how a status travels in trailers.
+//! Status codes, and the encoding of a status in trailers.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -27,7 +27,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// The number as it stands in `grpc-status`.
+    /// The code as the value of `grpc-status`.
     pub fn digits(self) -> &'static str {
         const DIGITS: [&str; 17] = [
             "0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16",
@@ -36,7 +36,7 @@ impl Code {
     }
 }
 
-/// How a call ended.
+/// The final status of a call. The constructors for protocol errors use grpc-go's texts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
@@ -64,12 +64,12 @@ impl Status {
         }
     }
 
-    /// No such service, in grpc-go's words.
+    /// No such service.
     pub fn unknown_service(service: &str) -> Self {
         Self::new(Code::Unimplemented, format!("unknown service {service}"))
     }
 
-    /// No such method of a known service, in grpc-go's words.
+    /// No such method in a known service.
     pub fn unknown_method(method: &str, service: &str) -> Self {
         Self::new(
             Code::Unimplemented,
@@ -77,62 +77,62 @@ impl Status {
         )
     }
 
-    /// A message of a streaming call that protobuf cannot read, in grpc-go's words but for the reason.
+    /// A message of a streaming call cannot be decoded. Only `reason` differs from grpc-go's text.
     pub fn unreadable_message(reason: impl fmt::Display) -> Self {
         let text = format!("grpc: failed to unmarshal the received message: {reason}");
         Self::new(Code::Internal, text)
     }
 
-    /// A message of a unary call that protobuf cannot read, in grpc-go's words but for the reason.
+    /// The message of a unary call cannot be decoded. Only `reason` differs from grpc-go's text.
     pub fn unreadable_request(reason: impl fmt::Display) -> Self {
         Self::new(Code::Internal, format!("grpc: error unmarshalling request: {reason}"))
     }
 
-    /// A unary call that ended without its message, in grpc-go's words.
+    /// A unary call ended without its message.
     pub fn no_unary_message() -> Self {
         Self::new(Code::Unknown, "EOF")
     }
 
-    /// A unary call that ended within its message, in grpc-go's words.
+    /// A unary call ended in the middle of its message.
     pub fn truncated_unary() -> Self {
         Self::new(Code::Unknown, "unexpected EOF")
     }
 
-    /// A streaming call that ended within a message, in grpc-go's words.
+    /// A streaming call ended in the middle of a message.
     pub fn truncated_stream() -> Self {
         Self::new(Code::Internal, "unexpected EOF")
     }
 
-    /// A server-streaming call that ended without its message, in grpc-go's words.
+    /// A server-streaming call ended without its message.
     pub fn no_stream_message() -> Self {
         let text = "cardinality violation: received no request message from non-client-streaming RPC";
         Self::new(Code::Internal, text)
     }
 
-    /// A server-streaming call with a second message, in grpc-go's words.
+    /// A server-streaming call received a second message.
     pub fn second_stream_message() -> Self {
         let text = "cardinality violation: received multiple request messages for non-client-streaming RPC";
         Self::new(Code::Internal, text)
     }
 
-    /// A message is longer than the server takes, in grpc-go's words.
+    /// A message exceeds the size limit.
     pub fn message_too_long(length: usize, max: usize) -> Self {
         let text = format!("grpc: received message larger than max ({length} vs. {max})");
         Self::new(Code::ResourceExhausted, text)
     }
 
-    /// There is no memory for the rest of a message.
-    pub(super) fn too_much_unfinished() -> Self {
+    /// There is no memory for the rest of a message. grpc-go has no such error.
+    pub(super) fn reassembly_limit_exceeded() -> Self {
         Self::new(Code::ResourceExhausted, "grpc: too many bytes of unfinished messages")
     }
 
-    /// The call's deadline passed, in grpc-go's words.
+    /// The call's deadline passed.
     pub fn deadline_exceeded() -> Self {
         Self::new(Code::DeadlineExceeded, "context deadline exceeded")
     }
 }
 
-/// The form of a status message in `grpc-message`: printable ASCII as it is, all else and `%` percent-encoded.
+/// Encodes a status message for `grpc-message`: `%` and everything but printable ASCII is percent-encoded.
 pub fn encode_message(message: &str) -> Cow<'_, str> {
     let plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'%';
     if message.bytes().all(plain) {
@@ -149,7 +149,7 @@ pub fn encode_message(message: &str) -> Cow<'_, str> {
     Cow::Owned(encoded)
 }
 
-/// The inverse of [`encode_message`]; what is no valid escape stays as it is, what is no UTF-8 is replaced.
+/// The inverse of [`encode_message`]. Invalid escapes are kept, and invalid UTF-8 is replaced.
 pub fn decode_message(encoded: &[u8]) -> String {
     let mut bytes = Vec::with_capacity(encoded.len());
     let mut rest = encoded;

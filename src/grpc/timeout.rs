@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::status::quote;
 
-/// Go's largest duration, to which hours beyond it are cut.
+/// Go's largest duration. Longer timeouts are clamped to it.
 const LONGEST: Duration = Duration::from_nanos(i64::MAX as u64);
 
 /// Reads a `grpc-timeout`. The error is grpc-go's text.
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_ones_are_refused_in_grpc_gos_words() {
+    fn malformed_timeouts_fail_with_grpc_go_errors() {
         for (text, expected) in [
             ("", "transport: timeout string is too short: \"\""),
             ("S", "transport: timeout string is too short: \"S\""),

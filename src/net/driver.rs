@@ -150,7 +150,7 @@ impl<H: Handler> Driver<H> {
         let Some(event) = grpc.next_event() else {
             return false;
         };
-        self.net.spent += grpc.take_packed_bytes() / limits::NET_COMPRESSED_BYTES_PER_EVENT;
+        self.net.spent += grpc.take_gzip_bytes() / limits::NET_COMPRESSED_BYTES_PER_EVENT;
         self.dispatch(slot, event);
         true
     }

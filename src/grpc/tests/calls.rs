@@ -1,4 +1,4 @@
-//! Calls as a client that writes frames by hand sees them.
+//! Calls from a client that writes raw frames.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(super) fn framed(message: &[u8]) -> Vec<u8> {
 
 /// What the server sent on a stream: header fields, data, trailers, whether it reset.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub status: String,
     pub header: Vec<(String, String)>,
     pub data: Vec<u8>,
@@ -90,8 +90,8 @@ impl Caller {
         self.send(kind::DATA, if end { flag::END_STREAM } else { 0 }, stream, bytes)
     }
 
-    pub fn answer(&mut self, stream: u32) -> Answer {
-        let mut answer = Answer::default();
+    pub fn response(&mut self, stream: u32) -> Response {
+        let mut response = Response::default();
         let output = self.server.take_output(Vec::new(), NOW);
         for frame in crate::http::tests::frames(&output) {
             let fields = if frame.kind == kind::HEADERS {
@@ -102,19 +102,19 @@ impl Caller {
             if frame.stream != stream {
                 continue;
             }
-            answer.ended |= frame.kind != kind::RST_STREAM && frame.flags & flag::END_STREAM != 0;
+            response.ended |= frame.kind != kind::RST_STREAM && frame.flags & flag::END_STREAM != 0;
             match frame.kind {
                 kind::HEADERS if fields[0].0 == ":status" => {
-                    answer.status = fields[0].1.clone();
-                    answer.header = fields[1..].to_vec();
+                    response.status = fields[0].1.clone();
+                    response.header = fields[1..].to_vec();
                 }
-                kind::HEADERS => answer.trailers = fields,
-                kind::DATA => answer.data.extend(frame.payload),
-                kind::RST_STREAM => answer.reset = true,
+                kind::HEADERS => response.trailers = fields,
+                kind::DATA => response.data.extend(frame.payload),
+                kind::RST_STREAM => response.reset = true,
                 _ => {}
             }
         }
-        answer
+        response
     }
 
     /// The fields of a block, `:status` first.
@@ -148,9 +148,9 @@ fn pair(name: &str, value: &str) -> (String, String) {
     (name.into(), value.into())
 }
 
-/// A call may end in a message's prefix, which grpc-go takes for no message, but not in its body.
+/// A call may end within a message's prefix, which grpc-go treats as no message, but not within its body.
 #[test]
-fn a_call_that_ends_within_a_message_is_cut_off() {
+fn call_that_ends_within_a_message_is_truncated() {
     let whole = framed(b"ab");
     for length in 0..whole.len() {
         let mut caller = caller();
@@ -164,12 +164,12 @@ fn a_call_that_ends_within_a_message_is_cut_off() {
         };
         assert_eq!(caller.data(1, &whole[..length], true), [expected], "{length} bytes");
         caller.server.finish(call, &Status::truncated_unary()).unwrap();
-        assert_refused(&caller.answer(1), "200", "2", "unexpected EOF");
+        assert_refused(&caller.response(1), "200", "2", "unexpected EOF");
     }
 }
 
 #[test]
-fn a_unary_call_goes_there_and_back() {
+fn unary_call_round_trips() {
     let mut caller = caller();
     for stream in [1, 3, 5] {
         let events = caller.start(stream, &[("grpc-timeout", "5S"), ("token", "t")], false);
@@ -195,12 +195,12 @@ fn a_unary_call_goes_there_and_back() {
             .server
             .reply(call, 4, |out| out.extend_from_slice(b"pong"))
             .unwrap();
-        let answer = caller.answer(stream);
-        assert_eq!(answer.status, "200");
-        assert_eq!(answer.header, [pair("content-type", "application/grpc")]);
-        assert_eq!(answer.data, framed(b"pong"));
-        assert_eq!(answer.trailers, [pair("grpc-status", "0")]);
-        assert!(answer.ended && !answer.reset);
+        let response = caller.response(stream);
+        assert_eq!(response.status, "200");
+        assert_eq!(response.header, [pair("content-type", "application/grpc")]);
+        assert_eq!(response.data, framed(b"pong"));
+        assert_eq!(response.trailers, [pair("grpc-status", "0")]);
+        assert!(response.ended && !response.reset);
         assert!(!caller.server.is_open(call));
         assert!(caller.server.finish(call, &Status::OK).is_err());
     }
@@ -217,36 +217,36 @@ fn an_error_is_one_header_frame() {
         .server
         .finish(call, &Status::new(Code::NotFound, "100% gone"))
         .unwrap();
-    let answer = caller.answer(1);
+    let response = caller.response(1);
     assert_eq!(
-        answer.header,
+        response.header,
         [
             pair("content-type", "application/grpc"),
             pair("grpc-status", "5"),
             pair("grpc-message", "100%25 gone")
         ]
     );
-    assert!(answer.ended && answer.reset, "the caller had not finished");
+    assert!(response.ended && response.reset, "the caller had not finished");
     assert_eq!(caller.data(1, &framed(b"late"), true), []);
     assert_eq!(caller.server.closed(), None);
 }
 
-/// Starts a call that must be refused, and returns the answer.
+/// Starts a call that must be rejected, and returns the response.
 #[track_caller]
-fn refused(fields: &[(&str, &str)]) -> Answer {
+fn refused(fields: &[(&str, &str)]) -> Response {
     let mut caller = caller();
     assert_eq!(caller.start_with(1, fields, false), []);
-    let answer = caller.answer(1);
-    assert!(answer.ended && answer.reset, "{answer:?}");
+    let response = caller.response(1);
+    assert!(response.ended && response.reset, "{response:?}");
     assert_eq!(caller.server.closed(), None);
-    answer
+    response
 }
 
 #[track_caller]
-fn assert_refused(answer: &Answer, http_status: &str, code: &str, message: &str) {
-    assert_eq!(answer.status, http_status);
+fn assert_refused(response: &Response, http_status: &str, code: &str, message: &str) {
+    assert_eq!(response.status, http_status);
     assert_eq!(
-        answer.header[1..],
+        response.header[1..],
         [pair("grpc-status", code), pair("grpc-message", message)]
     );
 }
@@ -260,9 +260,9 @@ pub(super) fn with(extra: &[(&'static str, &'static str)]) -> Vec<(&'static str,
 }
 
 #[test]
-fn requests_that_are_no_calls_are_refused_as_grpc_go_refuses_them() {
-    let answer = refused(&without("content-type"));
-    assert_refused(&answer, "415", "3", "invalid gRPC request content-type \"\"");
+fn invalid_requests_are_rejected_as_in_grpc_go() {
+    let response = refused(&without("content-type"));
+    assert_refused(&response, "415", "3", "invalid gRPC request content-type \"\"");
     let json = [&without("content-type")[..], &[("content-type", "application/json")]].concat();
     assert_refused(
         &refused(&json),
@@ -277,23 +277,23 @@ fn requests_that_are_no_calls_are_refused_as_grpc_go_refuses_them() {
         "13",
         "Received a HEADERS frame with :method \"GET\" which should be POST",
     );
-    let answer = refused(&with(&[("grpc-timeout", "5x")]));
+    let response = refused(&with(&[("grpc-timeout", "5x")]));
     assert_refused(
-        &answer,
+        &response,
         "400",
         "13",
         "malformed grpc-timeout: transport: timeout unit is not recognized: \"5x\"",
     );
-    let answer = refused(&with(&[("a-bin", "!")]));
-    assert_eq!(answer.status, "400");
+    let response = refused(&with(&[("a-bin", "!")]));
+    assert_eq!(response.status, "400");
     assert!(
-        answer.header[2]
+        response.header[2]
             .1
             .starts_with("malformed binary metadata \"!\" in header \"a-bin\"")
     );
-    let answer = refused(&with(&[("host", "a"), ("host", "b")]));
+    let response = refused(&with(&[("host", "a"), ("host", "b")]));
     assert_refused(
-        &answer,
+        &response,
         "400",
         "13",
         "num values of :authority: 1, num values of host: 2, both must only have 1 value as per HTTP/2 spec",
@@ -326,14 +326,17 @@ fn the_responses_content_type_repeats_the_requests() {
         caller.server.send_header(call).unwrap();
         caller.server.send_header(call).unwrap();
         caller.server.finish(call, &Status::no_unary_message()).unwrap();
-        let answer = caller.answer(1);
-        assert_eq!(answer.header, [pair("content-type", expected)]);
-        assert_eq!(answer.trailers, [pair("grpc-status", "2"), pair("grpc-message", "EOF")]);
+        let response = caller.response(1);
+        assert_eq!(response.header, [pair("content-type", expected)]);
+        assert_eq!(
+            response.trailers,
+            [pair("grpc-status", "2"), pair("grpc-message", "EOF")]
+        );
     }
 }
 
 #[test]
-fn broken_messages_end_their_call_and_nothing_else() {
+fn invalid_message_fails_only_its_call() {
     for (bytes, end, code, message) in [
         (
             message_prefix(1001).to_vec(),
@@ -360,11 +363,11 @@ fn broken_messages_end_their_call_and_nothing_else() {
             panic!("{events:?}")
         };
         caller.start(3, &[], false);
-        caller.answer(3);
+        caller.response(3);
         assert_eq!(caller.data(1, &bytes, end), [Event::Cancelled { call }]);
-        let answer = caller.answer(1);
-        assert_eq!(answer.reset, !end);
-        assert_refused(&answer, "200", code, message);
+        let response = caller.response(1);
+        assert_eq!(response.reset, !end);
+        assert_refused(&response, "200", code, message);
         assert!(!caller.server.is_open(call));
         assert_eq!(caller.data(3, &framed(b"x"), true).len(), 1);
     }
@@ -394,12 +397,12 @@ fn messages_of_a_stream_come_one_by_one() {
     assert_eq!(caller.data(1, &both[15..], true), [message("two", true)]);
     for _ in 0..3 {
         caller.server.send_message(call, Bytes::from_static(b"reply")).unwrap();
-        assert_eq!(caller.answer(1).data, framed(b"reply"));
+        assert_eq!(caller.response(1).data, framed(b"reply"));
     }
     caller.server.finish(call, &Status::OK).unwrap();
-    let answer = caller.answer(1);
-    assert!(answer.ended && !answer.reset);
-    assert_eq!(answer.trailers, [pair("grpc-status", "0")]);
+    let response = caller.response(1);
+    assert!(response.ended && !response.reset);
+    assert_eq!(response.trailers, [pair("grpc-status", "0")]);
 }
 
 #[test]
@@ -423,7 +426,7 @@ fn a_call_may_end_with_an_empty_frame_or_with_trailers() {
 }
 
 #[test]
-fn a_caller_that_goes_away_is_told_once() {
+fn cancellation_is_reported_once() {
     let mut caller = caller();
     let mut calls = Vec::new();
     for stream in [1, 3, 5] {
@@ -440,14 +443,14 @@ fn a_caller_that_goes_away_is_told_once() {
     assert_eq!(caller.server.buffered_bytes(), 0);
     assert!(caller.server.finish(calls[0], &Status::OK).is_err());
     caller.server.cancel(calls[1], crate::http::ErrorCode::CANCEL);
-    assert!(caller.answer(3).reset);
+    assert!(caller.response(3).reset);
     caller.server.http().disconnect();
     assert_eq!(caller.events(), [Event::Cancelled { call: calls[2] }]);
     assert_eq!(caller.events(), []);
 }
 
 #[test]
-fn a_paused_call_holds_its_caller_to_its_window() {
+fn paused_call_withholds_window_updates() {
     let updates = |caller: &mut Caller| {
         let output = caller.server.take_output(Vec::new(), NOW);
         let frames = crate::http::tests::frames(&output);
@@ -487,7 +490,7 @@ fn a_message_may_be_sent_in_parts() {
     assert!(caller.server.capacity(call) > 0);
     caller.server.send_part(call, Bytes::from_static(b"def")).unwrap();
     caller.server.finish(call, &Status::OK).unwrap();
-    assert_eq!(caller.answer(1).data, framed(b"abcdef"));
+    assert_eq!(caller.response(1).data, framed(b"abcdef"));
     let events = caller.start(3, &[], true);
     let Event::Started { call, .. } = events[0] else {
         panic!("{events:?}")
@@ -496,17 +499,17 @@ fn a_message_may_be_sent_in_parts() {
     caller.server.send_part(call, Bytes::from_static(b"abc")).unwrap();
     let gone = Status::new(Code::Unavailable, "gone");
     caller.server.finish(call, &gone).unwrap();
-    let answer = caller.answer(3);
-    assert!(answer.reset && !answer.ended, "a message cut short has no status");
+    let response = caller.response(3);
+    assert!(response.reset && !response.ended, "a message cut short has no status");
     let events = caller.start(5, &[], true);
     let Event::Started { call, .. } = events[0] else {
         panic!("{events:?}")
     };
     caller.server.begin_message(call, 6).unwrap();
     caller.server.finish(call, &gone).unwrap();
-    let answer = caller.answer(5);
+    let response = caller.response(5);
     assert!(
-        answer.ended && answer.data.is_empty(),
+        response.ended && response.data.is_empty(),
         "nothing of the message was sent"
     );
 }
@@ -542,7 +545,7 @@ fn unfinished_messages_of_a_connection_are_bounded() {
 }
 
 #[test]
-fn plain_http_is_handed_on_if_asked_for() {
+fn plain_http_is_passed_on_when_enabled() {
     let mut caller = Caller::new(Config {
         max_message: 1000,
         plain_http: true,
@@ -560,13 +563,13 @@ fn plain_http_is_handed_on_if_asked_for() {
     });
     assert_eq!(caller.data(1, b"{}", true), [expected]);
     caller.server.http().respond(stream, 400, &[], true).unwrap();
-    assert_eq!(caller.answer(1).status, "400");
+    assert_eq!(caller.response(1).status, "400");
     let events = caller.start(3, &[], true);
     assert!(matches!(events[0], Event::Started { .. }));
 }
 
 #[test]
-fn metadata_shows_the_callers_fields_and_not_grpcs() {
+fn metadata_excludes_reserved_fields() {
     let mut caller = caller();
     let fields = [
         ("grpc-timeout", "1S"),
@@ -592,7 +595,7 @@ fn metadata_shows_the_callers_fields_and_not_grpcs() {
 
 proptest::proptest! {
     #[test]
-    fn fuzz_entries_take_anything(input in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..600)) {
+    fn fuzz_entry_points_do_not_panic(input in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..600)) {
         crate::grpc::fuzz::values(&input);
         crate::grpc::fuzz::messages(&input);
         crate::grpc::fuzz::connection(&input);

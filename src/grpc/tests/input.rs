@@ -1,4 +1,4 @@
-//! What a call announces and sends beside what is looked at.
+//! Message encodings, discarded input and connection loss.
 
 use bytes::Bytes;
 
@@ -6,10 +6,10 @@ use super::calls::{CALL, caller, with};
 use crate::grpc::message::{MessageReader, compressed_prefix};
 use crate::grpc::{Code, Event, Status, gzip};
 
-/// The method comes first: grpc-go looks at the encoding once it knows whom the call is for.
+/// grpc-go checks the encoding only after it has resolved the method.
 #[test]
-fn an_encoding_is_refused_by_whoever_knows_the_method() {
-    for (encoding, refusal) in [
+fn unsupported_encoding_is_reported_after_the_call_starts() {
+    for (encoding, error) in [
         (
             "snappy",
             Some("grpc: Decompressor is not installed for grpc-encoding \"snappy\""),
@@ -22,13 +22,13 @@ fn an_encoding_is_refused_by_whoever_knows_the_method() {
         let events = caller.start_with(1, &with(&[("grpc-encoding", encoding)]), false);
         assert!(matches!(events[..], [Event::Started { .. }]), "{events:?}");
         let status = caller.server.request().refused_encoding();
-        assert_eq!(status.as_ref().map(|status| &*status.message), refusal);
+        assert_eq!(status.as_ref().map(|status| &*status.message), error);
         assert!(status.is_none_or(|status| status.code == Code::Unimplemented));
     }
 }
 
-/// What is behind the message of a unary call is not looked at: no event, no error, and its bytes go back to the
-/// caller's window.
+/// Input after the message of a unary call is discarded: no event, no error, and its bytes return to the flow control
+/// window.
 #[test]
 fn input_that_is_ignored_may_be_anything() {
     for rest in [&[9u8; 40_000][..], &[0, 255, 255, 255, 255], &[0, 0, 0, 0, 9, 1]] {
@@ -41,17 +41,17 @@ fn input_that_is_ignored_may_be_anything() {
         let events = caller.data(1, &bytes[..6], false);
         assert!(matches!(events[..], [Event::Message { last: false, .. }]), "{events:?}");
         caller.server.ignore_input(call);
-        for (place, piece) in bytes[6..].chunks(16_000).enumerate() {
-            assert_eq!(caller.data(1, piece, (place + 1) * 16_000 >= rest.len()), []);
+        for (offset, piece) in bytes[6..].chunks(16_000).enumerate() {
+            assert_eq!(caller.data(1, piece, (offset + 1) * 16_000 >= rest.len()), []);
         }
         caller.server.finish(call, &Status::no_unary_message()).unwrap();
-        assert!(caller.answer(1).ended);
+        assert!(caller.response(1).ended);
     }
 }
 
-/// A compressed request gets a compressed answer, beside which what is better sent as it is may stand.
+/// A compressed request gets compressed responses, except for empty messages and those sent in several parts.
 #[test]
-fn gzip_goes_there_and_back() {
+fn gzip_call_round_trips() {
     let mut caller = caller();
     let events = caller.start_with(1, &with(&[("grpc-encoding", "gzip")]), false);
     let [Event::Started { call, .. }] = events[..] else {
@@ -64,7 +64,7 @@ fn gzip_goes_there_and_back() {
         matches!(&events[..], [Event::Message { message, last: true, .. }] if message[..] == [b'x'; 900]),
         "{events:?}"
     );
-    assert_eq!(caller.server.take_packed_bytes(), 900);
+    assert_eq!(caller.server.take_gzip_bytes(), 900);
     caller.server.send_message(call, Bytes::from_static(b"one")).unwrap();
     let write = |out: &mut Vec<u8>| out.extend_from_slice(b"two");
     caller.server.send_message_with(call, 3, write).unwrap();
@@ -75,13 +75,13 @@ fn gzip_goes_there_and_back() {
     caller.server.send_part(call, Bytes::from_static(b"fo")).unwrap();
     caller.server.send_part(call, Bytes::from_static(b"ur")).unwrap();
     caller.server.finish(call, &Status::OK).unwrap();
-    let answer = caller.answer(1);
+    let response = caller.response(1);
     assert!(
-        answer
+        response
             .header
             .contains(&("grpc-encoding".to_string(), "gzip".to_string()))
     );
-    let mut data = Bytes::from(answer.data);
+    let mut data = Bytes::from(response.data);
     let mut reader = MessageReader::default();
     let messages = std::iter::from_fn(|| reader.next(&mut data, 100, b"gzip").unwrap()).map(|framed| {
         let bytes = framed.bytes;
@@ -105,9 +105,9 @@ fn gzip_goes_there_and_back() {
     );
 }
 
-/// What a compressed message becomes counts against the bounds of one that is not.
+/// The limits apply to the decompressed size of a message.
 #[test]
-fn a_compressed_message_is_bounded_by_what_it_becomes() {
+fn compressed_message_is_limited_by_decompressed_size() {
     for (assembly_max, text) in [
         (
             1 << 20,
@@ -124,20 +124,22 @@ fn a_compressed_message_is_bounded_by_what_it_becomes() {
         let bomb = gzip::compress(&[0; 100_000]).unwrap();
         let framed = [&compressed_prefix(bomb.len())[..], &bomb].concat();
         assert_eq!(caller.data(1, &framed, true), [Event::Cancelled { call }]);
-        let answer = caller.answer(1);
+        let response = caller.response(1);
         assert!(
-            answer.header.contains(&("grpc-status".to_string(), "8".to_string())),
-            "{answer:?}"
+            response.header.contains(&("grpc-status".to_string(), "8".to_string())),
+            "{response:?}"
         );
         assert!(
-            answer.header.contains(&("grpc-message".to_string(), text.to_string())),
-            "{answer:?}"
+            response
+                .header
+                .contains(&("grpc-message".to_string(), text.to_string())),
+            "{response:?}"
         );
     }
 }
 
 #[test]
-fn every_call_hears_of_the_end_of_its_connection() {
+fn every_call_is_cancelled_when_its_connection_closes() {
     for (count, by_fault) in [(64, false), (65, false), (1000, false), (1000, true)] {
         let mut caller = caller();
         for number in 0..count {

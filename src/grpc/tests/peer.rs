@@ -12,8 +12,8 @@ use super::calls::framed;
 use crate::grpc::{CallId, Code, Config, Connection, Event, Status};
 use crate::http as transport;
 
-/// Serves `/t.S/Unary` (reverses its message), `/t.S/Echo` (each message of a stream), `/t.S/Count` (a stream of as
-/// many messages as asked for) until the pipe ends.
+/// Serves `/t.S/Unary` (reverses its message), `/t.S/Echo` (echoes each message of a stream) and `/t.S/Count` (streams
+/// the requested number of messages) until the pipe closes.
 async fn serve(mut pipe: DuplexStream) {
     let now = Duration::from_secs(1);
     let http = transport::Connection::new(Arc::new(transport::Config::default()), now);
@@ -113,12 +113,12 @@ fn request(method: &str) -> Request<()> {
         .unwrap()
 }
 
-/// Sends messages, and returns the bytes of the answer, `grpc-status` and `grpc-message`.
+/// Sends messages, and returns the response bytes, `grpc-status` and `grpc-message`.
 async fn call(client: &SendRequest<Bytes>, method: &str, messages: &[&[u8]]) -> (Vec<u8>, String, String) {
     let mut client = client.clone().ready().await.unwrap();
     let (response, mut send) = client.send_request(request(method), false).unwrap();
     for message in messages {
-        // A refusal may have come already.
+        // The server may have rejected the call already.
         let _ = send.send_data(Bytes::from(framed(message)), false);
     }
     let _ = send.send_data(Bytes::new(), true);
@@ -134,7 +134,7 @@ async fn call(client: &SendRequest<Bytes>, method: &str, messages: &[&[u8]]) -> 
     (bytes, text("grpc-status"), text("grpc-message"))
 }
 
-fn answer(bytes: Vec<u8>, code: &str, message: &str) -> (Vec<u8>, String, String) {
+fn response(bytes: Vec<u8>, code: &str, message: &str) -> (Vec<u8>, String, String) {
     (bytes, code.into(), message.into())
 }
 
@@ -144,36 +144,39 @@ fn unary_streaming_and_unknown_calls() {
         for _ in 0..100 {
             assert_eq!(
                 call(&client, "/t.S/Unary", &[b"abc"]).await,
-                answer(framed(b"cba"), "0", "")
+                response(framed(b"cba"), "0", "")
             );
         }
         let three: [&[u8]; 3] = [b"one", b"", b"three"];
         let echoed = three.iter().flat_map(|message| framed(message)).collect();
-        assert_eq!(call(&client, "/t.S/Echo", &three).await, answer(echoed, "0", ""));
-        assert_eq!(call(&client, "/t.S/Echo", &[]).await, answer(vec![], "0", ""));
+        assert_eq!(call(&client, "/t.S/Echo", &three).await, response(echoed, "0", ""));
+        assert_eq!(call(&client, "/t.S/Echo", &[]).await, response(vec![], "0", ""));
         let counted = (0..20_000u16)
             .flat_map(|number| framed(&number.to_be_bytes()))
             .collect();
         let count = call(&client, "/t.S/Count", &[&20_000u16.to_be_bytes()]).await;
-        assert_eq!(count, answer(counted, "11", "no more"));
+        assert_eq!(count, response(counted, "11", "no more"));
         let unknown = call(&client, "/t.S/Nothing", &[b"x"]).await;
-        assert_eq!(unknown, answer(vec![], "12", "unknown method Nothing for service t.S"));
+        assert_eq!(
+            unknown,
+            response(vec![], "12", "unknown method Nothing for service t.S")
+        );
         assert_eq!(
             call(&client, "/x/y", &[]).await,
-            answer(vec![], "12", "unknown service x")
+            response(vec![], "12", "unknown service x")
         );
     });
 }
 
 #[test]
-fn a_large_message_goes_there_and_back_beside_small_ones() {
+fn large_message_round_trips_concurrently_with_small_ones() {
     with_caller(|client| async move {
         let large: Vec<u8> = (0..4_000_000usize).map(|i| (i % 241) as u8).collect();
         let mut reversed = large.clone();
         reversed.reverse();
         let (one, other): ([&[u8]; 1], [&[u8]; 1]) = ([&large], [b"ab"]);
         let (big, small) = futures::join!(call(&client, "/t.S/Unary", &one), call(&client, "/t.S/Unary", &other));
-        assert!(big == answer(framed(&reversed), "0", ""));
+        assert!(big == response(framed(&reversed), "0", ""));
         assert_eq!(small.0, framed(b"ba"));
         let (_, code, message) = call(&client, "/t.S/Unary", &[&vec![0; 5_000_001]]).await;
         assert_eq!(
@@ -184,7 +187,7 @@ fn a_large_message_goes_there_and_back_beside_small_ones() {
 }
 
 #[test]
-fn both_sides_of_a_stream_talk_in_turns() {
+fn bidirectional_stream_alternates_messages() {
     with_caller(|client| async move {
         let mut client = client.ready().await.unwrap();
         let (response, mut send) = client.send_request(request("/t.S/Echo"), false).unwrap();
