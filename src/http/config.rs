@@ -1,4 +1,4 @@
-//! What an operator may set about HTTP/2 connections.
+//! Configuration of HTTP/2 connections.
 
 use std::time::Duration;
 
@@ -7,29 +7,29 @@ use crate::limits::{HTTP_CONNECTION_WINDOW, HTTP_HEADER_LIST_BYTES, HTTP_STALL_S
 /// Settings of a server's HTTP/2 connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// SETTINGS_MAX_CONCURRENT_STREAMS; `u32::MAX` announces none. `limits::HTTP_STREAMS` holds besides.
+    /// SETTINGS_MAX_CONCURRENT_STREAMS; with `u32::MAX` it is not advertised. `limits::HTTP_STREAMS` always applies.
     pub max_concurrent_streams: u32,
     /// Largest header list accepted, in bytes by RFC 9113 §6.5.2.
     pub max_header_list: u32,
-    /// Receive window of each stream, in bytes, 65 535 to 2^31 - 1.
+    /// Flow control receive window of each stream, in bytes, 65 535 to 2^31 - 1.
     pub stream_window: u32,
-    /// Receive window of the connection, in bytes, 65 535 to 2^31 - 1.
+    /// Flow control receive window of the connection, in bytes, 65 535 to 2^31 - 1.
     pub connection_window: u32,
     /// A response without progress for this long is reset.
     pub stall: Duration,
     pub keepalive: Keepalive,
 }
 
-/// Pings of both sides, as grpc-go's server handles them.
+/// Keepalive parameters and enforcement policy, as in grpc-go's server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive {
-    /// A client that pings more often than this is told to calm down.
+    /// A client that keeps pinging more often than this gets GOAWAY with ENHANCE_YOUR_CALM.
     pub minimum_time: Duration,
     /// Whether a client may ping at that rate while it has no stream; otherwise once in two hours.
     pub permit_without_stream: bool,
     /// After this long without a byte from the client the server pings it.
     pub interval: Duration,
-    /// After this long without an answer to that ping the connection is closed.
+    /// The connection is closed if that ping gets no response within this time.
     pub timeout: Duration,
 }
 
@@ -58,8 +58,8 @@ impl Default for Keepalive {
 }
 
 impl Keepalive {
-    /// Pings silent clients so. As with etcd it is the usual way when either time is zero, and nobody is pinged more
-    /// than once a second.
+    /// Pings idle clients with this interval and timeout. As in etcd, the defaults apply if either is zero, and the
+    /// interval is at least one second.
     pub fn pinging(interval: Duration, timeout: Duration) -> Self {
         if interval.is_zero() || timeout.is_zero() {
             return Self::default();

@@ -1,8 +1,8 @@
-//! Dates from seconds since 1970, in UTC: the form that HTTP's `Date` field takes, and the parts for other forms.
+//! Converts Unix time to a UTC date, and formats it for HTTP's `Date` field.
 
 use std::fmt;
 
-/// A moment as a calendar tells it.
+/// A calendar date and time of day in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Civil {
     pub year: u64,
@@ -22,17 +22,17 @@ const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
 ];
 
-/// Days of 400 years of the Gregorian calendar, after which it repeats.
+/// Days in 400 years, the period of the Gregorian calendar.
 const DAYS_OF_400_YEARS: u64 = 146_097;
 /// Days from the first of March of the year 0 to 1970.
 const DAYS_BEFORE_1970: u64 = 719_468;
 
 impl Civil {
-    /// The moment that many seconds after the beginning of 1970.
+    /// Converts seconds since the Unix epoch.
     pub fn from_unix(seconds: u64) -> Civil {
         let days = seconds / 86_400;
         let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-        // Years that begin in March have their odd day at the end.
+        // In years that begin in March, the leap day comes last.
         let shifted = days + DAYS_BEFORE_1970;
         let (era, day_of_era) = (shifted / DAYS_OF_400_YEARS, shifted % DAYS_OF_400_YEARS);
         let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
@@ -57,7 +57,7 @@ impl Civil {
 }
 
 impl fmt::Display for Civil {
-    /// As an HTTP field has it, RFC 9110 §5.6.7.
+    /// The HTTP date format, RFC 9110 §5.6.7.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Civil {
             year,
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_told() {
+    fn unix_times_format_as_http_dates() {
         let table = [
             (0, "Thu, 01 Jan 1970 00:00:00 GMT"),
             (784_111_777, "Sun, 06 Nov 1994 08:49:37 GMT"),

@@ -43,11 +43,11 @@ impl SendWindow {
     }
 }
 
-/// How many bytes of DATA the peer may still send us, and how many it may not know yet that it may.
+/// How many bytes of DATA the peer may still send, and how many were consumed but not yet returned to it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceiveWindow {
     available: u32,
-    /// Bytes handed on but not yet announced as window.
+    /// Bytes consumed but not yet returned by a WINDOW_UPDATE.
     released: u32,
     size: u32,
 }
@@ -74,7 +74,8 @@ impl ReceiveWindow {
         }
     }
 
-    /// Gives back `length` received bytes. Returns the increment to announce once half the window has come together.
+    /// Returns `length` consumed bytes to the window. Yields a WINDOW_UPDATE increment once half the window has
+    /// accumulated.
     #[inline]
     pub fn release(&mut self, length: usize) -> Option<u32> {
         let held = self.size - self.available - self.released;
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receive_window_refuses_excess_and_announces_by_halves() {
+    fn receive_window_rejects_excess_and_updates_at_half() {
         let mut window = ReceiveWindow::new(100);
         assert!(window.receive(100));
         assert!(!window.receive(1));

@@ -1,6 +1,6 @@
 //! Frames of RFC 9113 §4 and §6: the nine-byte header, types, flags, error codes, and writers for small frames.
 //!
-//! Knows bytes only: no streams, no windows.
+//! This layer is stateless: it knows nothing of streams or windows.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Entries for fuzzers: arbitrary bytes through every parser of this module. None may panic, and none may hold memory
-//! out of proportion to its bounds.
+//! Fuzz entry points that feed arbitrary bytes to every parser of this module. None may panic or exceed its memory
+//! bounds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::hpack::{Decoder, Field, huffman};
 use super::{Config, Connection, Event, HeaderList, StreamKey, http1};
 use crate::limits::{HTTP_CONNECTION_QUEUE_BYTES, HTTP_HEADER_LIST_BYTES, HTTP_OUTPUT_BYTES};
 
-/// A source of choices out of the fuzzer's bytes.
+/// Decisions drawn from the fuzzer's bytes.
 struct Choices<'a>(&'a [u8]);
 
 impl Choices<'_> {
@@ -24,7 +24,7 @@ impl Choices<'_> {
     }
 }
 
-/// Header blocks, each behind a byte of length, for one decoder.
+/// Feeds header blocks, each prefixed by a length byte, to one decoder.
 pub fn hpack(input: &[u8]) {
     let mut decoder = Decoder::new(4_096);
     let mut list = HeaderList::new(HTTP_HEADER_LIST_BYTES);
@@ -41,7 +41,7 @@ pub fn hpack(input: &[u8]) {
     }
 }
 
-/// A Huffman string; what decodes has to encode to the same bytes.
+/// A Huffman string that decodes must re-encode to the same bytes.
 pub fn huffman_string(input: &[u8]) {
     let mut plain = Vec::new();
     if huffman::decode(input, &mut plain).is_ok() {
@@ -51,8 +51,8 @@ pub fn huffman_string(input: &[u8]) {
     }
 }
 
-/// An HTTP/2 connection behind its preface, answered at random, its bytes cut at random. The first eighth of the input
-/// makes the choices.
+/// Feeds randomly split input to an HTTP/2 connection after its preface, and responds randomly. The first eighth of the
+/// input supplies the decisions.
 pub fn connection(input: &[u8]) {
     let (choices, wire) = input.split_at(input.len() / 8);
     let mut choices = Choices(choices);
@@ -66,7 +66,7 @@ pub fn connection(input: &[u8]) {
         let length = (1 + usize::from(choices.next()) * 64).min(bytes.len());
         connection.receive(bytes.split_to(length), now);
         while let Some(event) = connection.next_event() {
-            answer(&mut connection, event, &mut choices);
+            handle_event(&mut connection, event, &mut choices);
         }
         if choices.next() % 4 != 1 {
             let output = connection.take_output(Vec::new(), now);
@@ -89,7 +89,7 @@ pub fn connection(input: &[u8]) {
     }
 }
 
-fn answer(connection: &mut Connection, event: Event, choices: &mut Choices<'_>) {
+fn handle_event(connection: &mut Connection, event: Event, choices: &mut Choices<'_>) {
     let stream = match event {
         Event::Request { stream, .. } | Event::Trailers { stream } | Event::Writable { stream } => stream,
         Event::Data { stream, data, .. } => {
@@ -107,7 +107,7 @@ fn answer(connection: &mut Connection, event: Event, choices: &mut Choices<'_>) 
 fn act(connection: &mut Connection, stream: StreamKey, choices: &mut Choices<'_>) {
     let length = usize::from(choices.next()) * 97;
     let end = choices.next().is_multiple_of(3);
-    // What is out of order is refused, which is part of what is tried.
+    // Out-of-order sends fail, and are part of what is tested.
     let _ = match choices.next() % 7 {
         0 | 1 => connection.respond(stream, 200, &[Field::repeated("a", b"b")], end),
         2 => connection.send_data(stream, Bytes::from(vec![0; length]), end),
@@ -124,7 +124,7 @@ fn act(connection: &mut Connection, stream: StreamKey, choices: &mut Choices<'_>
     };
 }
 
-/// An HTTP/1.1 connection whose requests are answered as soon as they are whole.
+/// Feeds an HTTP/1.1 connection, and responds to each request once it is complete.
 pub fn http1(input: &[u8]) {
     let now = Duration::from_secs(1);
     let mut connection = http1::Connection::new(10_000, now);
@@ -150,7 +150,7 @@ pub fn http1(input: &[u8]) {
     }
 }
 
-/// Responses on one connection, cut at the length that the first byte says.
+/// Parses the responses on one connection, split into pieces whose length the first byte sets.
 pub fn responses(input: &[u8]) {
     let Some((&length, stream)) = input.split_first() else {
         return;

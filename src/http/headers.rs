@@ -1,16 +1,16 @@
-//! The header list of one request as the decoder leaves it, and the rules of RFC 9113 §8 about it.
+//! The decoded header list of one request, and its validation by RFC 9113 §8.
 //!
-//! One list per connection is reused from block to block. What a name means to HTTP itself is decided once, where the
-//! name enters (`Class`); pseudo-header fields are kept apart from the fields a user of `http` looks up.
+//! Each connection reuses one list for all blocks. A name is classified once, when it is decoded (`Class`).
+//! Pseudo-header fields are stored apart from the regular fields.
 
 use super::hpack::ENTRY_OVERHEAD;
 use crate::limits::HTTP_HEADER_LIST_BYTES;
 
-/// What a field name means to HTTP/2 itself.
+/// The role of a field name in HTTP/2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Class {
-    /// Nothing.
+    /// A regular field.
     Other,
     Method,
     Scheme,
@@ -42,9 +42,9 @@ impl Class {
     }
 }
 
-/// Whether a name and a value keep to RFC 9113 §8.2.1: the name not empty, without upper case, controls, blanks, bytes
-/// above ASCII and colons (but the one that starts a pseudo-header field's name); the value without blanks at its ends,
-/// and, as grpc-go wants it, without controls but tabs.
+/// Whether a field conforms to RFC 9113 §8.2.1. The name must be non-empty ASCII without upper case, controls, blanks
+/// or colons, except for the leading colon of a pseudo-header field. The value must have no blanks at its ends and, as
+/// grpc-go requires, no controls other than tabs.
 pub(crate) fn is_valid_field(name: &[u8], value: &[u8]) -> bool {
     let Some(first) = name.first() else { return false };
     let rest = if *first == b':' { &name[1..] } else { name };
@@ -66,7 +66,7 @@ struct Span {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Stored {
+struct FieldSpan {
     start: u32,
     name_length: u32,
     value_length: u32,
@@ -76,20 +76,20 @@ struct Stored {
 #[derive(Debug)]
 pub struct HeaderList {
     bytes: Vec<u8>,
-    fields: Vec<Stored>,
+    fields: Vec<FieldSpan>,
     method: Option<Span>,
     scheme: Option<Span>,
     path: Option<Span>,
     authority: Option<Span>,
     content_length: Option<u64>,
-    /// Size by RFC 9113 §6.5.2, of the whole list even where it was cut.
+    /// Size by RFC 9113 §6.5.2, including the fields that were dropped.
     size: usize,
     limit: usize,
-    /// The first rule broken.
+    /// The first rule violated.
     malformed: Option<&'static str>,
 }
 
-/// Memory of a list above which it is given back before the next block, in bytes.
+/// A buffer with more capacity than this, in bytes, is freed before the next block.
 const KEEP_BYTES: usize = 4_096;
 
 impl HeaderList {
@@ -109,7 +109,7 @@ impl HeaderList {
         }
     }
 
-    /// A list of these fields, for requests that come by no connection.
+    /// Builds a list from these fields, for requests that do not arrive on a connection.
     pub fn of<'f>(fields: impl IntoIterator<Item = (&'f str, &'f [u8])>) -> Self {
         let mut list = Self::new(HTTP_HEADER_LIST_BYTES);
         for (name, value) in fields {
@@ -144,7 +144,7 @@ impl HeaderList {
         self.malformed
     }
 
-    /// Takes note of a field and tells whether there is room for it.
+    /// Adds a field to the list's size, and returns whether it is within the limit.
     #[inline]
     pub(crate) fn admit(&mut self, name_length: usize, value_length: usize) -> bool {
         self.size = self.size.saturating_add(name_length + value_length + ENTRY_OVERHEAD);
@@ -160,12 +160,12 @@ impl HeaderList {
         self.commit(class, valid, start, name.len());
     }
 
-    /// The buffer behind the fields, for a decoder that writes name and value there itself and then commits them.
+    /// The backing buffer, for a decoder that writes name and value into it and then commits them.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Makes a field of the buffer's bytes from `start` on, or drops them if the list has no room.
+    /// Commits the buffer's bytes from `start` on as a field, or drops them if the list is over its limit.
     pub(crate) fn admit_and_commit(&mut self, class: Class, valid: bool, start: usize, name_length: usize) {
         if self.admit(name_length, self.bytes.len() - start - name_length) {
             self.commit(class, valid, start, name_length);
@@ -182,11 +182,11 @@ impl HeaderList {
             length: (self.bytes.len() - value_start) as u32,
         };
         if !valid {
-            self.breaks("field name or value with a forbidden character");
+            self.mark_malformed("field name or value with a forbidden character");
         }
         let slot = match class {
             Class::Other => {
-                return self.fields.push(Stored {
+                return self.fields.push(FieldSpan {
                     start: start as u32,
                     name_length: name_length as u32,
                     value_length: value.length,
@@ -196,11 +196,11 @@ impl HeaderList {
             Class::Scheme => &mut self.scheme,
             Class::Path => &mut self.path,
             Class::Authority => &mut self.authority,
-            Class::UnknownPseudo => return self.breaks("pseudo-header field that requests do not have"),
-            Class::ConnectionSpecific => return self.breaks("connection-specific field"),
+            Class::UnknownPseudo => return self.mark_malformed("pseudo-header field that requests do not have"),
+            Class::ConnectionSpecific => return self.mark_malformed("connection-specific field"),
             Class::Te => {
                 if self.get_span(value) != b"trailers" {
-                    self.breaks("te other than trailers");
+                    self.mark_malformed("te other than trailers");
                 }
                 return self.keep(start, name_length, value);
             }
@@ -210,15 +210,15 @@ impl HeaderList {
             }
         };
         if slot.replace(value).is_some() {
-            return self.breaks("pseudo-header field given twice");
+            return self.mark_malformed("pseudo-header field given twice");
         }
         if !self.fields.is_empty() {
-            self.breaks("pseudo-header field behind a regular one");
+            self.mark_malformed("pseudo-header field after a regular one");
         }
     }
 
     fn keep(&mut self, start: usize, name_length: usize, value: Span) {
-        self.fields.push(Stored {
+        self.fields.push(FieldSpan {
             start: start as u32,
             name_length: name_length as u32,
             value_length: value.length,
@@ -231,13 +231,13 @@ impl HeaderList {
             .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
             .and_then(|t| t.parse().ok());
         match (number, self.content_length) {
-            (None, _) => self.breaks("content-length that is no number"),
-            (Some(new), Some(old)) if new != old => self.breaks("two content-lengths that differ"),
+            (None, _) => self.mark_malformed("content-length is not a number"),
+            (Some(new), Some(old)) if new != old => self.mark_malformed("conflicting content-length fields"),
             (Some(new), _) => self.content_length = Some(new),
         }
     }
 
-    fn breaks(&mut self, rule: &'static str) {
+    fn mark_malformed(&mut self, rule: &'static str) {
         self.malformed.get_or_insert(rule);
     }
 
@@ -246,31 +246,31 @@ impl HeaderList {
         &self.bytes[span.start as usize..(span.start + span.length) as usize]
     }
 
-    /// Checks what only the whole list of a request shows (RFC 9113 §8.3.1).
+    /// Checks the rules that apply to a request's list as a whole (RFC 9113 §8.3.1).
     pub(crate) fn check_request(&mut self) {
         let Some(method) = self.method else {
-            return self.breaks("no :method");
+            return self.mark_malformed("no :method");
         };
         if self.get_span(method) == b"CONNECT" {
             if self.scheme.is_some() || self.path.is_some() || self.authority.is_none() {
-                self.breaks("CONNECT with :scheme or :path, or without :authority");
+                self.mark_malformed("CONNECT with :scheme or :path, or without :authority");
             }
             return;
         }
         if self.scheme.is_none() {
-            return self.breaks("no :scheme");
+            return self.mark_malformed("no :scheme");
         }
         match self.path {
-            None => self.breaks("no :path"),
-            Some(path) if path.length == 0 => self.breaks("empty :path"),
+            None => self.mark_malformed("no :path"),
+            Some(path) if path.length == 0 => self.mark_malformed("empty :path"),
             Some(_) => {}
         }
     }
 
-    /// Checks a list that came behind a body (RFC 9113 §8.1).
+    /// Checks a list of trailers (RFC 9113 §8.1).
     pub(crate) fn check_trailers(&mut self) {
         if self.method.is_some() || self.scheme.is_some() || self.path.is_some() || self.authority.is_some() {
-            self.breaks("pseudo-header field in trailers");
+            self.mark_malformed("pseudo-header field in trailers");
         }
     }
 
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_request_is_kept_apart_by_kind() {
+    fn valid_request_separates_pseudo_headers_from_regular_fields() {
         let list = list(&[&GOOD[..], &[(":authority", "h:1"), ("token", "t"), ("te", "trailers")]].concat());
         assert_eq!(list.malformed(), None);
         assert_eq!(
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(with(&[(":path", "/b")]), Some("pseudo-header field given twice"));
         assert_eq!(
             with(&[("a", "b"), (":authority", "b")]),
-            Some("pseudo-header field behind a regular one")
+            Some("pseudo-header field after a regular one")
         );
         assert_eq!(
             with(&[(":status", "200")]),
@@ -380,15 +380,12 @@ mod tests {
         assert_eq!(with(&[("te", "gzip")]), Some("te other than trailers"));
         assert_eq!(
             with(&[("content-length", "-1")]),
-            Some("content-length that is no number")
+            Some("content-length is not a number")
         );
-        assert_eq!(
-            with(&[("content-length", "")]),
-            Some("content-length that is no number")
-        );
+        assert_eq!(with(&[("content-length", "")]), Some("content-length is not a number"));
         assert_eq!(
             with(&[("content-length", "1"), ("content-length", "2")]),
-            Some("two content-lengths that differ")
+            Some("conflicting content-length fields")
         );
         assert_eq!(with(&[("content-length", "1"), ("content-length", "1")]), None);
         for (name, value) in [
@@ -421,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_beyond_its_limit_is_cut_and_says_so() {
+    fn list_over_its_limit_is_marked_truncated() {
         let mut list = list(&[("a", "1"), ("b", &"x".repeat(1000)), ("c", "2")]);
         assert!(list.is_truncated());
         assert_eq!(list.iter().count(), 1);

@@ -1,7 +1,7 @@
-//! Cuts received bytes into frames, without copying the frames that lie whole within one chunk.
+//! Splits received bytes into frames, without copying frames that lie entirely within one chunk.
 //!
-//! A frame that is cut between chunks is put together in a buffer of its own, so that a slow peer never pins a whole
-//! receive buffer of the driver.
+//! A frame that spans chunks is reassembled in its own buffer, so that a slow peer never pins a whole receive buffer of
+//! the driver.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -10,13 +10,13 @@ use super::frame::{FrameHeader, HEADER_LENGTH, flag, kind};
 /// Received bytes not yet parsed.
 #[derive(Debug, Default)]
 pub(crate) struct Input {
-    /// The newest chunk, cut as it is parsed. Empty unless `partial` is empty or completed from it.
+    /// The unparsed rest of the newest chunk. It first completes `partial`, if that is not empty.
     chunk: Bytes,
-    /// The beginning of a frame whose end has not come.
+    /// The start of an incomplete frame.
     partial: BytesMut,
 }
 
-/// A frame is longer than agreed.
+/// A frame exceeds the maximum frame size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameTooLong;
 
@@ -25,7 +25,7 @@ impl Input {
         if self.chunk.is_empty() {
             self.chunk = bytes;
         } else {
-            // The driver did not let the last chunk be parsed to its end; rare, so it may cost a copy.
+            // The previous chunk was not fully parsed. This is rare, so a copy is acceptable.
             let mut joined = BytesMut::with_capacity(self.chunk.len() + bytes.len());
             joined.extend_from_slice(&self.chunk);
             joined.extend_from_slice(&bytes);
@@ -33,7 +33,7 @@ impl Input {
         }
     }
 
-    /// Bytes held.
+    /// The number of buffered bytes.
     pub fn len(&self) -> usize {
         self.chunk.len() + self.partial.len()
     }
@@ -51,7 +51,7 @@ impl Input {
         (self.partial.len() == length).then(|| self.partial.split().freeze())
     }
 
-    /// The bytes at the front, as far as they lie together.
+    /// The contiguous bytes at the front.
     pub fn peek(&self) -> &[u8] {
         if self.partial.is_empty() {
             &self.chunk
@@ -60,7 +60,7 @@ impl Input {
         }
     }
 
-    /// The next whole frame: header and payload.
+    /// The next complete frame: header and payload.
     #[inline]
     pub fn next_frame(&mut self, max_length: usize) -> Result<Option<(FrameHeader, Bytes)>, FrameTooLong> {
         if !self.partial.is_empty() {
@@ -84,8 +84,8 @@ impl Input {
         Ok(Some((header, payload)))
     }
 
-    /// Takes an empty DATA frame that ends `stream`, if it is the very next. Many clients end their requests so;
-    /// whoever answers the data before it then need not be told twice.
+    /// Consumes the next frame if it is an empty DATA frame that ends `stream`. Many clients end their requests this
+    /// way, and merging it with the preceding data saves an event.
     #[inline]
     pub fn take_empty_end(&mut self, stream: u32) -> bool {
         let end = FrameHeader {
@@ -130,7 +130,7 @@ impl Input {
         }
     }
 
-    /// Moves what is left of the chunk to a buffer with room for `whole` bytes, and lets go of the chunk.
+    /// Copies the rest of the chunk to a buffer with capacity for `whole` bytes, and releases the chunk.
     fn keep_rest(&mut self, whole: usize) {
         if !self.chunk.is_empty() {
             self.partial.reserve(whole);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_frame_is_not_copied_and_a_cut_one_does_not_pin_its_chunk() {
+    fn complete_frame_is_not_copied_and_partial_frame_does_not_pin_its_chunk() {
         let bytes = Bytes::from(wire(&[(0, vec![7; 100]), (1, vec![8; 100])]));
         let mut input = Input::default();
         input.push(bytes.slice(..150));
@@ -195,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_come_out_as_they_went_in_however_they_are_cut(
+        fn frames_round_trip_for_any_split(
             sent in proptest::collection::vec((0u8..12, proptest::collection::vec(any::<u8>(), 0..300)), 0..20),
             cuts in proptest::collection::vec(1usize..200, 1..50),
             lazy: bool,

@@ -1,16 +1,16 @@
-//! Pings, as grpc-go's server does them: a client that pings too often is sent away, and a client that has been silent
-//! for long is pinged and, without an answer, given up.
+//! Keepalive, as in grpc-go's server: a client that pings too often gets GOAWAY, and an idle client is pinged and
+//! disconnected if it does not respond.
 
 use std::time::Duration;
 
 use super::config::Keepalive;
 
-/// Strikes a client may collect.
+/// The number of too-frequent pings that are tolerated.
 const MAX_STRIKES: u32 = 2;
-/// Pings of a client without streams have to be this far apart, unless they are permitted.
+/// The minimum ping interval for a client without streams, unless `permit_without_stream` is set.
 const IDLE_PING_TIME: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// The state of both directions.
+/// The keepalive state for the client's pings and the server's.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     /// When the client's last ping came.
@@ -20,11 +20,11 @@ pub(crate) struct State {
     sent_since_ping: bool,
     /// When the last bytes came from the client.
     last_read: Duration,
-    /// When the server's own unanswered ping was sent.
+    /// When the server's outstanding ping was sent.
     pinged: Option<Duration>,
 }
 
-/// What the timer asks for.
+/// The action that the timer requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     None,
@@ -44,7 +44,7 @@ impl State {
         self.sent_since_ping = true;
     }
 
-    /// A ping of the client. `false` if it is one too many.
+    /// Records a ping from the client. Returns `false` if it exceeds the strike limit.
     pub fn on_ping(&mut self, now: Duration, has_streams: bool, config: &Keepalive) -> bool {
         let previous = self.last_ping.replace(now);
         if std::mem::take(&mut self.sent_since_ping) {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_interval_clients_are_pinged_as_usual() {
+    fn zero_interval_or_timeout_selects_defaults() {
         let (zero, short, usual) = (Duration::ZERO, Duration::from_millis(1), Keepalive::default());
         assert_eq!(Keepalive::pinging(zero, at(20)), usual);
         assert_eq!(Keepalive::pinging(at(5), zero), usual);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn without_streams_two_hours_have_to_pass() {
+    fn pings_without_streams_must_be_two_hours_apart() {
         let mut state = State::default();
         assert!((0..3).all(|i| state.on_ping(at(60 * i), false, &CONFIG)));
         assert!(!state.on_ping(at(180), false, &CONFIG));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_is_pinged_then_given_up() {
+    fn idle_client_is_pinged_then_closed() {
         let mut state = State::default();
         state.on_read(at(10));
         assert_eq!(state.on_timer(at(7209), &CONFIG), Action::None);

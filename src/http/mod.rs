@@ -1,11 +1,11 @@
 //! Sans-IO HTTP/2 (RFC 9113, RFC 7541) and the server side of HTTP/1.1.
 //!
-//! Bytes and the time go in, events come out, bytes to send come out. Nothing here knows sockets, clocks, tasks, or
-//! what the requests mean. What a peer can make a connection hold or do is bounded by `limits` and by [`Config`].
+//! Input bytes and the time go in; events and output bytes come out. Nothing here knows about sockets, clocks, tasks,
+//! or the meaning of requests. `limits` and [`Config`] bound the memory and the work that a peer can cause.
 //!
-//! * [`Connection`] is one HTTP/2 connection of a server: `receive` bytes, drain `next_event`, answer, `take_output`.
+//! * [`Connection`] is one HTTP/2 connection of a server: `receive`, drain `next_event`, respond, `take_output`.
 //! * [`http1::Connection`] is one HTTP/1.1 connection of a server.
-//! * [`sniff`] tells by its first bytes which of the two a connection wants.
+//! * [`sniff`] detects from the first bytes which of the two protocols a client uses.
 
 mod config;
 pub mod connection;
@@ -13,12 +13,12 @@ pub mod date;
 mod flow;
 pub mod frame;
 pub mod fuzz;
-mod guard;
 pub mod headers;
 pub mod hpack;
 pub mod http1;
 mod input;
 mod keepalive;
+mod rate_limits;
 mod stream;
 
 #[cfg(test)]
@@ -31,20 +31,20 @@ pub use headers::HeaderList;
 pub use hpack::Field;
 pub use stream::StreamKey;
 
-/// What the first bytes of a connection say about its protocol.
+/// The protocol detected from the first bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sniffed {
     /// The HTTP/2 preface, or enough of it that no HTTP/1 request can follow.
     Http2,
     /// Anything else.
     Http1,
-    /// Too few bytes to tell.
+    /// More bytes are needed.
     More,
 }
 
-/// Tells HTTP/2 with prior knowledge from HTTP/1.x by the first bytes received.
+/// Distinguishes HTTP/2 with prior knowledge from HTTP/1.x by the first bytes received.
 pub fn sniff(bytes: &[u8]) -> Sniffed {
-    // No method of HTTP/1 begins with "PRI ", which the preface was made for.
+    // By the design of the preface, no HTTP/1 request begins with "PRI ".
     const ENOUGH: usize = 4;
     let length = bytes.len().min(ENOUGH);
     if bytes[..length] != frame::PREFACE[..length] {

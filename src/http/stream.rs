@@ -1,4 +1,4 @@
-//! The streams of one connection: their states, their queues, and the table that finds them.
+//! The streams of one connection: their states, their send queues, and the stream table.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use slab::Slab;
 
 use super::flow::{ReceiveWindow, SendWindow};
 
-/// Names one stream of a connection for as long as the connection lives; a key of a stream that is gone finds nothing.
+/// Identifies a stream for the lifetime of its connection. The key of a closed stream matches no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamKey {
     id: u32,
@@ -22,7 +22,7 @@ impl StreamKey {
         self.id
     }
 
-    /// A small number that no other open stream of the connection has, for tables beside this one.
+    /// A small index that is unique among the connection's open streams, for use in parallel tables.
     pub fn slot(self) -> usize {
         self.slot as usize
     }
@@ -41,18 +41,18 @@ impl StreamKey {
     }
 }
 
-/// How far our half of a stream is.
+/// The state of the sending half of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Local {
-    /// No response header yet.
-    Silent,
-    /// The header is out, data may follow.
+pub(crate) enum SendState {
+    /// The response headers were not sent yet.
+    Idle,
+    /// The headers were sent; data may follow.
     Open,
-    /// The end is queued or out; nothing may follow.
+    /// The end is queued or sent; nothing may follow.
     Ended,
 }
 
-/// What ends a queue.
+/// The end of the response, which follows the queued data.
 #[derive(Debug)]
 pub(crate) enum Tail {
     /// Nothing yet.
@@ -63,8 +63,7 @@ pub(crate) enum Tail {
     Trailers(OwnedFields),
 }
 
-/// Trailers that wait behind data. They are encoded when their turn comes, as HPACK blocks have to leave in the order
-/// in which they are encoded.
+/// Trailers queued after data. They are encoded only when sent, because HPACK blocks must be sent in encoding order.
 #[derive(Debug)]
 pub(crate) struct OwnedFields(pub Vec<OwnedField>);
 
@@ -80,19 +79,19 @@ pub(crate) struct Stream {
     pub id: u32,
     /// Whether the peer may still send.
     pub remote_open: bool,
-    pub local: Local,
-    /// Whether the stream stands in the ready queue.
+    pub local: SendState,
+    /// Whether the stream is in the ready queue.
     pub is_ready: bool,
-    /// Whether the producer was told to wait and wants to hear when it need not.
+    /// Whether the producer is waiting for an `Event::Writable`.
     pub wants_writable: bool,
     pub send: SendWindow,
     pub receive: ReceiveWindow,
-    /// Bytes of content still announced by content-length.
+    /// Bytes that remain of the declared content-length.
     pub content_left: Option<u64>,
     queue: VecDeque<Bytes>,
     pub queued: usize,
     pub tail: Tail,
-    /// When the response last moved, or began to wait.
+    /// When the response last made progress, or began to wait.
     pub progressed: Duration,
 }
 
@@ -101,7 +100,7 @@ impl Stream {
         Self {
             id,
             remote_open: true,
-            local: Local::Silent,
+            local: SendState::Idle,
             is_ready: false,
             wants_writable: false,
             send,
@@ -120,15 +119,14 @@ impl Stream {
         self.queued > 0 || !matches!(self.tail, Tail::None)
     }
 
-    /// Whether the scheduler could do something for the stream, the connection's window aside.
+    /// Whether the scheduler could send something for the stream, ignoring the connection's window.
     pub fn is_sendable(&self) -> bool {
         (self.queued > 0 && self.send.available() > 0) || (self.queued == 0 && !matches!(self.tail, Tail::None))
     }
 
-    /// Whether work is thrown away if the peer gives the stream up now: nothing is answered, or the peer has not taken
-    /// what is.
-    pub fn is_owed(&self) -> bool {
-        self.local == Local::Silent || self.has_pending()
+    /// Whether a reset by the peer would waste work: the response has not started, or some of it is unsent.
+    pub fn has_outstanding_response(&self) -> bool {
+        self.local == SendState::Idle || self.has_pending()
     }
 
     pub fn enqueue(&mut self, data: Bytes) {

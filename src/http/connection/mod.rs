@@ -1,14 +1,16 @@
-//! One HTTP/2 connection of a server as a state machine, RFC 9113.
+//! The server side of one HTTP/2 connection as a state machine, RFC 9113.
 //!
-//! The driver's turn: [`receive`](Connection::receive) what the socket gave, take every event of
-//! [`next_event`](Connection::next_event), answer whatever is ready, and send the buffer of
-//! [`take_output`](Connection::take_output) once. Time is a [`Duration`] since any fixed start, handed in with each
-//! call.
+//! In each turn the driver passes the bytes read to [`receive`](Connection::receive), drains
+//! [`next_event`](Connection::next_event), sends the responses that are ready, and writes the buffer from
+//! [`take_output`](Connection::take_output) once. Time is passed in, as a [`Duration`] since any fixed instant.
 //!
-//! Promises: a peer's fault becomes a stream error or a connection error by the RFC, never a panic; memory is bounded
-//! by `limits`; after [`closed`](Connection::closed) has a reason, every stream that was open gets its
-//! [`Event::Reset`]; replies small enough are written straight into the output buffer; everything else waits in its
-//! stream's queue and leaves in fair turns, behind the control frames of the moment.
+//! Guarantees:
+//!
+//! * A protocol violation becomes a stream error or a connection error as the RFC requires, never a panic.
+//! * Memory is bounded by `limits`.
+//! * Once [`closed`](Connection::closed) returns a reason, every stream that was open gets an [`Event::Reset`].
+//! * Small responses are written straight into the output buffer. All other data waits in its stream's queue and is
+//!   sent round-robin, subject to flow control, after any pending control frames.
 
 mod receive;
 mod send;
@@ -23,11 +25,11 @@ use bytes::Bytes;
 use super::config::Config;
 use super::flow::{DEFAULT_WINDOW, ReceiveWindow, SendWindow};
 use super::frame::{self, ErrorCode, setting};
-use super::guard::Guard;
 use super::headers::HeaderList;
 use super::hpack::{Decoder, Encoder};
 use super::input::Input;
 use super::keepalive;
+use super::rate_limits::RateLimits;
 use super::stream::{StreamKey, Streams};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_CONTROL_BYTES, HTTP_FRAME_BYTES, HTTP_HEADER_BLOCK_BYTES, HTTP_HEADER_LIST_BYTES,
@@ -36,10 +38,10 @@ use crate::limits::{
 
 pub use send::SendError;
 
-/// What happened on a connection.
+/// An event on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A request began. [`Connection::request`] shows its header list until the next call of `next_event`.
+    /// A request started. [`Connection::request`] returns its header list until the next call of `next_event`.
     Request {
         stream: StreamKey,
         /// The request has no body.
@@ -50,36 +52,36 @@ pub enum Event {
     Data { stream: StreamKey, data: Bytes, end: bool },
     /// The request ended with trailers, whose content is dropped.
     Trailers { stream: StreamKey },
-    /// The stream is gone: reset by the peer, by its fault, for want of progress, or with its connection.
+    /// The stream is closed: reset by the peer, by a stream error, by the stall timeout, or with its connection.
     Reset { stream: StreamKey, code: ErrorCode },
-    /// There is room again after [`Connection::notify_writable`].
+    /// The stream has send capacity again, as requested by [`Connection::notify_writable`].
     Writable { stream: StreamKey },
 }
 
-/// Why a connection is over.
+/// The reason why a connection closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
-    /// The peer broke a rule, or a limit.
+    /// The peer violated the protocol or exceeded a limit.
     #[error("{code}: {reason}")]
     Fault { code: ErrorCode, reason: &'static str },
-    /// A graceful shutdown came to its end.
-    #[error("shut down with no stream left")]
+    /// A graceful shutdown completed.
+    #[error("graceful shutdown completed")]
     Drained,
-    /// The peer did not answer a keepalive ping.
-    #[error("no answer to a keepalive ping")]
+    /// The peer did not respond to a keepalive ping.
+    #[error("keepalive ping timed out")]
     KeepaliveTimeout,
-    /// The peer did not read what was sent.
-    #[error("peer does not read")]
+    /// The peer did not read the output within the stall timeout.
+    #[error("peer is not reading")]
     Stalled,
     /// The peer never finished the preface.
-    #[error("no HTTP/2 preface in time")]
+    #[error("timed out waiting for the HTTP/2 preface")]
     PrefaceTimeout,
-    /// The driver said that the socket is gone.
+    /// The driver reported that the socket is closed.
     #[error("disconnected")]
     Disconnected,
 }
 
-/// A connection, or a stream of it, at fault.
+/// A stream error or a connection error (RFC 9113 §5.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Stream { id: u32, code: ErrorCode },
@@ -106,7 +108,7 @@ impl Fault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Waiting for the client's magic.
+    /// Waiting for the client's connection preface.
     Preface,
     /// The first frame has to be SETTINGS.
     FirstSettings,
@@ -116,15 +118,15 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Drain {
     No,
-    /// The first GOAWAY, which refuses nothing yet, is out since then.
+    /// The first GOAWAY, which refuses no stream yet, was sent at this time.
     Announced(Duration),
-    /// The second one is out: streams above the last are ignored.
+    /// The second GOAWAY was sent; streams above its last stream ID are ignored.
     Final,
 }
 
-/// A header block that came in several frames, so far.
+/// A partial header block that spans several frames.
 #[derive(Debug)]
-struct Block {
+struct PartialBlock {
     id: u32,
     end_stream: bool,
     continuations: u32,
@@ -144,11 +146,11 @@ pub struct Connection {
     input: Input,
     decoder: Decoder,
     headers: HeaderList,
-    block: Option<Box<Block>>,
-    /// Bytes that it may have.
+    block: Option<Box<PartialBlock>>,
+    /// The size limit of `block`, in bytes.
     block_max: usize,
     receive: ReceiveWindow,
-    guard: Guard,
+    rate_limits: RateLimits,
     keepalive: keepalive::State,
 
     streams: Streams,
@@ -156,36 +158,37 @@ pub struct Connection {
     last_stream: u32,
     /// The last stream named in the final GOAWAY, which no later one may exceed.
     announced_last_stream: u32,
-    /// Streams that we reset, whose late frames are no fault.
+    /// Streams that we reset. Their late frames are not errors.
     recently_reset: VecDeque<u32>,
-    /// Events not caused by the frame at hand.
+    /// Events that were not caused by the current frame.
     pending: VecDeque<Event>,
 
     encoder: Encoder,
     output: Vec<u8>,
     last_data: Option<send::LastData>,
-    /// Since when `output` holds something.
+    /// When `output` last became non-empty.
     output_since: Duration,
     /// Bytes of control frames in `output`.
     control_bytes: usize,
     send: SendWindow,
     /// The peer's SETTINGS_INITIAL_WINDOW_SIZE.
     peer_window: u32,
-    /// Streams with something to send and a window to send it, in turn.
+    /// The round-robin queue of streams with something to send and an open window.
     ready: VecDeque<StreamKey>,
-    /// Bytes in all streams' queues, and above how many new streams are refused.
+    /// Bytes in all streams' queues. Above `queue_max`, new streams may be refused.
     queued: usize,
     queue_max: u32,
-    /// Streams whose responses are complete and still queued. With few of them no stream is refused.
+    /// The number of streams whose responses are complete but still queued. While it is low, `queue_max` refuses no
+    /// stream.
     ended: u32,
-    /// Streams whose producers wait for room.
+    /// Streams whose producers wait for send capacity.
     waiting: Vec<StreamKey>,
-    /// Whether room may have come up for one of them.
+    /// Whether one of them may have gained capacity.
     recheck_waiting: bool,
 }
 
 impl Connection {
-    /// A connection just accepted; the server's SETTINGS are its first output.
+    /// Creates the state for an accepted connection. The server's SETTINGS are its first output.
     pub fn new(config: Arc<Config>, now: Duration) -> Self {
         let (stream_window, connection_window) = (config.stream_window, config.connection_window);
         for window in [stream_window, connection_window] {
@@ -206,7 +209,7 @@ impl Connection {
             block: None,
             block_max: HTTP_HEADER_BLOCK_BYTES,
             receive: ReceiveWindow::new(connection_window),
-            guard: Guard::default(),
+            rate_limits: RateLimits::default(),
             keepalive: keepalive::State::default(),
             streams: Streams::default(),
             last_stream: 0,
@@ -249,8 +252,7 @@ impl Connection {
         }
     }
 
-    /// Takes bytes from the peer. Cheap; the work is done in [`next_event`](Self::next_event). Frames' payloads share
-    /// `bytes`.
+    /// Buffers bytes from the peer; [`next_event`](Self::next_event) parses them. Frame payloads share `bytes`.
     pub fn receive(&mut self, bytes: Bytes, now: Duration) {
         self.now = now;
         self.keepalive.on_read(now);
@@ -259,8 +261,8 @@ impl Connection {
         }
     }
 
-    /// The next event, parsing what was received as far as needed. `None` when more bytes are wanted, or output is
-    /// waiting above its bound ([`wants_read`](Self::wants_read)).
+    /// Returns the next event, parsing input as needed. Returns `None` if more input is needed, or if the output buffer
+    /// is full ([`wants_read`](Self::wants_read)).
     #[inline]
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
@@ -291,12 +293,13 @@ impl Connection {
         &self.headers
     }
 
-    /// Whether the driver should read from the socket: not while output waits above its bound, and not once closed.
+    /// Whether the driver should read from the socket: not while the output buffer is full (backpressure), and not once
+    /// closed.
     pub fn wants_read(&self) -> bool {
         self.closed.is_none() && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
-    /// Why the connection is over, if it is. The driver sends what output is left and closes the socket.
+    /// The reason why the connection closed, if it has. The driver sends the remaining output and closes the socket.
     pub fn closed(&self) -> Option<CloseReason> {
         self.closed
     }
@@ -306,7 +309,7 @@ impl Connection {
         self.streams.len()
     }
 
-    /// Whether events wait to be handed out, as the ends of streams that are closed already.
+    /// Whether events are pending, such as the resets of streams that are already closed.
     pub fn has_events(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -316,36 +319,35 @@ impl Connection {
         self.streams.get(stream).is_some()
     }
 
-    /// Says above how many queued bytes new streams are refused; [`HTTP_CONNECTION_QUEUE_BYTES`] if nothing is said.
+    /// Sets the queued bytes above which new streams may be refused. The default is [`HTTP_CONNECTION_QUEUE_BYTES`].
     pub fn set_queue_max(&mut self, bytes: usize) {
         self.queue_max = u32::try_from(bytes).unwrap_or(u32::MAX);
     }
 
-    /// Says how many bytes of a header block in several frames there is memory for. A block no longer than a list may
-    /// be always has room.
+    /// Sets the memory limit for a header block that spans frames. A block within the header list limit always fits.
     pub fn set_block_max(&mut self, bytes: usize) {
         self.block_max = bytes.clamp(HTTP_HEADER_LIST_BYTES, HTTP_HEADER_BLOCK_BYTES);
     }
 
-    /// Bytes held for the peer: received and not parsed, queued, or waiting to be sent.
+    /// Bytes buffered for the peer: received but not parsed, queued, or waiting to be sent.
     pub fn buffered_bytes(&self) -> usize {
         let block = self.block.as_ref().map_or(0, |block| block.bytes.len());
         self.input.len() + block + self.queued + self.output.len()
     }
 
-    /// Bytes that wait to be sent: for a window, or for the driver to take them.
+    /// Bytes waiting for a flow control window, or for the driver to take them.
     pub fn unsent_bytes(&self) -> usize {
         self.queued + self.output.len()
     }
 
-    /// The socket is gone: no more output, and an [`Event::Reset`] for each open stream.
+    /// Handles a lost socket: drops the output, and queues an [`Event::Reset`] for each open stream.
     pub fn disconnect(&mut self) {
         self.end(CloseReason::Disconnected);
         self.output = Vec::new();
         self.last_data = None;
     }
 
-    /// Ends the connection at once with GOAWAY.
+    /// Closes the connection immediately with GOAWAY.
     pub fn close(&mut self, code: ErrorCode, reason: &'static str) {
         self.fail(Fault::connection(code, reason));
     }
@@ -363,9 +365,9 @@ impl Connection {
         }
     }
 
-    /// A stream error that is the peer's fault.
+    /// Resets a stream for an error that the peer caused.
     fn fail_stream(&mut self, id: u32, code: ErrorCode) {
-        if !self.guard.resets.take(self.now) {
+        if !self.rate_limits.resets.take(self.now) {
             return self.fail(Fault::calm("too many stream errors"));
         }
         if let Some(stream) = self.streams.find(id) {
@@ -394,11 +396,11 @@ impl Connection {
         (self.queued, self.ended) = (0, 0);
     }
 
-    /// Takes a stream off the table, with all that is queued for it.
+    /// Removes a stream and drops its queued data.
     fn remove(&mut self, stream: StreamKey) {
         if let Some(removed) = self.streams.remove(stream) {
             self.queued -= removed.queued;
-            self.ended -= u32::from(removed.local == super::stream::Local::Ended);
+            self.ended -= u32::from(removed.local == super::stream::SendState::Ended);
             self.recheck_waiting |= !self.waiting.is_empty();
             if self.streams.is_empty() && self.drain == Drain::Final {
                 self.end(CloseReason::Drained);
@@ -406,15 +408,15 @@ impl Connection {
         }
     }
 
-    /// Takes note of a control frame of `length` bytes just written.
+    /// Counts a control frame of `length` bytes against the limit on unsent control frames.
     fn count_control(&mut self, length: usize) {
         self.control_bytes += length;
         if self.control_bytes > HTTP_CONTROL_BYTES {
-            self.fail(Fault::calm("control frames are not read"));
+            self.fail(Fault::calm("too many unread control frames"));
         }
     }
 
-    /// The buffer to write to, having noted since when it holds something.
+    /// Returns the output buffer for writing, and records when it becomes non-empty.
     #[inline]
     fn output(&mut self) -> &mut Vec<u8> {
         if self.output.is_empty() {
@@ -424,7 +426,7 @@ impl Connection {
     }
 }
 
-/// What one step of the parser came to.
+/// The result of one parser step.
 enum Step {
     Event(Event),
     Again,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Block, Connection, Drain, Event, Fault, Phase, Step};
+use super::{Connection, Drain, Event, Fault, PartialBlock, Phase, Step};
 use crate::http::flow::{MAX_WINDOW, ReceiveWindow, SendWindow};
 use crate::http::frame::{self, ErrorCode, FrameHeader, flag, kind, read_u32, setting};
 use crate::http::stream::{Stream, StreamKey};
@@ -71,9 +71,9 @@ impl Connection {
         }
     }
 
-    /// A frame that brings nothing.
+    /// Rate-limits frames that make no progress.
     fn on_idle_frame(&mut self) -> Result<(), Fault> {
-        if self.guard.idle_frames.take(self.now) {
+        if self.rate_limits.idle_frames.take(self.now) {
             Ok(())
         } else {
             Err(Fault::calm("too many frames without progress"))
@@ -99,7 +99,8 @@ impl Connection {
                 ));
             };
             if read_u32(priority) & MAX_WINDOW == header.stream {
-                // The block has to be decoded all the same, or the table would be lost: the simplest is to end it all.
+                // A stream error would still require decoding the block for the HPACK table; a connection error is
+                // simpler.
                 return Err(Fault::protocol("stream depends on itself"));
             }
             fragment = rest;
@@ -109,7 +110,7 @@ impl Connection {
             return self.on_block(header.stream, end_stream, fragment);
         }
         let bytes = fragment.to_vec();
-        self.block = Some(Box::new(Block {
+        self.block = Some(Box::new(PartialBlock {
             id: header.stream,
             end_stream,
             continuations: 0,
@@ -138,7 +139,7 @@ impl Connection {
         Ok(None)
     }
 
-    /// A whole header block. It is decoded whatever becomes of it, to keep the table in step.
+    /// Handles a complete header block. It is always decoded, to keep the HPACK table in sync.
     fn on_block(&mut self, id: u32, end: bool, block: &[u8]) -> Result<Option<Event>, Fault> {
         let decoded = self.decoder.decode(block, &mut self.headers);
         decoded.map_err(|_| Fault::connection(ErrorCode::COMPRESSION_ERROR, "header block cannot be decoded"))?;
@@ -160,14 +161,14 @@ impl Connection {
     fn on_request(&mut self, id: u32, end: bool) -> Result<Option<Event>, Fault> {
         self.last_stream = id;
         if self.drain == Drain::Final {
-            // Above the last stream announced: the peer opens it anew elsewhere.
+            // Above the last stream ID in GOAWAY: the client retries the request on another connection.
             self.remember_reset(id);
             return self.on_idle_frame().map(|()| None);
         }
         self.headers.check_request();
         if self.headers.is_truncated() {
             self.refuse_large_request(id, end);
-            // It has grown with the block.
+            // Free the list, which has grown with the block.
             self.headers.clear();
             return Ok(None);
         }
@@ -175,7 +176,8 @@ impl Connection {
             return Err(Fault::stream(id, ErrorCode::PROTOCOL_ERROR));
         }
         let limit = HTTP_STREAMS.min(self.config.max_concurrent_streams as usize);
-        // Only complete responses pile up with each new stream. Long ones wait for capacity, whatever they queue.
+        // Only complete responses pile up with each new stream. Streaming ones wait for capacity, however much they
+        // queue.
         let is_backed_up = self.queued > self.queue_max as usize && self.ended >= HTTP_UNSENT_RESPONSES;
         if self.streams.len() >= limit || is_backed_up {
             return Err(Fault::stream(id, ErrorCode::REFUSED_STREAM));
@@ -189,12 +191,12 @@ impl Connection {
         stream.remote_open = !end;
         stream.content_left = content_length;
         let stream = self.streams.insert(stream);
-        self.guard.window_updates.give(HTTP_WINDOW_UPDATES_PER_STREAM);
+        self.rate_limits.window_updates.credit(HTTP_WINDOW_UPDATES_PER_STREAM);
         Ok(Some(Event::Request { stream, end }))
     }
 
     fn on_trailers(&mut self, key: StreamKey, end: bool) -> Result<Event, Fault> {
-        // The list no longer means what its block says: the check below marks it.
+        // The check below modifies the list, so it must not be reused for an identical block.
         self.decoder.forget();
         self.headers.check_trailers();
         let broken = self.headers.malformed().is_some() || self.headers.is_truncated() || !end;
@@ -218,7 +220,7 @@ impl Connection {
             return Err(Fault::protocol("DATA on an idle stream"));
         }
         let content = frame::unpad(header, &payload).ok_or(Fault::protocol("padding longer than the frame"))?;
-        // The connection's window is given back at once: what is slow to be used holds up its own stream only.
+        // The connection's window is replenished immediately, so a slow consumer blocks only its own stream.
         if !self.receive.receive(payload.len()) {
             return Err(Fault::connection(
                 ErrorCode::FLOW_CONTROL_ERROR,
@@ -253,19 +255,19 @@ impl Connection {
             self.release(key, padding);
         }
         if content.is_empty() && !end {
-            let calm = self.guard.empty_data.take(self.now);
-            return if calm {
+            let is_allowed = self.rate_limits.empty_data.take(self.now);
+            return if is_allowed {
                 Ok(None)
             } else {
                 Err(Fault::calm("too many empty DATA frames"))
             };
         }
-        // The usual frame is handed on as it is, without another reference to its buffer.
+        // Pass an unpadded payload on as it is, which avoids another reference to its buffer.
         let data = if padding == 0 { payload } else { payload.slice(content) };
         Ok(Some(Event::Data { stream: key, data, end }))
     }
 
-    /// Gives `length` bytes of received data back to the stream's window.
+    /// Flow control: returns `length` bytes of consumed data to the stream's receive window.
     pub fn release(&mut self, stream: StreamKey, length: usize) {
         let Some(found) = self.streams.get_mut(stream) else {
             return;
@@ -280,7 +282,7 @@ impl Connection {
         if payload.len() != 4 {
             return Err(Fault::connection(
                 ErrorCode::FRAME_SIZE_ERROR,
-                "RST_STREAM not of 4 bytes",
+                "RST_STREAM length is not 4",
             ));
         }
         if self.is_idle(header.stream) {
@@ -289,14 +291,14 @@ impl Connection {
         let Some(stream) = self.streams.find(header.stream) else {
             return self.on_idle_frame().map(|()| None);
         };
-        // Ending a stream that has its answers, as a watch is ended, costs no more than any other call.
-        let is_owed = self.streams.get(stream).is_some_and(Stream::is_owed);
-        if is_owed && !self.guard.resets.take(self.now) {
+        // Resetting a stream whose responses were all sent, as when a watch is cancelled, costs no more than any call.
+        let has_outstanding_response = self.streams.get(stream).is_some_and(Stream::has_outstanding_response);
+        if has_outstanding_response && !self.rate_limits.resets.take(self.now) {
             return Err(Fault::calm("too many resets"));
         }
         self.remove(stream);
-        // What was on its way to the peer some clients refuse again, frame by frame.
-        self.guard.idle_frames.give(HTTP_IDLE_FRAMES_PER_RESET);
+        // Some clients send another RST_STREAM for each frame that was still in flight.
+        self.rate_limits.idle_frames.credit(HTTP_IDLE_FRAMES_PER_RESET);
         Ok(Some(Event::Reset {
             stream,
             code: ErrorCode(read_u32(payload)),
@@ -307,10 +309,10 @@ impl Connection {
         if payload.len() != 4 {
             return Err(Fault::connection(
                 ErrorCode::FRAME_SIZE_ERROR,
-                "WINDOW_UPDATE not of 4 bytes",
+                "WINDOW_UPDATE length is not 4",
             ));
         }
-        if !self.guard.window_updates.take(self.now) {
+        if !self.rate_limits.window_updates.take(self.now) {
             return Err(Fault::calm("too many WINDOW_UPDATE frames"));
         }
         let (id, increment) = (header.stream, read_u32(payload) & MAX_WINDOW);
@@ -351,10 +353,10 @@ impl Connection {
         if !payload.len().is_multiple_of(6) || (is_ack && !payload.is_empty()) {
             return Err(Fault::connection(
                 ErrorCode::FRAME_SIZE_ERROR,
-                "SETTINGS of a wrong length",
+                "SETTINGS has an invalid length",
             ));
         }
-        if !self.guard.settings.take(self.now) {
+        if !self.rate_limits.settings.take(self.now) {
             return Err(Fault::calm("too many SETTINGS frames"));
         }
         if is_ack {
@@ -401,13 +403,13 @@ impl Connection {
             return Err(Fault::protocol("PING on a stream"));
         }
         let Ok(payload) = <&[u8; 8]>::try_from(payload) else {
-            return Err(Fault::connection(ErrorCode::FRAME_SIZE_ERROR, "PING not of 8 bytes"));
+            return Err(Fault::connection(ErrorCode::FRAME_SIZE_ERROR, "PING length is not 8"));
         };
-        if !self.guard.pings.take(self.now) {
+        if !self.rate_limits.pings.take(self.now) {
             return Err(Fault::calm("too many PING frames"));
         }
         if header.has(flag::ACK) {
-            self.on_ping_answer(payload);
+            self.on_ping_ack(payload);
             return Ok(());
         }
         frame::write_ping(self.output(), flag::ACK, payload);
@@ -418,7 +420,7 @@ impl Connection {
         {
             Ok(())
         } else {
-            // The text is what clients look for to ping less often.
+            // gRPC clients look for this exact text, and then ping less often.
             Err(Fault::calm("too_many_pings"))
         }
     }
@@ -441,7 +443,7 @@ impl Connection {
         Err(Fault::stream(header.stream, code))
     }
 
-    /// Refers to streams that a server would open, of which there are none; the peer closes when it is done.
+    /// A client's GOAWAY only concerns server-initiated streams, and there are none. The client closes when it is done.
     fn on_goaway(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), Fault> {
         if header.stream != 0 {
             return Err(Fault::protocol("GOAWAY on a stream"));

@@ -1,4 +1,4 @@
-//! The sending half of a connection: responses, queues, and the scheduler that shares the windows out.
+//! The sending half of a connection: responses, stream queues, flow control and the round-robin scheduler.
 
 use std::time::Duration;
 
@@ -7,39 +7,39 @@ use bytes::Bytes;
 use super::{Connection, Event};
 use crate::http::frame::{self, ErrorCode, FrameHeader, HEADER_LENGTH, flag, kind};
 use crate::http::hpack::Field;
-use crate::http::stream::{Local, OwnedField, OwnedFields, Stream, StreamKey, Tail};
+use crate::http::stream::{OwnedField, OwnedFields, SendState, Stream, StreamKey, Tail};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
     HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA,
     HTTP_WINDOW_UPDATES_PER_STREAM,
 };
 
-/// Room at which a waiting producer is woken, in bytes, unless all the room there is is less.
-const WORTHWHILE_BYTES: usize = 4_096;
+/// The capacity in bytes at which a waiting producer is woken. Any capacity suffices once its queue is empty.
+const MIN_WAKE_BYTES: usize = 4_096;
 
-/// Why something cannot be sent.
+/// The reason why a send failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The stream was reset, or its response is complete.
-    #[error("stream is gone")]
+    #[error("stream is closed")]
     Gone,
-    /// A second response header, data before the header, or anything behind the end.
+    /// A second response header, data before the header, or anything after the end.
     #[error("response out of order: {0}")]
     OutOfOrder(&'static str),
 }
 
-/// The DATA frame written last, which is in the output still.
+/// The last DATA frame written, while it is still in the output buffer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastData {
     stream: u32,
-    /// Where its header starts.
+    /// The offset of its header.
     start: usize,
-    /// Where its content ends, once it is all written.
+    /// The offset at which its payload ends once fully written.
     end: usize,
 }
 
 impl Connection {
-    /// Sends the response's header; with `end` it is the whole response.
+    /// Sends the response headers; with `end` they are the whole response.
     pub fn respond(
         &mut self,
         stream: StreamKey,
@@ -48,10 +48,10 @@ impl Connection {
         end: bool,
     ) -> Result<(), SendError> {
         let found = self.streams.get_mut(stream).ok_or(SendError::Gone)?;
-        if found.local != Local::Silent {
+        if found.local != SendState::Idle {
             return Err(SendError::OutOfOrder("header sent twice"));
         }
-        found.local = if end { Local::Ended } else { Local::Open };
+        found.local = if end { SendState::Ended } else { SendState::Open };
         self.ended += u32::from(end);
         let start = self.begin_headers(stream.id(), end);
         self.encoder.encode_response(status, fields, &mut self.output);
@@ -62,13 +62,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a part of the body: at once if it is small and its windows are open, else in its turn. `data` is not
-    /// copied before its turn. See [`capacity`](Self::capacity) for how much is wise.
+    /// Sends a part of the body: immediately if it is small and flow control allows, otherwise through the stream's
+    /// queue, where `data` is not copied. [`capacity`](Self::capacity) returns how much to send.
     pub fn send_data(&mut self, stream: StreamKey, data: Bytes, end: bool) -> Result<(), SendError> {
         self.send_prefixed(stream, &[], data, end)
     }
 
-    /// Like [`send_data`](Self::send_data), with a few bytes of framing ahead of `data`.
+    /// Like [`send_data`](Self::send_data), with a few bytes of framing before `data`.
     pub fn send_prefixed(&mut self, stream: StreamKey, prefix: &[u8], data: Bytes, end: bool) -> Result<(), SendError> {
         self.check_open(stream)?;
         let length = prefix.len() + data.len();
@@ -91,11 +91,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Like [`send_data`](Self::send_data), for a body that is yet to be written: `write` appends exactly `length`
-    /// bytes to the buffer it is given, in place if they can go at once.
+    /// Like [`send_data`](Self::send_data), but `write` appends exactly `length` bytes to the buffer it is given, which
+    /// is the output buffer itself if they can be sent immediately.
     ///
     /// # Panics
-    /// If `write` appends another number of bytes, which would break the framing.
+    /// If `write` appends a different number of bytes, which would break the framing.
     pub fn send_data_with(
         &mut self,
         stream: StreamKey,
@@ -130,11 +130,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends the response with trailers, behind the data already queued.
+    /// Ends the response with trailers, after the data already queued.
     pub fn send_trailers(&mut self, stream: StreamKey, fields: &[Field<'_>]) -> Result<(), SendError> {
         self.check_open(stream)?;
         let found = self.streams.get_mut(stream).ok_or(SendError::Gone)?;
-        found.local = Local::Ended;
+        found.local = SendState::Ended;
         self.ended += 1;
         if found.has_pending() {
             let own = |field: &Field<'_>| OwnedField {
@@ -149,7 +149,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends the stream at once, dropping what is queued. Nothing happens if it is gone.
+    /// Resets the stream and drops its queued data. Does nothing if it is closed.
     pub fn reset(&mut self, stream: StreamKey, code: ErrorCode) {
         if self.is_open(stream) {
             self.remove(stream);
@@ -157,8 +157,8 @@ impl Connection {
         }
     }
 
-    /// Bytes that a producer may queue now without filling memory ahead of the peer's windows. Sending more is no
-    /// error, but it is held in memory.
+    /// The bytes that a producer may queue now within the flow control windows and the queue limits. This backpressure
+    /// is advisory: sending more is not an error, but the excess is buffered in memory.
     pub fn capacity(&self, stream: StreamKey) -> usize {
         let Some(found) = self.streams.get(stream) else {
             return 0;
@@ -176,13 +176,13 @@ impl Connection {
         own.min(shared)
     }
 
-    /// Whether what is sent on a stream now leaves at once: nothing waits ahead of it, and both windows are open.
+    /// Whether data on a stream would be sent immediately: nothing is queued before it, and both windows are open.
     pub fn flows(&self, stream: StreamKey) -> bool {
         let Some(found) = self.streams.get(stream) else {
             return false;
         };
         let window = found.send.available().min(self.send.available());
-        found.queued == 0 && window >= WORTHWHILE_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
+        found.queued == 0 && window >= MIN_WAKE_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
     /// Whether both flow-control windows cover all that the stream has queued, and that or the output is worth a flush.
@@ -198,7 +198,7 @@ impl Connection {
         self.streams.get(stream).map_or(0, |found| found.queued)
     }
 
-    /// Asks for one [`Event::Writable`] as soon as there is [`capacity`](Self::capacity) worth producing for.
+    /// Requests one [`Event::Writable`] as soon as the stream has enough [`capacity`](Self::capacity).
     pub fn notify_writable(&mut self, stream: StreamKey) {
         let now = self.now;
         if let Some(found) = self.streams.get_mut(stream) {
@@ -220,7 +220,7 @@ impl Connection {
             let Some(found) = self.streams.get_mut(*stream) else {
                 return false;
             };
-            if capacity < WORTHWHILE_BYTES && (capacity == 0 || found.queued > 0) {
+            if capacity < MIN_WAKE_BYTES && (capacity == 0 || found.queued > 0) {
                 return true;
             }
             found.wants_writable = false;
@@ -230,14 +230,14 @@ impl Connection {
         self.waiting = waiting;
     }
 
-    /// Whether [`take_output`](Self::take_output) would give anything.
+    /// Whether [`take_output`](Self::take_output) would return anything.
     pub fn has_output(&self) -> bool {
         !self.output.is_empty() || (self.send.available() > 0 && !self.ready.is_empty())
     }
 
-    /// Everything to send now, `spare` (an empty buffer) taking its place. Bulk data is scheduled here, up to the
-    /// output bound. Producers that wait for room may get an event by it, and parsing that output had stopped goes
-    /// on: ask [`next_event`](Self::next_event) again.
+    /// Takes all pending output, and replaces it with the empty buffer `spare`. Queued data is scheduled here, up to
+    /// the output limit. This may wake waiting producers and resume parsing, so call [`next_event`](Self::next_event)
+    /// again afterwards.
     pub fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> Vec<u8> {
         debug_assert!(spare.is_empty());
         self.now = now;
@@ -248,7 +248,7 @@ impl Connection {
         std::mem::replace(&mut self.output, spare)
     }
 
-    /// Gives each ready stream its turn, one frame at a time.
+    /// Serves the ready streams round-robin, one frame at a time.
     fn schedule(&mut self) {
         while self.output.len() < HTTP_OUTPUT_BYTES {
             let Some(key) = self.ready.pop_front() else { return };
@@ -261,7 +261,7 @@ impl Connection {
             let last = length == stream.queued;
             if length == 0 && !last {
                 if stream.send.available() > 0 {
-                    // The connection's window is shut: nobody's turn moves.
+                    // The connection's window is exhausted, so no stream can send; keep the order.
                     stream.is_ready = true;
                     return self.ready.push_front(key);
                 }
@@ -304,7 +304,7 @@ impl Connection {
         }
     }
 
-    /// Puts a stream that can send in line.
+    /// Adds a stream to the ready queue if it can send.
     pub(super) fn make_ready(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key)
             && stream.is_sendable()
@@ -316,14 +316,14 @@ impl Connection {
 
     fn check_open(&self, stream: StreamKey) -> Result<(), SendError> {
         match self.streams.get(stream).ok_or(SendError::Gone)?.local {
-            Local::Open => Ok(()),
-            Local::Silent => Err(SendError::OutOfOrder("no header yet")),
-            Local::Ended => Err(SendError::OutOfOrder("response has ended")),
+            SendState::Open => Ok(()),
+            SendState::Idle => Err(SendError::OutOfOrder("no header yet")),
+            SendState::Ended => Err(SendError::OutOfOrder("response has ended")),
         }
     }
 
-    /// Whether data can be written straight to the output: in order, within both windows, not past others that wait
-    /// for their turn unless it is small, and not onto output that is not read.
+    /// Whether data can be written straight to the output buffer: its stream has no queue, it fits both windows, it is
+    /// small if it would overtake other streams, and the buffer is not full.
     #[inline]
     fn is_direct(&self, stream: StreamKey, length: usize) -> bool {
         let Some(found) = self.streams.get(stream) else {
@@ -396,16 +396,16 @@ impl Connection {
         self.queued += data.len();
         stream.enqueue(data);
         if matches!(tail, Tail::EndStream) {
-            stream.local = Local::Ended;
+            stream.local = SendState::Ended;
             stream.tail = tail;
             self.ended += 1;
         }
         self.make_ready(key);
     }
 
-    /// Writes the header of a DATA frame whose content follows, or makes the frame just written longer: parts of one
-    /// stream that leave together share a frame. It saves bytes, and some clients end connections on which many small
-    /// DATA frames come faster than they are read.
+    /// Writes the header of a DATA frame whose payload follows, or extends the previous frame: consecutive parts of one
+    /// stream share a frame. This saves bytes, and some clients close connections on which many small DATA frames
+    /// arrive faster than they are read.
     #[inline]
     fn write_data_header(&mut self, key: StreamKey, length: usize, end: bool) {
         let flags = if end { flag::END_STREAM } else { 0 };
@@ -447,8 +447,8 @@ impl Connection {
         if let Some(stream) = self.streams.get_mut(key) {
             stream.send.consume(length);
         }
-        self.guard.window_updates.give(HTTP_WINDOW_UPDATES_PER_DATA);
-        self.guard.pings.give(HTTP_PINGS_PER_DATA);
+        self.rate_limits.window_updates.credit(HTTP_WINDOW_UPDATES_PER_DATA);
+        self.rate_limits.pings.credit(HTTP_PINGS_PER_DATA);
         self.keepalive.on_sent();
     }
 
@@ -459,7 +459,7 @@ impl Connection {
         self.complete(key);
     }
 
-    /// Starts a HEADERS frame whose length is not known yet; returns where.
+    /// Starts a HEADERS frame whose length is not known yet; returns its offset.
     #[inline]
     fn begin_headers(&mut self, id: u32, end: bool) -> usize {
         let flags = flag::END_HEADERS | if end { flag::END_STREAM } else { 0 };
@@ -485,7 +485,7 @@ impl Connection {
         self.output[start + 1..start + 3].copy_from_slice(&(length as u16).to_be_bytes());
     }
 
-    /// A block longer than a frame goes on in CONTINUATION frames.
+    /// Splits a block that is longer than a frame into HEADERS and CONTINUATION frames.
     #[cold]
     fn split_headers(&mut self, start: usize) {
         let block = self.output.split_off(start + HEADER_LENGTH);
@@ -511,14 +511,14 @@ impl Connection {
         }
     }
 
-    /// The response is out. A peer that has not finished its request is told not to bother.
+    /// Closes a stream whose response is fully written. If the request is unfinished, RST_STREAM(NO_ERROR) stops it.
     fn complete(&mut self, key: StreamKey) {
         let Some(stream) = self.streams.get(key) else { return };
         let remote_open = stream.remote_open;
-        // Served requests earn their peer room for what comes late or is given up.
-        self.guard.resets.give(1);
-        self.guard.idle_frames.give(2);
-        self.guard.window_updates.give(HTTP_WINDOW_UPDATES_PER_STREAM);
+        // Each served request earns the peer some budget for resets and late frames.
+        self.rate_limits.resets.credit(1);
+        self.rate_limits.idle_frames.credit(2);
+        self.rate_limits.window_updates.credit(HTTP_WINDOW_UPDATES_PER_STREAM);
         if remote_open {
             self.write_reset(key.id(), ErrorCode::NO_ERROR);
         }
@@ -543,14 +543,14 @@ impl Connection {
         self.count_control(HEADER_LENGTH + 4);
     }
 
-    /// Answers a request whose header list was too large to be kept: 431.
+    /// Responds with 431 to a request whose header list exceeds the limit.
     pub(super) fn refuse_large_request(&mut self, id: u32, end: bool) {
         let start = self.begin_headers(id, true);
         self.encoder.encode_response(431, &[], &mut self.output);
         self.finish_headers(start);
         if !end {
-            // What was on its way behind the list is not the peer's fault.
-            self.guard.idle_frames.give(2);
+            // Frames that were in flight after the headers are not the peer's fault.
+            self.rate_limits.idle_frames.credit(2);
             self.write_reset(id, ErrorCode::NO_ERROR);
         }
     }

@@ -1,4 +1,4 @@
-//! What a connection does by the clock: keepalive, responses that do not move, and graceful shutdown.
+//! The timers of a connection: keepalive, stalled responses and graceful shutdown.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::limits::{HTTP_DRAIN_SECONDS, HTTP_PREFACE_SECONDS};
 
 /// Marks the ping between the two GOAWAY frames of a shutdown; a keepalive ping is all zeros.
 const DRAIN_PING: [u8; 8] = *b"draining";
-/// How often a connection with something that waits is looked at.
+/// The timer interval while a connection is waiting for something.
 const CHECK: Duration = Duration::from_secs(1);
 
 impl Connection {
-    /// Does what is due at `now`. May leave output and events.
+    /// Runs the timers that are due at `now`. May produce output and events.
     pub fn on_timer(&mut self, now: Duration) {
         self.now = now;
         if self.closed.is_some() {
@@ -39,7 +39,7 @@ impl Connection {
         self.expire(now);
     }
 
-    /// When [`on_timer`](Self::on_timer) wants to be called next at the latest.
+    /// The latest time at which [`on_timer`](Self::on_timer) must be called next.
     pub fn deadline(&self) -> Duration {
         let keepalive = self.keepalive.deadline(&self.config.keepalive);
         let waits = self.phase == Phase::Preface
@@ -54,8 +54,8 @@ impl Connection {
         }
     }
 
-    /// Since when the response that has waited longest has not moved: a queue, a producer that waits for room, or
-    /// output that the driver cannot send. `None` if nothing waits.
+    /// The start of the longest current stall: of a queue, of a producer waiting for capacity, or of output that the
+    /// driver cannot send. `None` if nothing is waiting.
     pub fn stalled_since(&mut self) -> Option<Duration> {
         let output = (!self.output.is_empty()).then_some(self.output_since);
         if self.queued == 0 && self.waiting.is_empty() {
@@ -68,7 +68,7 @@ impl Connection {
         waits.map(|(_, stream)| stream.progressed).chain(output).min()
     }
 
-    /// Resets responses without progress, and gives up a peer that reads nothing at all.
+    /// Resets stalled streams, and closes the connection if the peer reads nothing at all.
     fn expire(&mut self, now: Duration) {
         let stall = self.config.stall;
         if self.stalled_since().is_none_or(|since| now < since + stall) {
@@ -92,7 +92,7 @@ impl Connection {
         }
     }
 
-    /// Starts a graceful shutdown: streams that are open, or on their way here, are served; then the connection closes.
+    /// Starts a graceful shutdown: open streams and those in flight are served, and then the connection closes.
     pub fn shutdown(&mut self, now: Duration) {
         self.now = now;
         if self.closed.is_some() || self.drain != Drain::No {
@@ -107,7 +107,7 @@ impl Connection {
         frame::write_ping(output, 0, &DRAIN_PING);
     }
 
-    pub(super) fn on_ping_answer(&mut self, payload: &[u8; 8]) {
+    pub(super) fn on_ping_ack(&mut self, payload: &[u8; 8]) {
         if *payload == DRAIN_PING && matches!(self.drain, Drain::Announced(_)) {
             self.finish_drain();
         }

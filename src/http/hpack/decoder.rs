@@ -1,10 +1,10 @@
-//! Header blocks of a peer, RFC 7541 §6: the decoder with its dynamic table.
+//! The HPACK decoder and its dynamic table, RFC 7541 §6.
 
 use super::table::Table;
 use super::{STATIC_TABLE, huffman, read_integer};
 use crate::http::headers::{Class, HeaderList, is_valid_field};
 
-/// Why a header block cannot be decoded. The table is lost with it: the connection has to end (COMPRESSION_ERROR).
+/// An HPACK decoding error. It invalidates the dynamic table, so the connection must close (COMPRESSION_ERROR).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HpackError {
     #[error("header block ends inside a field")]
@@ -15,11 +15,11 @@ pub enum HpackError {
     Huffman,
     #[error("header table size update to {0}, above the size announced in SETTINGS")]
     SizeAboveSetting(usize),
-    #[error("header table size update behind a field")]
+    #[error("header table size update after a field")]
     LateSizeUpdate,
 }
 
-/// Blocks up to this length are remembered, so that the same block again costs a comparison.
+/// A block up to this length is cached, so that decoding it again costs only a comparison.
 const REPEAT_BYTES: usize = 48;
 
 /// The receiving half of HPACK for one connection.
@@ -28,7 +28,7 @@ pub struct Decoder {
     table: Table,
     /// What our SETTINGS_HEADER_TABLE_SIZE allows the peer.
     allowed: usize,
-    /// The last block, if it read the table only, and the table's generation then.
+    /// The last block, if it did not modify the table, and the table's generation at that time.
     repeat: Vec<u8>,
     repeat_generation: u32,
 }
@@ -44,11 +44,13 @@ impl Decoder {
         }
     }
 
-    /// Decodes a whole block into `list`, which is cleared first — or left as it is when it already holds this very
-    /// block: clients repeat their requests' blocks, and one that only reads the table means the same again as long as
-    /// nobody wrote the table. So `list` has to be the same list each time, unchanged in between.
+    /// Decodes a complete block into `list`, replacing its content.
     ///
-    /// Returns whether the list was decoded anew.
+    /// Clients repeat their header blocks, and a block that only reads the table decodes to the same list while the
+    /// table is unchanged. In that case `list` is left as it is, so it must be the same list each time, unmodified in
+    /// between.
+    ///
+    /// Returns `false` if the previous result was reused.
     pub fn decode(&mut self, block: &[u8], list: &mut HeaderList) -> Result<bool, HpackError> {
         if !block.is_empty() && self.repeat == block && self.repeat_generation == self.table.generation() {
             return Ok(false);
@@ -64,7 +66,7 @@ impl Decoder {
         Ok(true)
     }
 
-    /// Forgets the remembered block, when the caller changed the list.
+    /// Drops the cached block. Call this after modifying the list.
     pub fn forget(&mut self) {
         self.repeat.clear();
     }
@@ -110,13 +112,13 @@ impl Decoder {
     /// Class, validity, name and value of the entry at `index`.
     #[expect(clippy::type_complexity)]
     fn entry(&self, index: usize) -> Result<(Class, bool, &[u8], &[u8]), HpackError> {
-        let place = index.checked_sub(1).ok_or(HpackError::NoSuchEntry(0))?;
-        if let Some((name, value)) = STATIC_TABLE.get(place) {
-            return Ok((STATIC_CLASSES[place], true, name.as_bytes(), value.as_bytes()));
+        let static_index = index.checked_sub(1).ok_or(HpackError::NoSuchEntry(0))?;
+        if let Some((name, value)) = STATIC_TABLE.get(static_index) {
+            return Ok((STATIC_CLASSES[static_index], true, name.as_bytes(), value.as_bytes()));
         }
         let (entry, name, value) = self
             .table
-            .get(place - STATIC_TABLE.len())
+            .get(static_index - STATIC_TABLE.len())
             .ok_or(HpackError::NoSuchEntry(index))?;
         Ok((entry.class, entry.valid, name, value))
     }
@@ -184,8 +186,8 @@ mod tests {
     use super::*;
     use crate::http::tests::hex;
 
-    /// Pseudo-header fields are kept apart and `:status` is refused in requests; for the RFC's examples all are
-    /// listed together again.
+    /// Lists pseudo-header fields and regular fields together, as the RFC's examples do. `:status` is missing, because
+    /// requests may not have it.
     fn listed(list: &HeaderList) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let pseudo = [
@@ -208,7 +210,7 @@ mod tests {
             .collect()
     }
 
-    /// A block, the list it stands for, the table's size afterwards.
+    /// A block, its expected list, and the table's size afterwards.
     type Step<'a> = (&'a str, &'a [(&'a str, &'a str)], usize);
 
     fn run(table_size: usize, steps: &[Step<'_>]) {
@@ -285,7 +287,7 @@ mod tests {
         );
     }
 
-    /// Responses carry `:status`, which a request's list refuses; what is left of the examples is the table's work.
+    /// A request's list rejects `:status`, so these examples check only the other fields and the table's evictions.
     #[test]
     fn responses_of_rfc_7541_appendix_c_5_and_c_6_evict_as_the_rfc_says() {
         let first: &[(&str, &str)] = &[
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_blocks_are_refused_by_name() {
+    fn invalid_blocks_return_specific_errors() {
         assert_eq!(error("80"), HpackError::NoSuchEntry(0));
         assert_eq!(error("be"), HpackError::NoSuchEntry(62));
         assert_eq!(error("7e0161"), HpackError::NoSuchEntry(62));
@@ -360,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_update_cuts_the_table() {
+    fn size_update_evicts_entries() {
         let mut decoder = Decoder::new(4096);
         let mut list = HeaderList::new(1000);
         decoder
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_block_is_recognised_only_while_the_table_stands() {
+    fn cached_block_is_reused_only_while_the_table_is_unchanged() {
         let mut decoder = Decoder::new(4096);
         let mut list = HeaderList::new(1000);
         decoder.decode(&hex("40016101624001630164"), &mut list).unwrap();

@@ -1,4 +1,4 @@
-//! Header blocks for a peer: the encoder.
+//! The HPACK encoder.
 //!
 //! A server's responses repeat a handful of fields. Those that the caller marks are inserted into the peer's table when
 //! they are first used and cost one byte from then on; all others go as literals. Nothing is ever evicted by an
@@ -26,7 +26,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// A field that is sent over and over.
+    /// A field that is sent repeatedly.
     pub const fn repeated(name: &'a str, value: &'a [u8]) -> Self {
         Self {
             name,
@@ -42,9 +42,9 @@ pub struct Encoder {
     /// The peer's table as we filled it, oldest first.
     entries: Vec<(Box<str>, Box<[u8]>)>,
     size: usize,
-    /// The size in force, as the peer knows it from our updates.
+    /// The current table size, as the peer knows it from our updates.
     maximum: usize,
-    /// A change of size to be told at the start of the next block: the smallest value since, and the last.
+    /// A pending size update for the start of the next block: the smallest size since the last block, and the latest.
     change: Option<(usize, usize)>,
 }
 
@@ -60,7 +60,7 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// Takes note of the peer's SETTINGS_HEADER_TABLE_SIZE.
+    /// Applies the peer's SETTINGS_HEADER_TABLE_SIZE.
     pub fn set_table_size(&mut self, announced: u32) {
         let size = (announced as usize).min(HTTP_HEADER_TABLE_BYTES);
         let smallest = self.change.map_or(size, |(smallest, _)| smallest.min(size));
@@ -106,8 +106,8 @@ impl Encoder {
     fn repeated(&mut self, field: &Field<'_>, out: &mut Vec<u8>) {
         let same = |(name, value): &(Box<str>, Box<[u8]>)| **value == *field.value && **name == *field.name;
         if let Some(position) = self.entries.iter().position(same) {
-            let behind = self.entries.len() - 1 - position;
-            return write_integer(out, 0x80, 7, STATIC_TABLE.len() + 1 + behind);
+            let age = self.entries.len() - 1 - position;
+            return write_integer(out, 0x80, 7, STATIC_TABLE.len() + 1 + age);
         }
         let cost = field.name.len() + field.value.len() + ENTRY_OVERHEAD;
         if self.size + cost > self.maximum {
@@ -118,13 +118,13 @@ impl Encoder {
         self.size += cost;
     }
 
-    /// RFC 7541 §4.2: the smallest size since the last block, then the one in force.
+    /// RFC 7541 §4.2: signals the smallest size since the last block, then the current one.
     fn announce_size(&mut self, out: &mut Vec<u8>) {
         let Some((smallest, last)) = self.change.take() else {
             return;
         };
         if smallest < self.maximum {
-            // The peer evicts by this; we start afresh rather than keep count of what is left.
+            // The peer evicts entries at the smaller size. Clearing the table is simpler than tracking which remain.
             write_integer(out, 0x20, 5, 0);
             self.entries.clear();
             self.size = 0;
@@ -136,9 +136,14 @@ impl Encoder {
 
 /// A literal field; names of the static table go by index, strings without Huffman coding.
 fn literal(field: &Field<'_>, high: u8, prefix: u32, out: &mut Vec<u8>) {
-    let place = STATIC_TABLE.iter().position(|(name, _)| *name == field.name);
-    write_integer(out, high, prefix, place.map_or(0, |place| place + 1));
-    if place.is_none() {
+    let static_index = STATIC_TABLE.iter().position(|(name, _)| *name == field.name);
+    write_integer(
+        out,
+        high,
+        prefix,
+        static_index.map_or(0, |static_index| static_index + 1),
+    );
+    if static_index.is_none() {
         write_integer(out, 0, 7, field.name.len());
         out.extend_from_slice(field.name.as_bytes());
     }
@@ -184,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_status_is_spelled() {
+    fn status_is_encoded_by_index_or_as_literal() {
         for status in [200, 204, 206, 304, 400, 404, 500, 415, 405, 431, 503] {
             let mut block = Vec::new();
             Encoder::default().encode_response(status, &[], &mut block);
@@ -208,13 +213,13 @@ mod tests {
         for round in 0..2 {
             let mut block = Vec::new();
             encoder.encode_trailers(&[TYPE, STATUS], &mut block);
-            assert_eq!(block[0] == 0x20, round == 0, "told once");
+            assert_eq!(block[0] == 0x20, round == 0, "signalled only once");
             assert_eq!(read(&mut decoder, &block).len(), 2);
         }
     }
 
     #[test]
-    fn a_size_that_went_down_and_up_again_is_told_as_both() {
+    fn shrink_then_grow_signals_both_table_sizes() {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new(4096));
         let mut block = Vec::new();
         encoder.encode_trailers(&[TYPE, STATUS], &mut block);
@@ -235,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_the_table_is_not_inserted() {
+    fn field_that_does_not_fit_the_table_is_not_inserted() {
         let mut encoder = Encoder::default();
         encoder.set_table_size(70);
         for _ in 0..2 {

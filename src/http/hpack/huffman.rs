@@ -90,7 +90,7 @@ pub struct InvalidHuffman;
 /// Appends the decoded form of `encoded` to `out`; at most 8/5 of its length.
 pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), InvalidHuffman> {
     let start = out.len();
-    // Room for the longest result at once, so that the loop only stores.
+    // Allocate for the longest possible result, so that the loop only stores.
     out.resize(start + encoded.len() * 8 / 5 + 1, 0);
     let length = decode_into(encoded, &mut out[start..]);
     out.truncate(start + length.unwrap_or(0));
@@ -143,8 +143,8 @@ fn refill(mut bits: u64, mut available: u32, mut rest: &[u8]) -> (u64, u32, &[u8
     (bits, available, rest)
 }
 
-/// A code longer than the table's nine bits. `None` for the end-of-string symbol: whole in the input it is an error
-/// (RFC 7541 §5.2), and its beginning is the padding that the caller judges.
+/// Decodes a code longer than the table's nine bits. Returns `None` for the end-of-string symbol: complete, it is an
+/// error (RFC 7541 §5.2), and a prefix of it is padding, which the caller validates.
 #[cold]
 fn long_code(bits: u64) -> Option<(u8, u8)> {
     let window = (bits >> 32) as u32;
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(
             decoded(&[0x1f, 0xff]),
             Err(InvalidHuffman),
-            "a byte of padding behind a symbol"
+            "a byte of padding after a symbol"
         );
         assert_eq!(decoded(&[0x1f]), Ok(b"a".to_vec()));
         assert_eq!(decoded(&[]), Ok(vec![]));
@@ -248,7 +248,7 @@ mod tests {
         }
 
         #[test]
-        fn any_input_is_judged_without_panic_and_only_its_own_encoding_accepted(input: Vec<u8>) {
+        fn arbitrary_input_never_panics_and_only_canonical_encodings_decode(input: Vec<u8>) {
             if let Ok(plain) = decoded(&input) {
                 let mut again = Vec::new();
                 encode(&plain, &mut again);

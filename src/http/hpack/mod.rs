@@ -1,4 +1,4 @@
-//! HPACK, RFC 7541: the static table, integers, and the two directions.
+//! HPACK header compression, RFC 7541: the static table, integer coding, the encoder and the decoder.
 
 pub mod decoder;
 pub mod encoder;
@@ -73,7 +73,7 @@ pub const STATIC_TABLE: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// What every entry of a header table costs beside its bytes (RFC 7541 §4.1).
+/// The size that each table entry adds to the length of its name and value (RFC 7541 §4.1).
 pub const ENTRY_OVERHEAD: usize = 32;
 
 /// Appends `value` as an integer with a prefix of `prefix` bits; `high` are the bits before the prefix.
@@ -92,8 +92,8 @@ pub(crate) fn write_integer(out: &mut Vec<u8>, high: u8, prefix: u32, value: usi
     out.push(rest as u8);
 }
 
-/// Reads an integer with a prefix of `prefix` bits at `*position` and moves behind it. `None` if the input ends inside
-/// it or the value does not fit 28 bits, far beyond any length or index that a bounded block can mean.
+/// Reads an integer with a prefix of `prefix` bits at `*position` and advances past it. Returns `None` if the input is
+/// truncated or the value exceeds 28 bits, which is far beyond any valid length or index in a bounded block.
 #[inline]
 pub(crate) fn read_integer(block: &[u8], position: &mut usize, prefix: u32) -> Option<usize> {
     let limit = (1usize << prefix) - 1;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_that_end_early_or_never_are_refused() {
+    fn truncated_and_overlong_integers_are_rejected() {
         assert_eq!(read_integer(&[], &mut 0, 7), None);
         assert_eq!(read_integer(&[0x7f, 0x80], &mut 0, 7), None);
         assert_eq!(

@@ -1,14 +1,14 @@
 //! The dynamic table of the decoder, RFC 7541 §2.3.2 and §4.
 //!
-//! Entries lie back to back in one growing buffer, oldest first; the front is cut off lazily, so inserting costs a copy
-//! of the entry and no allocation. A connection that indexes nothing holds no memory.
+//! Entries are contiguous in one growing buffer, oldest first. The front is trimmed lazily, so an insertion costs a
+//! copy of the entry and no allocation. A connection that indexes nothing uses no memory.
 
 use std::collections::VecDeque;
 
 use super::ENTRY_OVERHEAD;
 use crate::http::headers::Class;
 
-/// Dead bytes at the front of the buffer from which on it is worth moving the rest down.
+/// The number of evicted bytes at the front of the buffer above which compaction is worthwhile.
 const COMPACT_BYTES: usize = 1_024;
 
 #[derive(Clone, Copy, Debug)]
@@ -16,9 +16,9 @@ pub(super) struct Entry {
     start: u32,
     name_length: u16,
     value_length: u16,
-    /// What the name means, decided once when the entry came in.
+    /// The class of the name, computed once at insertion.
     pub class: Class,
-    /// Whether name and value keep to RFC 9113 §8.2.1.
+    /// Whether name and value conform to RFC 9113 §8.2.1.
     pub valid: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Table {
     /// Size by the RFC's count.
     size: usize,
     maximum: usize,
-    /// Rises with every change, so that a user can tell whether what it read is still what it would read.
+    /// Increases with every change, so that the decoder can detect whether its cached block is still valid.
     generation: u32,
 }
 
@@ -53,7 +53,7 @@ impl Table {
         self.generation
     }
 
-    /// The entry `index` places behind the newest, with its name and value.
+    /// The entry at `index`, counted from the newest, with its name and value.
     #[inline]
     pub fn get(&self, index: usize) -> Option<(Entry, &[u8], &[u8])> {
         let position = self.entries.len().checked_sub(index + 1)?;

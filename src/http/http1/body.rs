@@ -4,11 +4,11 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::limits::HTTP1_CHUNK_LINE_BYTES;
 
-/// What is left of a body.
+/// The parser state of a body.
 #[derive(Debug)]
 pub(super) struct Body {
     state: State,
-    /// Bytes handed on so far.
+    /// Body bytes returned so far.
     taken: u64,
     /// Bytes of trailer lines so far.
     trailer_bytes: usize,
@@ -16,15 +16,15 @@ pub(super) struct Body {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// So many bytes, then the end.
+    /// This many bytes remain.
     Sized(u64),
-    /// A chunk's size line comes.
+    /// Expecting a chunk's size line.
     ChunkSize,
-    /// So many bytes of a chunk, then its line break.
+    /// This many bytes of the chunk remain, followed by CRLF.
     Chunk(u64),
-    /// The line break behind a chunk comes.
+    /// Expecting the CRLF after a chunk.
     ChunkEnd,
-    /// Trailer lines come, the last one empty.
+    /// Expecting trailer lines, up to an empty one.
     Trailers,
 }
 
@@ -58,12 +58,12 @@ impl Body {
         }
     }
 
-    /// Whether nothing is to come for certain.
+    /// Whether it is certain that no bytes remain.
     pub fn is_empty(&self) -> bool {
         self.state == State::Sized(0)
     }
 
-    /// The length as far as it is known ahead.
+    /// The remaining length by Content-Length; 0 for a chunked body.
     pub fn announced(&self) -> u64 {
         if let State::Sized(length) = self.state {
             length
@@ -72,7 +72,7 @@ impl Body {
         }
     }
 
-    /// Takes the next piece off `input`; `max` bounds the sum of all.
+    /// Consumes the next piece from `input`. `max` limits the total length of a chunked body.
     pub fn next(&mut self, input: &mut BytesMut, max: u64) -> Result<Piece, BodyError> {
         loop {
             match self.state {
@@ -107,7 +107,7 @@ impl Body {
                         return Ok(Piece::More);
                     };
                     if !line.is_empty() {
-                        return Err(BodyError::Malformed("no line break behind a chunk"));
+                        return Err(BodyError::Malformed("missing CRLF after a chunk"));
                     }
                     self.state = State::ChunkSize;
                 }
@@ -154,7 +154,7 @@ fn take_line(input: &mut BytesMut) -> Result<Option<Bytes>, BodyError> {
     }
 }
 
-/// The size of a chunk; extensions behind a semicolon are ignored.
+/// Parses a chunk's size line, ignoring extensions after a semicolon.
 fn chunk_size(line: &[u8]) -> Result<u64, BodyError> {
     let digits = line
         .split(|byte| *byte == b';')

@@ -1,7 +1,7 @@
-//! The client side of an HTTP/1.1 exchange as a state machine: a response's head and body out of bytes (RFC 9112).
+//! The client side of HTTP/1.1 as a state machine: parses response heads and bodies (RFC 9112).
 //!
-//! For what members ask each other. Heads and bodies are bounded, bodies come in parts; a response that does not end
-//! is fine, if no bound is given.
+//! It is used for requests between members. Heads and bodies are bounded, and bodies are returned in parts. With no
+//! limit on the body, a response may be endless.
 
 use super::body::{Body, BodyError, Piece};
 use crate::limits::{HTTP1_HEAD_BYTES, HTTP1_HEADERS};
@@ -13,7 +13,7 @@ pub struct ResponseHead {
     pub status: u16,
     /// Fields in the order of arrival, names in lower case.
     pub fields: Vec<(String, Vec<u8>)>,
-    /// The connection takes another request when the response is whole.
+    /// Whether the connection can be reused after this response.
     pub keeps_alive: bool,
 }
 
@@ -25,32 +25,32 @@ impl ResponseHead {
     }
 }
 
-/// What came of a response.
+/// An event of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseEvent {
-    /// Its head.
+    /// The status line and fields.
     Head(ResponseHead),
-    /// A part of its body, never empty.
+    /// A part of the body, never empty.
     Body(Bytes),
-    /// It is whole.
+    /// The response is complete.
     End,
 }
 
-/// Why a response can't be read.
+/// An error in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// No HTTP/1.1.
+    /// Not valid HTTP/1.1.
     #[error("malformed response: {0}")]
     Malformed(&'static str),
-    /// More than is taken.
+    /// The head or the body exceeds its limit.
     #[error("response too large")]
     TooLarge,
-    /// The peer ended the connection before the response was whole.
-    #[error("the connection ended within a response")]
+    /// The peer closed the connection before the response was complete.
+    #[error("connection closed before the response was complete")]
     Truncated,
 }
 
-/// Reads the responses on one connection, one after the other.
+/// Parses the consecutive responses on one connection.
 #[derive(Debug)]
 pub struct Responses {
     input: BytesMut,
@@ -63,14 +63,14 @@ pub struct Responses {
 enum State {
     Head,
     Body(Body),
-    /// The body is what comes until the connection ends.
-    UntilEnd {
+    /// The body extends to the end of the connection.
+    UntilEof {
         taken: u64,
     },
 }
 
 impl Responses {
-    /// For responses with bodies of up to `body_max` bytes.
+    /// Creates a parser that accepts bodies of up to `body_max` bytes.
     pub fn new(body_max: u64) -> Responses {
         Responses {
             input: BytesMut::new(),
@@ -80,13 +80,13 @@ impl Responses {
         }
     }
 
-    /// Takes bytes; none at all say that the peer has ended the connection.
+    /// Buffers received bytes. An empty slice means EOF.
     pub fn receive(&mut self, bytes: &[u8]) {
         self.ended |= bytes.is_empty();
         self.input.extend_from_slice(bytes);
     }
 
-    /// The next event; `None` when more bytes are wanted.
+    /// Returns the next event, or `None` if more input is needed.
     pub fn next_event(&mut self) -> Result<Option<ResponseEvent>, ClientError> {
         match &mut self.state {
             State::Head => self.head(),
@@ -100,18 +100,18 @@ impl Responses {
                 Err(BodyError::TooLarge) => Err(ClientError::TooLarge),
                 Err(BodyError::Malformed(reason)) => Err(ClientError::Malformed(reason)),
             },
-            State::UntilEnd { taken } if !self.input.is_empty() => {
+            State::UntilEof { taken } if !self.input.is_empty() => {
                 *taken += self.input.len() as u64;
                 if *taken > self.body_max {
                     return Err(ClientError::TooLarge);
                 }
                 Ok(Some(ResponseEvent::Body(self.input.split().freeze())))
             }
-            State::UntilEnd { .. } if self.ended => {
+            State::UntilEof { .. } if self.ended => {
                 self.state = State::Head;
                 Ok(Some(ResponseEvent::End))
             }
-            State::UntilEnd { .. } => Ok(None),
+            State::UntilEof { .. } => Ok(None),
         }
     }
 
@@ -145,15 +145,17 @@ impl Responses {
                 keeps_alive: false,
             };
             let _ = self.input.split_to(length);
-            // What comes ahead of the response proper.
+            // Skip informational (1xx) responses.
             if (100..200).contains(&status) {
                 continue;
             }
             self.state = self.body_of(&head)?;
-            let says = head.get("connection").unwrap_or_default();
+            let connection_header = head.get("connection").unwrap_or_default();
             head.keeps_alive = minor > 0
-                && !matches!(self.state, State::UntilEnd { .. })
-                && !says.split(',').any(|token| token.trim().eq_ignore_ascii_case("close"));
+                && !matches!(self.state, State::UntilEof { .. })
+                && !connection_header
+                    .split(',')
+                    .any(|token| token.trim().eq_ignore_ascii_case("close"));
             return Ok(Some(ResponseEvent::Head(head)));
         }
     }
@@ -170,7 +172,7 @@ impl Responses {
             return Ok(State::Body(Body::chunked()));
         }
         let Some(length) = head.get("content-length") else {
-            return Ok(State::UntilEnd { taken: 0 });
+            return Ok(State::UntilEof { taken: 0 });
         };
         let digits = Some(length).filter(|length| length.bytes().all(|byte| byte.is_ascii_digit()));
         let length = digits.and_then(|digits| digits.parse().ok());
@@ -194,7 +196,7 @@ mod tests {
                 let event = match responses.next_event() {
                     Ok(Some(event)) => event,
                     Ok(None) => break,
-                    // Between two responses a connection may end.
+                    // A connection may close between two responses.
                     Err(ClientError::Truncated) if events.last() == Some(&ResponseEvent::End) => break,
                     Err(error) => return Err(error),
                 };
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_responses_return_specific_errors() {
         let cases = [
             ("SSH-2.0-x\r\n", ClientError::Malformed("no head of a response")),
             ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nok", ClientError::TooLarge),

@@ -1,8 +1,8 @@
 //! The server side of one HTTP/1.1 connection as a state machine, RFC 9112. [`client`] is the other side.
 //!
-//! For health checks, metrics, the JSON gateway and peers: one request at a time, the next one is not looked at before
-//! the last is answered. Bodies come in parts and are bounded; a broken request is answered here and ends the
-//! connection. Time is handed in.
+//! It serves health checks, metrics, the JSON gateway and peers. Requests are handled one at a time: the next is not
+//! parsed until the current response is complete. Bodies are bounded and returned in parts. A malformed request gets
+//! its error response here, and closes the connection. Time is passed in.
 
 mod body;
 pub mod client;
@@ -19,49 +19,49 @@ use body::{Body, BodyError, Piece};
 pub use request::Request;
 use request::{HeadError, parse_head};
 
-/// What happened on a connection.
+/// An event on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A request began.
+    /// A request started.
     Request(Request),
     /// A part of its body, never empty.
     Body(Bytes),
-    /// The request is whole.
+    /// The request is complete.
     End,
 }
 
-/// Why a response cannot be sent.
+/// The reason why a response cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
-    #[error("no request waits for a response")]
+    #[error("no request is waiting for a response")]
     NoRequest,
-    #[error("response has begun already")]
+    #[error("response has already started")]
     Begun,
-    #[error("response has not begun or is complete")]
+    #[error("response has not started or is complete")]
     NotStreaming,
 }
 
-/// Where the response to the current request is.
+/// The state of the response to the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Response {
     /// There is no request.
     Idle,
-    /// The request has not been answered.
+    /// The response has not started.
     Due,
-    /// The header is out and the body comes in parts, in chunks or up to the end of the connection.
+    /// The head was sent, and the body is streamed in chunks or until the connection closes.
     Streaming { chunked: bool },
     /// The response is complete, the request's body is not.
     Done,
 }
 
-/// What happens to bytes that arrive behind a request whose response is not complete.
+/// The handling of pipelined bytes, which arrive after a request whose response is not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pipeline {
-    /// Reading pauses behind the first of them.
+    /// Reading pauses once the first of them arrive.
     Paused,
-    /// The response takes long, and only reading shows whether the client is still there.
+    /// The response is slow, so reading resumes: only a read detects that the client has disconnected.
     Buffered,
-    /// They were too many. The connection closes after the response, and the client has to send them again.
+    /// They exceeded the buffer. The connection closes after the response, and the client must resend them.
     Discarded,
 }
 
@@ -69,7 +69,7 @@ enum Pipeline {
 #[derive(Debug)]
 pub struct Connection {
     input: BytesMut,
-    /// Bytes of `input` known to hold no end of a head.
+    /// The length of the prefix of `input` that is known not to contain the end of a head.
     scanned: usize,
     /// The rest of the current request's body, if there is any.
     body: Option<Body>,
@@ -77,10 +77,10 @@ pub struct Connection {
     max_body: u64,
     /// The current request is HEAD: no body in the response.
     is_head: bool,
-    /// The current request is of HTTP/1.0: no chunks in the response.
-    is_old: bool,
+    /// The current request is HTTP/1.0: no chunks in the response.
+    is_http10: bool,
     keep_alive: bool,
-    /// Another protocol is spoken: nothing that comes is looked at here.
+    /// The connection was upgraded to another protocol, so input is no longer parsed here.
     is_switched: bool,
     pipeline: Pipeline,
     /// Bytes of the chunk begun by [`Connection::begin_chunk`] that are still to come.
@@ -102,7 +102,7 @@ impl Connection {
             response: Response::Idle,
             max_body,
             is_head: false,
-            is_old: false,
+            is_http10: false,
             keep_alive: true,
             is_switched: false,
             pipeline: Pipeline::Paused,
@@ -115,12 +115,12 @@ impl Connection {
         }
     }
 
-    /// Bounds the bodies of requests from here on, also that of the one whose head was just handed out.
+    /// Sets the body limit for later requests, and for the one whose head was just returned.
     pub fn set_max_body(&mut self, max_body: u64) {
         self.max_body = max_body;
     }
 
-    /// Takes bytes from the peer.
+    /// Buffers bytes from the peer.
     pub fn receive(&mut self, bytes: &[u8], now: Duration) {
         self.now = now;
         if self.closed || self.pipeline == Pipeline::Discarded {
@@ -146,7 +146,7 @@ impl Connection {
         is_waiting && !self.input.is_empty() && self.pipeline == Pipeline::Paused
     }
 
-    /// The next event. `None` when more bytes are wanted, or the response to the last request.
+    /// Returns the next event, or `None` while more input or the current response is outstanding.
     pub fn next_event(&mut self) -> Option<Event> {
         if self.closed || self.is_switched {
             return None;
@@ -176,7 +176,7 @@ impl Connection {
         self.begin(parse_head(&head))
     }
 
-    /// The end of the head, looking at each byte once however slowly they come.
+    /// Finds the end of the head, without rescanning input that arrives slowly.
     fn find_head(&mut self) -> Option<usize> {
         let mut position = self.scanned.saturating_sub(2);
         while let Some(found) = memchr::memchr(b'\n', &self.input[position..]) {
@@ -201,7 +201,7 @@ impl Connection {
         };
         self.response = Response::Due;
         self.is_head = request.method == "HEAD";
-        self.is_old = request.minor_version == 0;
+        self.is_http10 = request.minor_version == 0;
         self.keep_alive = request.keep_alive;
         if request.expects_continue && !body.is_empty() && body.announced() <= self.max_body {
             self.output().extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
@@ -238,7 +238,7 @@ impl Connection {
         }
     }
 
-    /// Answers a request that cannot be served, if its answer has not begun, and ends the connection.
+    /// Sends an error response, unless a response has already started, and closes the connection.
     fn refuse(&mut self, status: u16, reason: &str) {
         self.keep_alive = false;
         if matches!(self.response, Response::Idle | Response::Due) {
@@ -261,10 +261,10 @@ impl Connection {
         self.input = BytesMut::new();
     }
 
-    /// Sends a whole response. Lengths and the connection's fate are this function's business, not the fields'.
+    /// Sends a complete response. This adds `Content-Length` and `Connection`, so `fields` must not have them.
     pub fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: &[u8]) -> Result<(), ResponseError> {
         self.check_due()?;
-        // What is left of the request's body would have to be read to find the next request.
+        // Otherwise the rest of the request's body would have to be read to find the next request.
         self.keep_alive &= self.body.as_ref().is_none_or(Body::is_empty);
         let bodiless = status < 200 || status == 204 || status == 304;
         self.write_head(status, fields);
@@ -280,10 +280,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Begins a response whose body comes in parts.
+    /// Starts a response with a streamed body.
     pub fn start_response(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), ResponseError> {
         self.check_due()?;
-        let chunked = !self.is_old;
+        let chunked = !self.is_http10;
         self.keep_alive &= chunked && self.body.as_ref().is_none_or(Body::is_empty);
         self.write_head(status, fields);
         if chunked {
@@ -294,8 +294,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Agrees to speak another protocol from here on. Its bytes come by [`take_received`](Self::take_received), and go
-    /// by [`send_part`](Self::send_part) until the response is finished, which ends the connection.
+    /// Upgrades to another protocol. Its bytes are read with [`take_received`](Self::take_received) and written with
+    /// [`send_part`](Self::send_part). Finishing the response closes the connection.
     pub fn switch_protocols(&mut self, fields: &[(&str, &str)]) -> Result<(), ResponseError> {
         self.check_due()?;
         self.keep_alive = true;
@@ -307,7 +307,7 @@ impl Connection {
         Ok(())
     }
 
-    /// What came of the other protocol.
+    /// Takes the bytes received after an upgrade.
     pub fn take_received(&mut self) -> Bytes {
         match self.is_switched {
             true => self.input.split().freeze(),
@@ -315,12 +315,12 @@ impl Connection {
         }
     }
 
-    /// Whether something came of it.
+    /// Whether bytes were received after an upgrade.
     pub fn has_received(&self) -> bool {
         self.is_switched && !self.input.is_empty()
     }
 
-    /// Sends a part of the body of a response begun. See [`output_length`](Self::output_length) for when to wait.
+    /// Sends a part of a streamed body. See [`output_length`](Self::output_length) for backpressure.
     pub fn send_part(&mut self, part: &[u8]) -> Result<(), ResponseError> {
         let Response::Streaming { chunked } = self.response else {
             return Err(ResponseError::NotStreaming);
@@ -357,7 +357,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends a response that came in parts.
+    /// Ends a streamed response.
     pub fn finish_response(&mut self) -> Result<(), ResponseError> {
         let Response::Streaming { chunked } = self.response else {
             return Err(ResponseError::NotStreaming);
@@ -369,7 +369,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Gives up a response that was begun: the peer sees that it is cut.
+    /// Aborts a started response, so that the client sees it truncated.
     pub fn abort(&mut self) {
         self.end();
     }
@@ -397,7 +397,7 @@ impl Connection {
 
     fn write_head(&mut self, status: u16, fields: &[(&str, &str)]) {
         let line = format!("HTTP/1.1 {status} {}\r\n", phrase(status));
-        let connection = match (self.keep_alive, self.is_old) {
+        let connection = match (self.keep_alive, self.is_http10) {
             (false, _) => "Connection: close\r\n",
             (true, true) => "Connection: keep-alive\r\n",
             (true, false) => "",
@@ -420,12 +420,12 @@ impl Connection {
         &mut self.output
     }
 
-    /// Bytes that wait to be sent; a producer of parts waits while they are many.
+    /// Bytes waiting to be sent. A producer should pause while this is large.
     pub fn output_length(&self) -> usize {
         self.output.len()
     }
 
-    /// Everything to send now, `spare` (an empty buffer) taking its place.
+    /// Takes all pending output, and replaces it with the empty buffer `spare`.
     pub fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> Vec<u8> {
         self.now = now;
         std::mem::replace(&mut self.output, spare)
@@ -439,17 +439,17 @@ impl Connection {
             && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
-    /// Whether the connection is over: the driver sends what output is left and closes the socket.
+    /// Whether the connection is closed. The driver sends the remaining output and closes the socket.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Whether nothing is under way, so that a shutdown may close the connection now.
+    /// Whether nothing is in flight, so that a shutdown may close the connection now.
     pub fn is_idle(&self) -> bool {
         self.response == Response::Idle && self.body.is_none() && self.output.is_empty()
     }
 
-    /// Lets the current request be the last.
+    /// Closes the connection after the current request.
     pub fn shutdown(&mut self) {
         self.keep_alive = false;
         if self.is_idle() {
@@ -457,8 +457,8 @@ impl Connection {
         }
     }
 
-    /// Ends the connection when a head does not become whole or a response is not read. The driver calls this every
-    /// second or so.
+    /// Closes the connection if a head arrives too slowly or a response is not read. Call this at least about once a
+    /// second.
     pub fn on_timer(&mut self, now: Duration) {
         self.now = now;
         let is_slow = self.response == Response::Idle

@@ -1,4 +1,4 @@
-//! The head of an HTTP/1.1 request: what it says, and how long its body is.
+//! Parses the head of an HTTP/1.1 request, and determines the length of its body.
 
 use super::body::Body;
 use crate::http::HeaderList;
@@ -8,7 +8,7 @@ use crate::limits::HTTP1_HEADERS;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub method: String,
-    /// As sent: a path with its query, or a whole URI.
+    /// As sent: a path with its query, or an absolute URI.
     pub target: String,
     /// Fields in the order of arrival, names in lower case.
     pub fields: Vec<(String, Vec<u8>)>,
@@ -19,7 +19,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request that came by HTTP/2, as if it had come by HTTP/1.1.
+    /// Converts an HTTP/2 request to the equivalent HTTP/1.1 request.
     pub fn of_http2(list: &HeaderList) -> Request {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let host = list
@@ -47,9 +47,9 @@ impl Request {
         self.origin_form().split_once('?').map_or("", |(_, query)| query)
     }
 
-    /// The host that is asked for, with its port if it has one: that of a whole URI counts before the field.
+    /// The requested host, with its port if any. The host of an absolute URI takes precedence over the `Host` field.
     pub fn host(&self) -> &[u8] {
-        let Some(rest) = self.behind_scheme() else {
+        let Some(rest) = self.after_scheme() else {
             return self.get("host").unwrap_or_default();
         };
         let authority = &rest[..rest.find(['/', '?']).unwrap_or(rest.len())];
@@ -57,16 +57,16 @@ impl Request {
         host.as_bytes()
     }
 
-    /// The target without scheme and authority, should it have them.
+    /// The target without any scheme and authority.
     fn origin_form(&self) -> &str {
-        let Some(rest) = self.behind_scheme() else {
+        let Some(rest) = self.after_scheme() else {
             return &self.target;
         };
         rest.find(['/', '?']).map_or("/", |start| &rest[start..])
     }
 
-    /// A whole URI from its authority on.
-    fn behind_scheme(&self) -> Option<&str> {
+    /// The part of an absolute URI after `://`.
+    fn after_scheme(&self) -> Option<&str> {
         let (scheme, rest) = self.target.split_once("://")?;
         (!scheme.contains(['/', '?'])).then_some(rest)
     }
@@ -83,14 +83,14 @@ impl Request {
             .map(|(_, value)| &value[..])
     }
 
-    /// Whether a field that lists tokens has this one.
-    fn lists(&self, name: &str, token: &str) -> bool {
+    /// Whether a comma-separated field contains this token.
+    fn has_token(&self, name: &str, token: &str) -> bool {
         let mut tokens = self.all(name).flat_map(|value| value.split(|byte| *byte == b','));
         tokens.any(|found| found.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
     }
 }
 
-/// Why a head is refused, and with what status.
+/// The status and reason with which a head is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HeadError {
     pub status: u16,
@@ -103,7 +103,7 @@ impl HeadError {
     }
 }
 
-/// Reads a whole head, up to and including its empty line.
+/// Parses a complete head, up to and including its empty line.
 pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), HeadError> {
     let mut fields = [httparse::EMPTY_HEADER; HTTP1_HEADERS];
     let mut parsed = httparse::Request::new(&mut fields);
@@ -140,25 +140,25 @@ pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), HeadError> {
         expects_continue: false,
     };
     request.keep_alive = if minor_version == 0 {
-        request.lists("connection", "keep-alive")
+        request.has_token("connection", "keep-alive")
     } else {
-        !request.lists("connection", "close")
+        !request.has_token("connection", "close")
     };
-    request.expects_continue = minor_version > 0 && request.lists("expect", "100-continue");
+    request.expects_continue = minor_version > 0 && request.has_token("expect", "100-continue");
     let hosts = request.all("host").count();
     if hosts > 1 || (hosts == 0 && minor_version > 0) {
-        return Err(HeadError::bad("there has to be one Host field"));
+        return Err(HeadError::bad("exactly one Host header is required"));
     }
     let body = body_length(&request)?;
     Ok((request, body))
 }
 
-/// RFC 9112 §6.3, refusing every request whose length two readers might understand differently.
+/// RFC 9112 §6.3. Rejects every request whose length is ambiguous, to prevent request smuggling.
 fn body_length(request: &Request) -> Result<Body, HeadError> {
     let mut lengths = request.all("content-length");
     let length = lengths.next();
     if lengths.any(|other| Some(other) != length) {
-        return Err(HeadError::bad("two Content-Length fields that differ"));
+        return Err(HeadError::bad("conflicting Content-Length headers"));
     }
     let mut encodings = request.all("transfer-encoding");
     if let Some(encoding) = encodings.next() {

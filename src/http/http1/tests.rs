@@ -83,7 +83,7 @@ fn bodies_of_known_length_and_in_chunks() {
 }
 
 #[test]
-fn connections_are_kept_or_closed_as_asked() {
+fn keep_alive_follows_version_and_connection_header() {
     for (head, keeps, line) in [
         ("GET / HTTP/1.1\r\nHost: a\r\n", true, ""),
         (
@@ -116,7 +116,7 @@ fn connections_are_kept_or_closed_as_asked() {
 }
 
 #[test]
-fn a_response_may_come_in_parts() {
+fn streamed_response_is_chunked_except_for_http_1_0() {
     let mut connection = connection();
     events(&mut connection, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     assert_eq!(connection.send_part(b"x"), Err(ResponseError::NotStreaming));
@@ -143,7 +143,7 @@ fn a_response_may_come_in_parts() {
 }
 
 #[test]
-fn a_client_that_waits_for_leave_gets_it() {
+fn expect_100_continue_gets_interim_response() {
     let mut connection = connection();
     events(
         &mut connection,
@@ -153,7 +153,7 @@ fn a_client_that_waits_for_leave_gets_it() {
 }
 
 #[test]
-fn broken_requests_are_answered_and_end_the_connection() {
+fn malformed_requests_get_an_error_and_close_the_connection() {
     let long = format!("GET / HTTP/1.1\r\nHost: a\r\nA: {}\r\n", "x".repeat(HTTP1_HEAD_BYTES));
     let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "a: b\r\n".repeat(200));
     let with = |fields: &str| format!("POST / HTTP/1.1\r\nHost: a\r\n{fields}\r\n");
@@ -185,10 +185,10 @@ fn broken_requests_are_answered_and_end_the_connection() {
         let mut connection = connection();
         events(&mut connection, bytes.as_bytes());
         let start: String = bytes.chars().take(120).collect();
-        let answer = output(&mut connection);
+        let response = output(&mut connection);
         assert!(
-            answer.starts_with(&format!("HTTP/1.1 {status} ")),
-            "{start:?}: {answer:?}"
+            response.starts_with(&format!("HTTP/1.1 {status} ")),
+            "{start:?}: {response:?}"
         );
         assert!(connection.is_closed(), "{start:?}");
         assert_eq!(events(&mut connection, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"), []);
@@ -196,7 +196,7 @@ fn broken_requests_are_answered_and_end_the_connection() {
 }
 
 #[test]
-fn a_value_cannot_begin_another_field() {
+fn header_value_cannot_inject_another_field() {
     let mut connection = connection();
     events(&mut connection, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     connection.respond(200, &[("A", "b\r\nC: d")], b"").unwrap();
@@ -241,7 +241,7 @@ fn slow_heads_and_unread_responses_end_the_connection() {
 }
 
 #[test]
-fn a_shutdown_lets_the_last_response_out() {
+fn shutdown_completes_the_current_response() {
     let mut idle = connection();
     idle.shutdown();
     assert!(idle.is_closed());
@@ -256,7 +256,7 @@ fn a_shutdown_lets_the_last_response_out() {
 
 proptest! {
     #[test]
-    fn events_do_not_depend_on_how_bytes_are_cut(cuts in proptest::collection::vec(1usize..40, 1..20)) {
+    fn events_do_not_depend_on_how_input_is_split(cuts in proptest::collection::vec(1usize..40, 1..20)) {
         let bytes = b"\r\nPOST /a?b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n\
             3\r\nabc\r\n5\r\ndefgh\r\n0\r\n\r\n";
         let mut connection = connection();
@@ -294,7 +294,7 @@ fn parts_of_a_chunk_share_its_framing() {
 }
 
 #[test]
-fn reading_resumes_behind_a_slow_request_and_keeps_a_bounded_pipeline() {
+fn reading_resumes_during_a_slow_request_with_a_bounded_pipeline() {
     let request = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
     for overflows in [false, true] {
         let mut connection = connection();

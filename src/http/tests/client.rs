@@ -1,4 +1,4 @@
-//! A client that writes frames by hand, well-formed or not, and reads the server's.
+//! A test client that writes raw frames, well-formed or not, and parses the server's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(crate) struct Frame {
     pub payload: Vec<u8>,
 }
 
-/// A server's connection with a client's hand on it.
+/// A server connection, and the client state that drives it.
 pub(crate) struct Client {
     pub server: Connection,
     pub now: Duration,
@@ -95,7 +95,7 @@ impl Client {
         self
     }
 
-    /// A POST to `/`, open for data or whole.
+    /// Writes a POST to `/`; with `end` it has no body.
     pub fn post(&mut self, stream: u32, end: bool) -> &mut Self {
         let flags = flag::END_HEADERS | if end { flag::END_STREAM } else { 0 };
         self.frame(kind::HEADERS, flags, stream, &POST)
@@ -114,7 +114,7 @@ impl Client {
         self.frame(kind::WINDOW_UPDATE, 0, stream, &increment.to_be_bytes())
     }
 
-    /// Hands everything written so far to the server and takes its events.
+    /// Passes everything written so far to the server, and returns its events.
     pub fn events(&mut self) -> Vec<Event> {
         let bytes = Bytes::from(std::mem::take(&mut self.out));
         self.server.receive(bytes, self.now);
@@ -128,7 +128,7 @@ impl Client {
         events.remove(0)
     }
 
-    /// Opens a stream with a whole request and returns its key.
+    /// Opens a stream with a POST and returns its key.
     pub fn open(&mut self, stream: u32, end: bool) -> crate::http::StreamKey {
         match self.post(stream, end).event() {
             Event::Request { stream, .. } => stream,
@@ -141,13 +141,13 @@ impl Client {
         frames(&self.server.take_output(Vec::new(), self.now))
     }
 
-    /// Bytes of DATA per stream that the server sends now, in order of turns.
+    /// The stream and length of each DATA frame that the server sends now, in order.
     pub fn read_data(&mut self) -> Vec<(u32, usize)> {
         let data = self.read().into_iter().filter(|frame| frame.kind == kind::DATA);
         data.map(|frame| (frame.stream, frame.payload.len())).collect()
     }
 
-    /// Decodes a HEADERS frame of the server, `:status` aside.
+    /// Decodes a HEADERS frame from the server, except for `:status`.
     pub fn headers(&mut self, frame: &Frame) -> Vec<(String, String)> {
         assert_eq!(frame.kind, kind::HEADERS);
         let mut list = HeaderList::new(1 << 20);
@@ -157,7 +157,7 @@ impl Client {
         list.iter().map(|(name, value)| (text(name), text(value))).collect()
     }
 
-    /// Asserts that the server ended the connection, and how.
+    /// Asserts that the server closed the connection with this code.
     #[track_caller]
     pub fn assert_goaway(&mut self, code: ErrorCode) {
         self.events();
@@ -170,7 +170,7 @@ impl Client {
         assert!(!self.server.wants_read());
     }
 
-    /// Asserts that the server reset a stream, and how, and that the connection goes on.
+    /// Asserts that the server reset a stream with this code, and kept the connection open.
     #[track_caller]
     pub fn assert_reset(&mut self, stream: u32, code: ErrorCode) {
         self.events();

@@ -20,7 +20,7 @@ fn bulk(length: usize) -> Bytes {
 }
 
 #[test]
-fn a_stream_stops_at_its_window_and_goes_on_with_it() {
+fn stream_stops_at_its_window_and_resumes_on_update() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 10)]);
     let stream = respond(&mut client, 1);
@@ -36,7 +36,7 @@ fn a_stream_stops_at_its_window_and_goes_on_with_it() {
 }
 
 #[test]
-fn trailers_wait_behind_data_and_data_behind_data() {
+fn queued_data_and_trailers_keep_their_order() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 4)]);
     let stream = respond(&mut client, 1);
@@ -65,7 +65,7 @@ fn trailers_wait_behind_data_and_data_behind_data() {
 }
 
 #[test]
-fn the_connections_window_holds_all_streams() {
+fn connection_window_limits_all_streams() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
     let (first, second) = (respond(&mut client, 1), respond(&mut client, 3));
@@ -80,7 +80,7 @@ fn the_connections_window_holds_all_streams() {
 }
 
 #[test]
-fn a_change_of_the_initial_window_moves_open_streams() {
+fn initial_window_change_adjusts_open_streams() {
     let mut client = Client::new();
     let stream = respond(&mut client, 1);
     client.server.send_data(stream, bulk(65_000), false).unwrap();
@@ -105,7 +105,7 @@ fn a_change_of_the_initial_window_moves_open_streams() {
 }
 
 #[test]
-fn streams_take_turns_by_frames_whoever_came_first() {
+fn streams_are_scheduled_round_robin_by_frame() {
     let mut client = Client::new();
     client
         .settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)])
@@ -133,7 +133,7 @@ fn streams_take_turns_by_frames_whoever_came_first() {
 }
 
 #[test]
-fn parts_that_leave_together_share_a_frame() {
+fn consecutive_parts_share_a_frame() {
     let mut client = Client::new();
     let (first, second) = (respond(&mut client, 1), respond(&mut client, 3));
     client.read();
@@ -165,11 +165,11 @@ fn parts_that_leave_together_share_a_frame() {
     client.server.send_data(second, bulk(5), false).unwrap();
     assert_eq!(client.read_data(), [(3, 5)]);
     client.server.send_data(second, bulk(6), true).unwrap();
-    assert_eq!(client.read_data(), [(3, 6)], "what was taken is not touched");
+    assert_eq!(client.read_data(), [(3, 6)], "output already taken is not extended");
 }
 
 #[test]
-fn small_replies_and_control_frames_pass_bulk() {
+fn small_replies_and_control_frames_overtake_bulk_data() {
     let mut client = Client::new();
     client
         .settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)])
@@ -194,7 +194,7 @@ fn small_replies_and_control_frames_pass_bulk() {
 }
 
 #[test]
-fn producers_are_woken_when_there_is_room() {
+fn producers_are_woken_when_capacity_frees_up() {
     let mut client = Client::new();
     client
         .settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 24)])
@@ -210,9 +210,13 @@ fn producers_are_woken_when_there_is_room() {
     assert_eq!(client.events(), []);
     client.read();
     assert_eq!(client.events(), [Event::Writable { stream }]);
-    assert_eq!(client.events(), [], "told once");
+    assert_eq!(client.events(), [], "signalled only once");
     client.server.notify_writable(stream);
-    assert_eq!(client.events(), [Event::Writable { stream }], "there is room already");
+    assert_eq!(
+        client.events(),
+        [Event::Writable { stream }],
+        "there is capacity already"
+    );
 }
 
 #[test]
@@ -261,7 +265,7 @@ fn all_queues_together_are_bounded() {
 }
 
 #[test]
-fn new_streams_are_refused_only_behind_many_unsent_responses() {
+fn new_streams_are_refused_only_with_many_unsent_responses() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 0)]);
     let long = respond(&mut client, 1);
@@ -279,7 +283,7 @@ fn new_streams_are_refused_only_behind_many_unsent_responses() {
 }
 
 #[test]
-fn receive_windows_are_given_back_as_data_is_used() {
+fn receive_windows_are_replenished_as_data_is_consumed() {
     let config = Config {
         stream_window: 65_536,
         connection_window: 131_072,
@@ -292,7 +296,11 @@ fn receive_windows_are_given_back_as_data_is_used() {
     }
     assert_eq!(client.events().len(), 4);
     let updates: Vec<_> = client.read().iter().map(|frame| (frame.kind, frame.stream)).collect();
-    assert_eq!(updates, [(kind::WINDOW_UPDATE, 0)], "the connection's at once");
+    assert_eq!(
+        updates,
+        [(kind::WINDOW_UPDATE, 0)],
+        "the connection window is replenished immediately"
+    );
     client.server.release(stream, 20_000);
     assert_eq!(client.read(), []);
     client.server.release(stream, 40_000);
@@ -309,7 +317,7 @@ fn receive_windows_are_given_back_as_data_is_used() {
 }
 
 #[test]
-fn padding_counts_and_is_given_back_by_itself() {
+fn padding_counts_and_is_released_automatically() {
     let config = Config {
         stream_window: 65_535,
         connection_window: 65_535,
@@ -335,7 +343,7 @@ fn padding_counts_and_is_given_back_by_itself() {
 }
 
 #[test]
-fn data_for_streams_that_are_gone_still_counts_for_the_connection() {
+fn data_for_closed_streams_counts_against_the_connection_window() {
     let config = Config {
         stream_window: 65_535,
         connection_window: 65_535,
@@ -359,7 +367,7 @@ fn data_for_streams_that_are_gone_still_counts_for_the_connection() {
 }
 
 #[test]
-fn a_response_that_does_not_move_is_reset() {
+fn stalled_response_is_reset() {
     let mut client = Client::new();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 100)]);
     let (queued, waiting, idle) = (
@@ -392,15 +400,15 @@ fn a_response_that_does_not_move_is_reset() {
     assert_eq!(
         client.server.stalled_since(),
         Some(at(59)),
-        "its RST_STREAM is not out yet"
+        "its RST_STREAM is not sent yet"
     );
     client.read();
     assert_eq!(client.server.stalled_since(), None);
-    assert!(client.server.is_open(idle), "nothing to say is no stall");
+    assert!(client.server.is_open(idle), "an idle stream is not stalled");
 }
 
 #[test]
-fn a_peer_that_reads_nothing_is_given_up() {
+fn peer_that_reads_nothing_is_closed() {
     let mut client = Client::new();
     let stream = respond(&mut client, 1);
     client.server.send_data(stream, bulk(10), true).unwrap();
@@ -411,14 +419,14 @@ fn a_peer_that_reads_nothing_is_given_up() {
 }
 
 #[test]
-fn nothing_is_read_while_output_waits_above_its_bound() {
+fn full_output_buffer_pauses_reading() {
     let mut client = Client::new();
     client
         .settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)])
         .window_update(0, 1 << 20);
     client.events();
     client.read();
-    let mut answered = 0;
+    let mut responded = 0;
     for id in 0..100 {
         client.post(2 * id + 1, true);
     }
@@ -426,9 +434,9 @@ fn nothing_is_read_while_output_waits_above_its_bound() {
     while let Some(Event::Request { stream, .. }) = events.next() {
         client.server.respond(stream, 200, &[], false).unwrap();
         client.server.send_data(stream, bulk(16_000), true).unwrap();
-        answered += 1;
+        responded += 1;
     }
-    assert!(answered > 10);
+    assert!(responded > 10);
     assert!(!client.server.wants_read());
     client.post(1_001, true);
     assert_eq!(client.events(), []);
@@ -436,5 +444,5 @@ fn nothing_is_read_while_output_waits_above_its_bound() {
         client.read();
     }
     assert!(client.server.wants_read());
-    assert_eq!(client.events().len(), 1, "parsed once there is room");
+    assert_eq!(client.events().len(), 1, "parsed once the output has drained");
 }

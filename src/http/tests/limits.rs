@@ -1,4 +1,4 @@
-//! What a hostile peer is told when it goes too far, and what an honest one may do without being told anything.
+//! Rate and size limits: a hostile peer hits them, and a well-behaved one does not.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::limits;
 
 const CALM: ErrorCode = ErrorCode::ENHANCE_YOUR_CALM;
 
-/// Repeats a frame until the connection ends; returns after how many.
+/// Repeats a frame until the connection closes; returns the number of repetitions.
 #[track_caller]
 fn flood(client: &mut Client, mut send: impl FnMut(&mut Client, u32)) -> u32 {
     for count in 0..100_000 {
@@ -23,11 +23,11 @@ fn flood(client: &mut Client, mut send: impl FnMut(&mut Client, u32)) -> u32 {
         }
         client.read();
     }
-    panic!("never told to calm down");
+    panic!("never got ENHANCE_YOUR_CALM");
 }
 
 #[test]
-fn rapid_resets() {
+fn rapid_resets_are_limited() {
     let mut client = Client::new();
     let count = flood(&mut client, |client, count| {
         let id = 2 * count + 1;
@@ -48,36 +48,36 @@ fn rapid_resets() {
     assert_eq!(client.server.closed(), None, "cancelling now and then is fine");
 }
 
-/// Clients open and cancel a watch for each thing that they wait for, on the connection that their long ones are on.
+/// Clients open and cancel a short watch for each thing they wait for, on the connection of their long-lived watches.
 #[test]
-fn watches_that_come_and_go_cost_their_connection_nothing() {
-    for is_answered in [true, false] {
+fn short_lived_watches_do_not_trip_the_reset_limit() {
+    for has_response in [true, false] {
         let mut client = Client::new();
         let long = client.open(1, false);
         for count in 1..100_000 {
-            client.now += Duration::from_secs(1) / if is_answered { 20_000 } else { 1_600 };
+            client.now += Duration::from_secs(1) / if has_response { 20_000 } else { 1_600 };
             let id = 2 * count + 1;
             let stream = client.open(id, false);
-            if is_answered {
+            if has_response {
                 client.server.respond(stream, 200, &[], false).unwrap();
                 let created = Bytes::from_static(b"created");
                 client.server.send_data(stream, created, false).unwrap();
                 client.read();
                 client.window_update(0, 7);
             }
-            // Some refuse once more what was on its way to them: fields, data, trailers.
+            // Some clients send another reset for each frame in flight: headers, data, trailers.
             for _ in 0..4 {
                 client.frame(kind::RST_STREAM, 0, id, &[0, 0, 0, 8]).events();
             }
         }
-        assert_eq!(client.server.closed(), None, "answered: {is_answered}");
+        assert_eq!(client.server.closed(), None, "has response: {has_response}");
         assert!(client.server.is_open(long));
     }
 }
 
-/// Whoever gives up answers that were made and not taken is told to calm down.
+/// Resetting streams whose responses were produced but not consumed leads to ENHANCE_YOUR_CALM.
 #[test]
-fn resets_of_answers_that_wait() {
+fn resets_of_queued_responses_are_limited() {
     let mut client = Client::new();
     let count = flood(&mut client, |client, count| {
         let id = 2 * count + 1;
@@ -91,7 +91,7 @@ fn resets_of_answers_that_wait() {
 }
 
 #[test]
-fn resets_that_the_peer_provokes() {
+fn provoked_resets_are_limited() {
     let mut client = Client::new();
     flood(&mut client, |client, count| {
         let id = 2 * count + 1;
@@ -104,7 +104,7 @@ fn resets_that_the_peer_provokes() {
 }
 
 #[test]
-fn empty_data() {
+fn empty_data_frames_are_limited() {
     let mut client = Client::new();
     client.open(1, false);
     flood(&mut client, |client, _| {
@@ -118,7 +118,7 @@ fn empty_data() {
 }
 
 #[test]
-fn settings_pings_window_updates_priorities_and_unknown_frames() {
+fn control_and_unknown_frame_floods_are_limited() {
     type Send = fn(&mut Client, u32);
     let floods: [Send; 6] = [
         |client, _| {
@@ -143,7 +143,7 @@ fn settings_pings_window_updates_priorities_and_unknown_frames() {
     for send in floods {
         flood(&mut Client::new(), send);
     }
-    // Streams that answer forgive a ping for each part of the answer, and no more.
+    // Each part of a response earns the client one ping, and no more.
     let mut client = Client::new();
     let stream = client.open(1, false);
     client.server.respond(stream, 200, &[], false).unwrap();
@@ -159,7 +159,7 @@ fn settings_pings_window_updates_priorities_and_unknown_frames() {
 }
 
 #[test]
-fn window_updates_for_what_was_sent_are_free() {
+fn window_updates_for_sent_data_are_free() {
     let mut client = Client::new();
     let stream = client.open(1, true);
     client.server.respond(stream, 200, &[], false).unwrap();
@@ -189,9 +189,10 @@ fn pings_that_measure_the_bandwidth_are_free() {
     assert_eq!(client.server.closed(), None);
 }
 
-/// gRPC's C core raises each new stream's window, and the connection's for each answer, be it trailers alone.
+/// gRPC's C core raises the window of each new stream, and the connection's for each response, even a trailers-only
+/// one.
 #[test]
-fn window_updates_of_new_streams_and_of_answers_without_data_are_free() {
+fn window_updates_for_new_streams_and_empty_responses_are_free() {
     let mut client = Client::new();
     let mut streams = Vec::new();
     for count in 0..8_000 {
@@ -207,7 +208,7 @@ fn window_updates_of_new_streams_and_of_answers_without_data_are_free() {
 }
 
 #[test]
-fn frames_for_streams_that_are_gone() {
+fn frames_for_closed_streams_are_limited() {
     let mut client = Client::new();
     let stream = client.open(1, false);
     client.server.reset(stream, ErrorCode::CANCEL);
@@ -217,7 +218,7 @@ fn frames_for_streams_that_are_gone() {
     });
     let mut client = Client::new();
     for id in 0..20_000 {
-        // An answer ahead of the request's end makes its last frame late, which is nobody's fault.
+        // A response before the end of the request makes its last frame late, which is not the client's fault.
         let stream = client.open(2 * id + 1, false);
         client.server.respond(stream, 200, &[], true).unwrap();
         client.read();
@@ -227,7 +228,7 @@ fn frames_for_streams_that_are_gone() {
 }
 
 #[test]
-fn control_frames_that_are_not_read() {
+fn unread_control_frames_are_limited() {
     let mut client = Client::new();
     let stream = client.open(1, false);
     client.server.respond(stream, 200, &[], false).unwrap();
@@ -241,7 +242,7 @@ fn control_frames_that_are_not_read() {
         }
         assert!(client.server.buffered_bytes() <= limits::HTTP_CONTROL_BYTES + 100);
     }
-    panic!("never told to calm down");
+    panic!("never got ENHANCE_YOUR_CALM");
 }
 
 #[test]
@@ -267,9 +268,9 @@ fn header_blocks_in_too_many_frames_or_too_long() {
     client.assert_goaway(CALM);
 }
 
-/// A token of 200 KB, say: only the call with it fails, and the next ones may refer to what came with it.
+/// With a 200 KB token, for example, only that call fails, and later calls may refer to its HPACK table entries.
 #[test]
-fn a_header_list_in_many_frames_that_is_too_large_ends_its_call_alone() {
+fn oversized_multi_frame_header_list_fails_only_its_call() {
     let mut client = Client::new();
     let other = client.open(1, false);
     let mut block = POST.to_vec();
@@ -281,7 +282,7 @@ fn a_header_list_in_many_frames_that_is_too_large_ends_its_call_alone() {
     client.frame(kind::HEADERS, 0, 3, parts.next().unwrap());
     while let Some(part) = parts.next() {
         assert_eq!(client.events(), []);
-        assert!(client.server.buffered_bytes() >= 16_384, "what came is counted");
+        assert!(client.server.buffered_bytes() >= 16_384, "the partial block is counted");
         let flags = if parts.peek().is_none() { flag::END_HEADERS } else { 0 };
         client.frame(kind::CONTINUATION, flags, 3, part);
     }
@@ -300,7 +301,7 @@ fn a_header_list_in_many_frames_that_is_too_large_ends_its_call_alone() {
 }
 
 #[test]
-fn header_lists_too_large_are_answered_with_431_and_the_table_stays_in_step() {
+fn oversized_header_list_gets_431_and_hpack_table_stays_in_sync() {
     let config = Config {
         max_header_list: 220,
         ..Config::default()
@@ -314,7 +315,7 @@ fn header_lists_too_large_are_answered_with_431_and_the_table_stays_in_step() {
     let frames = client.read();
     assert_eq!(frames[0].payload[..5], [8, 3, b'4', b'3', b'1']);
     assert_eq!((frames[1].kind, frames[1].stream), (kind::RST_STREAM, 1));
-    // What was cut off is in the table nonetheless.
+    // The truncated field is still in the HPACK table.
     client.frame(
         kind::HEADERS,
         flag::END_HEADERS | flag::END_STREAM,
@@ -338,7 +339,7 @@ fn streams_beyond_the_limit_are_refused_and_freed_ones_count_again() {
 }
 
 #[test]
-fn too_many_pings_are_answered_as_grpc_go_answers_them() {
+fn too_many_pings_get_the_same_goaway_as_from_grpc_go() {
     let mut client = Client::new();
     client.open(1, false);
     for _ in 0..4 {
@@ -361,7 +362,7 @@ fn too_many_pings_are_answered_as_grpc_go_answers_them() {
 }
 
 #[test]
-fn a_silent_peer_is_pinged_and_given_up() {
+fn idle_peer_is_pinged_then_closed() {
     let keepalive = Keepalive {
         interval: Duration::from_secs(60),
         ..Keepalive::default()
@@ -384,7 +385,7 @@ fn a_silent_peer_is_pinged_and_given_up() {
 }
 
 #[test]
-fn a_peer_without_a_preface_is_given_up() {
+fn peer_without_a_preface_times_out() {
     let mut client = Client::silent(Config::default());
     client.out = b"PRI * HTTP".to_vec();
     client.events();

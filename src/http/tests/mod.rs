@@ -1,4 +1,4 @@
-//! Tests of whole connections: a client that writes frames by hand.
+//! Tests of whole connections, mostly with a client that writes raw frames.
 
 mod client;
 mod flow;

@@ -13,20 +13,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use crate::http::{CloseReason, Config, Connection, ErrorCode, Event, Field, StreamKey};
 
-/// A server that does what the path says.
+/// A server whose behaviour is selected by the request path.
 struct Server {
     connection: Connection,
     bodies: HashMap<u64, (Vec<u8>, Kind)>,
     /// Bytes still to be produced for each `/produce/N`.
     producing: HashMap<u64, usize>,
-    seen: Rc<RefCell<Seen>>,
+    seen: Rc<RefCell<Counters>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct Counters {
     resets: Vec<ErrorCode>,
-    most_streams: usize,
-    most_buffered: usize,
+    max_streams: usize,
+    max_buffered: usize,
     closed: Option<CloseReason>,
     shutdown: bool,
 }
@@ -72,8 +72,8 @@ impl Server {
 
     fn note(&mut self) {
         let mut seen = self.seen.borrow_mut();
-        seen.most_streams = seen.most_streams.max(self.connection.stream_count());
-        seen.most_buffered = seen.most_buffered.max(self.connection.buffered_bytes());
+        seen.max_streams = seen.max_streams.max(self.connection.stream_count());
+        seen.max_buffered = seen.max_buffered.max(self.connection.buffered_bytes());
         seen.closed = self.connection.closed();
     }
 
@@ -94,7 +94,7 @@ impl Server {
                 }
                 self.bodies.insert(stream.to_u64(), (Vec::new(), kind));
                 if end {
-                    self.answer(stream);
+                    self.respond_to(stream);
                 }
             }
             Event::Data { stream, data, end } => {
@@ -103,16 +103,16 @@ impl Server {
                     body.extend_from_slice(&data);
                 }
                 if end {
-                    self.answer(stream);
+                    self.respond_to(stream);
                 }
             }
-            Event::Trailers { stream } => self.answer(stream),
+            Event::Trailers { stream } => self.respond_to(stream),
             Event::Reset { code, .. } => self.seen.borrow_mut().resets.push(code),
             Event::Writable { stream } => self.produce(stream),
         }
     }
 
-    fn answer(&mut self, stream: StreamKey) {
+    fn respond_to(&mut self, stream: StreamKey) {
         let Some((body, kind)) = self.bodies.remove(&stream.to_u64()) else {
             return;
         };
@@ -160,7 +160,7 @@ impl Server {
 fn with_client<F: Future<Output = ()>>(
     config: Config,
     builder: Builder,
-    test: impl FnOnce(SendRequest<Bytes>, Rc<RefCell<Seen>>) -> F,
+    test: impl FnOnce(SendRequest<Bytes>, Rc<RefCell<Counters>>) -> F,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -169,7 +169,7 @@ fn with_client<F: Future<Output = ()>>(
     let tasks = tokio::task::LocalSet::new();
     tasks.block_on(&runtime, async {
         let (near, far) = tokio::io::duplex(20_000);
-        let seen = Rc::new(RefCell::new(Seen::default()));
+        let seen = Rc::new(RefCell::new(Counters::default()));
         let connection = Connection::new(Arc::new(config), Duration::ZERO);
         let server = Server {
             connection,
@@ -203,11 +203,11 @@ async fn call(client: &SendRequest<Bytes>, path: &str, body: Bytes) -> (Response
     let mut rest = body;
     while !rest.is_empty() {
         send.reserve_capacity(rest.len());
-        let room = std::future::poll_fn(|context| send.poll_capacity(context))
+        let capacity = std::future::poll_fn(|context| send.poll_capacity(context))
             .await
             .unwrap()
             .unwrap();
-        let part = rest.split_to(room.min(rest.len()));
+        let part = rest.split_to(capacity.min(rest.len()));
         send.send_data(part, rest.is_empty()).unwrap();
     }
     let (head, mut body) = response.await.unwrap().into_parts();
@@ -222,7 +222,7 @@ async fn call(client: &SendRequest<Bytes>, path: &str, body: Bytes) -> (Response
 }
 
 #[test]
-fn requests_one_after_the_other_and_at_once() {
+fn sequential_and_concurrent_requests_are_echoed() {
     with_client(Config::default(), Builder::new(), |client, seen| async move {
         for round in 0..50 {
             let body = Bytes::from(vec![round; usize::from(round) * 100]);
@@ -238,7 +238,7 @@ fn requests_one_after_the_other_and_at_once() {
         for (index, (_, echoed, _)) in futures::future::join_all(calls).await.into_iter().enumerate() {
             assert_eq!(echoed.len(), index * 10);
         }
-        assert!(seen.borrow().most_streams > 20);
+        assert!(seen.borrow().max_streams > 20);
         assert_eq!(seen.borrow().resets, []);
     });
 }
@@ -279,8 +279,8 @@ fn a_produced_body_is_not_held_in_memory() {
         let (_, body, trailers) = call(&client, "/produce/20000000", Bytes::new()).await;
         assert_eq!(body.len(), 20_000_000);
         assert!(trailers.is_some());
-        let most = seen.borrow().most_buffered;
-        assert!(most < 1_000_000, "{most} bytes");
+        let max = seen.borrow().max_buffered;
+        assert!(max < 1_000_000, "{max} bytes");
     });
 }
 
@@ -305,7 +305,7 @@ fn a_client_that_cancels_is_noticed() {
 }
 
 #[test]
-fn an_answer_ahead_of_the_request_is_understood() {
+fn h2_accepts_a_response_before_the_request_ends() {
     with_client(Config::default(), Builder::new(), |client, _| async move {
         for _ in 0..20 {
             let mut ready = client.clone().ready().await.unwrap();
@@ -318,7 +318,7 @@ fn an_answer_ahead_of_the_request_is_understood() {
 }
 
 #[test]
-fn the_clients_settings_are_kept_to() {
+fn client_settings_are_honoured() {
     let mut builder = Builder::new();
     builder
         .header_table_size(0)
@@ -336,7 +336,7 @@ fn the_clients_settings_are_kept_to() {
 }
 
 #[test]
-fn the_servers_limit_on_streams_is_understood() {
+fn h2_honours_the_stream_limit() {
     let config = Config {
         max_concurrent_streams: 2,
         ..Config::default()
@@ -348,12 +348,12 @@ fn the_servers_limit_on_streams_is_understood() {
         for (_, echoed, _) in futures::future::join_all(calls).await {
             assert_eq!(echoed, b"x");
         }
-        assert_eq!(seen.borrow().most_streams, 2);
+        assert_eq!(seen.borrow().max_streams, 2);
     });
 }
 
 #[test]
-fn a_graceful_shutdown_is_understood() {
+fn graceful_shutdown_completes_open_streams() {
     let mut builder = Builder::new();
     builder.initial_window_size(1_000);
     with_client(Config::default(), builder, |client, seen| async move {

@@ -1,4 +1,4 @@
-//! Whole conversations, cut and interleaved at random, against what they have to come to.
+//! Property tests of whole conversations, split and interleaved at random.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use crate::http::{Config, Connection, Event, Field, fuzz};
 
 const NOW: Duration = Duration::from_secs(1);
 
-/// A request: its body's parts, whether padded, and how long its answer is.
+/// A request's body parts and padding, and the length of its response.
 #[derive(Clone, Debug)]
 struct Exchange {
     parts: Vec<Vec<u8>>,
     padding: u8,
     reply: usize,
     trailers: bool,
-    cut_headers: bool,
+    split_headers: bool,
 }
 
 fn exchange() -> impl Strategy<Value = Exchange> {
@@ -32,22 +32,22 @@ fn exchange() -> impl Strategy<Value = Exchange> {
         any::<bool>(),
         any::<bool>(),
     )
-        .prop_map(|(parts, padding, reply, trailers, cut_headers)| Exchange {
+        .prop_map(|(parts, padding, reply, trailers, split_headers)| Exchange {
             parts,
             padding,
             reply,
             trailers,
-            cut_headers,
+            split_headers,
         })
 }
 
-/// The frames of one request, as units that must not be torn apart.
+/// The frames of one request, grouped into units that must not be interleaved.
 fn request_frames(id: u32, exchange: &Exchange) -> Vec<Vec<u8>> {
     let mut block = super::client::POST.to_vec();
     block.extend_from_slice(&[0x40, 1, b'n', 3]);
     block.extend_from_slice(format!("{id:03}").as_bytes());
     let mut units = Vec::new();
-    if exchange.cut_headers {
+    if exchange.split_headers {
         let mut unit = frame_bytes(kind::HEADERS, 0, id, &block[..4]);
         unit.extend(frame_bytes(kind::CONTINUATION, flag::END_HEADERS, id, &block[4..]));
         units.push(unit);
@@ -90,7 +90,7 @@ fn interleave(exchanges: &[Exchange], order: &[u8]) -> Vec<u8> {
     wire
 }
 
-/// The server's side: collects bodies, answers each request when it is whole.
+/// The server's side: collects bodies, and responds to each complete request.
 #[derive(Default)]
 struct Served {
     bodies: BTreeMap<u32, Vec<u8>>,
@@ -190,7 +190,7 @@ fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (
         if back.is_empty() && wire.is_empty() && !connection.has_output() {
             break;
         }
-        // The answer goes in behind what is still on its way: frames stay whole, as the cut is only in how they arrive.
+        // The client's reply is appended to the bytes in flight, so frames stay intact however the input is split.
         wire = Bytes::from([&wire[..], &back].concat());
     }
     assert_eq!(connection.stream_count(), 0);
@@ -202,7 +202,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn every_conversation_comes_to_the_same_however_it_is_cut(
+    fn conversation_result_is_independent_of_input_splits(
         exchanges in proptest::collection::vec(exchange(), 1..6),
         order: [u8; 16],
         cuts in proptest::collection::vec(1usize..2_000, 1..20),
@@ -224,7 +224,7 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_entries_take_anything(input in proptest::collection::vec(any::<u8>(), 0..2_000)) {
+    fn fuzz_entry_points_do_not_panic(input in proptest::collection::vec(any::<u8>(), 0..2_000)) {
         fuzz::hpack(&input);
         fuzz::huffman_string(&input);
         fuzz::connection(&input);
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn the_connection_takes_any_frames(
+    fn arbitrary_frames_do_not_panic(
         choices: [u8; 128],
         sent in proptest::collection::vec(
             (0u8..11, any::<u8>(), 0u32..12, proptest::collection::vec(any::<u8>(), 0..40)), 0..40),
@@ -255,14 +255,14 @@ fn a_conversation_may_come_byte_by_byte() {
         padding: 3,
         reply: 2_500,
         trailers: true,
-        cut_headers: true,
+        split_headers: true,
     };
     let exchanges = [
         exchange.clone(),
         Exchange {
             padding: 0,
             trailers: false,
-            cut_headers: false,
+            split_headers: false,
             ..exchange
         },
     ];

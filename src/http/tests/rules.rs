@@ -11,9 +11,9 @@ use crate::http::{CloseReason, Config, ErrorCode, Event, Field, SendError, Sniff
 const END_HEADERS: u8 = flag::END_HEADERS;
 const WHOLE: u8 = flag::END_HEADERS | flag::END_STREAM;
 
-/// A frame that has to end the connection, sent behind a stream 1 that is open and a stream 3 that is done.
+/// Asserts that a frame causes a connection error. Stream 1 is open and stream 3 is complete.
 #[track_caller]
-fn ends(kind: u8, flags: u8, stream: u32, payload: &[u8], code: ErrorCode) {
+fn assert_connection_error(kind: u8, flags: u8, stream: u32, payload: &[u8], code: ErrorCode) {
     let mut client = Client::new();
     client.open(1, false);
     let done = client.open(3, true);
@@ -32,67 +32,67 @@ fn ends(kind: u8, flags: u8, stream: u32, payload: &[u8], code: ErrorCode) {
 }
 
 #[test]
-fn faults_that_end_the_connection() {
+fn connection_errors_send_goaway() {
     use ErrorCode as E;
-    ends(kind::DATA, 0, 0, b"x", E::PROTOCOL_ERROR);
-    ends(kind::DATA, 0, 5, b"x", E::PROTOCOL_ERROR);
-    ends(kind::DATA, 0, 2, b"x", E::PROTOCOL_ERROR);
-    ends(kind::DATA, flag::PADDED, 1, &[1], E::PROTOCOL_ERROR);
-    ends(kind::DATA, flag::PADDED, 1, &[], E::PROTOCOL_ERROR);
-    ends(kind::HEADERS, WHOLE, 0, &POST, E::PROTOCOL_ERROR);
-    ends(kind::HEADERS, WHOLE, 2, &POST, E::PROTOCOL_ERROR);
-    ends(kind::HEADERS, WHOLE, 3, &POST, E::STREAM_CLOSED);
-    ends(kind::HEADERS, WHOLE, 5, &[0xff], E::COMPRESSION_ERROR);
-    ends(
+    assert_connection_error(kind::DATA, 0, 0, b"x", E::PROTOCOL_ERROR);
+    assert_connection_error(kind::DATA, 0, 5, b"x", E::PROTOCOL_ERROR);
+    assert_connection_error(kind::DATA, 0, 2, b"x", E::PROTOCOL_ERROR);
+    assert_connection_error(kind::DATA, flag::PADDED, 1, &[1], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::DATA, flag::PADDED, 1, &[], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::HEADERS, WHOLE, 0, &POST, E::PROTOCOL_ERROR);
+    assert_connection_error(kind::HEADERS, WHOLE, 2, &POST, E::PROTOCOL_ERROR);
+    assert_connection_error(kind::HEADERS, WHOLE, 3, &POST, E::STREAM_CLOSED);
+    assert_connection_error(kind::HEADERS, WHOLE, 5, &[0xff], E::COMPRESSION_ERROR);
+    assert_connection_error(
         kind::HEADERS,
         WHOLE | flag::PRIORITY,
         5,
         &[0, 0, 0, 0],
         E::FRAME_SIZE_ERROR,
     );
-    ends(
+    assert_connection_error(
         kind::HEADERS,
         WHOLE | flag::PRIORITY,
         5,
         &[0, 0, 0, 5, 1],
         E::PROTOCOL_ERROR,
     );
-    ends(kind::HEADERS, WHOLE | flag::PADDED, 5, &[9, 0x83], E::PROTOCOL_ERROR);
-    ends(kind::PRIORITY, 0, 0, &[0; 5], E::PROTOCOL_ERROR);
-    ends(kind::PRIORITY, 0, 5, &[0; 4], E::FRAME_SIZE_ERROR);
-    ends(kind::RST_STREAM, 0, 0, &[0; 4], E::PROTOCOL_ERROR);
-    ends(kind::RST_STREAM, 0, 5, &[0; 4], E::PROTOCOL_ERROR);
-    ends(kind::RST_STREAM, 0, 1, &[0; 3], E::FRAME_SIZE_ERROR);
-    ends(kind::SETTINGS, 0, 1, &[], E::PROTOCOL_ERROR);
-    ends(kind::SETTINGS, 0, 0, &[0; 5], E::FRAME_SIZE_ERROR);
-    ends(kind::SETTINGS, flag::ACK, 0, &[0; 6], E::FRAME_SIZE_ERROR);
-    ends(kind::SETTINGS, 0, 0, &[0, 2, 0, 0, 0, 2], E::PROTOCOL_ERROR);
-    ends(kind::SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0], E::FLOW_CONTROL_ERROR);
-    ends(kind::SETTINGS, 0, 0, &[0, 5, 0, 0, 0x3f, 0xff], E::PROTOCOL_ERROR);
-    ends(kind::SETTINGS, 0, 0, &[0, 5, 1, 0, 0, 0], E::PROTOCOL_ERROR);
-    ends(kind::PUSH_PROMISE, END_HEADERS, 1, &[0, 0, 0, 2], E::PROTOCOL_ERROR);
-    ends(kind::PING, 0, 1, &[0; 8], E::PROTOCOL_ERROR);
-    ends(kind::PING, 0, 0, &[0; 7], E::FRAME_SIZE_ERROR);
-    ends(kind::GOAWAY, 0, 1, &[0; 8], E::PROTOCOL_ERROR);
-    ends(kind::GOAWAY, 0, 0, &[0; 7], E::FRAME_SIZE_ERROR);
-    ends(kind::WINDOW_UPDATE, 0, 0, &[0; 4], E::PROTOCOL_ERROR);
-    ends(kind::WINDOW_UPDATE, 0, 0, &[0; 3], E::FRAME_SIZE_ERROR);
-    ends(kind::WINDOW_UPDATE, 0, 5, &[0, 0, 0, 1], E::PROTOCOL_ERROR);
-    ends(
+    assert_connection_error(kind::HEADERS, WHOLE | flag::PADDED, 5, &[9, 0x83], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::PRIORITY, 0, 0, &[0; 5], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::PRIORITY, 0, 5, &[0; 4], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::RST_STREAM, 0, 0, &[0; 4], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::RST_STREAM, 0, 5, &[0; 4], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::RST_STREAM, 0, 1, &[0; 3], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::SETTINGS, 0, 1, &[], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::SETTINGS, 0, 0, &[0; 5], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::SETTINGS, flag::ACK, 0, &[0; 6], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::SETTINGS, 0, 0, &[0, 2, 0, 0, 0, 2], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0], E::FLOW_CONTROL_ERROR);
+    assert_connection_error(kind::SETTINGS, 0, 0, &[0, 5, 0, 0, 0x3f, 0xff], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::SETTINGS, 0, 0, &[0, 5, 1, 0, 0, 0], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::PUSH_PROMISE, END_HEADERS, 1, &[0, 0, 0, 2], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::PING, 0, 1, &[0; 8], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::PING, 0, 0, &[0; 7], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::GOAWAY, 0, 1, &[0; 8], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::GOAWAY, 0, 0, &[0; 7], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::WINDOW_UPDATE, 0, 0, &[0; 4], E::PROTOCOL_ERROR);
+    assert_connection_error(kind::WINDOW_UPDATE, 0, 0, &[0; 3], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::WINDOW_UPDATE, 0, 5, &[0, 0, 0, 1], E::PROTOCOL_ERROR);
+    assert_connection_error(
         kind::WINDOW_UPDATE,
         0,
         0,
         &[0x7f, 0xff, 0xff, 0xff],
         E::FLOW_CONTROL_ERROR,
     );
-    ends(kind::CONTINUATION, END_HEADERS, 1, &POST, E::PROTOCOL_ERROR);
-    ends(kind::DATA, 0, 1, &[0; 16_385], E::FRAME_SIZE_ERROR);
-    ends(0x77, 0, 1, &[0; 16_385], E::FRAME_SIZE_ERROR);
+    assert_connection_error(kind::CONTINUATION, END_HEADERS, 1, &POST, E::PROTOCOL_ERROR);
+    assert_connection_error(kind::DATA, 0, 1, &[0; 16_385], E::FRAME_SIZE_ERROR);
+    assert_connection_error(0x77, 0, 1, &[0; 16_385], E::FRAME_SIZE_ERROR);
 }
 
-/// A frame that has to reset its stream only; stream 1 is open, 3 is answered, 5 has sent its request.
+/// Asserts that a frame causes only a stream error. Stream 1 is open, 3 is complete, and 5 has sent its request.
 #[track_caller]
-fn resets(kind: u8, flags: u8, stream: u32, payload: &[u8], code: ErrorCode) {
+fn assert_stream_error(kind: u8, flags: u8, stream: u32, payload: &[u8], code: ErrorCode) {
     let mut client = Client::new();
     client.open(1, false);
     let done = client.open(3, true);
@@ -105,7 +105,7 @@ fn resets(kind: u8, flags: u8, stream: u32, payload: &[u8], code: ErrorCode) {
 }
 
 #[test]
-fn faults_that_reset_a_stream() {
+fn stream_errors_send_rst_stream() {
     use ErrorCode as E;
     let list = |fields: &[(&str, &str)]| {
         let fields: Vec<_> = fields
@@ -116,41 +116,41 @@ fn faults_that_reset_a_stream() {
         crate::http::hpack::Encoder::default().encode_trailers(&fields, &mut out);
         out
     };
-    resets(kind::DATA, 0, 3, b"x", E::STREAM_CLOSED);
-    resets(kind::DATA, 0, 5, b"x", E::STREAM_CLOSED);
-    resets(kind::HEADERS, WHOLE, 5, &[0x0f, 0, 0], E::STREAM_CLOSED);
-    resets(kind::HEADERS, END_HEADERS, 1, &[], E::PROTOCOL_ERROR);
-    resets(kind::HEADERS, WHOLE, 1, &POST, E::PROTOCOL_ERROR);
-    resets(kind::HEADERS, WHOLE, 7, &POST[..2], E::PROTOCOL_ERROR);
-    resets(kind::HEADERS, WHOLE, 7, &list(&[("Upper", "x")]), E::PROTOCOL_ERROR);
-    resets(
+    assert_stream_error(kind::DATA, 0, 3, b"x", E::STREAM_CLOSED);
+    assert_stream_error(kind::DATA, 0, 5, b"x", E::STREAM_CLOSED);
+    assert_stream_error(kind::HEADERS, WHOLE, 5, &[0x0f, 0, 0], E::STREAM_CLOSED);
+    assert_stream_error(kind::HEADERS, END_HEADERS, 1, &[], E::PROTOCOL_ERROR);
+    assert_stream_error(kind::HEADERS, WHOLE, 1, &POST, E::PROTOCOL_ERROR);
+    assert_stream_error(kind::HEADERS, WHOLE, 7, &POST[..2], E::PROTOCOL_ERROR);
+    assert_stream_error(kind::HEADERS, WHOLE, 7, &list(&[("Upper", "x")]), E::PROTOCOL_ERROR);
+    assert_stream_error(
         kind::HEADERS,
         WHOLE,
         7,
         &list(&[("connection", "close")]),
         E::PROTOCOL_ERROR,
     );
-    resets(
+    assert_stream_error(
         kind::HEADERS,
         WHOLE,
         7,
         &list(&[("content-length", "1")]),
         E::PROTOCOL_ERROR,
     );
-    resets(kind::WINDOW_UPDATE, 0, 1, &[0; 4], E::PROTOCOL_ERROR);
-    resets(
+    assert_stream_error(kind::WINDOW_UPDATE, 0, 1, &[0; 4], E::PROTOCOL_ERROR);
+    assert_stream_error(
         kind::WINDOW_UPDATE,
         0,
         1,
         &[0x7f, 0xff, 0xff, 0xff],
         E::FLOW_CONTROL_ERROR,
     );
-    resets(kind::PRIORITY, 0, 1, &[0; 4], E::FRAME_SIZE_ERROR);
-    resets(kind::PRIORITY, 0, 1, &[0, 0, 0, 1, 0], E::PROTOCOL_ERROR);
+    assert_stream_error(kind::PRIORITY, 0, 1, &[0; 4], E::FRAME_SIZE_ERROR);
+    assert_stream_error(kind::PRIORITY, 0, 1, &[0, 0, 0, 1, 0], E::PROTOCOL_ERROR);
 }
 
 #[test]
-fn things_that_are_ignored() {
+fn harmless_and_late_frames_are_ignored() {
     let mut client = Client::new();
     client.open(1, false);
     client.frame(0x55, 0xff, 1, b"unknown type");
@@ -190,7 +190,7 @@ fn a_wrong_preface_ends_the_connection() {
 }
 
 #[test]
-fn first_bytes_tell_the_protocol() {
+fn sniff_detects_the_protocol() {
     assert_eq!(sniff(b""), Sniffed::More);
     assert_eq!(sniff(b"PR"), Sniffed::More);
     assert_eq!(sniff(b"PRI "), Sniffed::Http2);
@@ -241,7 +241,7 @@ fn settings_and_pings_are_acknowledged() {
 }
 
 #[test]
-fn a_header_block_may_be_cut_padded_and_weighted() {
+fn header_block_may_be_split_padded_and_prioritized() {
     let mut client = Client::new();
     let padded = [&[2, 0, 0, 0, 9, 16], &POST[..1], &[0, 0]].concat();
     client.frame(kind::HEADERS, flag::PADDED | flag::PRIORITY, 1, &padded);
@@ -266,7 +266,7 @@ fn a_request_may_end_with_trailers() {
         .frame(kind::HEADERS, WHOLE, 1, &[0, 1, b'a', 1, b'b']);
     let events = client.events();
     assert_eq!(events[1], Event::Trailers { stream });
-    // The block of trailers must not be taken for the request's list when it repeats a request's block.
+    // Trailers that repeat a request's block must not corrupt the cached header list.
     client
         .frame(kind::HEADERS, END_HEADERS, 3, &POST)
         .frame(kind::HEADERS, WHOLE, 3, &POST)
@@ -281,7 +281,7 @@ fn a_request_may_end_with_trailers() {
 }
 
 #[test]
-fn an_empty_last_frame_is_taken_along_with_the_data_before_it() {
+fn empty_final_frame_is_merged_with_preceding_data() {
     let mut client = Client::new();
     let stream = client.open(1, false);
     client.data(1, b"x", false).data(1, b"", true);
@@ -375,7 +375,7 @@ fn responses_go_out_in_order_and_only_once() {
 }
 
 #[test]
-fn a_header_list_longer_than_a_frame_is_cut() {
+fn header_list_longer_than_a_frame_uses_continuation() {
     let mut client = Client::new();
     let stream = client.open(1, true);
     let long = vec![b'x'; 40_000];
@@ -403,7 +403,7 @@ fn a_header_list_longer_than_a_frame_is_cut() {
 }
 
 #[test]
-fn a_response_before_the_end_of_its_request_ends_that_too() {
+fn early_response_resets_the_unfinished_request() {
     let mut client = Client::new();
     let stream = client.open(1, false);
     client.server.respond(stream, 200, &[], true).unwrap();
@@ -414,7 +414,7 @@ fn a_response_before_the_end_of_its_request_ends_that_too() {
 }
 
 #[test]
-fn a_reset_by_the_peer_drops_what_was_queued() {
+fn peer_reset_drops_queued_data() {
     let mut client = Client::new();
     let stream = client.open(1, true);
     client.server.respond(stream, 200, &[], false).unwrap();
@@ -446,7 +446,7 @@ fn a_reset_by_the_peer_drops_what_was_queued() {
 }
 
 #[test]
-fn the_peers_table_size_is_kept_to() {
+fn peer_header_table_size_is_honoured() {
     let mut client = Client::new();
     let fields = [Field::repeated("content-type", b"application/grpc")];
     for (id, size, expected) in [(1, 4096, 0x88), (3, 0, 0x20), (5, 0, 0x88)] {
@@ -464,7 +464,7 @@ fn the_peers_table_size_is_kept_to() {
 }
 
 #[test]
-fn a_shutdown_serves_what_is_on_its_way() {
+fn shutdown_serves_requests_in_flight() {
     let mut client = Client::new();
     let first = client.open(1, true);
     client.server.shutdown(client.now);

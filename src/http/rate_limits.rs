@@ -1,5 +1,5 @@
-//! Budgets for frames that cost the server work and bring it none: the defence against floods of resets, empty DATA,
-//! SETTINGS, PING and WINDOW_UPDATE frames.
+//! Rate limits on frames that cost the server work without making progress: the defence against floods of resets (rapid
+//! reset), empty DATA, SETTINGS, PING and WINDOW_UPDATE frames.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use crate::limits;
 
 /// A token bucket: a burst, refilled at a rate.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bucket {
+pub(crate) struct TokenBucket {
     tokens: u32,
     burst: u32,
     per_second: u32,
     refilled_ms: u64,
 }
 
-impl Bucket {
+impl TokenBucket {
     pub const fn new((burst, per_second): (u32, u32)) -> Self {
         Self {
             tokens: burst,
@@ -38,47 +38,48 @@ impl Bucket {
         }
     }
 
-    /// Gives tokens back, up to the burst.
+    /// Adds tokens, up to the burst.
     #[inline]
-    pub fn give(&mut self, tokens: u32) {
+    pub fn credit(&mut self, tokens: u32) {
         self.tokens = self.tokens.saturating_add(tokens).min(self.burst);
     }
 
-    /// Time counts only while the bucket is empty or was not asked: an honest peer is never near either.
+    /// Runs only when the bucket is empty, which a well-behaved peer never causes, and credits the time since the last
+    /// refill.
     fn refill(&mut self, now: Duration) {
         let now_ms = now.as_millis() as u64;
         let elapsed_ms = now_ms.saturating_sub(self.refilled_ms);
         let tokens = elapsed_ms.saturating_mul(u64::from(self.per_second)) / 1_000;
         if tokens > 0 {
             self.refilled_ms = now_ms;
-            self.give(tokens.min(u64::from(u32::MAX)) as u32);
+            self.credit(tokens.min(u64::from(u32::MAX)) as u32);
         }
     }
 }
 
-/// The budgets of one connection.
+/// The rate limits of one connection.
 #[derive(Debug)]
-pub(crate) struct Guard {
-    /// Streams that the peer resets while it is owed an answer, or that we reset for its fault.
-    pub resets: Bucket,
-    /// DATA without a byte and without END_STREAM.
-    pub empty_data: Bucket,
-    pub settings: Bucket,
-    pub pings: Bucket,
-    pub window_updates: Bucket,
-    /// PRIORITY, unknown types, frames for streams that are gone.
-    pub idle_frames: Bucket,
+pub(crate) struct RateLimits {
+    /// Streams that the peer resets while a response is outstanding, or that we reset for its errors.
+    pub resets: TokenBucket,
+    /// Empty DATA frames without END_STREAM.
+    pub empty_data: TokenBucket,
+    pub settings: TokenBucket,
+    pub pings: TokenBucket,
+    pub window_updates: TokenBucket,
+    /// PRIORITY frames, unknown frame types, and frames for closed streams.
+    pub idle_frames: TokenBucket,
 }
 
-impl Default for Guard {
+impl Default for RateLimits {
     fn default() -> Self {
         Self {
-            resets: Bucket::new(limits::HTTP_RESETS),
-            empty_data: Bucket::new(limits::HTTP_EMPTY_DATA),
-            settings: Bucket::new(limits::HTTP_SETTINGS),
-            pings: Bucket::new(limits::HTTP_PINGS),
-            window_updates: Bucket::new(limits::HTTP_WINDOW_UPDATES),
-            idle_frames: Bucket::new(limits::HTTP_IDLE_FRAMES),
+            resets: TokenBucket::new(limits::HTTP_RESETS),
+            empty_data: TokenBucket::new(limits::HTTP_EMPTY_DATA),
+            settings: TokenBucket::new(limits::HTTP_SETTINGS),
+            pings: TokenBucket::new(limits::HTTP_PINGS),
+            window_updates: TokenBucket::new(limits::HTTP_WINDOW_UPDATES),
+            idle_frames: TokenBucket::new(limits::HTTP_IDLE_FRAMES),
         }
     }
 }
@@ -88,14 +89,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_lends_its_burst_then_its_rate() {
-        let mut bucket = Bucket::new((3, 2));
+    fn bucket_allows_its_burst_then_its_rate() {
+        let mut bucket = TokenBucket::new((3, 2));
         let at = Duration::from_millis;
         assert!((0..3).all(|_| bucket.take(at(0))));
         assert!(!bucket.take(at(499)));
         assert!(bucket.take(at(500)));
         assert!(!bucket.take(at(500)));
-        bucket.give(u32::MAX);
+        bucket.credit(u32::MAX);
         assert!((0..3).all(|_| bucket.take(at(500))));
         assert!(!bucket.take(at(600)));
         assert!((0..3).all(|_| bucket.take(at(100_000))));
