@@ -1,4 +1,4 @@
-//! Connections for what a start asks others before anything runs: blocking, and over in time.
+//! Blocking connections with a deadline, for use outside the serve cores.
 
 use crate::config::values::NetAddress;
 use crate::reactor::lookup;
@@ -9,44 +9,43 @@ use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-/// A connection, with TLS on it or without. What is read and written on it fails once its time is over.
+/// A plaintext or TLS connection. Reads and writes fail after its deadline.
 pub enum Connection {
-    /// Everybody between can read it.
-    Plain(Channel),
-    /// Only the other side can.
-    Secured(Box<StreamOwned<ClientConnection, Channel>>),
+    /// Plaintext.
+    Plain(DeadlineSocket),
+    /// TLS.
+    Tls(Box<StreamOwned<ClientConnection, DeadlineSocket>>),
 }
 
-/// A socket with a time.
-pub struct Channel {
+/// A socket with a deadline.
+pub struct DeadlineSocket {
     socket: Socket,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Connection {
-    /// Connects to the first of a place's addresses that takes it, waiting at most `patience` for that. Its time is
-    /// over at `until`, also that for finding the addresses. With `security` TLS is spoken, and one of `protocols` on
-    /// it.
+    /// Connects to the first reachable address of `address`, waiting at most `dial_timeout`. `deadline` applies to the
+    /// name lookup and to all later I/O. With `security` the connection uses TLS, and offers `protocols` through ALPN.
     pub fn dial(
-        place: &NetAddress,
+        address: &NetAddress,
         (security, protocols): (Option<&Security>, &[&str]),
-        patience: Duration,
-        until: Instant,
+        dial_timeout: Duration,
+        deadline: Instant,
     ) -> io::Result<Connection> {
-        let addresses = lookup::wait(lookup::socket_addresses(place), until)?;
-        let channel = Channel::to(&addresses, patience, until)?;
+        let addresses = lookup::wait(lookup::socket_addresses(address), deadline)?;
+        let stream = DeadlineSocket::connect(&addresses, dial_timeout, deadline)?;
         let Some(security) = security else {
-            return Ok(Connection::Plain(channel));
+            return Ok(Connection::Plain(stream));
         };
-        let session = security.connect(place.host(), protocols).map_err(io::Error::other)?;
-        Ok(Connection::Secured(Box::new(StreamOwned::new(session, channel))))
+        let session = security.connect(address.host(), protocols).map_err(io::Error::other)?;
+        Ok(Connection::Tls(Box::new(StreamOwned::new(session, stream))))
     }
 
-    /// Gives it another time.
-    pub fn set_end(&mut self, until: Instant) {
+    /// Replaces the deadline.
+    pub fn set_deadline(&mut self, deadline: Instant) {
         match self {
-            Connection::Plain(channel) => channel.until = until,
-            Connection::Secured(secured) => secured.sock.until = until,
+            Connection::Plain(stream) => stream.deadline = deadline,
+            Connection::Tls(tls) => tls.sock.deadline = deadline,
         }
     }
 }
@@ -54,8 +53,8 @@ impl Connection {
 impl Read for Connection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Connection::Plain(channel) => channel.read(buffer),
-            Connection::Secured(secured) => secured.read(buffer),
+            Connection::Plain(stream) => stream.read(buffer),
+            Connection::Tls(tls) => tls.read(buffer),
         }
     }
 }
@@ -63,55 +62,59 @@ impl Read for Connection {
 impl Write for Connection {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Connection::Plain(channel) => channel.write(bytes),
-            Connection::Secured(secured) => secured.write(bytes),
+            Connection::Plain(stream) => stream.write(bytes),
+            Connection::Tls(tls) => tls.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Connection::Plain(channel) => channel.flush(),
-            Connection::Secured(secured) => secured.flush(),
+            Connection::Plain(stream) => stream.flush(),
+            Connection::Tls(tls) => tls.flush(),
         }
     }
 }
 
-impl Channel {
-    /// To the first of these addresses that takes it.
-    pub fn to(addresses: &[SockAddr], patience: Duration, until: Instant) -> io::Result<Channel> {
-        let socket = connect_any(addresses, Instant::now() + patience.min(left(until)?))?;
-        Ok(Channel { socket, until })
+impl DeadlineSocket {
+    /// Connects to the first reachable address.
+    pub fn connect(addresses: &[SockAddr], dial_timeout: Duration, deadline: Instant) -> io::Result<DeadlineSocket> {
+        let socket = connect_any(addresses, Instant::now() + dial_timeout.min(remaining(deadline)?))?;
+        Ok(DeadlineSocket { socket, deadline })
     }
 }
 
-fn left(until: Instant) -> io::Result<Duration> {
-    let left = until.saturating_duration_since(Instant::now());
-    if left.is_zero() { Err(too_late()) } else { Ok(left) }
+fn remaining(deadline: Instant) -> io::Result<Duration> {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    if remaining.is_zero() {
+        Err(timeout_error())
+    } else {
+        Ok(remaining)
+    }
 }
 
-fn too_late() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "no answer in time")
+fn timeout_error() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")
 }
 
-/// The system says "try again" when a socket's own time-out is over.
-fn in_time<T>(result: io::Result<T>) -> io::Result<T> {
+/// Maps `EAGAIN`, which the kernel returns when a socket timeout expires, to a timeout error.
+fn map_timeout<T>(result: io::Result<T>) -> io::Result<T> {
     result.map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => too_late(),
+        io::ErrorKind::WouldBlock => timeout_error(),
         _ => error,
     })
 }
 
-impl Read for Channel {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.socket.set_read_timeout(Some(left(self.until)?))?;
-        in_time(self.socket.read(buffer))
+        self.socket.set_read_timeout(Some(remaining(self.deadline)?))?;
+        map_timeout(self.socket.read(buffer))
     }
 }
 
-impl Write for Channel {
+impl Write for DeadlineSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket.set_write_timeout(Some(left(self.until)?))?;
-        in_time(self.socket.write(bytes))
+        self.socket.set_write_timeout(Some(remaining(self.deadline)?))?;
+        map_timeout(self.socket.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -124,22 +127,22 @@ mod tests {
     use super::*;
     use std::net::TcpListener;
 
-    /// The addresses of a name are tried one after the other.
+    /// The addresses of a host are tried in order.
     #[test]
-    fn the_address_that_answers_is_taken() {
+    fn dial_falls_back_to_a_reachable_address() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let dead = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let addresses = [dead.into(), listener.local_addr().unwrap().into()];
-        let (patience, until) = (Duration::from_secs(60), Instant::now() + Duration::from_secs(60));
-        let mut connection = Channel::to(&addresses, patience, until).unwrap();
-        connection.write_all(b"asked").unwrap();
-        let mut asked = [0; 5];
-        listener.accept().unwrap().0.read_exact(&mut asked).unwrap();
-        assert_eq!(&asked, b"asked");
-        assert!(Channel::to(&addresses[..1], patience, until).is_err());
+        let (dial_timeout, deadline) = (Duration::from_secs(60), Instant::now() + Duration::from_secs(60));
+        let mut connection = DeadlineSocket::connect(&addresses, dial_timeout, deadline).unwrap();
+        connection.write_all(b"hello").unwrap();
+        let mut hello = [0; 5];
+        listener.accept().unwrap().0.read_exact(&mut hello).unwrap();
+        assert_eq!(&hello, b"hello");
+        assert!(DeadlineSocket::connect(&addresses[..1], dial_timeout, deadline).is_err());
         let port = listener.local_addr().unwrap().port();
         let host = "localhost".to_string();
-        Connection::dial(&NetAddress::Tcp { host, port }, (None, &[]), patience, until).unwrap();
+        Connection::dial(&NetAddress::Tcp { host, port }, (None, &[]), dial_timeout, deadline).unwrap();
     }
 
     #[test]
@@ -151,24 +154,24 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addresses = [&silent, &listener].map(|listener| listener.local_addr().unwrap().into());
         let long = Duration::from_secs(60);
-        let channel = Channel::to(&addresses, long, Instant::now() + long).unwrap();
-        assert_eq!(channel.socket.peer_addr().unwrap(), addresses[1]);
+        let stream = DeadlineSocket::connect(&addresses, long, Instant::now() + long).unwrap();
+        assert_eq!(stream.socket.peer_addr().unwrap(), addresses[1]);
     }
 
     #[test]
-    fn nothing_takes_longer_than_it_may() {
+    fn dial_read_and_write_fail_after_the_deadline() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = [listener.local_addr().unwrap().into()];
         let long = Duration::from_secs(60);
-        let mut connection = Channel::to(&address, long, Instant::now() + long).unwrap();
+        let mut connection = DeadlineSocket::connect(&address, long, Instant::now() + long).unwrap();
         let soon = || Instant::now() + Duration::from_millis(50);
-        connection.until = soon();
+        connection.deadline = soon();
         let silent = connection.read(&mut [0]).unwrap_err();
         assert_eq!(silent.kind(), io::ErrorKind::TimedOut, "{silent}");
-        connection.until = soon();
+        connection.deadline = soon();
         let full = connection.write_all(&vec![0; 64 << 20]).unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::TimedOut, "{full}");
-        let over = Channel::to(&address, long, Instant::now());
+        let over = DeadlineSocket::connect(&address, long, Instant::now());
         assert_eq!(over.err().map(|error| error.kind()), Some(io::ErrorKind::TimedOut));
     }
 }

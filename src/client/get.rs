@@ -1,4 +1,4 @@
-//! One GET over a connection of its own, blocking: for what a start asks other members before anything runs.
+//! A blocking HTTP GET on its own connection, for querying other members at startup.
 
 use super::connection::Connection;
 use crate::config::values::NetAddress;
@@ -7,17 +7,17 @@ use crate::tls::Security;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-/// What the server at `place` has at `path`: a head that says 200, and a body of up to `body_max` bytes, within
-/// `patience`. It is sent to nowhere else, by no proxy and no redirection. With `security` TLS is spoken.
+/// Fetches `path` from the server at `address` within `timeout`. Fails unless the status is 200 and the body has at
+/// most `body_max` bytes. Uses no proxy and follows no redirect. With `security` the connection uses TLS.
 pub fn get(
-    place: &NetAddress,
+    address: &NetAddress,
     security: Option<&Security>,
     path: &str,
-    patience: Duration,
+    timeout: Duration,
     body_max: u64,
 ) -> io::Result<(ResponseHead, Vec<u8>)> {
-    let mut connection = Connection::dial(place, (security, &[]), patience, Instant::now() + patience)?;
-    let host = place.authority();
+    let mut connection = Connection::dial(address, (security, &[]), timeout, Instant::now() + timeout)?;
+    let host = address.authority();
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     connection.write_all(request.as_bytes())?;
     let mut responses = Responses::new(body_max);
@@ -25,18 +25,18 @@ pub fn get(
     loop {
         match responses.next_event().map_err(io::Error::other)? {
             Some(ResponseEvent::Head(found)) if found.status != 200 => {
-                return Err(io::Error::other(format!("it answers with status {}", found.status)));
+                return Err(io::Error::other(format!("unexpected HTTP status {}", found.status)));
             }
             Some(ResponseEvent::Head(found)) => head = Some(found),
             Some(ResponseEvent::Body(part)) => body.extend_from_slice(&part),
             Some(ResponseEvent::End) => {
-                let head = head.ok_or_else(|| io::Error::other("a body without a head"))?;
+                let head = head.ok_or_else(|| io::Error::other("response has a body but no headers"))?;
                 return Ok((head, body));
             }
             None => {
                 let mut buffer = [0; 4096];
                 let length = connection.read(&mut buffer)?;
-                // None at all are the end, which some answers have for theirs.
+                // An empty read is EOF, which ends a response that has no declared length.
                 responses.receive(&buffer[..length]);
             }
         }
@@ -49,29 +49,30 @@ mod tests {
     use std::net::TcpListener;
     use std::os::unix::net::UnixListener;
 
-    /// What comes of an answer. Who gives it listens until the other side is done with it.
-    fn answered<S: Read + Write>(
+    /// Runs `get` against a server that sends `response`. Except for HTTP/1.0, the server waits for the client to
+    /// close.
+    fn get_from_stub<S: Read + Write>(
         accept: impl Fn() -> S + Sync,
-        place: &NetAddress,
-        answer: &'static [u8],
-        patience: Duration,
+        address: &NetAddress,
+        response: &'static [u8],
+        timeout: Duration,
     ) -> io::Result<(ResponseHead, Vec<u8>)> {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let mut stream = accept();
                 let _ = stream.read(&mut [0; 256]).unwrap();
-                // Who asked may have lost patience.
-                let _ = stream.write_all(answer);
-                if !answer.starts_with(b"HTTP/1.0") {
+                // The client may have timed out.
+                let _ = stream.write_all(response);
+                if !response.starts_with(b"HTTP/1.0") {
                     let _ = stream.read(&mut [0; 1]);
                 }
             });
-            get(place, None, "/members", patience, 8)
+            get(address, None, "/members", timeout, 8)
         })
     }
 
     #[test]
-    fn a_body_comes_whole_or_not_at_all() {
+    fn get_returns_a_complete_body_or_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         let (local, tcp) = (
@@ -80,28 +81,28 @@ mod tests {
         );
         let port = tcp.local_addr().unwrap().port();
         let host = "127.0.0.1".to_string();
-        let places = [NetAddress::Unix(path), NetAddress::Tcp { host, port }];
+        let addresses = [NetAddress::Unix(path), NetAddress::Tcp { host, port }];
         let long = Duration::from_secs(60);
         let short = Duration::from_millis(500);
-        let answer = |answer: &'static [u8], patience| {
-            let of_local = answered(|| local.accept().unwrap().0, &places[0], answer, patience);
-            let of_tcp = answered(|| tcp.accept().unwrap().0, &places[1], answer, patience);
-            let told = |answer: &io::Result<(ResponseHead, Vec<u8>)>| answer.as_ref().ok().cloned();
-            assert_eq!(told(&of_local), told(&of_tcp));
-            of_local
+        let response = |response: &'static [u8], timeout| {
+            let via_unix = get_from_stub(|| local.accept().unwrap().0, &addresses[0], response, timeout);
+            let via_tcp = get_from_stub(|| tcp.accept().unwrap().0, &addresses[1], response, timeout);
+            let outcome = |response: &io::Result<(ResponseHead, Vec<u8>)>| response.as_ref().ok().cloned();
+            assert_eq!(outcome(&via_unix), outcome(&via_tcp));
+            via_unix
         };
-        let (head, body) = answer(b"HTTP/1.1 200 OK\r\nX-Id: 7\r\nContent-Length: 2\r\n\r\n[]", long).unwrap();
+        let (head, body) = response(b"HTTP/1.1 200 OK\r\nX-Id: 7\r\nContent-Length: 2\r\n\r\n[]", long).unwrap();
         assert_eq!((head.get("x-id"), &body[..]), (Some("7"), &b"[]"[..]));
-        let (_, body) = answer(b"HTTP/1.0 200 OK\r\n\r\n[]", long).unwrap();
-        assert_eq!(&body[..], b"[]", "it ends with its connection");
-        for (wrong, patience) in [
+        let (_, body) = response(b"HTTP/1.0 200 OK\r\n\r\n[]", long).unwrap();
+        assert_eq!(&body[..], b"[]", "the body ends at EOF");
+        for (invalid, timeout) in [
             (&b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"[..], long),
             (b"HTTP/1.1 307 Away\r\nLocation: /\r\nContent-Length: 0\r\n\r\n", long),
             (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n123456789", long),
             (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[", short),
             (b"", short),
         ] {
-            assert!(answer(wrong, patience).is_err());
+            assert!(response(invalid, timeout).is_err());
         }
     }
 }

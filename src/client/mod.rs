@@ -1,4 +1,4 @@
-//! The Rust client. So far what a member needs at its start: one question at a time, blocking.
+//! Minimal blocking HTTP and gRPC clients, for requests at startup (bootstrap, discovery) and for exporting spans.
 
 pub mod connection;
 pub mod get;

@@ -1,8 +1,7 @@
-//! One unary call of gRPC over a connection of its own, blocking: for what a start asks before anything runs, and for
-//! threads that nobody waits for.
+//! A blocking unary gRPC call on its own connection, for requests at startup and from background threads.
 //!
-//! Promises: it ends in time, and what an answer may make it hold is bounded. Frames that it does not need are skipped;
-//! what it sends fits the least that any server takes.
+//! The call has a deadline, and the memory for its response is bounded. Unneeded frames are skipped. The request fits
+//! the initial frame size and flow control window of any server.
 
 use super::connection::Connection;
 use crate::config::values::NetAddress;
@@ -17,87 +16,88 @@ use std::time::{Duration, Instant};
 
 /// The stream of the call.
 const STREAM: u32 = 1;
-/// The longest frame that is taken: RFC 9113's least.
+/// The largest frame accepted: the minimum of RFC 9113.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// What the other side may send without being told that it was read.
+/// The receive window. It exceeds any accepted response, so it is never replenished.
 const WINDOW: u32 = 16 << 20;
-/// What may be sent before the other side has said anything.
-const FIRST_WINDOW: usize = (64 << 10) - 1;
+/// The initial send window, before the server's SETTINGS.
+const INITIAL_WINDOW: usize = (64 << 10) - 1;
 
-const _: () = assert!(UNARY_RESPONSE_BYTES_MAX < WINDOW as usize && UNARY_REQUEST_BYTES_MAX + 5 <= FIRST_WINDOW);
+const _: () = assert!(UNARY_RESPONSE_BYTES_MAX < WINDOW as usize && UNARY_REQUEST_BYTES_MAX + 5 <= INITIAL_WINDOW);
 
-/// Why there is no answer.
+/// The reason why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The connection.
+    /// An I/O or transport error.
     #[error("{address}: {source}")]
     Connection {
-        /// Where to.
+        /// The server's address.
         address: String,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What came is no answer of gRPC.
+    /// The request is too large, or the response is not valid gRPC.
     #[error("{address}: {reason}")]
     Protocol {
-        /// Where to.
+        /// The server's address.
         address: String,
-        /// What is wrong with it.
+        /// The violation.
         reason: String,
     },
-    /// The other side refused.
+    /// The server returned an error status.
     #[error("{address}: {message} (code {code})")]
     Status {
-        /// Where to.
+        /// The server's address.
         address: String,
-        /// gRPC's code.
+        /// The gRPC status code.
         code: u32,
-        /// Its words.
+        /// The gRPC status message.
         message: String,
     },
 }
 
-/// How long a call may take.
+/// The timeouts of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// To be connected to one of its addresses.
+    /// For connecting to one of the server's addresses.
     pub dial: Duration,
-    /// From then on.
+    /// For the request, once connected.
     pub request: Duration,
 }
 
-/// Calls the method at `path` of the server at `place`. With `security` TLS is spoken; `token` is that of a user.
+/// Calls the method `path` of the server at `target`. With `security` the connection uses TLS. `token` is an auth
+/// token.
 pub fn call<R: Message + Default>(
-    place: &NetAddress,
+    target: &NetAddress,
     security: Option<&Security>,
     token: Option<&str>,
     path: &str,
     request: &impl Message,
-    patience: Timeouts,
+    timeouts: Timeouts,
 ) -> Result<R, CallError> {
-    let address = &place.to_string();
+    let address = &target.to_string();
     let failed = |source| CallError::Connection {
         address: address.to_string(),
         source,
     };
-    let whole = patience.dial + patience.request;
+    let total = timeouts.dial + timeouts.request;
     let mut connection =
-        Connection::dial(place, (security, &["h2"]), patience.dial, Instant::now() + whole).map_err(failed)?;
-    connection.set_end(Instant::now() + patience.request);
+        Connection::dial(target, (security, &["h2"]), timeouts.dial, Instant::now() + total).map_err(failed)?;
+    connection.set_deadline(Instant::now() + timeouts.request);
     let mut call = Call {
         connection,
         headers: HeaderList::new(UNARY_HEADER_BYTES_MAX),
         decoder: Decoder::new(0),
         body: Vec::new(),
     };
-    let wrong = |reason: String| CallError::Protocol {
+    let protocol_error = |reason: String| CallError::Protocol {
         address: address.to_string(),
         reason,
     };
     let message = request.encode_to_vec();
     if message.len() > UNARY_REQUEST_BYTES_MAX {
-        return Err(wrong(format!(
-            "a request of {} bytes is too long for it",
+        return Err(protocol_error(format!(
+            "request of {} bytes exceeds the limit of {UNARY_REQUEST_BYTES_MAX}",
             message.len()
         )));
     }
@@ -106,7 +106,7 @@ pub fn call<R: Message + Default>(
         (":method", "POST"),
         (":scheme", scheme),
         (":path", path),
-        (":authority", &place.authority()),
+        (":authority", &target.authority()),
         ("content-type", "application/grpc"),
         ("te", "trailers"),
     ];
@@ -116,10 +116,10 @@ pub fn call<R: Message + Default>(
     let text = |name| call.headers.get(name).map(String::from_utf8_lossy);
     let code = text("grpc-status").and_then(|code| code.parse::<u32>().ok());
     match code {
-        None => Err(wrong("its answer has no grpc-status".to_string())),
+        None => Err(protocol_error("response has no grpc-status".to_string())),
         Some(0) => {
             let message = call.body.get(5..).unwrap_or_default();
-            R::decode(message).map_err(|error| wrong(error.to_string()))
+            R::decode(message).map_err(|error| protocol_error(error.to_string()))
         }
         Some(code) => Err(CallError::Status {
             address: address.to_string(),
@@ -129,7 +129,7 @@ pub fn call<R: Message + Default>(
     }
 }
 
-/// A call under way.
+/// A call in flight.
 struct Call {
     connection: Connection,
     /// The last headers or trailers.
@@ -177,14 +177,17 @@ impl Call {
         self.connection.read_exact(&mut head)?;
         let head = FrameHeader::parse(&head);
         if head.length > FRAME_BYTES_MAX {
-            return Err(io::Error::other(format!("a frame of {} bytes", head.length)));
+            return Err(io::Error::other(format!(
+                "frame of {} bytes exceeds the limit of {FRAME_BYTES_MAX}",
+                head.length
+            )));
         }
         let mut payload = vec![0; head.length];
         self.connection.read_exact(&mut payload)?;
         Ok((head, payload))
     }
 
-    /// Takes a frame. Whether the answer is whole.
+    /// Reads and handles one frame. Returns whether the response is complete.
     fn next(&mut self) -> io::Result<bool> {
         let (head, payload) = self.frame()?;
         match head.kind {
@@ -200,12 +203,12 @@ impl Call {
                 });
                 self.connection.write_all(&out)?;
             }
-            kind::GOAWAY => return Err(io::Error::other("it goes away")),
-            kind::RST_STREAM if head.stream == STREAM => return Err(io::Error::other("it gave the call up")),
+            kind::GOAWAY => return Err(io::Error::other("server sent GOAWAY")),
+            kind::RST_STREAM if head.stream == STREAM => return Err(io::Error::other("server reset the stream")),
             kind::DATA if head.stream == STREAM => {
                 let part = unpadded(&head, &payload)?;
                 if self.body.len() + part.len() > UNARY_RESPONSE_BYTES_MAX {
-                    return Err(io::Error::other("its answer is too long"));
+                    return Err(io::Error::other("response exceeds the size limit"));
                 }
                 self.body.extend_from_slice(part);
                 return Ok(head.has(flag::END_STREAM));
@@ -215,7 +218,7 @@ impl Call {
                 if head.has(flag::PRIORITY) {
                     block.drain(..block.len().min(5));
                 }
-                self.take_headers(head, block)?;
+                self.read_headers(head, block)?;
                 return Ok(head.has(flag::END_STREAM));
             }
             _ => {}
@@ -223,22 +226,22 @@ impl Call {
         Ok(false)
     }
 
-    fn take_headers(&mut self, mut head: FrameHeader, mut block: Vec<u8>) -> io::Result<()> {
+    fn read_headers(&mut self, mut head: FrameHeader, mut block: Vec<u8>) -> io::Result<()> {
         while !head.has(flag::END_HEADERS) {
             let (next, payload) = self.frame()?;
             if next.kind != kind::CONTINUATION || block.len() + payload.len() > UNARY_HEADER_BYTES_MAX {
-                return Err(io::Error::other("its headers do not end"));
+                return Err(io::Error::other("response header block is interrupted or too large"));
             }
             block.extend_from_slice(&payload);
             head = next;
         }
         let decoded = self.decoder.decode(&block, &mut self.headers);
-        decoded.map_err(|error| io::Error::other(format!("its headers can't be read: {error:?}")))?;
+        decoded.map_err(|error| io::Error::other(format!("failed to decode response headers: {error:?}")))?;
         Ok(())
     }
 }
 
-/// A frame's payload without what fills it up.
+/// A frame's payload without its padding.
 fn unpadded<'a>(head: &FrameHeader, payload: &'a [u8]) -> io::Result<&'a [u8]> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
@@ -262,7 +265,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, write: impl FnOnce
     out.extend_from_slice(&payload);
 }
 
-/// A string of HPACK, as it is: its length in 7 bits and more (RFC 7541 §5.1), then its bytes.
+/// Appends an HPACK string without Huffman coding: its length with a 7-bit prefix (RFC 7541 §5.1), then its bytes.
 fn literal(out: &mut Vec<u8>, text: &str) {
     let mut rest = text.len();
     if rest < 127 {
@@ -285,24 +288,24 @@ mod tests {
     use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
     use std::net::TcpListener;
 
-    const PATIENCE: Timeouts = Timeouts {
+    const TIMEOUTS: Timeouts = Timeouts {
         dial: Duration::from_secs(5),
         request: Duration::from_millis(500),
     };
 
-    /// What a server that answers any call with these bytes makes of the call.
-    fn against(answer: &[u8]) -> Result<RangeResponse, CallError> {
+    /// Makes a call to a server that responds with these raw bytes.
+    fn call_stub(response: &[u8]) -> Result<RangeResponse, CallError> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let host = "127.0.0.1".to_string();
-        let answer = answer.to_vec();
+        let response = response.to_vec();
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut start = [0; PREFACE.len()];
             stream.read_exact(&mut start).unwrap();
             assert_eq!(&start, PREFACE);
-            stream.write_all(&answer).unwrap();
-            // Until the caller has enough.
+            stream.write_all(&response).unwrap();
+            // Read until the client closes.
             let _ = io::copy(&mut stream, &mut io::sink());
         });
         let result = call(
@@ -311,7 +314,7 @@ mod tests {
             None,
             "/etcdserverpb.KV/Range",
             &RangeRequest::default(),
-            PATIENCE,
+            TIMEOUTS,
         );
         server.join().unwrap();
         result
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_taken_with_all_that_may_stand_around_it() {
+    fn response_is_decoded_despite_control_frames_and_padding() {
         let mut out = Vec::new();
         frame(&mut out, kind::SETTINGS, 0, 0, |_| {});
         frame(&mut out, kind::PING, 0, 0, |out| out.extend_from_slice(&[7; 8]));
@@ -346,16 +349,16 @@ mod tests {
             out.extend_from_slice(&[0, 0]);
         });
         out.extend(headers(flag::END_HEADERS | flag::END_STREAM, &[("grpc-status", "0")]));
-        assert_eq!(against(&out).unwrap().count, 5);
+        assert_eq!(call_stub(&out).unwrap().count, 5);
     }
 
     #[test]
-    fn what_is_no_answer_is_an_error() {
+    fn error_status_and_malformed_responses_fail_the_call() {
         let refused = headers(
             flag::END_HEADERS | flag::END_STREAM,
             &[(":status", "200"), ("grpc-status", "14"), ("grpc-message", "no leader")],
         );
-        let error = against(&refused).unwrap_err();
+        let error = call_stub(&refused).unwrap_err();
         assert!(error.to_string().ends_with("no leader (code 14)"), "{error}");
         let mut long = Vec::new();
         let head = FrameHeader {
@@ -373,7 +376,7 @@ mod tests {
         });
         let no_status = headers(flag::END_HEADERS | flag::END_STREAM, &[(":status", "502")]);
         let endless = headers(0, &[("a", "b")]);
-        for answer in [
+        for response in [
             long,
             bad_padding,
             reset,
@@ -382,7 +385,7 @@ mod tests {
             b"HTTP/1.1 200 OK\r\n".to_vec(),
             Vec::new(),
         ] {
-            assert!(against(&answer).is_err(), "{answer:?}");
+            assert!(call_stub(&response).is_err(), "{response:?}");
         }
     }
 }
