@@ -1,4 +1,4 @@
-//! The replicated state of users and roles. Each request does exactly what etcd's members do with it.
+//! The replicated auth store: users and roles. Each request has exactly the effect that it has on an etcd member.
 
 use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
@@ -28,54 +28,54 @@ pub struct Accounts {
     revision: u64,
     users: BTreeMap<String, authpb::User>,
     roles: BTreeMap<String, Role>,
-    /// Of use while authentication is on.
+    /// Meaningful only while authentication is enabled.
     permissions: Arc<Permissions>,
     changed: BTreeSet<Name>,
     is_revision_changed: bool,
     is_enabled_changed: bool,
 }
 
-/// What a checkpoint writes by a name of its own.
+/// A user or role, each of which a checkpoint stores under its own key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
     User(String),
     Role(String),
 }
 
-/// What changed since the last checkpoint, in etcd's form; no value is a deletion.
+/// A change since the last checkpoint, in etcd's encoding. A value of `None` is a deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A user.
     User(String, Option<Vec<u8>>),
     /// A role.
     Role(String, Option<Vec<u8>>),
-    /// Whether authentication is on.
+    /// Whether authentication is enabled.
     Enabled(bool),
-    /// How often users and roles have changed.
+    /// The auth revision.
     Revision(u64),
 }
 
-/// What a request about users and roles is answered with.
+/// The result of applying an Auth request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthResponse {
-    /// It was done.
+    /// Success, with nothing to return.
     Done,
-    /// Whether authentication is on, and how often users and roles have changed.
+    /// Whether authentication is enabled, and the auth revision.
     Status(bool, u64),
     /// Names of users, or of roles, sorted.
     Names(Vec<String>),
-    /// What a role permits.
+    /// The permissions of a role.
     Permissions(Vec<Permission>),
-    /// The token of who logged in; of use if its first part was drawn by who proposed it.
+    /// The simple token of a login. It is usable only if the proposer supplied its random prefix.
     Token(String),
 }
 
-type Answered = Result<AuthResponse, AuthError>;
+type AuthResult = Result<AuthResponse, AuthError>;
 
-/// When an entry is applied, for what it does to tokens.
+/// The log position and time at which an entry is applied, for issuing tokens.
 #[derive(Clone, Copy, Debug)]
-struct Moment {
-    /// The index of the entry before it, which etcd's tokens end with.
+struct ApplyPoint {
+    /// The index of the previous entry, which is the suffix of etcd's simple tokens.
     index: u64,
     now: Duration,
 }
@@ -101,59 +101,59 @@ impl Default for Accounts {
 }
 
 impl Accounts {
-    /// From now on tokens live so long from their last use; those given out go.
-    pub fn set_token_life(&mut self, life: Duration) {
-        Arc::make_mut(&mut self.permissions).tokens = Tokens::new(life);
+    /// Sets how long simple tokens stay valid after their last use, and revokes all existing ones.
+    pub fn set_token_life(&mut self, ttl: Duration) {
+        Arc::make_mut(&mut self.permissions).tokens = Tokens::new(ttl);
     }
 
-    /// What guards reads and writes; `None` while authentication is off.
+    /// The permissions that guard reads and writes; `None` while authentication is disabled.
     pub fn permissions(&self) -> Option<&Arc<Permissions>> {
         self.is_enabled.then_some(&self.permissions)
     }
 
-    /// How often users and roles have changed.
+    /// The auth revision, which increases with every change to a user or role.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Takes over a stored user at boot.
+    /// Restores a stored user at startup.
     pub fn restore_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let user = authpb::User::decode(value).map_err(|_| "a user that is no authpb.User")?;
-        let name = stored_name(key, &user.name).ok_or("a user of another name")?;
+        let name = stored_name(key, &user.name).ok_or("user name does not match its key")?;
         self.users.insert(name, user);
         Ok(())
     }
 
-    /// Takes over a stored role at boot.
+    /// Restores a stored role at startup.
     pub fn restore_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let role = Role::decode(value).map_err(|_| "a role that is no authpb.Role")?;
-        let name = stored_name(key, &role.name).ok_or("a role of another name")?;
+        let name = stored_name(key, &role.name).ok_or("role name does not match its key")?;
         self.roles.insert(name, role);
         Ok(())
     }
 
-    /// Takes over at boot how often users and roles have changed.
+    /// Restores the auth revision at startup.
     pub fn restore_revision(&mut self, value: &[u8]) -> Result<(), &'static str> {
-        let bytes = value.try_into().map_err(|_| "an auth revision that is no number")?;
+        let bytes = value.try_into().map_err(|_| "auth revision is not an 8-byte integer")?;
         self.revision = u64::from_be_bytes(bytes).max(1);
         Ok(())
     }
 
-    /// Takes over at boot whether authentication is on.
+    /// Restores at startup whether authentication is enabled.
     pub fn restore_enabled(&mut self, value: &[u8]) {
         self.is_enabled = value == [1];
     }
 
-    /// Everything was taken over. etcd keeps no account of when a password was changed: as far as is known, just now.
+    /// Completes the restore. etcd does not record when a password changed, so such users get the current revision.
     pub fn restored(&mut self) {
         for (name, user) in self.users.iter_mut().filter(|(_, user)| user.changed_revision == 0) {
             user.changed_revision = self.revision;
             self.changed.insert(Name::User(name.clone()));
         }
-        self.permit_all();
+        self.recompute_all_permissions();
     }
 
-    /// What changed since the last call.
+    /// Returns the changes since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let stored = |name| match name {
             Name::User(name) => {
@@ -175,28 +175,29 @@ impl Accounts {
         changes
     }
 
-    /// Carries out a request about users and roles; `None` if it is none. `before` is the index of the entry before it.
-    pub fn apply(&mut self, request: &InternalRaftRequest, before: u64, now: Duration) -> Option<Answered> {
-        // Every entry is asked this, and most are about keys.
-        if !is_about_users(request) {
+    /// Applies an Auth request; returns `None` for any other request. `before` is the index of the previous entry.
+    pub fn apply(&mut self, request: &InternalRaftRequest, before: u64, now: Duration) -> Option<AuthResult> {
+        // Fast path: this runs for every entry, and most are KV requests.
+        if !is_auth_request(request) {
             return None;
         }
         let permissions = self.permissions().cloned();
         let principal = permissions.as_ref().map(|permissions| permissions.proposer(request));
-        if let Some(answer) = self.apply_open(request, principal.as_ref(), Moment { index: before, now }) {
-            return Some(answer);
+        if let Some(response) = self.apply_unprivileged(request, principal.as_ref(), ApplyPoint { index: before, now })
+        {
+            return Some(response);
         }
         let permitted = principal.map_or(Ok(()), |principal| principal.may_administer());
-        Some(permitted.and_then(|()| self.manage(request)))
+        Some(permitted.and_then(|()| self.apply_admin(request)))
     }
 
-    /// What others than root may ask, too.
-    fn apply_open(
+    /// Applies the requests that do not always require the root role; returns `None` for the others.
+    fn apply_unprivileged(
         &mut self,
         request: &InternalRaftRequest,
         principal: Option<&Principal<'_>>,
-        at: Moment,
-    ) -> Option<Answered> {
+        at: ApplyPoint,
+    ) -> Option<AuthResult> {
         if request.auth_status.is_some() {
             return Some(Ok(AuthResponse::Status(self.is_enabled, self.revision)));
         }
@@ -204,21 +205,21 @@ impl Accounts {
             return Some(self.authenticate(request, at));
         }
         if let Some(AuthUserGetRequest { name }) = &request.auth_user_get {
-            let refusal =
+            let denial =
                 principal.and_then(|principal| principal.may_administer().err().filter(|_| principal.name != name));
-            return Some(refusal.map_or_else(|| self.user_roles(name), Err));
+            return Some(denial.map_or_else(|| self.user_roles(name), Err));
         }
         if let Some(AuthRoleGetRequest { role }) = &request.auth_role_get {
             let has_role = |name: &str| self.users.get(name).is_some_and(|user| user.roles.contains(role));
-            let refusal =
+            let denial =
                 principal.and_then(|principal| principal.may_administer().err().filter(|_| !has_role(principal.name)));
-            return Some(refusal.map_or_else(|| self.role_permissions(role), Err));
+            return Some(denial.map_or_else(|| self.role_permissions(role), Err));
         }
         None
     }
 
-    /// What only root may ask.
-    fn manage(&mut self, request: &InternalRaftRequest) -> Answered {
+    /// Applies the requests that require the root role.
+    fn apply_admin(&mut self, request: &InternalRaftRequest) -> AuthResult {
         if request.auth_enable.is_some() {
             self.enable()
         } else if request.auth_disable.is_some() {
@@ -249,7 +250,7 @@ impl Accounts {
         }
     }
 
-    fn enable(&mut self) -> Answered {
+    fn enable(&mut self) -> AuthResult {
         if self.is_enabled {
             return Ok(AuthResponse::Done);
         }
@@ -258,20 +259,20 @@ impl Accounts {
             return Err(AuthError::NoRootRole);
         }
         (self.is_enabled, self.is_enabled_changed) = (true, true);
-        self.permit_all();
+        self.recompute_all_permissions();
         Ok(AuthResponse::Done)
     }
 
     fn disable(&mut self) {
         if self.is_enabled {
             (self.is_enabled, self.is_enabled_changed) = (false, true);
-            self.count_change();
+            self.bump_revision();
             Arc::make_mut(&mut self.permissions).tokens.clear();
         }
     }
 
     /// The password was checked before this was proposed.
-    fn authenticate(&mut self, request: &InternalAuthenticateRequest, at: Moment) -> Answered {
+    fn authenticate(&mut self, request: &InternalAuthenticateRequest, at: ApplyPoint) -> AuthResult {
         if !self.is_enabled {
             return Err(AuthError::NotEnabled);
         }
@@ -280,20 +281,20 @@ impl Accounts {
             return Err(AuthError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, at.index);
-        // Members whose tokens are signed propose none.
+        // With JWT authentication the proposal has no simple token.
         if !request.simple_token.is_empty() {
             let tokens = &mut Arc::make_mut(&mut self.permissions).tokens;
-            tokens.give(token.as_bytes(), &request.name, at.now);
+            tokens.issue(token.as_bytes(), &request.name, at.now);
         }
         Ok(AuthResponse::Token(token))
     }
 
-    fn user_roles(&self, name: &str) -> Answered {
+    fn user_roles(&self, name: &str) -> AuthResult {
         let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
         Ok(AuthResponse::Names(user.roles.clone()))
     }
 
-    fn role_permissions(&self, name: &str) -> Answered {
+    fn role_permissions(&self, name: &str) -> AuthResult {
         let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
         Ok(AuthResponse::Permissions(match name {
             ROOT => vec![Permission {
@@ -305,7 +306,7 @@ impl Accounts {
         }))
     }
 
-    fn add_user(&mut self, request: &AuthUserAddRequest) -> Answered {
+    fn add_user(&mut self, request: &AuthUserAddRequest) -> AuthResult {
         if request.name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
@@ -329,42 +330,42 @@ impl Accounts {
         Ok(AuthResponse::Done)
     }
 
-    fn delete_user(&mut self, name: &str) -> Answered {
+    fn delete_user(&mut self, name: &str) -> AuthResult {
         if self.is_enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        Arc::make_mut(&mut self.permissions).tokens.take(name);
+        Arc::make_mut(&mut self.permissions).tokens.revoke(name);
         self.user_changed(name);
         Ok(AuthResponse::Done)
     }
 
-    fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Answered {
+    fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> AuthResult {
         let user = self.users.get_mut(&request.name).ok_or(AuthError::UserNotFound)?;
         user.password = match has_password(user) {
             true => password(&request.hashed_password)?,
             false => Bytes::new(),
         };
         user.changed_revision = self.revision + 1;
-        Arc::make_mut(&mut self.permissions).tokens.take(&request.name);
+        Arc::make_mut(&mut self.permissions).tokens.revoke(&request.name);
         self.user_changed(&request.name);
         Ok(AuthResponse::Done)
     }
 
-    fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Answered {
+    fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> AuthResult {
         let user = self.users.get_mut(&request.user).ok_or(AuthError::UserNotFound)?;
         if request.role != ROOT && !self.roles.contains_key(&request.role) {
             return Err(AuthError::RoleNotFound);
         }
-        let Err(place) = user.roles.binary_search(&request.role) else {
+        let Err(position) = user.roles.binary_search(&request.role) else {
             return Ok(AuthResponse::Done);
         };
-        user.roles.insert(place, request.role.clone());
+        user.roles.insert(position, request.role.clone());
         self.user_changed(&request.user);
         Ok(AuthResponse::Done)
     }
 
-    fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Answered {
+    fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> AuthResult {
         if self.is_enabled && request.name == ROOT && request.role == ROOT {
             return Err(AuthError::InvalidManagement);
         }
@@ -378,7 +379,7 @@ impl Accounts {
         Ok(AuthResponse::Done)
     }
 
-    fn add_role(&mut self, name: &str) -> Answered {
+    fn add_role(&mut self, name: &str) -> AuthResult {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
@@ -394,23 +395,23 @@ impl Accounts {
         Ok(AuthResponse::Done)
     }
 
-    fn delete_role(&mut self, name: &str) -> Answered {
+    fn delete_role(&mut self, name: &str) -> AuthResult {
         if self.is_enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-        // Who had it is looked up before it goes from there.
+        // This finds the role's users, so it must run before the role is removed from them.
         self.role_changed(name);
         for (user, account) in &mut self.users {
-            if let Some(place) = account.roles.iter().position(|role| role == name) {
-                account.roles.remove(place);
+            if let Some(position) = account.roles.iter().position(|role| role == name) {
+                account.roles.remove(position);
                 self.changed.insert(Name::User(user.clone()));
             }
         }
         Ok(AuthResponse::Done)
     }
 
-    fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> Answered {
+    fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> AuthResult {
         let granted = request.perm.as_ref().ok_or(AuthError::PermissionNotGiven)?;
         let end = RangeEnd::from_request(&granted.range_end);
         if granted.key.is_empty() || end.is_empty(&granted.key) {
@@ -418,7 +419,7 @@ impl Accounts {
         }
         let role = self.roles.get_mut(&request.name).ok_or(AuthError::RoleNotFound)?;
         let permissions = &mut role.key_permission;
-        // Of those that begin at one key etcd looks at the first alone.
+        // Among permissions with the same start key, etcd compares only the first.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
             Some(same) if (&same.key, &same.range_end) == (&granted.key, &granted.range_end) => {
@@ -426,20 +427,20 @@ impl Accounts {
             }
             _ => {
                 let last = permissions.partition_point(|permission| permission.key <= granted.key);
-                // The entry's own bytes would keep others in memory that share their allocation.
-                let kept = Permission {
+                // Copy: the entry's bytes would keep their whole shared allocation alive.
+                let copied = Permission {
                     key: Bytes::copy_from_slice(&granted.key),
                     range_end: Bytes::copy_from_slice(&granted.range_end),
                     ..*granted
                 };
-                permissions.insert(last, kept);
+                permissions.insert(last, copied);
             }
         }
         self.role_changed(&request.name);
         Ok(AuthResponse::Done)
     }
 
-    fn revoke_permission(&mut self, request: &AuthRoleRevokePermissionRequest) -> Answered {
+    fn revoke_permission(&mut self, request: &AuthRoleRevokePermissionRequest) -> AuthResult {
         let role = self.roles.get_mut(&request.role).ok_or(AuthError::RoleNotFound)?;
         let before = role.key_permission.len();
         role.key_permission
@@ -451,16 +452,16 @@ impl Accounts {
         Ok(AuthResponse::Done)
     }
 
-    fn count_change(&mut self) {
+    fn bump_revision(&mut self) {
         self.revision += 1;
         self.is_revision_changed = true;
         Arc::make_mut(&mut self.permissions).revision = self.revision;
     }
 
     fn user_changed(&mut self, name: &str) {
-        self.count_change();
+        self.bump_revision();
         self.changed.insert(Name::User(name.into()));
-        self.permit(|user, _| user == name);
+        self.recompute_permissions(|user, _| user == name);
         if !self.users.contains_key(name) {
             let permissions = Arc::make_mut(&mut self.permissions);
             Arc::make_mut(&mut permissions.users).remove(name);
@@ -468,34 +469,38 @@ impl Accounts {
     }
 
     fn role_changed(&mut self, name: &str) {
-        self.count_change();
+        self.bump_revision();
         self.changed.insert(Name::Role(name.into()));
-        self.permit(|_, account| account.roles.iter().any(|role| role == name));
+        self.recompute_permissions(|_, account| account.roles.iter().any(|role| role == name));
     }
 
-    /// Works out anew what all users may do.
-    fn permit_all(&mut self) {
+    /// Recomputes the effective permissions of all users.
+    fn recompute_all_permissions(&mut self) {
         let permissions = Arc::make_mut(&mut self.permissions);
         (permissions.revision, permissions.users) = (self.revision, Arc::default());
-        self.permit(|_, _| true);
+        self.recompute_permissions(|_, _| true);
     }
 
-    /// Works out anew what some users may do, if anybody asks.
-    fn permit(&mut self, is_meant: impl Fn(&str, &authpb::User) -> bool) {
+    /// Recomputes the effective permissions of the selected users, if authentication is enabled.
+    fn recompute_permissions(&mut self, is_selected: impl Fn(&str, &authpb::User) -> bool) {
         if !self.is_enabled {
             return;
         }
-        let mut meant = self.users.iter().filter(|(name, user)| is_meant(name, user)).peekable();
-        if meant.peek().is_some() {
+        let mut selected = self
+            .users
+            .iter()
+            .filter(|(name, user)| is_selected(name, user))
+            .peekable();
+        if selected.peek().is_some() {
             let users = Arc::make_mut(&mut Arc::make_mut(&mut self.permissions).users);
             let roles = &self.roles;
-            users.extend(meant.map(|(name, user)| (name.as_str().into(), Arc::new(User::new(user, roles)))));
+            users.extend(selected.map(|(name, user)| (name.as_str().into(), Arc::new(User::new(user, roles)))));
         }
     }
 }
 
-/// Whether a request is one of the Auth service.
-fn is_about_users(request: &InternalRaftRequest) -> bool {
+/// Whether a request belongs to the Auth service.
+fn is_auth_request(request: &InternalRaftRequest) -> bool {
     request.auth_status.is_some()
         || request.authenticate.is_some()
         || request.auth_user_get.is_some()
@@ -515,20 +520,20 @@ fn is_about_users(request: &InternalRaftRequest) -> bool {
         || request.auth_role_list.is_some()
 }
 
-/// The name of a new user or role that is longer than a page file's keys, which etcd's are not. A member can't apply
-/// such a request.
+/// Returns the name of a new user or role if it exceeds the page file's key limit. etcd accepts such names, but ringd
+/// cannot apply the request.
 pub fn name_too_long(request: &InternalRaftRequest) -> Option<&str> {
     let user = request.auth_user_add.as_ref().map(|user| user.name.as_str());
     let role = request.auth_role_add.as_ref().map(|role| role.name.as_str());
     user.or(role).filter(|name| name.len() > KEY_MAX_BYTES)
 }
 
-/// The hash of a password, as it is proposed.
+/// Decodes the base64 password hash of a proposal.
 fn password(hash: &str) -> Result<Bytes, AuthError> {
     STANDARD.decode(hash).map(Bytes::from).map_err(|_| AuthError::BadHash)
 }
 
-/// The name of a stored user or role, which stands in its key and its value.
+/// The name of a stored user or role, if its key and its value agree on it.
 fn stored_name(key: &[u8], name: &[u8]) -> Option<String> {
     let name = std::str::from_utf8(name).ok().filter(|_| key == name)?;
     Some(name.into())

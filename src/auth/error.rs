@@ -1,24 +1,24 @@
-//! Why a request about users, or in the name of one, is refused.
+//! Authentication and authorization errors.
 
-/// A refusal; `Display` gives the text that etcd puts on the wire.
+/// An auth error. `Display` gives the text that etcd sends to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    /// Authentication is to be turned on, and there is no user `root`.
+    /// Authentication cannot be enabled without the user `root`.
     #[error("etcdserver: root user does not exist")]
     NoRootUser,
-    /// Authentication is to be turned on, and `root` has not the role `root`.
+    /// Authentication cannot be enabled unless the user `root` has the role `root`.
     #[error("etcdserver: root user does not have root role")]
     NoRootRole,
-    /// The name is taken.
+    /// A user with this name exists.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// A user without a name; also who asks without having logged in.
+    /// The user name is empty, or the caller is anonymous.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
     /// There is no such user.
     #[error("etcdserver: user name not found")]
     UserNotFound,
-    /// The name is taken.
+    /// A role with this name exists.
     #[error("etcdserver: role name already exists")]
     RoleExists,
     /// There is no such role.
@@ -30,31 +30,31 @@ pub enum AuthError {
     /// Wrong name or password.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     AuthFailed,
-    /// A grant of nothing.
+    /// A grant request contains no permission.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
-    /// The user may not.
+    /// The user lacks the required permission.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
-    /// The user has not the role that is to be taken.
+    /// The user does not have the role to revoke.
     #[error("etcdserver: role is not granted to the user")]
     RoleNotGranted,
-    /// The role has not the permission that is to be taken.
+    /// The role does not have the permission to revoke.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// There is nothing to log in for.
+    /// A login was attempted while authentication is disabled.
     #[error("etcdserver: authentication is not enabled")]
     NotEnabled,
-    /// A token that nobody has.
+    /// The token is unknown, invalid or expired.
     #[error("etcdserver: invalid auth token")]
     InvalidToken,
-    /// It would leave nobody in charge, or is no interval.
+    /// The request would remove the root user or role while authentication is enabled, or has an invalid key range.
     #[error("etcdserver: invalid auth management")]
     InvalidManagement,
-    /// Users or roles have changed since the request was let in; it can be made again.
+    /// The auth revision changed after the request was authenticated; the request can be retried.
     #[error("etcdserver: revision of auth store is old")]
     OldRevision,
-    /// The hash of a password is no base64. etcd has this text for it.
+    /// The password hash is not valid base64. etcd returns this text for that case.
     #[error("auth: authentication failed, password was given for no password user")]
     BadHash,
 }

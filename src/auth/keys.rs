@@ -1,4 +1,4 @@
-//! A set of keys made of intervals, such as a user may read.
+//! A set of key ranges, such as those that a user may read.
 
 use super::search_tree::SearchTree;
 use crate::proto::interval::RangeEnd;
@@ -6,16 +6,16 @@ use crate::proto::interval::RangeEnd;
 /// The union of some intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeySet {
-    /// Sorted, with a gap between each two.
+    /// Sorted, disjoint and not adjacent.
     union: Vec<Interval>,
-    /// As they were given, for [`SearchTree`]: starts and ends.
-    given: Vec<Given>,
+    /// The original intervals in their original order, for [`SearchTree`].
+    original: Vec<RawInterval>,
 }
 
-/// A start and an end; an empty end is none.
-type Given = (Box<[u8]>, Box<[u8]>);
+/// A start and an end; an empty end is unbounded.
+type RawInterval = (Box<[u8]>, Box<[u8]>);
 
-/// From a start, included, to an end, excluded; `None` for no end.
+/// A half-open interval. An end of `None` is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Interval {
     start: Box<[u8]>,
@@ -23,16 +23,17 @@ struct Interval {
 }
 
 impl Interval {
-    /// Whether its keys go on until `key`, itself excluded.
+    /// Whether the interval extends at least up to `key`, exclusive.
     fn reaches(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_none_or(|end| &end[..] >= key)
     }
 }
 
 impl KeySet {
-    /// The union of intervals in the form of permissions. Those without a start, or that end before it, hold nothing.
+    /// Builds the union of `(key, range_end)` pairs. A pair with an empty start, or no end after its start, adds no
+    /// keys.
     pub fn new<'a>(intervals: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> KeySet {
-        let given = intervals.map(|(start, range_end)| {
+        let original = intervals.map(|(start, range_end)| {
             let end = match RangeEnd::from_request(range_end) {
                 RangeEnd::Single => [start, b"\0"].concat().into(),
                 RangeEnd::Before(end) => end.into(),
@@ -40,9 +41,9 @@ impl KeySet {
             };
             (start.into(), end)
         });
-        let given: Vec<Given> = given.collect();
-        let holds_keys = |(start, end): &&Given| !start.is_empty() && (end.is_empty() || end > start);
-        let intervals = given.iter().filter(holds_keys).map(|(start, end)| Interval {
+        let original: Vec<RawInterval> = original.collect();
+        let is_nonempty = |(start, end): &&RawInterval| !start.is_empty() && (end.is_empty() || end > start);
+        let intervals = original.iter().filter(is_nonempty).map(|(start, end)| Interval {
             start: start.clone(),
             end: (!end.is_empty()).then(|| end.clone()),
         });
@@ -60,21 +61,21 @@ impl KeySet {
                 _ => union.push(next),
             }
         }
-        KeySet { union, given }
+        KeySet { union, original }
     }
 
-    /// Whether it holds all keys of a request's interval. Of one without keys that is what etcd says.
+    /// Whether the set contains every key of a request's range. For an empty range, returns etcd's result.
     pub fn contains(&self, start: &[u8], range_end: &[u8]) -> bool {
         if RangeEnd::from_request(range_end).is_empty(start) {
-            let given = self.given.iter().map(|(start, end)| (&start[..], &end[..]));
-            return SearchTree::new(given).finds((start, range_end));
+            let original = self.original.iter().map(|(start, end)| (&start[..], &end[..]));
+            return SearchTree::new(original).intersects((start, range_end));
         }
         let next = self.union.partition_point(|interval| &interval.start[..] <= start);
         let Some(interval) = next.checked_sub(1).map(|at| &self.union[at]) else {
             return false;
         };
-        let holds_start = interval.end.as_ref().is_none_or(|end| start < &end[..]);
-        holds_start
+        let contains_start = interval.end.as_ref().is_none_or(|end| start < &end[..]);
+        contains_start
             && match RangeEnd::from_request(range_end) {
                 RangeEnd::Single => true,
                 RangeEnd::Before(end) => interval.reaches(end),
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Short keys over a small alphabet, so that intervals meet.
+    /// Short keys over a small alphabet, so that intervals overlap.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop::sample::select(vec![0u8, 1, 2]), 1..4)
     }
@@ -98,10 +99,10 @@ mod tests {
     }
 
     proptest! {
-        /// A range is held exactly when each key in it is in one of the intervals. The keys are all those that
-        /// intervals over this alphabet can tell apart.
+        /// A range is contained exactly when each of its keys is in one of the intervals. The test enumerates all keys
+        /// that intervals over this alphabet can distinguish.
         #[test]
-        fn holds_what_the_intervals_hold(
+        fn contains_matches_a_key_by_key_check(
             intervals in prop::collection::vec((key(), end()), 0..6),
             (start, range_end) in (key(), end()),
         ) {
@@ -113,16 +114,16 @@ mod tests {
                 keys.extend(longer);
             }
             let is_in = |start: &[u8], end: &[u8], key: &[u8]| RangeEnd::from_request(end).contains(start, key);
-            let is_held = |key: &[u8]| intervals.iter().any(|(start, end)| is_in(start, end, key));
+            let is_covered = |key: &[u8]| intervals.iter().any(|(start, end)| is_in(start, end, key));
             let wanted: Vec<_> = keys.iter().filter(|key| is_in(&start, &range_end, key)).collect();
             prop_assume!(!RangeEnd::from_request(&range_end).is_empty(&start));
-            let expected = wanted.iter().all(|key| is_held(key));
+            let expected = wanted.iter().all(|key| is_covered(key));
             prop_assert_eq!(set.contains(&start, &range_end), expected);
         }
     }
 
     #[test]
-    fn nothing_is_held_by_an_empty_start() {
+    fn intervals_with_empty_start_or_inverted_bounds_contain_nothing() {
         let set = KeySet::new([(&b""[..], &b"\0"[..]), (b"b", b"a")].into_iter());
         assert!(set.union.is_empty());
         assert!(!set.contains(b"a", b"") && !set.contains(b"b", b""));

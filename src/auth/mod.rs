@@ -1,7 +1,8 @@
-//! Who may do what: users, roles and permissions, and the rule that all reads and writes go by.
+//! Role-based access control (RBAC): users, roles, permissions and simple tokens.
 //!
-//! [`Accounts`] is replicated state, changed by apply alone. What the cores that serve need of it is [`Permissions`]:
-//! immutable, and published together with the data that it guards. [`Principal`] is one user as of one of these, or nobody.
+//! [`Accounts`] is replicated state, changed only by apply. Serve cores use [`Permissions`], an immutable snapshot that
+//! is published together with the data that it guards. A [`Principal`] is a user, or an anonymous caller, as of one
+//! such snapshot.
 
 mod accounts;
 mod error;
@@ -15,5 +16,5 @@ pub use error::AuthError;
 pub use permissions::{Permissions, Principal, User};
 pub use tokens::Tokens;
 
-/// The user, and the role, that may do everything.
+/// The name of the superuser and of its role.
 pub const ROOT: &str = "root";

@@ -1,4 +1,4 @@
-//! What of users and roles decides requests: immutable, for as long as nothing of them changes.
+//! Authorization checks against an immutable snapshot of users and roles.
 
 use super::ROOT;
 use super::error::AuthError;
@@ -12,21 +12,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What there is while authentication is on.
+/// A snapshot of users, effective permissions and simple tokens. It is published while authentication is enabled.
 #[derive(Clone, Debug)]
 pub struct Permissions {
-    /// Rises with every change of a user or a role.
+    /// The auth revision, which increases with every change to a user or role.
     pub(super) revision: u64,
     pub(super) users: Arc<HashMap<Box<str>, Arc<User>>>,
     pub(super) tokens: Tokens,
 }
 
-/// A user, with what all roles together permit.
+/// A user, with the union of the permissions of its roles.
 #[derive(Clone, Debug)]
 pub struct User {
-    /// The hash of the password; `None` for who logs in by a certificate, or by a token made elsewhere.
+    /// The password hash; `None` for a user that authenticates by client certificate or by an externally issued JWT.
     pub password: Option<Bytes>,
-    /// The revision of users and roles at which this one, or its password, came to be.
+    /// The auth revision at which the user was created or its password last changed.
     pub since: u64,
     is_root: bool,
     reads: KeySet,
@@ -61,24 +61,24 @@ pub(super) fn has_password(user: &authpb::User) -> bool {
     !user.options.is_some_and(|options| options.no_password)
 }
 
-/// Who asks for something: a user as of some permissions, or nobody.
+/// The identity behind a request: a user as of one [`Permissions`] snapshot, or an anonymous caller.
 #[derive(Clone, Copy, Debug)]
 pub struct Principal<'a> {
-    /// The name; empty for nobody.
+    /// The user name; empty if anonymous.
     pub name: &'a str,
-    /// The revision of users and roles that the request was let in at; 0 for nobody's.
+    /// The auth revision at which the request was authenticated; 0 if anonymous.
     pub revision: u64,
     user: Option<&'a User>,
     permissions: &'a Permissions,
 }
 
 impl Permissions {
-    /// How often users and roles have changed.
+    /// The auth revision.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Somebody whom a request names.
+    /// The principal of a request that was authenticated as `name` at `revision`.
     pub fn principal<'a>(&'a self, name: &'a str, revision: u64) -> Principal<'a> {
         let user = self.users.get(name).map(|user| &**user);
         Principal {
@@ -89,7 +89,7 @@ impl Permissions {
         }
     }
 
-    /// In whose name an entry was proposed.
+    /// The principal on whose behalf an entry was proposed.
     pub fn proposer<'a>(&'a self, request: &'a InternalRaftRequest) -> Principal<'a> {
         match &request.header {
             Some(header) => self.principal(&header.username, header.auth_revision),
@@ -97,18 +97,18 @@ impl Permissions {
         }
     }
 
-    /// Somebody who is known now.
+    /// The principal for `name` at the current auth revision. The user need not exist.
     pub fn user<'a>(&'a self, name: &'a str) -> Principal<'a> {
         self.principal(name, self.revision)
     }
 
-    /// A user of this name, if there is one.
+    /// The principal for `name`, if that user exists.
     pub fn existing_user(&self, name: &str) -> Option<Principal<'_>> {
         let (name, _) = self.users.get_key_value(name)?;
         Some(self.user(name))
     }
 
-    /// A user that was looked up before, at the same revision.
+    /// The principal for a user that was already looked up at this revision.
     pub fn user_with<'a>(&'a self, name: &'a str, user: &'a User) -> Principal<'a> {
         Principal {
             name,
@@ -118,29 +118,29 @@ impl Permissions {
         }
     }
 
-    /// What is known of a user.
+    /// Looks up a user.
     pub fn account(&self, name: &str) -> Option<Arc<User>> {
         self.users.get(name).cloned()
     }
 
-    /// Who has not said who it is.
+    /// The principal of a caller without credentials.
     pub fn anonymous(&self) -> Principal<'_> {
         self.principal("", 0)
     }
 
-    /// Who has a token that was given out at a log-in.
+    /// The owner of a simple token, if the token is valid.
     pub fn token(&self, text: &[u8], now: Duration) -> Option<Principal<'_>> {
         self.tokens.user(text, now).map(|name| self.user(name))
     }
 }
 
 impl<'a> Principal<'a> {
-    /// What is known of the user, if there is such a one.
+    /// The user's record, if the user exists.
     pub fn account(&self) -> Option<&'a User> {
         self.user
     }
 
-    /// Refuses all but those with the role `root`.
+    /// Fails unless the user has the role `root`.
     pub fn may_administer(&self) -> Result<(), AuthError> {
         if self.name.is_empty() {
             return Err(AuthError::UserEmpty);
@@ -151,12 +151,12 @@ impl<'a> Principal<'a> {
         }
     }
 
-    /// Refuses who may not read all keys of an interval.
+    /// Fails unless the user may read every key in the range.
     pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         self.may(|user| &user.reads, key, range_end)
     }
 
-    /// Refuses who may not write all keys of an interval.
+    /// Fails unless the user may write every key in the range.
     pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         self.may(|user| &user.writes, key, range_end)
     }

@@ -1,16 +1,16 @@
-//! etcd's search tree of a user's intervals, for the one question that its shape answers: whether an interval without
-//! keys, whose end lies before its start, is permitted.
+//! A copy of etcd's interval tree of a user's permissions, for the one check whose result depends on the tree's shape:
+//! whether an empty range, whose end precedes its start, is permitted.
 //!
-//! Such a request does nothing by itself, but it may stand in a transaction that does. Members of etcd and of ringd
-//! would hold different data if they did not refuse the same ones, so the tree is made in the same way: a red-black
-//! tree, by starts and then by ends, in the order in which roles and their permissions are stored.
+//! Such a request does nothing by itself, but it may be part of a transaction that does. etcd and ringd members would
+//! diverge if they did not deny the same transactions, so the tree is built in the same way: a red-black tree ordered
+//! by start and then by end, with insertions in the order in which roles and their permissions are stored.
 
 use std::cmp::Ordering;
 
 /// No node.
 const NIL: usize = usize::MAX;
 
-/// A start and an end, of which an empty one lies behind all keys.
+/// A start and an end. An empty key sorts after all others.
 type Interval<'a> = (&'a [u8], &'a [u8]);
 
 struct Node<'a> {
@@ -21,19 +21,19 @@ struct Node<'a> {
     is_red: bool,
 }
 
-/// See the module's description.
+/// A red-black tree of intervals, with the same shape as etcd's.
 pub(super) struct SearchTree<'a> {
     nodes: Vec<Node<'a>>,
     root: usize,
 }
 
-/// Empty keys are behind all others.
+/// Compares keys; the empty key is the greatest.
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
     one.is_empty().cmp(&other.is_empty()).then_with(|| one.cmp(other))
 }
 
-/// Where an interval lies of another: before it, behind it, or over it. As etcd has it, also of one without keys.
-fn place(one: Interval<'_>, other: Interval<'_>) -> Ordering {
+/// Whether `one` is before, after or overlaps (`Equal`) `other`. Matches etcd, also for empty ranges.
+fn compare_intervals(one: Interval<'_>, other: Interval<'_>) -> Ordering {
     if compare(one.0, other.0).is_lt() && compare(one.1, other.0).is_le() {
         Ordering::Less
     } else if compare(one.0, other.1).is_ge() {
@@ -44,7 +44,7 @@ fn place(one: Interval<'_>, other: Interval<'_>) -> Ordering {
 }
 
 impl<'a> SearchTree<'a> {
-    /// The tree that comes of adding these in their order.
+    /// Builds the tree by inserting the intervals in order.
     pub fn new(intervals: impl Iterator<Item = Interval<'a>>) -> SearchTree<'a> {
         let mut tree = SearchTree {
             nodes: Vec::new(),
@@ -83,13 +83,13 @@ impl<'a> SearchTree<'a> {
     fn balance(&mut self, mut node: usize) {
         while self.is_red(self.nodes[node].parent) {
             let parent = self.nodes[node].parent;
-            let above = self.nodes[parent].parent;
-            let side = usize::from(self.nodes[above].children[1] == parent);
-            let uncle = self.nodes[above].children[1 - side];
+            let grandparent = self.nodes[parent].parent;
+            let side = usize::from(self.nodes[grandparent].children[1] == parent);
+            let uncle = self.nodes[grandparent].children[1 - side];
             if self.is_red(uncle) {
                 (self.nodes[parent].is_red, self.nodes[uncle].is_red) = (false, false);
-                self.nodes[above].is_red = true;
-                node = above;
+                self.nodes[grandparent].is_red = true;
+                node = grandparent;
                 continue;
             }
             if self.nodes[parent].children[1 - side] == node {
@@ -98,13 +98,13 @@ impl<'a> SearchTree<'a> {
             }
             let parent = self.nodes[node].parent;
             self.nodes[parent].is_red = false;
-            self.nodes[above].is_red = true;
-            self.rotate(above, 1 - side);
+            self.nodes[grandparent].is_red = true;
+            self.rotate(grandparent, 1 - side);
         }
         self.nodes[self.root].is_red = false;
     }
 
-    /// Moves a node down to a side; its child of the other side takes its place.
+    /// Rotates a node down to `side`; its child on the other side replaces it.
     fn rotate(&mut self, node: usize, side: usize) {
         let up = self.nodes[node].children[1 - side];
         let between = self.nodes[up].children[side];
@@ -125,33 +125,33 @@ impl<'a> SearchTree<'a> {
         self.nodes[node].parent = up;
     }
 
-    /// The last end of a node and those below it.
-    fn last_end(&self, node: usize) -> &'a [u8] {
+    /// The maximum end in the subtree of a node.
+    fn max_end(&self, node: usize) -> &'a [u8] {
         let Node { interval, children, .. } = &self.nodes[node];
         let below = children.iter().filter(|child| **child != NIL);
-        let ends = below.map(|child| self.last_end(*child));
+        let ends = below.map(|child| self.max_end(*child));
         ends.fold(
             interval.1,
             |last, end| if compare(end, last).is_gt() { end } else { last },
         )
     }
 
-    /// Whether the search for what lies over an interval without keys finds anything.
-    pub fn finds(&self, wanted: Interval<'_>) -> bool {
-        self.finds_below(self.root, wanted)
+    /// Whether etcd's search finds an interval that overlaps the empty range `wanted`.
+    pub fn intersects(&self, wanted: Interval<'_>) -> bool {
+        self.subtree_intersects(self.root, wanted)
     }
 
-    fn finds_below(&self, node: usize, wanted: Interval<'_>) -> bool {
+    fn subtree_intersects(&self, node: usize, wanted: Interval<'_>) -> bool {
         if node == NIL {
             return false;
         }
         let Node { interval, children, .. } = &self.nodes[node];
-        match place(wanted, *interval) {
+        match compare_intervals(wanted, *interval) {
             Ordering::Equal => true,
-            Ordering::Less => self.finds_below(children[0], wanted),
+            Ordering::Less => self.subtree_intersects(children[0], wanted),
             Ordering::Greater => {
-                place((interval.0, self.last_end(node)), wanted).is_eq()
-                    && children.iter().any(|child| self.finds_below(*child, wanted))
+                compare_intervals((interval.0, self.max_end(node)), wanted).is_eq()
+                    && children.iter().any(|child| self.subtree_intersects(*child, wanted))
             }
         }
     }

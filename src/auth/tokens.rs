@@ -1,17 +1,17 @@
-//! The tokens that users were given when they logged in, each by its text.
+//! Simple tokens issued at login, indexed by their text.
 //!
-//! Every member knows every token, for each log-in goes through the log. How long a token lives is each member's own:
-//! it counts from its last use there.
+//! Every member knows every token, because each login goes through the raft log. Expiry is local: the TTL counts from
+//! the token's last use on this member.
 
 use hashbrown::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Parts of the table: a log-in copies one of them.
+/// The table is sharded, so that a login copies only one shard.
 const SHARDS: usize = 64;
 
-/// Who has it, and when it was used last, in seconds.
+/// The owner of a token, and the time of its last use in seconds.
 #[derive(Debug)]
 struct Token {
     user: Box<str>,
@@ -20,44 +20,44 @@ struct Token {
 
 type Shard = HashMap<Box<[u8]>, Arc<Token>>;
 
-/// See the module's description. A clone shares what it can.
+/// The copy-on-write table of simple tokens. Clones share unchanged shards.
 #[derive(Clone, Debug)]
 pub struct Tokens {
-    life: Duration,
+    ttl: Duration,
     shards: Vec<Arc<Shard>>,
 }
 
 impl Tokens {
-    /// None yet; each will live so long.
-    pub fn new(life: Duration) -> Tokens {
+    /// Creates an empty table whose tokens expire `ttl` after their last use.
+    pub fn new(ttl: Duration) -> Tokens {
         let shards = vec![Arc::default(); SHARDS];
-        Tokens { life, shards }
+        Tokens { ttl, shards }
     }
 
-    /// The shard of a token: its first letter is drawn like all others.
-    fn place(token: &[u8]) -> usize {
+    /// The shard of a token, chosen by its first character, which is random.
+    fn shard_index(token: &[u8]) -> usize {
         usize::from(token.first().copied().unwrap_or_default()) % SHARDS
     }
 
-    /// Whether a token that was used at this second lives at `now`.
-    fn lives(&self, token: &Token, now: Duration) -> bool {
-        now <= Duration::from_secs(token.used_at_s.load(Relaxed)) + self.life
+    /// Whether a token has not expired at `now`.
+    fn is_valid(&self, token: &Token, now: Duration) -> bool {
+        now <= Duration::from_secs(token.used_at_s.load(Relaxed)) + self.ttl
     }
 
-    /// Gives a user a token. Those beside it that have ended go.
-    pub(super) fn give(&mut self, text: &[u8], user: &str, now: Duration) {
-        let mut shard = Shard::clone(&self.shards[Tokens::place(text)]);
-        shard.retain(|_, token| self.lives(token, now));
+    /// Issues a token, and drops the expired tokens of its shard.
+    pub(super) fn issue(&mut self, text: &[u8], user: &str, now: Duration) {
+        let mut shard = Shard::clone(&self.shards[Tokens::shard_index(text)]);
+        shard.retain(|_, token| self.is_valid(token, now));
         let token = Token {
             user: user.into(),
             used_at_s: AtomicU64::new(now.as_secs()),
         };
         shard.insert(text.into(), Arc::new(token));
-        self.shards[Tokens::place(text)] = Arc::new(shard);
+        self.shards[Tokens::shard_index(text)] = Arc::new(shard);
     }
 
-    /// Takes all tokens of a user.
-    pub(super) fn take(&mut self, user: &str) {
+    /// Revokes all tokens of a user.
+    pub(super) fn revoke(&mut self, user: &str) {
         for shard in &mut self.shards {
             if shard.values().any(|token| &*token.user == user) {
                 Arc::make_mut(shard).retain(|_, token| &*token.user != user);
@@ -65,18 +65,18 @@ impl Tokens {
         }
     }
 
-    /// Takes all tokens.
+    /// Revokes all tokens.
     pub(super) fn clear(&mut self) {
-        *self = Tokens::new(self.life);
+        *self = Tokens::new(self.ttl);
     }
 
-    /// Who has a token, if it has not ended; its life begins anew.
+    /// Returns the owner of an unexpired token, and refreshes its TTL.
     pub fn user(&self, text: &[u8], now: Duration) -> Option<&str> {
-        let token = self.shards[Tokens::place(text)].get(text)?;
-        if !self.lives(token, now) {
+        let token = self.shards[Tokens::shard_index(text)].get(text)?;
+        if !self.is_valid(token, now) {
             return None;
         }
-        // Cores that use the same token would wait for each other's writes.
+        // Write at most once a second: cores that share a token would contend for its cache line.
         if token.used_at_s.load(Relaxed) != now.as_secs() {
             token.used_at_s.store(now.as_secs(), Relaxed);
         }
@@ -89,11 +89,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_lives_from_its_last_use() {
+    fn token_ttl_counts_from_last_use() {
         let at = Duration::from_secs;
         let mut tokens = Tokens::new(at(10));
-        tokens.give(b"abc.1", "ann", at(0));
-        tokens.give(b"abd.2", "bob", at(0));
+        tokens.issue(b"abc.1", "ann", at(0));
+        tokens.issue(b"abd.2", "bob", at(0));
         let published = tokens.clone();
         assert_eq!(published.user(b"abc.1", at(9)), Some("ann"));
         assert_eq!(published.user(b"abc.1", at(19)), Some("ann"));
@@ -101,10 +101,10 @@ mod tests {
             (published.user(b"abd.2", at(19)), published.user(b"abc.9", at(19))),
             (None, None)
         );
-        // What was published before is as it was.
-        tokens.give(b"aaa.3", "cid", at(20));
-        assert_eq!(tokens.shards[Tokens::place(b"a")].len(), 2);
-        tokens.take("ann");
+        // A snapshot published earlier is unaffected.
+        tokens.issue(b"aaa.3", "cid", at(20));
+        assert_eq!(tokens.shards[Tokens::shard_index(b"a")].len(), 2);
+        tokens.revoke("ann");
         assert_eq!(
             (tokens.user(b"abc.1", at(20)), published.user(b"abc.1", at(20))),
             (None, Some("ann"))
