@@ -1,6 +1,6 @@
 //! The parts of a certificate that verification needs.
 //!
-//! What Go's parser refuses is refused here, too: members must agree on whom they trust.
+//! This rejects what Go's parser rejects: all members must agree on which certificates they trust.
 
 use super::der::{BIT_STRING, Der, SEQUENCE};
 use super::extensions::Extensions;
@@ -12,7 +12,7 @@ use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::nom::Parser;
 
-/// What is wrong with a certificate's encoding.
+/// An error in a certificate's encoding.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed certificate: {0}")]
 pub(super) struct Malformed(String);
@@ -23,12 +23,12 @@ pub fn common_name(certificate: &CertificateDer<'static>) -> Option<String> {
     Some(parsed.common_name)
 }
 
-/// One certificate.
+/// A parsed X.509 certificate.
 #[derive(Clone, Debug)]
 pub(super) struct Certificate {
     pub der: Vec<u8>,
     pub version: u32,
-    /// Both as DER.
+    /// Subject and issuer are DER-encoded.
     pub subject: Vec<u8>,
     pub issuer: Vec<u8>,
     pub common_name: String,
@@ -94,9 +94,8 @@ impl Certificate {
         })
     }
 
-    /// Whether both are of the same subject with the same key and names: then one adds nothing to a chain with the
-    /// other.
-    pub fn is_like(&self, other: &Certificate) -> bool {
+    /// Whether both have the same subject, key and names, so that one adds nothing to a chain that contains the other.
+    pub fn is_equivalent(&self, other: &Certificate) -> bool {
         self.subject == other.subject && self.public_key == other.public_key && self.names == other.names
     }
 }
@@ -126,7 +125,7 @@ fn text(value: &Any<'_>) -> Option<String> {
         Tag::PrintableString => only(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
         Tag::NumericString => only(|byte| byte.is_ascii_digit() || *byte == b' '),
         Tag::Ia5String => only(u8::is_ascii),
-        // Read as Latin-1, as everybody does.
+        // Decoded as Latin-1, which is the common practice.
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
             let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {

@@ -7,7 +7,7 @@
 use super::certificate::Certificate;
 use super::extensions::Usage;
 use super::policies;
-use super::rejection::{Rejection, because};
+use super::rejection::{Rejection, certificate_error};
 use crate::limits::tls::CHAIN_SIGNATURES_MAX;
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -17,44 +17,39 @@ use webpki::RawPublicKeyEntity;
 
 /// The trusted CAs.
 #[derive(Debug, Default)]
-pub(super) struct Authorities {
+pub(super) struct TrustedCas {
     certificates: Vec<Certificate>,
 }
 
-impl Authorities {
+impl TrustedCas {
     /// Trusts these certificates.
-    pub fn new(certificates: Vec<Certificate>) -> Authorities {
-        Authorities { certificates }
+    pub fn new(certificates: Vec<Certificate>) -> TrustedCas {
+        TrustedCas { certificates }
     }
 
-    /// Their subjects, as DER.
+    /// The DER-encoded subjects of the CAs.
     pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(|certificate| &certificate.subject[..])
     }
 }
 
 /// The inputs of a search for a chain.
-pub(super) struct Search<'a> {
-    pub authorities: &'a Authorities,
+pub(super) struct ChainSearch<'a> {
+    pub cas: &'a TrustedCas,
     /// The certificates that were sent after the leaf.
-    pub others: &'a [Certificate],
+    pub intermediates: &'a [Certificate],
     pub usage: Usage,
     /// Seconds since 1970.
     pub now: i64,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl<'a> Search<'a> {
+impl<'a> ChainSearch<'a> {
     /// Finds a valid chain from `leaf` to a trusted CA. Returns the last second at which all of it is valid.
     pub fn run(&self, leaf: &'a Certificate) -> Result<i64, CertificateError> {
         self.check_certificate(leaf)?;
         let mut chain = vec![leaf];
-        match self
-            .authorities
-            .certificates
-            .iter()
-            .any(|trusted| trusted.der == leaf.der)
-        {
+        match self.cas.certificates.iter().any(|trusted| trusted.der == leaf.der) {
             true => self.check_chain(&chain)?,
             false => self.extend(&mut chain, &mut 0)?,
         }
@@ -66,16 +61,16 @@ impl<'a> Search<'a> {
     /// Completes a chain, or returns why the last candidate failed.
     fn extend(&self, chain: &mut Vec<&'a Certificate>, signatures: &mut usize) -> Result<(), CertificateError> {
         let last = chain[chain.len() - 1];
-        let trusted = self.authorities.certificates.iter().map(|trusted| (trusted, true));
-        let others = self.others.iter().map(|other| (other, false));
+        let trusted = self.cas.certificates.iter().map(|trusted| (trusted, true));
+        let intermediates = self.intermediates.iter().map(|other| (other, false));
         let mut failure = CertificateError::UnknownIssuer;
-        for (parent, is_trusted) in trusted.chain(others) {
-            if parent.subject != last.issuer || chain.iter().any(|certificate| certificate.is_like(parent)) {
+        for (parent, is_trusted) in trusted.chain(intermediates) {
+            if parent.subject != last.issuer || chain.iter().any(|certificate| certificate.is_equivalent(parent)) {
                 continue;
             }
             *signatures += 1;
             if *signatures > CHAIN_SIGNATURES_MAX {
-                return Err(because(Rejection::TooManyCandidates));
+                return Err(certificate_error(Rejection::TooManyCandidates));
             }
             let checked = self.check_signature(last, parent);
             let checked = checked.and_then(|()| check_issuer(parent, is_trusted, chain.len() - 1));
@@ -88,7 +83,7 @@ impl<'a> Search<'a> {
                 });
             match completed {
                 Ok(()) => return Ok(()),
-                // A copy of the root among those that were sent must not hide why the trusted root failed.
+                // A copy of the root among the presented certificates must not hide why the trusted root failed.
                 Err(CertificateError::UnknownIssuer) => {}
                 Err(error) => failure = error,
             }
@@ -151,7 +146,7 @@ impl<'a> Search<'a> {
             let checked = chain[..position]
                 .iter()
                 .try_for_each(|below| constraints.check(&below.names));
-            checked.map_err(|name| because(Rejection::NameConstraint(issuer.common_name.clone(), name)))?;
+            checked.map_err(|name| certificate_error(Rejection::NameConstraint(issuer.common_name.clone(), name)))?;
         }
         let below_root = chain.iter().rev().skip(1);
         let policies: Vec<_> = below_root
@@ -159,21 +154,23 @@ impl<'a> Search<'a> {
             .collect();
         match policies::are_valid(&policies) {
             true => Ok(()),
-            false => Err(because(Rejection::Policies)),
+            false => Err(certificate_error(Rejection::Policies)),
         }
     }
 }
 
-/// Whether a certificate may sign, with so many intermediate CAs below it.
+/// Checks that a certificate may act as a CA with this many intermediate CAs below it.
 fn check_issuer(issuer: &Certificate, is_trusted: bool, intermediates: usize) -> Result<(), CertificateError> {
     let basic = issuer.extensions.basic;
-    // Only version 3 can say that it is a CA; older roots are trusted without.
+    // Only version 3 has basic constraints; older roots are trusted without them.
     let is_ca = basic.map_or(is_trusted && issuer.version < 3, |basic| basic.is_ca);
     if !is_ca || issuer.extensions.forbids_signing {
-        return Err(because(Rejection::NotCa(issuer.common_name.clone())));
+        return Err(certificate_error(Rejection::NotCa(issuer.common_name.clone())));
     }
     match basic.and_then(|basic| basic.path_length) {
-        Some(limit) if intermediates > limit => Err(because(Rejection::PathLength(issuer.common_name.clone()))),
+        Some(limit) if intermediates > limit => {
+            Err(certificate_error(Rejection::PathLength(issuer.common_name.clone())))
+        }
         _ => Ok(()),
     }
 }

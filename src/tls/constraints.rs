@@ -4,7 +4,7 @@ use super::der::{CONSTRUCTED_CONTEXT, Der, SEQUENCE};
 use super::names::{DNS, EMAIL, IP, Names, URI, address, ascii, is_domain, mailbox};
 use std::net::IpAddr;
 
-/// The extension of a CA.
+/// The name constraints extension of a CA.
 #[derive(Clone, Debug)]
 pub struct NameConstraints {
     permitted: Subtrees,
@@ -42,7 +42,8 @@ impl NameConstraints {
         self.permitted.has_unsupported || self.excluded.has_unsupported
     }
 
-    /// Returns the first name that the CA may not certify. An invalid name is one, whichever kinds are constrained.
+    /// Returns the first name that the CA may not certify. An invalid name always fails, whichever kinds are
+    /// constrained.
     pub fn check(&self, names: &Names) -> Result<(), String> {
         let hosts = names.hosts.iter().filter(|host| !self.allows_host(host));
         let emails = names.emails.iter().filter(|email| !self.allows_email(email));
@@ -56,7 +57,7 @@ impl NameConstraints {
         refused.next().map_or(Ok(()), Err)
     }
 
-    /// `matches` is told whether the subtree is an excluded one.
+    /// The second argument of `matches` is whether the subtree is an excluded one.
     fn allows<T>(&self, kind: fn(&Subtrees) -> &Vec<T>, matches: impl Fn(&T, bool) -> bool) -> bool {
         let (permitted, excluded) = (kind(&self.permitted), kind(&self.excluded));
         (permitted.is_empty() || permitted.iter().any(|subtree| matches(subtree, false)))

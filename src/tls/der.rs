@@ -1,7 +1,7 @@
 //! A strict DER reader for certificate extensions.
 //!
 //! x509-parser skips the parts of an extension that it cannot parse. For a constraint that would grant more than the CA
-//! has signed, so the extensions that decide about trust are read with this.
+//! has signed, so the extensions that affect trust are parsed with this reader.
 
 pub const BOOLEAN: u8 = 0x01;
 pub const INTEGER: u8 = 0x02;

@@ -21,17 +21,17 @@ pub enum Usage {
 #[derive(Clone, Copy, Debug)]
 pub struct BasicConstraints {
     pub is_ca: bool,
-    /// The most intermediate CAs below it.
+    /// The maximum number of intermediate CAs below this one.
     pub path_length: Option<usize>,
 }
 
-/// What the extensions say about trust.
+/// The extensions that affect trust.
 #[derive(Clone, Debug, Default)]
 pub struct Extensions {
     pub basic: Option<BasicConstraints>,
-    /// It has a key usage, and that lacks keyCertSign.
+    /// The certificate has a key usage extension without keyCertSign.
     pub forbids_signing: bool,
-    /// The roles that its extended key usage leaves out.
+    /// The roles that the extended key usage omits.
     pub forbidden_usages: Vec<Usage>,
     pub constraints: Option<NameConstraints>,
     pub policies: Policies,

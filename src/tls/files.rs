@@ -1,4 +1,4 @@
-//! Files as people have them: PEM with text around it, DER, texts of other encodings.
+//! Reads certificate, key and CRL files leniently: PEM with surrounding text, DER, and text in other encodings.
 
 use super::certificate::Certificate;
 use crate::config::decode_text;
@@ -22,7 +22,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Why TLS can't be had from a flag's file.
+/// An error in a certificate, key or CRL file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--{flag}: {path}: {problem}")]
 pub struct TlsError {
@@ -30,11 +30,11 @@ pub struct TlsError {
     pub flag: String,
     /// The file.
     pub path: PathBuf,
-    /// What is wrong with it, and what to do.
+    /// The problem, and how to fix it.
     pub problem: String,
 }
 
-/// A file that a flag names, and what was last in it.
+/// A file named by a flag, with its content as last read.
 #[derive(Debug)]
 pub struct File {
     flag: String,
@@ -43,7 +43,7 @@ pub struct File {
     bytes: Vec<u8>,
 }
 
-/// What changes when a file is written or exchanged, also through a link.
+/// The metadata that changes when a file is written or replaced, also through a symlink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     file: (u64, u64),
@@ -60,7 +60,7 @@ impl Stamp {
         }
     }
 
-    /// Whether another change would show: the clock that stamps files is coarse.
+    /// Whether the last change is old enough for another one to be detectable: file timestamps are coarse.
     fn is_settled(&self) -> bool {
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -70,7 +70,7 @@ impl Stamp {
 }
 
 impl File {
-    /// One that was not read yet.
+    /// Creates a handle without reading the file.
     pub fn new(named: &NamedFile) -> File {
         File {
             flag: named.flag.to_string(),
@@ -80,12 +80,12 @@ impl File {
         }
     }
 
-    /// Where it is.
+    /// The file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// An error about it.
+    /// Builds an error about this file.
     pub fn error(&self, problem: impl ToString) -> TlsError {
         TlsError {
             flag: self.flag.clone(),
@@ -94,28 +94,29 @@ impl File {
         }
     }
 
-    /// Reads it if it may have changed. Whether it has.
+    /// Reloads the file if its metadata has changed. Returns whether its content has changed.
     pub fn refresh(&mut self) -> Result<bool, TlsError> {
-        let wrong = |error: io::Error| self.error(error);
-        let metadata = fs::metadata(&self.path).map_err(wrong)?;
+        let to_error = |error: io::Error| self.error(error);
+        let metadata = fs::metadata(&self.path).map_err(to_error)?;
         let stamp = Stamp::of(&metadata);
         if self.stamp == Some(stamp) {
             return Ok(false);
         }
         if !metadata.is_file() {
-            return Err(self.error("it is no file"));
+            return Err(self.error("not a regular file"));
         }
         if metadata.len() > FILE_BYTES_MAX {
-            return Err(self.error(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20)));
+            return Err(self.error(format!("file exceeds the limit of {} MiB", FILE_BYTES_MAX >> 20)));
         }
-        let bytes = fs::read(&self.path).map_err(wrong)?;
+        let bytes = fs::read(&self.path).map_err(to_error)?;
         self.stamp = stamp.is_settled().then_some(stamp);
         let has_changed = bytes != self.bytes;
         self.bytes = bytes;
         Ok(has_changed)
     }
 
-    /// The certificates in it, at least one. etcd reads a CA under any label, such as `TRUSTED CERTIFICATE`.
+    /// Returns the certificates; fails if there is none. etcd reads a CA under any label, such as `TRUSTED
+    /// CERTIFICATE`.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let mut found = Vec::new();
         for (label, content) in self.blocks() {
@@ -130,7 +131,7 @@ impl File {
         }
     }
 
-    /// The revocation lists in it, at least one.
+    /// Returns the certificate revocation lists (CRLs); fails if there is none.
     pub fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
         let found: Result<Vec<_>, _> = self.labelled("X509 CRL").map(|der| der.map(Into::into)).collect();
         match found? {
@@ -139,12 +140,12 @@ impl File {
         }
     }
 
-    /// What is in it, to the byte.
+    /// The raw content.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The public key in it, as a `SubjectPublicKeyInfo` or an `RSAPublicKey`; that of a certificate, too.
+    /// Returns the public key as a `SubjectPublicKeyInfo` or an `RSAPublicKey`. The file may also be a certificate.
     pub fn public_key(&self) -> Result<Vec<u8>, TlsError> {
         let found = self.labelled("PUBLIC KEY").chain(self.labelled("CERTIFICATE")).next();
         let der = found.ok_or_else(|| self.error(self.missing("public key", "PUBLIC KEY")))??;
@@ -154,19 +155,17 @@ impl File {
         })
     }
 
-    /// The private key in it. As in Go, its content tells the format, and not its label.
+    /// Returns the private key. As in Go, the format is detected from the content, not from the PEM label.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let found = self.labelled("PRIVATE KEY").next();
         let der = found.ok_or_else(|| self.error(self.missing("private key", "PRIVATE KEY")))??;
         PrivateKeyDer::try_from(der).map_err(|_| match self.text().contains("ENCRYPTED") {
-            true => self.error(
-                "the key is encrypted; give one without a passphrase (`openssl pkey -in KEY -out PLAIN` makes it)",
-            ),
-            false => self.error("the key is not in the format PKCS#8, PKCS#1 or SEC1"),
+            true => self.error("the key is encrypted; remove the passphrase with `openssl pkey -in KEY -out PLAIN`"),
+            false => self.error("the key is not in PKCS#8, PKCS#1 or SEC1 format"),
         })
     }
 
-    /// The content of the blocks whose label ends so, or of a DER file.
+    /// The content of the PEM blocks whose label ends with `end`, or of a DER file.
     fn labelled(&self, end: &str) -> impl Iterator<Item = Result<Vec<u8>, TlsError>> {
         let blocks = self.blocks().into_iter();
         blocks.filter_map(move |(label, content)| (label.is_empty() || label.ends_with(end)).then_some(content))
@@ -178,16 +177,16 @@ impl File {
         if !text.contains("-----BEGIN") && self.bytes.first() == Some(&0x30) {
             return vec![(String::new(), Ok(self.bytes.clone()))];
         }
-        let damaged = |problem: &dyn Display| self.error(format!("its PEM is damaged: {problem}"));
+        let invalid_pem = |problem: &dyn Display| self.error(format!("invalid PEM: {problem}"));
         let decode = |label: &str, rest: &str| {
             let end = format!("-----END {label}-----");
             let (body, _) = rest
                 .split_once(&end)
-                .ok_or_else(|| damaged(&format!("{end} is missing")))?;
+                .ok_or_else(|| invalid_pem(&format!("{end} is missing")))?;
             // Lines with a colon are headers.
             let lines = body.lines().filter(|line| !line.contains(':'));
             let base64: String = lines.flat_map(str::split_whitespace).collect();
-            BASE64.decode(base64).map_err(|error| damaged(&error))
+            BASE64.decode(base64).map_err(|error| invalid_pem(&error))
         };
         // A marker counts only at the start of a line, so that a block can be commented out.
         let text = format!("\n{text}");
@@ -198,9 +197,9 @@ impl File {
             .collect()
     }
 
-    /// What it says, each line from its first letter on: PEM that was cut out of a YAML file is indented.
+    /// The content as text, with each line trimmed: PEM that was copied from a YAML file is indented.
     fn text(&self) -> String {
-        // What stands around it may be of any encoding.
+        // The text around the PEM blocks may be in any encoding.
         let text = decode_text(&self.bytes).unwrap_or_else(|_| String::from_utf8_lossy(&self.bytes).into_owned());
         let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
         lines.fold(String::with_capacity(text.len() + 1), |text, line| text + line + "\n")
@@ -209,7 +208,7 @@ impl File {
     fn missing(&self, what: &str, label: &str) -> String {
         let text = self.text();
         if text.trim().is_empty() && self.bytes.first() != Some(&0x30) {
-            return format!("there is no {what} in it, it is empty or no text");
+            return format!("no {what} found: the file is empty or not text");
         }
         let others = text.lines().filter_map(|line| {
             let label = line.strip_prefix("-----BEGIN ")?;
@@ -217,8 +216,8 @@ impl File {
         });
         let others: Vec<&str> = others.collect();
         match others.is_empty() {
-            true => format!("there is no {what} in it (-----BEGIN {label}-----)"),
-            false => format!("there is no {what} in it, but {}", others.join(", ")),
+            true => format!("no {what} found: expected -----BEGIN {label}-----"),
+            false => format!("no {what} found, only {}", others.join(", ")),
         }
     }
 }

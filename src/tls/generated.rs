@@ -1,4 +1,4 @@
-//! The certificate that a member makes for itself (`--auto-tls`), kept in etcd's place for the next start.
+//! The self-signed certificate of `--auto-tls`. It is stored where etcd stores it, and reused after a restart.
 
 use super::certificate::Certificate;
 use super::files::{File, TlsError};
@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A year in etcd's certificates.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The files, written if they are missing or the certificate's time is over.
+/// Returns the certificate and key files, generating them if one is missing or the certificate is not currently valid.
 pub(super) fn pair(generated: &Generated) -> Result<KeyPair, TlsError> {
     let named = |name: &str| NamedFile {
         flag: "auto-tls",
@@ -26,15 +26,17 @@ pub(super) fn pair(generated: &Generated) -> Result<KeyPair, TlsError> {
         certificate: named("cert.pem"),
         key: named("key.pem"),
     };
-    if !pair.key.path.exists() || !counts(&pair.certificate) {
-        let wrong = |error: io::Error| File::new(&pair.certificate).error(format!("it can't be made: {error}"));
-        make(generated, &pair).map_err(wrong)?;
+    if !pair.key.path.exists() || !has_valid_certificate(&pair.certificate) {
+        let to_error = |error: io::Error| {
+            File::new(&pair.certificate).error(format!("failed to generate a self-signed certificate: {error}"))
+        };
+        generate(generated, &pair).map_err(to_error)?;
     }
     Ok(pair)
 }
 
-/// Whether there is a certificate whose time is not over.
-fn counts(named: &NamedFile) -> bool {
+/// Whether the file has a certificate within its validity period.
+fn has_valid_certificate(named: &NamedFile) -> bool {
     let mut file = File::new(named);
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -45,7 +47,7 @@ fn counts(named: &NamedFile) -> bool {
     certificate.is_some_and(|certificate| certificate.valid.contains(&(now as i64)))
 }
 
-fn make(generated: &Generated, pair: &KeyPair) -> io::Result<()> {
+fn generate(generated: &Generated, pair: &KeyPair) -> io::Result<()> {
     let key = rcgen::KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512).map_err(io::Error::other)?;
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
@@ -76,12 +78,12 @@ fn make(generated: &Generated, pair: &KeyPair) -> io::Result<()> {
     tracing::warn!(
         path = %pair.certificate.path.display(),
         years = generated.years,
-        "made a certificate that nobody else has signed"
+        "automatically generate certificates"
     );
     Ok(())
 }
 
-/// Nobody else may read it.
+/// Writes a file that only its owner can read.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)

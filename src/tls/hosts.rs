@@ -1,11 +1,11 @@
-//! Whether a certificate is of a host, by Go's rules.
+//! Hostname verification, by Go's rules.
 
 use super::certificate::Certificate;
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 
-/// Whether a certificate names a host, which may be an address.
-pub(super) fn is_named(certificate: &Certificate, host: &str) -> bool {
+/// Whether a certificate is valid for a host name or IP address.
+pub(super) fn is_valid_for_host(certificate: &Certificate, host: &str) -> bool {
     let bare = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
@@ -19,7 +19,7 @@ pub(super) fn is_named(certificate: &Certificate, host: &str) -> bool {
     }
 }
 
-/// Whether a name fits a certificate's, whose first label may be a `*`. What is no name of a host fits itself alone.
+/// Whether `host` matches a pattern whose first label may be `*`. An invalid host name matches only itself.
 fn matches(pattern: &str, host: &str) -> bool {
     let plain = host.strip_suffix('.').unwrap_or(host);
     if !is_name(plain) || !is_name(pattern.strip_prefix("*.").unwrap_or(pattern)) {
@@ -52,8 +52,8 @@ pub struct UnverifiedHosts {
 
 impl UnverifiedHosts {
     /// `None` if the certificate lists `address`, or neither hosts nor addresses. An error if no lookup can help.
-    pub fn of(shown: &CertificateDer<'_>, address: IpAddr) -> Result<Option<UnverifiedHosts>, String> {
-        let certificate = Certificate::parse(shown).map_err(|error| error.to_string())?;
+    pub fn of(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<Option<UnverifiedHosts>, String> {
+        let certificate = Certificate::parse(leaf).map_err(|error| error.to_string())?;
         let (hosts, addresses) = (certificate.names.hosts.clone(), certificate.names.addresses.clone());
         if hosts.is_empty() && addresses.is_empty() || addresses.iter().any(|named| named.to_canonical() == address) {
             return Ok(None);
@@ -73,7 +73,7 @@ impl UnverifiedHosts {
             .filter(|host| !host.starts_with("*."))
     }
 
-    /// Whether they cover a PTR name. Here etcd lets a wildcard stand for any number of labels.
+    /// Whether one of the names matches a PTR name. Here etcd lets a wildcard stand for any number of labels.
     pub fn cover(&self, name: &str) -> bool {
         let name = name.strip_suffix('.').unwrap_or(name);
         self.hosts.iter().any(|host| match host.starts_with("*.") {
@@ -82,10 +82,10 @@ impl UnverifiedHosts {
         })
     }
 
-    /// The reason for the refusal.
+    /// The error text for a client at `address`.
     pub fn mismatch(&self, address: IpAddr) -> String {
         let UnverifiedHosts { hosts, addresses } = self;
-        format!("its certificate is of {hosts:?} and {addresses:?}, and none of these is {address}")
+        format!("client certificate is valid for DNS names {hosts:?} and IP addresses {addresses:?}, not for {address}")
     }
 }
 

@@ -1,7 +1,7 @@
-//! What files are made of: a certificate with its key, authorities, revoked serial numbers.
+//! Builds TLS material from files: a certificate chain with its key, trusted CAs, and revoked serial numbers.
 
 use super::certificate::{Certificate, plain_serial};
-use super::chain::Authorities;
+use super::chain::TrustedCas;
 use super::files::{File, TlsError};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::CertificateDer;
@@ -10,43 +10,48 @@ use std::collections::HashSet;
 use x509_parser::asn1_rs::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-/// A certificate and its key, of a file each; both may be in one. The certificate is the one that the key is of,
-/// wherever it stands; behind it come those that lead to an authority.
+/// Loads a certificate chain and its key from two files, which may be the same. The leaf is the certificate that
+/// matches the key, wherever it is in the file; the others follow in issuer order.
 pub(super) fn certified_key(files: &[File]) -> Result<CertifiedKey, TlsError> {
-    let (shown, secret) = (&files[0], &files[1]);
-    let key =
-        any_supported_type(&secret.key()?).map_err(|error| secret.error(format!("this key can't be used: {error}")))?;
-    let mut left = Vec::new();
-    for der in shown.certificates()? {
-        let certificate = Certificate::parse(&der).map_err(|error| shown.error(error))?;
-        left.push((certificate, der));
+    let (certificate_file, key_file) = (&files[0], &files[1]);
+    let key = any_supported_type(&key_file.key()?)
+        .map_err(|error| key_file.error(format!("unsupported private key: {error}")))?;
+    let mut remaining = Vec::new();
+    for der in certificate_file.certificates()? {
+        let certificate = Certificate::parse(&der).map_err(|error| certificate_file.error(error))?;
+        remaining.push((certificate, der));
     }
     let public = key.public_key();
-    let own = left
+    let leaf = remaining
         .iter()
         .position(|(certificate, _)| public.as_ref() == Some(&certificate.public_key));
-    let Some(own) = own else {
-        let problem = format!("it has no certificate of the key in {}", secret.path().display());
-        return Err(shown.error(problem));
+    let Some(leaf) = leaf else {
+        let problem = format!(
+            "no certificate matches the private key in {}",
+            key_file.path().display()
+        );
+        return Err(certificate_file.error(problem));
     };
-    let mut chain = vec![left.remove(own)];
-    while !left.is_empty() {
+    let mut chain = vec![remaining.remove(leaf)];
+    while !remaining.is_empty() {
         let issuer = &chain[chain.len() - 1].0.issuer;
-        let next = left.iter().position(|(certificate, _)| certificate.subject == *issuer);
-        chain.push(left.remove(next.unwrap_or(0)));
+        let next = remaining
+            .iter()
+            .position(|(certificate, _)| certificate.subject == *issuer);
+        chain.push(remaining.remove(next.unwrap_or(0)));
     }
     let chain = chain.into_iter().map(|(_, der)| der).collect();
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// The authorities in a file.
-pub(super) fn authorities(files: &[File]) -> Result<Authorities, TlsError> {
+/// Loads the trusted CAs from a file.
+pub(super) fn trusted_cas(files: &[File]) -> Result<TrustedCas, TlsError> {
     let file = &files[0];
     let parsed: Result<Vec<Certificate>, _> = file.certificates()?.iter().map(Certificate::parse).collect();
-    parsed.map(Authorities::new).map_err(|error| file.error(error))
+    parsed.map(TrustedCas::new).map_err(|error| file.error(error))
 }
 
-/// Serial numbers of certificates that count no more. As in etcd the issuer does not matter.
+/// The serial numbers of revoked certificates. As in etcd, the issuer is ignored.
 #[derive(Debug, Default)]
 pub struct Revocations {
     serials: HashSet<Vec<u8>>,
@@ -54,13 +59,13 @@ pub struct Revocations {
 
 impl Revocations {
     /// Whether one of these certificates was revoked.
-    pub fn contains_any(&self, shown: &[CertificateDer<'_>]) -> bool {
-        let mut parsed = shown.iter().filter_map(|der| Certificate::parse(der).ok());
+    pub fn contains_any(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let mut parsed = chain.iter().filter_map(|der| Certificate::parse(der).ok());
         !self.serials.is_empty() && parsed.any(|certificate| self.serials.contains(&certificate.serial))
     }
 }
 
-/// The revocations in a file.
+/// Loads the certificate revocation lists (CRLs) from a file.
 pub(super) fn revocations(files: &[File]) -> Result<Revocations, TlsError> {
     let file = &files[0];
     let mut serials = HashSet::new();

@@ -1,8 +1,8 @@
-//! What secures connections: certificates, keys, authorities and revocations from files, taken up when these change,
-//! and the verdict on what the other side shows.
+//! TLS and mTLS configuration: loads certificates, keys, CAs and revocation lists, reloads them when their files
+//! change, and verifies the certificates that peers present.
 //!
-//! TLS itself is rustls's. Who has a socket feeds its connections: `reactor::serve::Stream` and `client::connection`.
-//! Verdicts are Go's, so that a cluster of etcd's and ringd's members trusts the same certificates.
+//! rustls implements the protocol; `reactor::serve::Stream` and `client::connection` connect it to sockets.
+//! Verification follows Go's rules, so that etcd and ringd members of one cluster trust the same certificates.
 
 mod certificate;
 mod chain;

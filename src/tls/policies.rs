@@ -19,7 +19,7 @@ pub struct Policies {
     pub inhibit_any: Option<usize>,
 }
 
-/// Each valid policy, with those that stand for it in the next certificate.
+/// Each valid policy, with the policies that it maps to in the next certificate.
 type Level<'a> = BTreeMap<&'a [u8], BTreeSet<&'a [u8]>>;
 
 /// Checks a chain that begins below the root and ends with the leaf: the policies of each certificate, and whether it

@@ -1,4 +1,4 @@
-//! Why a handshake failed, in words for an operator, and the rate-limited log of rejected connections.
+//! Error messages for failed handshakes, and the rate-limited log of rejected connections.
 
 use super::certificate::Malformed;
 use crate::limits::tls::{REJECTIONS_LOGGED_MAX, REJECTIONS_WINDOW};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use x509_parser::time::ASN1Time;
 
-/// The reasons against a certificate that rustls has no variant for. CAs are named by their common names.
+/// Verification failures that rustls has no variant for. CAs are identified by their common names.
 #[derive(thiserror::Error)]
 pub(super) enum Rejection {
     #[error(transparent)]
@@ -39,7 +39,7 @@ impl fmt::Debug for Rejection {
     }
 }
 
-pub(super) fn because(rejection: Rejection) -> CertificateError {
+pub(super) fn certificate_error(rejection: Rejection) -> CertificateError {
     CertificateError::Other(OtherError(Arc::new(rejection)))
 }
 
@@ -55,7 +55,7 @@ pub fn handshake_error(error: &Error) -> io::Error {
     let reason = match reason {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_string(),
         CertificateError::BadSignature => {
-            "the signature is wrong, or its algorithm or key is not supported".to_string()
+            "the signature is invalid, or its algorithm or key is not supported".to_string()
         }
         CertificateError::ExpiredContext { not_after, .. } => {
             format!("the certificate or one of its CAs has expired at {}", date(not_after))
@@ -96,7 +96,7 @@ impl RejectionLog {
     pub fn log(&self, endpoint: &str, address: Option<SocketAddr>, error: &io::Error) {
         use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         let (remote, reason) = (address.map(|address| address.to_string()), error.to_string());
-        // TCP probes, and clients that cancel a dial, are no fault of anybody.
+        // TCP probes and cancelled dials are normal, so they are logged only at debug level.
         if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) {
             return tracing::debug!(
                 "remote-addr" = remote,
@@ -120,7 +120,7 @@ impl RejectionLog {
 }
 
 impl Window {
-    /// If this rejection is to be logged: how many were suppressed before it.
+    /// If this rejection should be logged, returns how many were suppressed before it.
     fn admit(&mut self, now: Instant, address: Option<IpAddr>, reason: &str) -> Option<u64> {
         if self.start.is_none_or(|start| now >= start + REJECTIONS_WINDOW) {
             self.start = Some(now);

@@ -1,72 +1,73 @@
-//! A value made of files, made anew when they change.
+//! Hot reload of certificates, keys, CAs and CRLs: a value that is rebuilt when its files change.
 
 use super::files::{File, TlsError};
 use std::sync::Arc;
 
-/// What makes a value of files.
-type Make<T> = Box<dyn Fn(&[File]) -> Result<T, TlsError> + Send + Sync>;
+/// Builds the value from the files.
+type Build<T> = Box<dyn Fn(&[File]) -> Result<T, TlsError> + Send + Sync>;
 
-/// The value, and the files. While these make none, as when one of two was exchanged, the last one stays.
+/// A value and its source files. If a reload fails, as when a certificate was replaced but its key not yet, the
+/// previous value stays in use.
 pub struct Reloadable<T> {
     files: Vec<File>,
-    make: Make<T>,
+    build: Build<T>,
     value: Arc<T>,
-    /// A file changed since the value was made or tried.
+    /// A file has changed since the last attempt to build the value.
     is_stale: bool,
-    /// What was last said to be wrong.
-    told: Option<TlsError>,
+    /// The last error logged, to avoid repeating it.
+    logged_error: Option<TlsError>,
 }
 
 impl<T> Reloadable<T> {
     /// Reads the files for the first time.
     pub fn load(
         mut files: Vec<File>,
-        make: impl Fn(&[File]) -> Result<T, TlsError> + Send + Sync + 'static,
+        build: impl Fn(&[File]) -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Reloadable<T>, TlsError> {
         for file in &mut files {
             file.refresh()?;
         }
-        let value = Arc::new(make(&files)?);
+        let value = Arc::new(build(&files)?);
         Ok(Reloadable {
             files,
-            make: Box::new(make),
+            build: Box::new(build),
             value,
             is_stale: false,
-            told: None,
+            logged_error: None,
         })
     }
 
-    /// The value that counts now.
+    /// The current value.
     pub fn value(&self) -> &Arc<T> {
         &self.value
     }
 
-    /// Looks at the files. Whether there is a new value.
+    /// Reloads the value if a file has changed. Returns whether there is a new value.
     pub fn refresh(&mut self) -> bool {
-        match self.made_anew() {
+        match self.rebuild() {
             Ok(None) => false,
             Ok(Some(value)) => {
                 self.value = Arc::new(value);
-                self.told = None;
-                tracing::info!(files = self.names(), "took up new files");
+                self.logged_error = None;
+                tracing::info!(files = self.names(), "reloaded certificate or key files");
                 true
             }
             Err(error) => {
-                if self.told.as_ref() != Some(&error) {
-                    tracing::error!("what was there before stays in force: {error}");
-                    self.told = Some(error);
+                if self.logged_error.as_ref() != Some(&error) {
+                    tracing::error!("failed to reload certificate or key files; keeping the previous ones: {error}");
+                    self.logged_error = Some(error);
                 }
                 false
             }
         }
     }
 
-    fn made_anew(&mut self) -> Result<Option<T>, TlsError> {
+    fn rebuild(&mut self) -> Result<Option<T>, TlsError> {
         for file in &mut self.files {
             self.is_stale |= file.refresh()?;
         }
         match std::mem::take(&mut self.is_stale) {
-            true => (self.make)(&self.files).map(Some),
+            true => (self.build)(&self.files).map(Some),
             false => Ok(None),
         }
     }

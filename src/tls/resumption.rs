@@ -25,7 +25,7 @@ impl Expiry {
         self.0.fetch_min(not_after, SeqCst);
     }
 
-    /// As in Go, this is so from the start of that second.
+    /// As in Go, a chain counts as expired from the start of that second.
     pub fn has_passed(&self) -> bool {
         UnixTime::now().as_secs().cast_signed() >= self.0.load(SeqCst)
     }

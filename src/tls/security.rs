@@ -1,6 +1,6 @@
-//! What secures the connections of one side, as the files say now.
+//! The TLS configuration for client or for peer traffic, kept current with its files.
 
-use super::chain::Authorities;
+use super::chain::TrustedCas;
 use super::files::{File, TlsError};
 use super::material::{self, Revocations};
 use super::rejection::RejectionLog;
@@ -17,8 +17,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io};
 
-/// Certificates, keys, authorities and revocations of one side. Each handshake looks whether their files have changed,
-/// so it belongs on a thread that may block.
+/// The certificates, keys, CAs and revocation lists for client or for peer traffic. Every handshake checks the files
+/// and reloads those that changed, so handshakes must run on a thread that may block.
 pub struct Security {
     settings: TlsSettings,
     provider: Arc<CryptoProvider>,
@@ -30,17 +30,17 @@ pub struct Security {
 struct State {
     own: Option<Reloadable<CertifiedKey>>,
     connecting: Option<Reloadable<CertifiedKey>>,
-    authorities: Option<Reloadable<Authorities>>,
+    authorities: Option<Reloadable<TrustedCas>>,
     revocations: Option<Reloadable<Revocations>>,
     /// Built from the files, until one changes or `expiry` passes. Resumable sessions are dropped with them, because a
     /// resumed session is not verified again.
-    accepts: Option<Arc<ServerConfigs>>,
-    connects: Option<Arc<ClientConfig>>,
+    server_configs: Option<Arc<ServerConfigs>>,
+    client_config: Option<Arc<ClientConfig>>,
     expiry: Arc<Expiry>,
 }
 
 struct ServerConfigs {
-    usual: ServerConfig,
+    standard: ServerConfig,
     /// See [`sni`].
     for_masked_sni: ServerConfig,
 }
@@ -51,25 +51,25 @@ impl fmt::Debug for Security {
     }
 }
 
-/// What the system trusts.
-fn authorities_of_system() -> Arc<Authorities> {
-    static AUTHORITIES: OnceLock<Arc<Authorities>> = OnceLock::new();
+/// The system's trusted CAs.
+fn system_cas() -> Arc<TrustedCas> {
+    static SYSTEM_CAS: OnceLock<Arc<TrustedCas>> = OnceLock::new();
     let read = || {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
-            tracing::warn!("a certificate that the system trusts can't be read: {error}");
+            tracing::warn!("failed to load a CA certificate from the system trust store: {error}");
         }
         let parsed = found
             .certs
             .iter()
             .filter_map(|der| super::certificate::Certificate::parse(der).ok());
-        Arc::new(Authorities::new(parsed.collect()))
+        Arc::new(TrustedCas::new(parsed.collect()))
     };
-    AUTHORITIES.get_or_init(read).clone()
+    SYSTEM_CAS.get_or_init(read).clone()
 }
 
 impl Security {
-    /// Reads the files that the settings name, and makes those that the member makes itself.
+    /// Loads the configured files, first generating a self-signed certificate if the settings require one.
     pub fn open(settings: &TlsSettings) -> Result<Arc<Security>, TlsError> {
         let load = |pair: &KeyPair| {
             let files = vec![File::new(&pair.certificate), File::new(&pair.key)];
@@ -83,7 +83,7 @@ impl Security {
             own: own.map(load).transpose()?,
             connecting: settings.client_key_pair.as_ref().map(load).transpose()?,
             authorities: authorities
-                .map(|file| Reloadable::load(vec![File::new(file)], material::authorities))
+                .map(|file| Reloadable::load(vec![File::new(file)], material::trusted_cas))
                 .transpose()?,
             revocations: revocations
                 .map(|file| Reloadable::load(vec![File::new(file)], material::revocations))
@@ -98,36 +98,36 @@ impl Security {
         }))
     }
 
-    /// What the files say now.
+    /// Locks the state, and reloads the files that changed.
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.refresh();
         state
     }
 
-    /// Which certificates were revoked.
+    /// The currently revoked certificates.
     pub fn revocations(&self) -> Arc<Revocations> {
         self.state().revoked()
     }
 
-    /// Whether certificates can be revoked at all.
+    /// Whether a revocation list is configured.
     pub fn can_revoke(&self) -> bool {
         self.settings.crl.is_some()
     }
 
-    /// Begins TLS with a host that was connected to, to speak one of `protocols` over it (ALPN), or what it speaks.
+    /// Starts a client session with `host`, offering `protocols` through ALPN. The list may be empty.
     pub fn connect(&self, host: &str, protocols: &[&str]) -> Result<ClientConnection, Error> {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.to_string());
-        let name = name.map_err(|_| Error::General(format!("{host:?} is no name that a certificate can have")))?;
+        let name = name.map_err(|_| Error::General(format!("{host:?} is not a valid TLS server name")))?;
         let mut config = ClientConfig::clone(&*self.client_config()?);
-        config.alpn_protocols = named(protocols);
+        config.alpn_protocols = alpn_ids(protocols);
         ClientConnection::new(Arc::new(config), name)
     }
 
     fn client_config(&self) -> Result<Arc<ClientConfig>, Error> {
         let mut state = self.state();
-        if let Some(config) = &state.connects {
+        if let Some(config) = &state.client_config {
             return Ok(config.clone());
         }
         let authorities = (!self.settings.insecure_skip_verify).then(|| state.authorities());
@@ -140,24 +140,24 @@ impl Security {
             Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.value().clone()))),
             None => builder.with_no_client_auth(),
         };
-        Ok(state.connects.insert(Arc::new(config)).clone())
+        Ok(state.client_config.insert(Arc::new(config)).clone())
     }
 
     fn server_configs(&self) -> Result<Arc<ServerConfigs>, Error> {
         let mut state = self.state();
-        if let Some(configs) = &state.accepts {
+        if let Some(configs) = &state.server_configs {
             return Ok(configs.clone());
         }
         let configs = ServerConfigs {
-            usual: self.server_config(&state, self.provider.clone())?,
+            standard: self.server_config(&state, self.provider.clone())?,
             for_masked_sni: self.server_config(&state, Arc::new(sni::unmasking(&self.provider)))?,
         };
-        Ok(state.accepts.insert(Arc::new(configs)).clone())
+        Ok(state.server_configs.insert(Arc::new(configs)).clone())
     }
 
     fn server_config(&self, state: &State, provider: Arc<CryptoProvider>) -> Result<ServerConfig, Error> {
         let own = state.own.as_ref().map(|own| own.value().clone());
-        let own = own.ok_or_else(|| Error::General("there is no certificate to show".to_string()))?;
+        let own = own.ok_or_else(|| Error::General("no server certificate is configured".to_string()))?;
         let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&protocol::versions(&self.settings.protocol))?;
         let builder = match self.settings.client_cert_auth || self.settings.trusted_ca.is_some() {
@@ -173,12 +173,7 @@ impl Security {
         Ok(config)
     }
 
-    fn verifier(
-        &self,
-        state: &State,
-        authorities: Option<Arc<Authorities>>,
-        revocations: Arc<Revocations>,
-    ) -> Verifier {
+    fn verifier(&self, state: &State, authorities: Option<Arc<TrustedCas>>, revocations: Arc<Revocations>) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => Allowed::All,
@@ -196,13 +191,13 @@ impl State {
         is_new |= self.authorities.as_mut().is_some_and(Reloadable::refresh);
         is_new |= self.revocations.as_mut().is_some_and(Reloadable::refresh);
         if is_new || self.expiry.has_passed() {
-            (self.accepts, self.connects, self.expiry) = (None, None, Arc::default());
+            (self.server_configs, self.client_config, self.expiry) = (None, None, Arc::default());
         }
     }
 
-    fn authorities(&self) -> Arc<Authorities> {
+    fn authorities(&self) -> Arc<TrustedCas> {
         let own = self.authorities.as_ref().map(|authorities| authorities.value().clone());
-        own.unwrap_or_else(authorities_of_system)
+        own.unwrap_or_else(system_cas)
     }
 
     fn revoked(&self) -> Arc<Revocations> {
@@ -211,32 +206,32 @@ impl State {
     }
 }
 
-fn named(protocols: &[&str]) -> Vec<Vec<u8>> {
+fn alpn_ids(protocols: &[&str]) -> Vec<Vec<u8>> {
     protocols.iter().map(|name| name.as_bytes().to_vec()).collect()
 }
 
-/// Secures what comes in by one listener.
+/// Accepts the TLS sessions of one listener.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
-    /// What with.
+    /// The certificates and CAs to use.
     pub security: Arc<Security>,
-    /// What is offered to be spoken over it (ALPN), the best first.
+    /// The ALPN protocols, in order of preference.
     pub protocols: &'static [&'static str],
-    /// Whether a certificate must be of the address that it comes from.
+    /// Whether a client certificate must be valid for the client's address.
     pub checks_address: bool,
-    /// Whose connections these are, for the log.
+    /// The endpoint's name in log messages.
     pub endpoint: &'static str,
 }
 
 impl Acceptor {
-    /// Begins TLS with a client, given whether [`sni::mask_invalid_sni`] has changed its ClientHello.
+    /// Starts a server session. `is_sni_masked` is whether [`sni::mask_invalid_sni`] has changed the ClientHello.
     pub fn accept(&self, is_sni_masked: bool) -> Result<ServerConnection, Error> {
         let configs = self.security.server_configs()?;
         let mut config = match is_sni_masked {
             true => configs.for_masked_sni.clone(),
-            false => configs.usual.clone(),
+            false => configs.standard.clone(),
         };
-        config.alpn_protocols = named(self.protocols);
+        config.alpn_protocols = alpn_ids(self.protocols);
         ServerConnection::new(Arc::new(config))
     }
 

@@ -88,7 +88,7 @@ pub fn mask_invalid_sni(input: &mut [u8]) -> bool {
     is_invalid
 }
 
-/// A part of the transcript as the client has sent it.
+/// Restores a part of the transcript to the bytes that the client sent.
 pub(super) fn unmasked(transcript: &[u8]) -> Cow<'_, [u8]> {
     let mut restored = Cow::Borrowed(transcript);
     if let Some(extension) = find_extension(transcript, MASKED) {
@@ -99,7 +99,7 @@ pub(super) fn unmasked(transcript: &[u8]) -> Cow<'_, [u8]> {
 
 /// The same provider, for connections with a masked SNI.
 pub(super) fn unmasking(provider: &CryptoProvider) -> CryptoProvider {
-    // rustls wants suites that live for ever.
+    // rustls requires `'static` cipher suites.
     static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
         LazyLock::new(|| aws_lc_rs::ALL_CIPHER_SUITES.iter().map(unmasking_suite).collect());
     let counterpart = |suite: &SupportedCipherSuite| SUITES.iter().find(|other| other.suite() == suite.suite());
@@ -203,7 +203,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn unmasking_restores_any_damaged_hello(damage in prop::collection::vec((0..67usize, 0..24u8), 0..3)) {
+        fn unmasking_restores_any_corrupted_hello(damage in prop::collection::vec((0..67usize, 0..24u8), 0..3)) {
             let mut sent = hello(b"a:2379");
             damage.into_iter().for_each(|(at, byte)| sent[at] = byte);
             let mut masked = sent.clone();

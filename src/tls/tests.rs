@@ -1,5 +1,5 @@
-//! Files that change, and whom they let in. Verdicts on all kinds of certificates are compared with etcd's in
-//! `tests/blackbox/etcd/certificates.rs`.
+//! Reload, revocation and session resumption. Verification results for all kinds of certificates are compared with
+//! etcd's in `tests/blackbox/etcd/certificates.rs`.
 
 use super::*;
 use crate::config::{Config, parse};
@@ -13,15 +13,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// An authority that writes what it signs into a directory.
-struct Authority<'a> {
+/// A CA that writes the certificates it signs into a directory.
+struct Ca<'a> {
     directory: &'a Path,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-impl<'a> Authority<'a> {
-    fn new(directory: &'a Path, name: &str) -> Authority<'a> {
+impl<'a> Ca<'a> {
+    fn new(directory: &'a Path, name: &str) -> Ca<'a> {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -29,7 +29,7 @@ impl<'a> Authority<'a> {
         let key = KeyPair::generate().unwrap();
         let pem = parameters.self_signed(&key).unwrap().pem();
         let issuer = Issuer::new(parameters, key);
-        Authority { directory, issuer, pem }
+        Ca { directory, issuer, pem }
     }
 
     /// Writes a certificate for 127.0.0.1 and its key.
@@ -87,7 +87,7 @@ fn open(directory: &Path, own: &str, more: &[&str]) -> Arc<Security> {
     }
 }
 
-/// Passes what one side has to say to the other.
+/// Transfers the pending TLS records from one side to the other.
 fn pass(from: &mut rustls::Connection, to: &mut rustls::Connection) -> Result<(), rustls::Error> {
     let mut bytes = Vec::new();
     while from.wants_write() {
@@ -101,8 +101,8 @@ fn pass(from: &mut rustls::Connection, to: &mut rustls::Connection) -> Result<()
     Ok(())
 }
 
-/// A handshake, and whether it took up an earlier session.
-fn shake(client: ClientConnection, server: ServerConnection) -> Result<bool, rustls::Error> {
+/// Runs a handshake. Returns whether it resumed an earlier session.
+fn handshake(client: ClientConnection, server: ServerConnection) -> Result<bool, rustls::Error> {
     let (mut client, mut server) = (client.into(), server.into());
     for _ in 0..4 {
         pass(&mut client, &mut server)?;
@@ -119,24 +119,24 @@ fn connect(client: &Security, server: &Arc<Security>) -> Result<bool, rustls::Er
         checks_address: false,
         endpoint: "client endpoint",
     };
-    shake(
+    handshake(
         client.connect("127.0.0.1", &["h2"]).unwrap(),
         acceptor.accept(false).unwrap(),
     )
 }
 
 #[test]
-fn files_count_from_when_they_change() {
+fn changed_files_are_reloaded_once_valid() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (first, second) = (Authority::new(path, "first"), Authority::new(path, "second"));
+    let (first, second) = (Ca::new(path, "first"), Ca::new(path, "second"));
     first.write("ca", &first.pem);
     first.sign("server", 1);
     first.sign("client", 2);
     let (server, client) = (open(path, "server", &[]), open(path, "client", &[]));
     assert_eq!(connect(&client, &server), Ok(false));
     assert_eq!(connect(&client, &server), Ok(true));
-    // While it is no authority's the one before counts.
+    // While the CA file is invalid, the previous CA stays in use.
     first.write("ca", "garbage");
     assert_eq!(connect(&client, &server), Ok(true));
     first.write("ca", &second.pem);
@@ -144,7 +144,7 @@ fn files_count_from_when_they_change() {
     second.sign("client", 3);
     second.sign("server", 4);
     assert_eq!(connect(&client, &server), Ok(false));
-    // A certificate without its key waits for it.
+    // A new certificate is not used until its key is there.
     let certificate = fs::read_to_string(path.join("server.crt")).unwrap();
     let key = fs::read_to_string(path.join("server.key")).unwrap();
     second.sign("server", 5);
@@ -157,21 +157,21 @@ fn files_count_from_when_they_change() {
 }
 
 #[test]
-fn who_is_revoked_is_let_in_no_more() {
+fn revoked_client_is_rejected_and_cannot_resume() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::new(directory.path(), "authority");
-    authority.write("ca", &authority.pem);
-    authority.sign("server", 1);
-    authority.sign("client", 0x80);
-    authority.sign("other", 3);
-    authority.revoke(9);
+    let ca = Ca::new(directory.path(), "authority");
+    ca.write("ca", &ca.pem);
+    ca.sign("server", 1);
+    ca.sign("client", 0x80);
+    ca.sign("other", 3);
+    ca.revoke(9);
     let server = open(directory.path(), "server", &["client-crl-file"]);
     let [client, other] = ["client", "other"].map(|name| open(directory.path(), name, &[]));
     assert_eq!(
         [connect(&client, &server), connect(&client, &server)],
         [Ok(false), Ok(true)]
     );
-    authority.revoke(0x80);
+    ca.revoke(0x80);
     for _ in 0..2 {
         let refused = connect(&client, &server).unwrap_err();
         assert_eq!(refused, rustls::CertificateError::Revoked.into());
@@ -183,10 +183,10 @@ fn who_is_revoked_is_let_in_no_more() {
 #[test]
 fn client_does_not_resume_after_the_servers_certificate_has_expired() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::new(directory.path(), "authority");
-    authority.write("ca", &authority.pem);
-    authority.sign("client", 1);
-    authority.sign_until("server", 2, SystemTime::now() + Duration::from_secs(3));
+    let ca = Ca::new(directory.path(), "authority");
+    ca.write("ca", &ca.pem);
+    ca.sign("client", 1);
+    ca.sign_until("server", 2, SystemTime::now() + Duration::from_secs(3));
     let [client, server] = ["client", "server"].map(|name| open(directory.path(), name, &[]));
     assert_eq!(
         [connect(&client, &server), connect(&client, &server)],

@@ -1,11 +1,11 @@
-//! rustls's questions about what the other side shows, answered.
+//! Implements rustls's verifier traits for client and server certificates.
 
 use super::certificate::Certificate;
-use super::chain::{Authorities, Search};
+use super::chain::{ChainSearch, TrustedCas};
 use super::extensions::Usage;
-use super::hosts::is_named;
+use super::hosts::is_valid_for_host;
 use super::material::Revocations;
-use super::rejection::{Rejection, because};
+use super::rejection::{Rejection, certificate_error};
 use super::resumption::Expiry;
 use super::sni::unmasked;
 use crate::config::security::Allowed;
@@ -18,35 +18,35 @@ use std::sync::Arc;
 use webpki::RawPublicKeyEntity;
 use x509_parser::asn1_rs::{Any, FromDer};
 
-/// What certificates are judged by.
+/// Verifies certificates against the trusted CAs, the revocation lists and the allowed names.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    authorities: Option<Arc<Authorities>>,
+    cas: Option<Arc<TrustedCas>>,
     revocations: Arc<Revocations>,
     allowed: Allowed,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Told to clients, so that they can choose.
+    /// The CA subjects, sent to clients so that they can choose a certificate.
     subjects: Vec<DistinguishedName>,
     expiry: Arc<Expiry>,
 }
 
 impl Verifier {
-    /// Without authorities every certificate is taken.
+    /// If `cas` is `None`, every well-formed certificate is accepted.
     pub fn new(
-        authorities: Option<Arc<Authorities>>,
+        cas: Option<Arc<TrustedCas>>,
         revocations: Arc<Revocations>,
         allowed: Allowed,
         algorithms: WebPkiSupportedAlgorithms,
         expiry: Arc<Expiry>,
     ) -> Verifier {
         let content = |subject: &[u8]| Any::from_der(subject).ok().map(|(_, name)| name.data.to_vec());
-        let subjects = authorities.iter().flat_map(|authorities| authorities.subjects());
+        let subjects = cas.iter().flat_map(|cas| cas.subjects());
         let subjects = subjects
             .filter_map(content)
             .map(|name| DistinguishedName::in_sequence(&name));
         Verifier {
             subjects: subjects.collect(),
-            authorities,
+            cas,
             revocations,
             allowed,
             algorithms,
@@ -54,54 +54,57 @@ impl Verifier {
         }
     }
 
-    fn judge(
+    fn verify(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
     ) -> Result<Certificate, CertificateError> {
-        let parse = |der| Certificate::parse(der).map_err(|error| because(Rejection::Malformed(error)));
-        let certificate = parse(shown)?;
-        let Some(authorities) = &self.authorities else {
+        let parse = |der| Certificate::parse(der).map_err(|error| certificate_error(Rejection::Malformed(error)));
+        let certificate = parse(leaf)?;
+        let Some(cas) = &self.cas else {
             return Ok(certificate);
         };
-        let others: Vec<Certificate> = others.iter().map(parse).collect::<Result<_, _>>()?;
-        let search = Search {
-            authorities,
-            others: &others,
+        let intermediates: Vec<Certificate> = intermediates.iter().map(parse).collect::<Result<_, _>>()?;
+        let search = ChainSearch {
+            cas,
+            intermediates: &intermediates,
             usage,
             now: i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
             algorithms: self.algorithms,
         };
         self.expiry.include(search.run(&certificate)?);
         match &self.allowed {
-            Allowed::CommonNames(names) if !names.contains(&certificate.common_name) => {
-                Err(because(Rejection::CommonName(certificate.common_name, names.clone())))
-            }
-            Allowed::Hosts(hosts) if !hosts.iter().any(|host| is_named(&certificate, host)) => {
+            Allowed::CommonNames(names) if !names.contains(&certificate.common_name) => Err(certificate_error(
+                Rejection::CommonName(certificate.common_name, names.clone()),
+            )),
+            Allowed::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
                 Err(not_valid_for(&certificate, hosts))
             }
             Allowed::All | Allowed::CommonNames(_) | Allowed::Hosts(_) => Ok(certificate),
         }
     }
 
-    /// Whether the other side has the key of what it shows.
-    fn has_key(
+    /// Verifies that the peer has the private key of its certificate, trying at most `max_algorithms` algorithms.
+    fn verify_handshake_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-        tried: usize,
+        max_algorithms: usize,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let certificate = Certificate::parse(shown).map_err(|_| CertificateError::BadEncoding)?;
+        let certificate = Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let key = RawPublicKeyEntity::try_from(&certificate.public_key).map_err(|_| CertificateError::BadEncoding)?;
         let scheme = self
             .algorithms
             .mapping
             .iter()
             .find(|(scheme, _)| *scheme == signed.scheme);
-        let mut algorithms = scheme.map_or(&[][..], |(_, algorithms)| algorithms).iter().take(tried);
+        let mut algorithms = scheme
+            .map_or(&[][..], |(_, algorithms)| algorithms)
+            .iter()
+            .take(max_algorithms);
         match algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {
             true => Ok(HandshakeSignatureValid::assertion()),
             false => Err(CertificateError::BadSignature.into()),
@@ -112,14 +115,14 @@ impl Verifier {
 fn not_valid_for(certificate: &Certificate, hosts: &[String]) -> CertificateError {
     let names = &certificate.names;
     let addresses = names.addresses.iter().map(ToString::to_string);
-    because(Rejection::Hosts(
+    certificate_error(Rejection::Hosts(
         names.hosts.iter().cloned().chain(addresses).collect(),
         hosts.to_vec(),
     ))
 }
 
-/// A scheme of TLS 1.3 stands for one algorithm, the first; before that for several.
-const OF_TLS13: usize = 1;
+/// In TLS 1.3 a signature scheme maps to its first algorithm only; in TLS 1.2 it maps to several.
+const TLS13_ALGORITHMS: usize = 1;
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -128,12 +131,12 @@ impl ClientCertVerifier for Verifier {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.judge(shown, others, Usage::Client, now)?;
-        if self.revocations.contains_any(std::slice::from_ref(shown)) || self.revocations.contains_any(others) {
+        self.verify(leaf, intermediates, Usage::Client, now)?;
+        if self.revocations.contains_any(std::slice::from_ref(leaf)) || self.revocations.contains_any(intermediates) {
             return Err(CertificateError::Revoked.into());
         }
         Ok(ClientCertVerified::assertion())
@@ -142,20 +145,20 @@ impl ClientCertVerifier for Verifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // A client of TLS 1.2 signs the transcript itself, not its hash.
-        self.has_key(&unmasked(message), shown, signed, usize::MAX)
+        // A TLS 1.2 client signs the transcript itself, not its hash.
+        self.verify_handshake_signature(&unmasked(message), leaf, signed, usize::MAX)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.has_key(message, shown, signed, OF_TLS13)
+        self.verify_handshake_signature(message, leaf, signed, TLS13_ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -166,14 +169,14 @@ impl ClientCertVerifier for Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = self.judge(shown, others, Usage::Server, now)?;
-        if self.authorities.is_some() && !is_named(&certificate, &host.to_str()) {
+        let certificate = self.verify(leaf, intermediates, Usage::Server, now)?;
+        if self.cas.is_some() && !is_valid_for_host(&certificate, &host.to_str()) {
             return Err(not_valid_for(&certificate, &[host.to_str().into_owned()]).into());
         }
         Ok(ServerCertVerified::assertion())
@@ -182,19 +185,19 @@ impl ServerCertVerifier for Verifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.has_key(message, shown, signed, usize::MAX)
+        self.verify_handshake_signature(message, leaf, signed, usize::MAX)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.has_key(message, shown, signed, OF_TLS13)
+        self.verify_handshake_signature(message, leaf, signed, TLS13_ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -347,7 +347,10 @@ fn what_cannot_be_used_leaves_what_was_there() {
             .lines()
             .find(|line| line.contains(&path))
             .expect("a line about the file");
-        assert!(line.contains("\"error\"") && line.contains("stays in force"), "{line}");
+        assert!(
+            line.contains("\"error\"") && line.contains("failed to reload"),
+            "{line}"
+        );
 
         // A certificate comes before its key.
         secret.exchange(&replaced("tls.crt", second.certificate.pem().into()));

@@ -198,26 +198,33 @@ fn what_cannot_be_used_is_named() {
         "-----BEGIN CERTIFICATE-----\nno base64!\n-----END CERTIFICATE-----\n",
     );
     for (flag, file, cause) in [
-        ("cert-file", "other.key", "but PRIVATE KEY"),
-        ("cert-file", "empty", "it is empty"),
-        ("cert-file", "garbage", "PEM is damaged"),
-        ("cert-file", ".", "it is no file"),
+        ("cert-file", "other.key", "only PRIVATE KEY"),
+        ("cert-file", "empty", "is empty"),
+        ("cert-file", "garbage", "invalid PEM"),
+        ("cert-file", ".", "not a regular file"),
         ("key-file", "missing", "No such file"),
-        ("key-file", "empty", "it is empty"),
-        ("key-file", "server.crt", "but CERTIFICATE"),
-        ("key-file", "public.key", "but PUBLIC KEY"),
+        ("key-file", "empty", "is empty"),
+        ("key-file", "server.crt", "only CERTIFICATE"),
+        ("key-file", "public.key", "only PUBLIC KEY"),
         ("key-file", "encrypted.key", "encrypted"),
         ("key-file", "legacy.key", "encrypted"),
-        ("trusted-ca-file", "garbage", "PEM is damaged"),
-        ("trusted-ca-file", "server.key", "but PRIVATE KEY"),
-        ("client-crl-file", "ca.crt", "but CERTIFICATE"),
+        ("trusted-ca-file", "garbage", "invalid PEM"),
+        ("trusted-ca-file", "server.key", "only PRIVATE KEY"),
+        ("client-crl-file", "ca.crt", "only CERTIFICATE"),
     ] {
         let path = files.path(file);
         refused(&files, flag, file).expect(1, &[&format!("--{flag}: {}: ", path.display()), cause]);
     }
     let keys = [files.path("server.crt"), files.path("other.key")].map(|path| path.display().to_string());
-    refused(&files, "key-file", "other.key")
-        .expect(1, &["--cert-file: ", &keys[0], "no certificate of the key", &keys[1]]);
+    refused(&files, "key-file", "other.key").expect(
+        1,
+        &[
+            "--cert-file: ",
+            &keys[0],
+            "no certificate matches the private key",
+            &keys[1],
+        ],
+    );
 }
 
 /// How ringd ends that is given this file beside good ones.
