@@ -20,11 +20,8 @@ pub(super) struct Caller {
 /// A header block of literals.
 pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut out = Vec::new();
-    let fields: Vec<_> = fields
-        .iter()
-        .map(|(name, value)| Field::new(name, value.as_bytes()))
-        .collect();
-    http::hpack::Encoder::default().encode_trailers(&fields, &mut out);
+    let fields = fields.iter().map(|(name, value)| Field::new(name, value.as_bytes()));
+    http::hpack::Encoder::default().encode_trailers(&fields.collect::<Vec<_>>(), &mut out);
     out
 }
 
@@ -155,7 +152,7 @@ fn call_that_ends_within_a_message_is_truncated() {
     for length in 0..whole.len() {
         let mut caller = caller();
         let Some(Event::Started { call, .. }) = caller.start(1, &[], false).pop() else {
-            panic!("no call began");
+            panic!("no call started");
         };
         let expected = if length < 5 {
             Event::HalfClosed { call }
@@ -328,10 +325,8 @@ fn the_responses_content_type_repeats_the_requests() {
         caller.server.finish(call, &Status::no_unary_message()).unwrap();
         let response = caller.response(1);
         assert_eq!(response.header, [pair("content-type", expected)]);
-        assert_eq!(
-            response.trailers,
-            [pair("grpc-status", "2"), pair("grpc-message", "EOF")]
-        );
+        let trailers = [pair("grpc-status", "2"), pair("grpc-message", "EOF")];
+        assert_eq!(response.trailers, trailers);
     }
 }
 
