@@ -118,7 +118,7 @@ impl Accounts {
 
     /// Restores a stored user at startup.
     pub fn restore_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let user = authpb::User::decode(value).map_err(|_| "a user that is no authpb.User")?;
+        let user = authpb::User::decode(value).map_err(|_| "user is not a valid authpb.User")?;
         let name = stored_name(key, &user.name).ok_or("user name does not match its key")?;
         self.users.insert(name, user);
         Ok(())
@@ -126,7 +126,7 @@ impl Accounts {
 
     /// Restores a stored role at startup.
     pub fn restore_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let role = Role::decode(value).map_err(|_| "a role that is no authpb.Role")?;
+        let role = Role::decode(value).map_err(|_| "role is not a valid authpb.Role")?;
         let name = stored_name(key, &role.name).ok_or("role name does not match its key")?;
         self.roles.insert(name, role);
         Ok(())

@@ -134,7 +134,7 @@ impl Responses {
                 }
                 Ok(httparse::Status::Partial) => return self.want(),
                 Err(httparse::Error::TooManyHeaders) => return Err(ClientError::TooLarge),
-                Err(_) => return Err(ClientError::Malformed("no head of a response")),
+                Err(_) => return Err(ClientError::Malformed("invalid status line or headers")),
             };
             let (status, minor) = (parsed.code.unwrap_or(0), parsed.version.unwrap_or(0));
             let fields = parsed.headers.iter();
@@ -242,7 +242,10 @@ mod tests {
     #[test]
     fn invalid_responses_return_specific_errors() {
         let cases = [
-            ("SSH-2.0-x\r\n", ClientError::Malformed("no head of a response")),
+            (
+                "SSH-2.0-x\r\n",
+                ClientError::Malformed("invalid status line or headers"),
+            ),
             ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nok", ClientError::TooLarge),
             ("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", ClientError::Truncated),
             ("HTTP/1.1 200 OK\r\n\r\n0123456789", ClientError::TooLarge),

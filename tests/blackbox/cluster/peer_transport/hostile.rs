@@ -373,7 +373,7 @@ fn streams_that_break_are_dialed_again() {
     let answers: [(&str, Vec<u8>); 6] = [
         ("exceeds the limit", stream_of(&[&[2][..], &huge].concat())),
         ("", stream_of(&garbage)),
-        ("no head of a response", b"SSH-2.0-none\r\n\r\n".to_vec()),
+        ("invalid status line or headers", b"SSH-2.0-none\r\n\r\n".to_vec()),
         (
             "does not support this stream type",
             b"HTTP/1.1 200 OK\r\nX-Server-Version: 2.0.0\r\n\r\n".to_vec(),
