@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// What a client sends before its first frame (RFC 9113 §3.4).
+/// The connection preface, which a client sends before its first frame (RFC 9113 §3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Bytes of a frame header.

@@ -38,7 +38,7 @@ pub(super) fn framed(message: &[u8]) -> Vec<u8> {
     [&message_prefix(message.len())[..], message].concat()
 }
 
-/// What the server sent on a stream: header fields, data, trailers, whether it reset.
+/// The server's output on one stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Response {
     pub status: String,

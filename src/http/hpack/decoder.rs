@@ -26,7 +26,7 @@ const REPEAT_BYTES: usize = 48;
 #[derive(Debug)]
 pub struct Decoder {
     table: Table,
-    /// What our SETTINGS_HEADER_TABLE_SIZE allows the peer.
+    /// The table size that our SETTINGS_HEADER_TABLE_SIZE allows.
     allowed: usize,
     /// The last block, if it did not modify the table, and the table's generation at that time.
     repeat: Vec<u8>,

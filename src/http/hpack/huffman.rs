@@ -100,7 +100,7 @@ pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), InvalidHuffman> {
 /// Decodes into a slice that is long enough; returns the length of the result.
 fn decode_into(encoded: &[u8], out: &mut [u8]) -> Result<usize, InvalidHuffman> {
     let mut rest = encoded;
-    let mut bits = 0u64; // left-aligned, zeros behind
+    let mut bits = 0u64; // left-aligned, zero-padded
     let mut available = 0u32;
     let mut position = 0;
     loop {
@@ -157,7 +157,7 @@ fn long_code(bits: u64) -> Option<(u8, u8)> {
     Some((length as u8, byte))
 }
 
-/// What is left at the end must be fewer than eight bits, all ones.
+/// Validates the final padding: fewer than eight bits, all ones.
 fn padding(bits: u64, available: u32) -> Result<(), InvalidHuffman> {
     let ones = u64::MAX << (64 - available);
     if available < 8 && bits == ones {
