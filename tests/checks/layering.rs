@@ -16,7 +16,7 @@ const LAYERS: &[&str] = &[
     "wal",
     "pages",
     "bbolt",
-    "access",
+    "auth",
     "mvcc",
     "state",
     "http",
