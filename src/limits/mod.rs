@@ -317,6 +317,8 @@ pub const RESTORE_KEY_BYTES: usize = 8 << 20;
 pub const BOOT_DECODERS_MAX: usize = 4;
 /// Bytes of entries applied since the last checkpoint that trigger the next. A small memory budget lowers it.
 pub const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
+/// With this many times as much unstored, large writes are delayed until checkpoints have caught up.
+pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
 /// Maximum interval between checkpoints while there are changes.
 pub const CHECKPOINT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 /// Queued record deletions, left over from earlier checkpoints, that trigger a checkpoint.

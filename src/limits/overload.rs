@@ -31,13 +31,13 @@ pub const WRITES_IN_FLIGHT_MIN: usize = 64;
 pub const LARGE_WRITE_BYTES: usize = 2 << 10;
 /// Large writes of one serve core in flight at the log core: two WAL batches, so that the disk is never idle.
 pub const LARGE_WRITES_IN_FLIGHT_BYTES: usize = 2 * super::WAL_BATCH_BYTES_MAX;
-/// The longest that overloaded watches delay a write, and a small one at first.
-pub const WATCH_BACKPRESSURE_MAX: Duration = Duration::from_millis(400);
-pub const WATCH_BACKPRESSURE_SMALL: Duration = Duration::from_millis(25);
+/// The longest that backpressure from watches or checkpoints delays a write, and a small one at first.
+pub const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(400);
+pub const THROTTLE_DELAY_SMALL: Duration = Duration::from_millis(25);
 /// How often a core with delayed writes checks whether the backpressure has ended.
-pub const WATCH_BACKPRESSURE_POLL: Duration = Duration::from_millis(1);
+pub const THROTTLE_POLL: Duration = Duration::from_millis(1);
 
-const _: () = assert!(WATCH_BACKPRESSURE_MAX.as_millis() < WRITE_LATENCY_TARGET.as_millis() / 2);
+const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() < WRITE_LATENCY_TARGET.as_millis() / 2);
 const _: () = assert!(WRITES_IN_FLIGHT_MAX < super::PROPOSALS_PENDING_MAX);
 
 // Long reads: `reactor::serve::background`.

@@ -42,8 +42,6 @@ pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
 pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
 /// A checkpoint with at least this many bytes of large values has them compressed on the compression thread.
 pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
-/// The compression thread yields its CPU, which it may share with a core, after this many bytes.
-pub const COMPRESS_YIELD_BYTES: usize = 512 << 10;
 /// Format-1 values that one checkpoint migrates, and the pause between two such checkpoints.
 pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
 pub const MIGRATION_PAUSE: Duration = Duration::from_millis(100);

@@ -1,6 +1,5 @@
 //! The thread that compresses a checkpoint's values, so that the log core only copies the result.
 
-use crate::limits::pages::COMPRESS_YIELD_BYTES;
 use crate::pages::{CompressedValues, CompressionJob};
 use crate::reactor::{Doorbell, roles};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -22,15 +21,7 @@ impl CompressionThread {
             .spawn(move || {
                 cpus.pin_this_thread();
                 for job in job_receiver {
-                    let mut bytes = 0;
-                    let result = job.run(|length| {
-                        bytes += length;
-                        if bytes >= COMPRESS_YIELD_BYTES {
-                            bytes = 0;
-                            std::thread::yield_now();
-                        }
-                    });
-                    if result_sender.send(result).is_err() {
+                    if result_sender.send(job.run()).is_err() {
                         return;
                     }
                     bell.ring();

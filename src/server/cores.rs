@@ -159,6 +159,7 @@ impl Cores {
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
         let mut cores = Cores::empty(peer_port, acceptor_bell, exporter);
         let settings = settings(config, budget, member, local, roles.serve.len());
+        cores.ports.write_throttle = settings.write_throttle.clone();
         let net = net_options(config, security, budget, roles.serve.len());
         for (number, role) in roles.serve.iter().enumerate() {
             let bell = bells[number].clone();
@@ -213,6 +214,7 @@ impl Cores {
                 cores: Vec::new(),
                 peers,
                 compression: None,
+                write_throttle: Default::default(),
             },
             stops: Vec::new(),
             acceptor_bell,
@@ -408,7 +410,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
             count: (WRITES_IN_FLIGHT_MAX / cores).max(WRITES_PER_CORE_MIN),
             bytes: budget.log_core.pending_max / 2 / cores,
         },
-        watch_backpressure: Default::default(),
+        write_throttle: Default::default(),
         // Reads may temporarily hold twice this amount.
         read_memory: ReadMemory::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),

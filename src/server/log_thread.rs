@@ -5,6 +5,7 @@
 
 use super::compression::CompressionThread;
 use super::{ServerError, ServerEvent};
+use crate::api::core::WriteThrottle;
 use crate::api::core::store::Store;
 use crate::consensus::replica::Identity;
 use crate::io::disk::{Disk, DiskError};
@@ -68,6 +69,8 @@ pub struct Ports {
     pub peers: PeerPort,
     /// `None` while checkpoints compress their own values.
     pub compression: Option<CompressionThread>,
+    /// Shared with the serve cores.
+    pub write_throttle: WriteThrottle,
 }
 
 /// The parameters of the log core's thread.
@@ -260,6 +263,9 @@ fn serve(
                 return Ok(());
             }
         }
+        ports
+            .write_throttle
+            .set_checkpoint_lagging(core.is_checkpoint_lagging());
         busy |= exchange_compression(core, &mut ports.compression);
         if !busy {
             if bursts.is_over(now, core.log_bytes()) {

@@ -3,10 +3,10 @@
 use super::ApiCore;
 use super::backpressure::{WriteAdmission, WriteBackpressure};
 use super::caller::Caller;
-use super::write_queue::{WatchBackpressure, WriteQueue};
+use super::write_queue::{WriteQueue, WriteThrottle};
 use crate::api::error;
 use crate::grpc::Status;
-use crate::limits::overload::WATCH_BACKPRESSURE_POLL;
+use crate::limits::overload::THROTTLE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
 use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
 use crate::log_core::mailbox::rpc::{self, Applied, Propose, Rpc};
@@ -207,7 +207,7 @@ impl Requests {
         to_log_core: Sender<Request, 1>,
         first_id: u64,
         writes: WriteBackpressure,
-        backpressure: WatchBackpressure,
+        backpressure: WriteThrottle,
     ) -> Requests {
         Requests {
             waiting: Slab::new(),
@@ -322,7 +322,7 @@ impl ApiCore {
         {
             requests.is_polled = true;
             serve::spawn(async move {
-                serve::sleep(WATCH_BACKPRESSURE_POLL).await;
+                serve::sleep(THROTTLE_POLL).await;
                 connections.with(|core, _| core.requests.is_polled = false);
             });
         }

@@ -75,7 +75,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use store::Store;
 use watches::Watches;
-pub use write_queue::WatchBackpressure;
+pub use write_queue::WriteThrottle;
 
 /// What every core's services are told.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ pub struct Settings {
     /// Writes of a core that may be under way.
     pub write_limits: WriteLimits,
     /// Shared by all serve cores.
-    pub watch_backpressure: WatchBackpressure,
+    pub write_throttle: WriteThrottle,
     /// What long reads of all cores may hold.
     pub read_memory: ReadMemory,
     /// Memory for long keys of this core's watches, in bytes.
@@ -237,7 +237,7 @@ impl ApiCore {
                 requests,
                 first_id,
                 backpressure::WriteBackpressure::new(settings.write_limits),
-                settings.watch_backpressure.clone(),
+                settings.write_throttle.clone(),
             ),
             confirming: Default::default(),
             leaderless: Default::default(),

@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use super::watch_sink::Sink;
-use super::write_queue::WatchBackpressure;
+use super::write_queue::WriteThrottle;
 use super::{ApiCore, Settings};
 use crate::api::error;
 use crate::api::method::Method;
@@ -40,7 +40,7 @@ pub struct Watches {
     reads_at: Option<i64>,
     /// Since that registration no compaction removes what is visible from this main revision on.
     protected_from: i64,
-    backpressure: WatchBackpressure,
+    backpressure: WriteThrottle,
     /// Whether this core counts in `backpressure`.
     is_overloaded: bool,
 }
@@ -111,7 +111,7 @@ impl Watches {
             permitted_at: None,
             reads_at: None,
             protected_from: i64::MAX,
-            backpressure: settings.watch_backpressure.clone(),
+            backpressure: settings.write_throttle.clone(),
             is_overloaded: false,
         }
     }
@@ -140,7 +140,7 @@ impl Watches {
 
     fn set_overloaded(&mut self, is_overloaded: bool) {
         if std::mem::replace(&mut self.is_overloaded, is_overloaded) != is_overloaded {
-            self.backpressure.changed(is_overloaded);
+            self.backpressure.watches_changed(is_overloaded);
         }
     }
 

@@ -1,35 +1,55 @@
-//! The queue in front of the log core, which orders writes by size and applies backpressure from watches.
+//! The queue in front of the log core, which orders writes by size and applies backpressure from watches and checkpoints.
 //!
 //! A large write waits while enough large writes are in flight to keep the WAL busy, so a small write never queues
 //! behind more than that. While any core's watches are overloaded, all writes wait, which slows their clients down
-//! until event delivery has caught up. That wait is bounded, so watches can never stop writes.
+//! until event delivery has caught up. That wait is bounded, so watches can never stop writes. While checkpoints lag,
+//! only large writes wait: that keeps apply from reaching its hard limit, where small writes would stall too.
 //!
 //! Concurrent requests have no order, so passing one another is safe. Connections are still read meanwhile: they also
 //! carry reads, and the window updates that watches need.
 
 use crate::limits::overload::{
-    LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, WATCH_BACKPRESSURE_MAX, WATCH_BACKPRESSURE_SMALL,
+    LARGE_WRITE_BYTES, LARGE_WRITES_IN_FLIGHT_BYTES, THROTTLE_DELAY_MAX, THROTTLE_DELAY_SMALL,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The number of serve cores whose watches are overloaded. Clones share it.
+/// The reasons to delay writes. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct WatchBackpressure(Arc<AtomicUsize>);
+pub struct WriteThrottle(Arc<Reasons>);
 
-impl WatchBackpressure {
-    /// Reports that one core's state changed to `is_overloaded`.
-    pub(super) fn changed(&self, is_overloaded: bool) {
+#[derive(Debug, Default)]
+struct Reasons {
+    /// Serve cores whose watches are overloaded.
+    overloaded_hubs: AtomicUsize,
+    is_checkpoint_lagging: AtomicBool,
+}
+
+impl WriteThrottle {
+    /// Reports that the state of one core's watches changed to `is_overloaded`.
+    pub(super) fn watches_changed(&self, is_overloaded: bool) {
         match is_overloaded {
-            true => self.0.fetch_add(1, Ordering::Relaxed),
-            false => self.0.fetch_sub(1, Ordering::Relaxed),
+            true => self.0.overloaded_hubs.fetch_add(1, Ordering::Relaxed),
+            false => self.0.overloaded_hubs.fetch_sub(1, Ordering::Relaxed),
         };
     }
 
-    fn is_active(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > 0
+    /// Called by the log core's thread in every turn.
+    pub fn set_checkpoint_lagging(&self, is_lagging: bool) {
+        // Serve cores read this cache line for every write.
+        if self.is_checkpoint_lagging() != is_lagging {
+            self.0.is_checkpoint_lagging.store(is_lagging, Ordering::Relaxed);
+        }
+    }
+
+    fn are_watches_overloaded(&self) -> bool {
+        self.0.overloaded_hubs.load(Ordering::Relaxed) > 0
+    }
+
+    fn is_checkpoint_lagging(&self) -> bool {
+        self.0.is_checkpoint_lagging.load(Ordering::Relaxed)
     }
 }
 
@@ -46,26 +66,29 @@ pub(super) struct WriteQueue<T> {
     /// Bytes of large writes that have not completed, and of those that are still queued.
     large_bytes: usize,
     large_queued_bytes: usize,
-    backpressure: WatchBackpressure,
-    /// Since when backpressure has been active without a break.
+    throttle: WriteThrottle,
+    /// Since when watches have been overloaded without a break.
     throttled_since: Option<Duration>,
+    /// Whether the last `pop` applied a delay.
+    is_delaying: bool,
 }
 
 impl<T> WriteQueue<T> {
-    pub fn new(backpressure: WatchBackpressure) -> WriteQueue<T> {
+    pub fn new(throttle: WriteThrottle) -> WriteQueue<T> {
         WriteQueue {
             small: VecDeque::new(),
             large: VecDeque::new(),
             large_bytes: 0,
             large_queued_bytes: 0,
-            backpressure,
+            throttle,
             throttled_since: None,
+            is_delaying: false,
         }
     }
 
     /// Takes a write of `bytes` bytes. Returns it if it need not wait.
     pub fn push(&mut self, write: T, bytes: usize, since: Duration) -> Option<T> {
-        let is_free = !self.backpressure.is_active();
+        let is_free = !self.throttle.are_watches_overloaded();
         if bytes < LARGE_WRITE_BYTES {
             if is_free && self.small.is_empty() {
                 return Some(write);
@@ -73,7 +96,7 @@ impl<T> WriteQueue<T> {
             self.small.push_back(Queued { write, bytes, since });
             return None;
         }
-        let passes = is_free && self.large.is_empty() && self.has_capacity();
+        let passes = is_free && !self.throttle.is_checkpoint_lagging() && self.large.is_empty() && self.has_capacity();
         self.large_bytes += bytes;
         if passes {
             return Some(write);
@@ -93,17 +116,19 @@ impl<T> WriteQueue<T> {
     /// The next write that may go to the log core.
     pub fn pop(&mut self, now: Duration) -> Option<T> {
         self.throttled_since = self
-            .backpressure
-            .is_active()
+            .throttle
+            .are_watches_overloaded()
             .then(|| self.throttled_since.unwrap_or(now));
         let (small_delay, large_delay) = match self.throttled_since {
+            None if self.throttle.is_checkpoint_lagging() => (Duration::ZERO, THROTTLE_DELAY_MAX),
             None => (Duration::ZERO, Duration::ZERO),
             // If delaying large writes has not helped for long, the small ones are the load.
             Some(since) => (
-                (now.saturating_sub(since) / 4).clamp(WATCH_BACKPRESSURE_SMALL, WATCH_BACKPRESSURE_MAX),
-                WATCH_BACKPRESSURE_MAX,
+                (now.saturating_sub(since) / 4).clamp(THROTTLE_DELAY_SMALL, THROTTLE_DELAY_MAX),
+                THROTTLE_DELAY_MAX,
             ),
         };
+        self.is_delaying = !large_delay.is_zero();
         if let Some(queued) = self.small.pop_front_if(|queued| queued.since + small_delay <= now) {
             return Some(queued.write);
         }
@@ -113,9 +138,9 @@ impl<T> WriteQueue<T> {
         Some(queued.write)
     }
 
-    /// Whether writes wait for watches. No completion announces the end of that, so the owner has to poll.
+    /// Whether writes are being delayed. No completion announces the end of that, so the owner has to poll.
     pub fn is_throttled(&self) -> bool {
-        self.throttled_since.is_some() && !(self.small.is_empty() && self.large.is_empty())
+        self.is_delaying && !(self.small.is_empty() && self.large.is_empty())
     }
 
     fn has_capacity(&self) -> bool {
@@ -133,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_small_write_passes_queued_large_ones() {
-        let mut queue = WriteQueue::new(WatchBackpressure::default());
+        let mut queue = WriteQueue::new(WriteThrottle::default());
         let passed = [1, 2, 3, 4].map(|write| queue.push(write, HALF, ZERO));
         assert_eq!(passed, [Some(1), Some(2), None, None]);
         assert_eq!(queue.push(5, 100, ZERO), Some(5));
@@ -144,26 +169,38 @@ mod tests {
 
     #[test]
     fn overloaded_watches_delay_writes_for_a_bounded_time() {
-        let backpressure = WatchBackpressure::default();
-        let mut queue = WriteQueue::new(backpressure.clone());
-        backpressure.changed(true);
+        let throttle = WriteThrottle::default();
+        let mut queue = WriteQueue::new(throttle.clone());
+        throttle.watches_changed(true);
         assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, None]);
         assert_eq!(queue.pop(ZERO), None);
         assert!(queue.is_throttled());
-        assert_eq!(queue.pop(WATCH_BACKPRESSURE_SMALL), Some(2));
-        assert_eq!(queue.pop(WATCH_BACKPRESSURE_SMALL), None);
-        assert_eq!(queue.pop(WATCH_BACKPRESSURE_MAX), Some(1));
+        assert_eq!(queue.pop(THROTTLE_DELAY_SMALL), Some(2));
+        assert_eq!(queue.pop(THROTTLE_DELAY_SMALL), None);
+        assert_eq!(queue.pop(THROTTLE_DELAY_MAX), Some(1));
         assert!(!queue.is_throttled());
     }
 
     #[test]
+    fn a_lagging_checkpoint_delays_only_large_writes() {
+        let throttle = WriteThrottle::default();
+        let mut queue = WriteQueue::new(throttle.clone());
+        throttle.set_checkpoint_lagging(true);
+        assert_eq!([queue.push(1, HALF, ZERO), queue.push(2, 100, ZERO)], [None, Some(2)]);
+        assert_eq!(queue.pop(ZERO), None);
+        assert!(queue.is_throttled());
+        throttle.set_checkpoint_lagging(false);
+        assert_eq!(queue.pop(ZERO), Some(1));
+    }
+
+    #[test]
     fn writes_resume_as_soon_as_watches_have_caught_up() {
-        let backpressure = WatchBackpressure::default();
-        let mut queue = WriteQueue::new(backpressure.clone());
-        backpressure.changed(true);
+        let throttle = WriteThrottle::default();
+        let mut queue = WriteQueue::new(throttle.clone());
+        throttle.watches_changed(true);
         assert_eq!(queue.push(1, HALF, ZERO), None);
         assert_eq!(queue.pop(ZERO), None);
-        backpressure.changed(false);
+        throttle.watches_changed(false);
         assert_eq!(queue.pop(ZERO), Some(1));
     }
 }

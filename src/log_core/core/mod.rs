@@ -361,6 +361,11 @@ impl LogCore {
         .fold(self.ticker.next(), Duration::min)
     }
 
+    /// Whether large writes should be delayed until checkpoints have caught up.
+    pub fn is_checkpoint_lagging(&self) -> bool {
+        self.checkpoints.is_lagging()
+    }
+
     /// Compression jobs for the driver to run on another thread.
     pub fn compression(&mut self) -> &mut Compression {
         self.checkpoints.compression()

@@ -21,9 +21,9 @@ use crate::consensus::replica::Replica;
 use crate::io::disk::{Completion, Disk};
 use crate::limits::pages::{INDEX_OVER_TOMBSTONE_BYTES, MIGRATION_PAUSE, RESERVE_TOMBSTONES_BYTES_MAX};
 use crate::limits::{
-    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE,
-    CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX,
-    PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
+    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_LAG_FACTOR, CHECKPOINT_NO_PROGRESS_MAX,
+    CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_REMOVED_MAX, CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS,
+    CHECKPOINT_SPACE_RETRY, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX,
 };
 use crate::log_core::fatal::Fatal;
 use crate::log_core::mailbox::replies::Waiter;
@@ -201,6 +201,12 @@ impl Checkpoints {
     /// Whether apply must wait for a checkpoint (backpressure, rule 19).
     pub fn is_saturated(&self) -> bool {
         self.is_over_limit() && !self.may_overrun
+    }
+
+    /// Whether large writes should be delayed because checkpoints succeed, but more slowly than writes arrive.
+    pub fn is_lagging(&self) -> bool {
+        let threshold = (CHECKPOINT_LAG_FACTOR * self.memory.checkpoint_at).min(self.memory.unstored_max / 8 * 7);
+        self.failures == 0 && self.unstored_bytes() > threshold
     }
 
     /// Whether unstored changes exceed their share of the memory budget.

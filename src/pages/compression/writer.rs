@@ -22,12 +22,11 @@ pub struct CompressedValues {
 }
 
 impl CompressionJob {
-    /// Compresses all large values. `progress` is called with the length of each.
-    pub fn run(mut self, mut progress: impl FnMut(usize)) -> CompressedValues {
+    /// Compresses all large values.
+    pub fn run(mut self) -> CompressedValues {
         let mut values = VecDeque::new();
         for record in self.records.filter(is_large) {
             values.push_back((record.id, self.encoder.encode(&record.key, &record.value)));
-            progress(record.value.len());
         }
         let encoder = self.encoder;
         CompressedValues { encoder, values }

@@ -169,7 +169,7 @@ fn a_job_may_compress_records_that_the_cut_omits() {
     let mut batch = pods(2..202);
     let job = setup.store.compression_job(Box::new(batch.records.clone().into_iter()));
     batch.records.retain(|record| record.id.main % 3 == 0);
-    let compressed = Some(job.unwrap().run(|_| {}));
+    let compressed = Some(job.unwrap().run());
     let cut = Cut {
         compressed,
         ..batch.cut()

@@ -40,7 +40,7 @@ impl Storage {
         if self.random.coin()
             && let Some(job) = core.compression().take_job()
         {
-            core.compression().finish_job(job.run(|_| {}));
+            core.compression().finish_job(job.run());
         }
     }
 }
