@@ -91,7 +91,7 @@ struct ServeCoreInit {
     peers: Option<(LocalMember, PeerMailboxes)>,
     /// If the initial corruption check is enabled: the members to compare with, and where to send the result.
     initial_check_job: Option<(Vec<members::Member>, mpsc::Sender<ServerEvent>)>,
-    comparisons: CorruptionChecks,
+    corruption_checks: CorruptionChecks,
     tracer: Option<Tracer>,
     /// The JWT signing keys.
     token_keys: Option<KeyFiles>,
@@ -113,11 +113,11 @@ fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailbo
         orders: order_sender,
         backlog: Vec::new(),
     };
-    let seat = PeerMailboxes {
+    let mailboxes = PeerMailboxes {
         events: event_sender,
         commands: orders,
     };
-    (port, seat)
+    (port, mailboxes)
 }
 
 /// The identity that this member presents to its peers.
@@ -151,9 +151,9 @@ impl Cores {
         let acceptor_bell = new_doorbell("accept")?;
         let bells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let bells: Vec<Doorbell> = bells.collect::<Result<_, _>>()?;
-        let (peer_port, seat) = peer_mailboxes(log_bell, &bells[PEER_CORE]);
+        let (peer_port, mailboxes) = peer_mailboxes(log_bell, &bells[PEER_CORE]);
         let local = local(config, security, member.identity);
-        let mut peers = Some((local.clone(), seat));
+        let mut peers = Some((local.clone(), mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = Exporter::start(config.distributed_tracing.as_ref(), &bells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
@@ -182,7 +182,7 @@ impl Cores {
                 replies,
                 peers: peers.take_if(|_| number == PEER_CORE),
                 initial_check_job: initial_check_job.take_if(|_| number == PEER_CORE),
-                comparisons: comparisons(config),
+                corruption_checks: corruption_checks(config),
                 tracer: tracers.next(),
                 bell: bell.clone(),
                 stop: stop.clone(),
@@ -232,7 +232,7 @@ pub fn stop(stops: &[StopCore], serving: Vec<ServeCore>) {
 }
 
 /// The enabled corruption checks and their intervals.
-fn comparisons(config: &Config) -> CorruptionChecks {
+fn corruption_checks(config: &Config) -> CorruptionChecks {
     let periodic = Some(config.corrupt_check_time).filter(|time| !time.is_zero());
     let compactions = config.gates.is_enabled("CompactHashCheck");
     CorruptionChecks {
@@ -273,15 +273,15 @@ impl ServeCoreInit {
         serve::spawn(run_timers(connections.clone(), done.clone()));
         serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
-        let peers = self.peers.map(|(local, seat)| {
-            let peers = PeerBridge::start(local, counters, seat, &self.page_file, self.value_compression);
+        let peers = self.peers.map(|(local, mailboxes)| {
+            let peers = PeerBridge::start(local, counters, mailboxes, &self.page_file, self.value_compression);
             connections.with(|core, _| api::hash::compaction::enable(core));
             connections.with(|core, _| api::read::preload::spawn(core));
             serve::spawn(api::peers::versions::monitor(connections.clone()));
             start_corruption_checks(
                 &connections,
                 peers.transport().clone(),
-                self.comparisons,
+                self.corruption_checks,
                 self.initial_check_job,
             );
             peers
@@ -295,7 +295,7 @@ impl ServeCoreInit {
 fn start_corruption_checks(
     connections: &net::Connections<ApiCore>,
     transport: Transport,
-    comparisons: CorruptionChecks,
+    corruption_checks: CorruptionChecks,
     first: Option<(Vec<members::Member>, mpsc::Sender<ServerEvent>)>,
 ) {
     if let Some((members, events)) = first {
@@ -310,10 +310,10 @@ fn start_corruption_checks(
     } else {
         connections.with(|core, _| core.serve_peers(transport));
     }
-    if let Some(interval) = comparisons.periodic {
+    if let Some(interval) = corruption_checks.periodic {
         serve::spawn(corruption::monitor(connections.clone(), interval));
     }
-    if let Some(interval) = comparisons.compactions {
+    if let Some(interval) = corruption_checks.compactions {
         serve::spawn(corruption::monitor_compactions(connections.clone(), interval));
     }
 }

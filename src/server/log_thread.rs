@@ -127,7 +127,7 @@ impl Shutdown {
     }
 }
 
-/// What the serve cores need to know about a started member.
+/// The handles that the serve cores need from a started log core.
 pub struct Member {
     /// Cluster and member ID.
     pub identity: Identity,

@@ -23,7 +23,7 @@ pub(super) struct Attempt {
     may_be_unlinked: bool,
 }
 
-/// What to do after an attempt.
+/// The next step after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// This many bytes were transferred. If that is the full length, any requested sync has succeeded too.

@@ -22,7 +22,7 @@ thread_local! {
     static EXECUTOR: RefCell<Option<Executor>> = const { RefCell::new(None) };
 }
 
-/// What the tasks of a core share.
+/// The state shared by the tasks of a core.
 pub(super) struct Executor {
     pub tasks: Rc<Tasks>,
     pub timers: Timers,
