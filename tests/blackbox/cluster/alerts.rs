@@ -248,7 +248,7 @@ fn of_a_fragmented_database() {
     let flags = ["--cores=1", "--memory-budget=64MiB", "--unsafe-no-fsync"];
     let flags = [&FLAGS[..], &flags].concat();
     let members = [Server::start(Program::subject(), &flags)];
-    let value = vec![b'v'; 1_000_000];
+    let value = crate::support::incompressible(0, 1_000_000);
     block_on(async {
         let channel = Channel::connect(&members[0].address()).await.expect("a connection");
         for (prefix, count) in [("kept", 107), ("gone", 125)] {

@@ -144,7 +144,7 @@ fn a_defragmented_file_is_as_long_as_what_is_in_it() {
     block_on(async {
         let channel = channel(&server).await;
         for number in 0..60 {
-            let request = put(format!("big/{number}"), vec![b'b'; 300_000]);
+            let request = put(format!("big/{number}"), crate::support::incompressible(number, 300_000));
             let _: pb::PutResponse = channel.call(PUT, &request).await.expect("a put");
         }
         let delete = pb::DeleteRangeRequest {

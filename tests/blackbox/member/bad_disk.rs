@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::grpc::{Channel, Status};
 use crate::support::mount::Mount;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -48,7 +48,13 @@ async fn alarms(channel: &Channel) -> Vec<i32> {
 async fn fill(channel: &Channel, mut taken: usize) -> usize {
     let mut refused_since: Option<Instant> = None;
     loop {
-        match put(channel, &format!("fill/{taken:05}"), &vec![taken as u8; VALUE_BYTES]).await {
+        match put(
+            channel,
+            &format!("fill/{taken:05}"),
+            &incompressible(taken, VALUE_BYTES),
+        )
+        .await
+        {
             Ok(_) => {
                 taken += 1;
                 refused_since = None;
@@ -91,7 +97,7 @@ async fn assert_lives(channel: &Channel, taken: usize) {
     let last = get(channel, &format!("fill/{:05}", taken - 1))
         .await
         .expect("reads go on");
-    assert_eq!(last, Some(vec![(taken - 1) as u8; VALUE_BYTES]));
+    assert_eq!(last, Some(incompressible(taken - 1, VALUE_BYTES)));
     let mut renewals = channel.stream(etcd::LEASE_KEEP_ALIVE, &[]).await.expect("a stream");
     renewals.send(&pb::LeaseKeepAliveRequest { id: 7 }).expect("a renewal");
     let renewed: Option<pb::LeaseKeepAliveResponse> = renewals.next().await.expect("leases go on");
@@ -169,17 +175,21 @@ fn a_full_quota_is_left_by_a_compaction_and_one_disarm() {
             alarm: pb::AlarmType::Nospace as i32,
         };
         let _: pb::AlarmResponse = channel.call(etcd::ALARM, &disarm).await.expect("disarmed");
-        await_room(&channel, &[b'?'; VALUE_BYTES]).await;
+        await_room(&channel, &incompressible(0, VALUE_BYTES)).await;
         assert!(alarms(&channel).await.is_empty(), "it was not raised again meanwhile");
     });
 }
 
-/// A server whose keys are in its page file only.
+/// A restarted server whose older keys are on disk only: the smallest budget preloads just the newest third.
 async fn stored(parent: &Path, arguments: &[&str]) -> (Server, Channel) {
-    let mut server = Server::start_in(parent, Program::Ringd, arguments);
+    let mut server = Server::start_in(
+        parent,
+        Program::Ringd,
+        &[&["--memory-budget=64MiB"], arguments].concat(),
+    );
     let channel = Channel::connect(&server.address()).await.expect("a connection");
-    for key in 0..200 {
-        put(&channel, &format!("{key}"), &vec![key as u8; 20_000])
+    for key in 0..400 {
+        put(&channel, &format!("{key}"), &incompressible(key, 20_000))
             .await
             .expect("a put");
     }

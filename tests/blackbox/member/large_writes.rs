@@ -3,7 +3,7 @@
 
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, http};
+use crate::support::{block_on, etcd, http, incompressible};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ringd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
@@ -22,7 +22,7 @@ pub fn key(number: usize) -> String {
 
 /// Values differ in their last byte only, out of key order, and every seventh is the same.
 pub fn value(number: usize) -> Vec<u8> {
-    let mut value = vec![b'v'; VALUE_BYTES];
+    let mut value = incompressible(0, VALUE_BYTES);
     value[VALUE_BYTES - 1] = (number * 3 % 7) as u8;
     value
 }

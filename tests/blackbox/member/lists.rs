@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::{
     block_on, etcd,
     grpc::{Channel, Status},
-    number_from_environment,
+    incompressible, number_from_environment,
     server::{Program, Server},
 };
 use prost::Message;
@@ -54,7 +54,7 @@ const PUT_PAUSE: Duration = Duration::from_millis(5);
 async fn fill(channel: &Channel, keys: usize) {
     let mut requests = (0..keys).map(|number| {
         // Values that differ, so that a row out of place shows.
-        let value = format!("{number:0VALUE_LENGTH$}");
+        let value = incompressible(number, VALUE_LENGTH);
         etcd::operation(Request::RequestPut(etcd::put(format!("list/{number:07}"), value)))
     });
     loop {

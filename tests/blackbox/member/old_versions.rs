@@ -2,7 +2,7 @@
 
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,11 @@ async fn fill(channel: &Channel) {
             ..Default::default()
         };
         let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a txn");
+    }
+    // The preload fills the resident set with these newer records, so the keys above are read into the page cache.
+    for number in 0..KEYS {
+        let put = etcd::put(format!("padding/{number}"), incompressible(number, 24_000));
+        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
     }
 }
 
@@ -85,7 +90,7 @@ async fn read_old(channel: &Channel) {
 
 #[test]
 fn old_versions_leave_the_page_cache_and_are_still_read() {
-    let mut server = Server::start(Program::Ringd, &[]);
+    let mut server = Server::start(Program::Ringd, &["--cores=1", "--memory-budget=256MiB"]);
     let hash = block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         fill(&channel).await;

@@ -8,6 +8,7 @@ use crate::support::{
     block_on,
     etcd::{COMPACT, DELETE_RANGE, PUT, RANGE, get_prefix, prefix_end, put},
     grpc::{Channel, Status},
+    incompressible,
     server::{Program, Server},
 };
 
@@ -18,7 +19,7 @@ const QUOTA_BYTES: i64 = 16 << 20;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn put_one(channel: &Channel, key: String) -> Result<pb::PutResponse, Status> {
-    channel.call(PUT, &put(key, vec![7; VALUE_BYTES])).await
+    channel.call(PUT, &put(&key, incompressible(&key, VALUE_BYTES))).await
 }
 
 /// Puts until there is no room; how many were acknowledged.
@@ -76,8 +77,11 @@ fn health_fails_as_soon_as_a_put_is_refused_for_space() {
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             // With less stored, the member would disarm the alarm again at once.
-            let _: pb::PutResponse = channel.call(PUT, &put("key", vec![7; 900_000])).await.expect("a put");
-            let refused: Result<pb::PutResponse, _> = channel.call(PUT, &put("key", vec![7; 200_000])).await;
+            let _: pb::PutResponse = channel
+                .call(PUT, &put("key", incompressible(0, 900_000)))
+                .await
+                .expect("a put");
+            let refused: Result<pb::PutResponse, _> = channel.call(PUT, &put("key", incompressible(1, 200_000))).await;
             let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
             health.write_all(request).expect("a request");
             let message = refused.expect_err("it exceeds the quota").message;

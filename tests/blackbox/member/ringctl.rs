@@ -12,7 +12,7 @@ mod restored;
 use crate::support::ending::Ended;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -60,6 +60,17 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
+fn large_value() -> Vec<u8> {
+    incompressible("large", 1_400_000)
+}
+
+/// The offset of the large value of `fill` in a page file.
+fn large_value_offset(page_file: &[u8]) -> usize {
+    let value = large_value();
+    let offset = page_file.windows(64).position(|window| window == &value[..64]);
+    offset.expect("the large value is stored uncompressed")
+}
+
 /// A history with everything that a backup can hold but users: leases, deletions, transactions, large values, a
 /// compaction. Returns its revision.
 fn fill(server: &Server) -> i64 {
@@ -77,7 +88,7 @@ fn fill(server: &Server) -> i64 {
             };
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         }
-        let large = etcd::put("large", vec![b'x'; 1_400_000]);
+        let large = etcd::put("large", large_value());
         let _: pb::PutResponse = channel.call(etcd::PUT, &large).await.expect("a put");
         let two =
             ["key/1", "key/2"].map(|key| etcd::operation(pb::request_op::Request::RequestPut(etcd::put(key, "2"))));

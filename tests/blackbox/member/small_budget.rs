@@ -4,7 +4,7 @@ use crate::support::grpc::{Channel, Status};
 use crate::support::mount::Mount;
 use crate::support::pass_through::PassThrough;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -21,13 +21,20 @@ async fn connect(server: &Server) -> Channel {
 
 /// Returns the revision.
 async fn put(channel: &Channel, key: &str, length: usize) -> Result<i64, Status> {
-    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, vec![7; length])).await?;
+    let response: pb::PutResponse = channel
+        .call(etcd::PUT, &etcd::put(key, incompressible(key, length)))
+        .await?;
     Ok(response.header.expect("a header").revision)
 }
 
 async fn put_all(channel: &Channel, keys: &[String], length: usize) -> Result<(), Status> {
     for keys in keys.chunks(TXN_OPERATIONS) {
-        let put = |key| etcd::operation(pb::request_op::Request::RequestPut(etcd::put(key, vec![7; length])));
+        let put = |key| {
+            etcd::operation(pb::request_op::Request::RequestPut(etcd::put(
+                key,
+                incompressible(key, length),
+            )))
+        };
         let txn = pb::TxnRequest {
             success: keys.iter().map(put).collect(),
             ..Default::default()
@@ -88,7 +95,7 @@ fn a_checkpoint_repacks_more_extents_than_its_cache_holds() {
     block_on(async {
         let channel = connect(&server).await;
         let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("key/001")).await.expect("a read");
-        assert_eq!(range.kvs[0].value, vec![7; 14_000]);
+        assert_eq!(range.kvs[0].value, incompressible("key/001", 14_000));
         assert_eq!(count(&channel, "key/").await + count(&channel, "more/").await, 500);
     });
 }

@@ -12,7 +12,7 @@ use std::{
 use crate::support::{
     block_on, etcd,
     grpc::{Channel, Status, Stream},
-    number_from_environment,
+    incompressible, number_from_environment,
     server::{Program, Server, Usage},
 };
 use rand::{Rng, SeedableRng};
@@ -75,7 +75,11 @@ async fn write(address: String, seed: u64, run: Rc<Run>) {
         let key = format!("soak/{:05}", random.random_range(0..KEYS));
         let newest = match random.random_range(0..20) {
             0..14 => {
-                let value = vec![random.random(); random.random_range(0..VALUE_BYTES_MAX)];
+                let length = random.random_range(0..VALUE_BYTES_MAX);
+                let value = match random.random_range(0..4) {
+                    0 => vec![random.random(); length],
+                    _ => incompressible(random.random::<u64>(), length),
+                };
                 let answer: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(&key, value)).await.expect("a put");
                 Some(answer.header)
             }

@@ -4,6 +4,7 @@
 use crate::support::{
     block_on, etcd,
     grpc::Channel,
+    incompressible,
     server::{Program, Server},
 };
 use bytes::Bytes;
@@ -23,7 +24,7 @@ fn key(number: usize) -> String {
 }
 
 /// A value in the leaf, in a shared extent, in one of its own, and one that is sent in parts.
-fn value(number: usize) -> String {
+fn value(number: usize) -> Vec<u8> {
     let length = match number % 40 {
         0 => 300_000,
         1 => 70_000,
@@ -31,7 +32,11 @@ fn value(number: usize) -> String {
         6..16 => 2_000,
         _ => 100,
     };
-    format!("{number:05}").repeat(length / 5)
+    // Every size occurs compressed and uncompressed. The uncompressed values alone exceed the memory for pages.
+    match number / 40 % 4 {
+        0 => format!("{number:05}").repeat(length / 5).into_bytes(),
+        _ => incompressible(number, length),
+    }
 }
 
 fn shown(kvs: &[ringd::proto::mvccpb::KeyValue]) -> Vec<(Bytes, Bytes)> {

@@ -22,7 +22,10 @@ pub mod server;
 pub mod users;
 
 use std::future::Future;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
+
+use rand::{RngCore, SeedableRng};
 
 /// Runs a test's future on a runtime of its own, on the calling thread.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -31,6 +34,16 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
         .build()
         .expect("a runtime for the test")
         .block_on(future)
+}
+
+/// Pseudo-random bytes, for values that must take their full length in the page file. The same seed gives the same
+/// bytes, so values of up to 64 KiB need different seeds: a compression dictionary would match equal ones.
+pub fn incompressible(seed: impl Hash, length: usize) -> Vec<u8> {
+    let mut hasher = DefaultHasher::new();
+    seed.hash(&mut hasher);
+    let mut bytes = vec![0; length];
+    rand_chacha::ChaCha8Rng::seed_from_u64(hasher.finish()).fill_bytes(&mut bytes);
+    bytes
 }
 
 /// Flags that give the program under test four serve cores, however few CPUs there are. None for etcd.

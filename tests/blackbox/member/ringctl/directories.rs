@@ -1,10 +1,10 @@
 //! Work on ringd's own directories.
 
-use super::{expect_same, fill, refuses, ringctl, text};
+use super::{expect_same, fill, large_value_offset, refuses, ringctl, text};
 use crate::data_directory::contents;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -71,10 +71,7 @@ fn damage_in_a_directory_is_named() {
     // Whatever is in use: the large value is most of it.
     let page_file = data.join("member/snap/db.ringd");
     let bytes = fs::read(&page_file).expect("the page file");
-    let large = bytes
-        .windows(1000)
-        .position(|bytes| bytes.iter().all(|&byte| byte == b'x'));
-    flip(&page_file, large.expect("the large value") as u64);
+    flip(&page_file, large_value_offset(&bytes) as u64);
     refuses(&verify, 1, &[text(&page_file), "checksum"]);
 }
 
@@ -85,7 +82,7 @@ fn a_directory_gets_shorter_and_keeps_what_it_holds() {
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         for key in 0..VALUES {
-            let put = etcd::put(format!("large/{key}"), vec![key as u8; 1 << 20]);
+            let put = etcd::put(format!("large/{key}"), incompressible(key, 1 << 20));
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         }
     });

@@ -1,6 +1,6 @@
 //! `snapshot restore` of the page file of a member whose WAL is lost.
 
-use super::{command, expect_same, fill, refuses, ringctl, text};
+use super::{command, expect_same, fill, large_value_offset, refuses, ringctl, text};
 use crate::data_directory::contents;
 use crate::support::ending::Ended;
 use crate::support::grpc::Channel;
@@ -80,8 +80,8 @@ fn page_file_is_restored_at_its_last_checkpoint() {
 
     // Damage within the large value, which a startup would not read.
     let mut bytes = fs::read(&pages).expect("the page file");
-    let value = bytes.windows(64).position(|window| window == [b'x'; 64]);
-    bytes[value.expect("the large value")] ^= 1;
+    let offset = large_value_offset(&bytes);
+    bytes[offset] ^= 1;
     fs::write(&pages, bytes).expect("the page file is changed");
     refuses(&arguments(text(&pages)), 1, &["db.ringd", "checksum"]);
     assert!(!target.exists());
