@@ -1,4 +1,4 @@
-//! Responses in bytes: headers, and what apply answers in revisions turned into records.
+//! Encodes responses. Apply reports its results as revisions, which are replaced by their records here.
 
 use super::read::records::Records;
 use crate::mvcc::index::KeyReader;
@@ -16,7 +16,7 @@ use crate::state::range::{Projection, RangeRows, RangeRun, Row};
 use bytes::Bytes;
 use prost::Message;
 
-/// Who answers.
+/// The ids in every response header.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     /// The cluster's id.
@@ -36,13 +36,13 @@ impl Identity {
         }
     }
 
-    /// A header as of a view.
+    /// The header for a view.
     pub fn header_of(self, view: &View) -> ResponseHeader {
         self.header(view.revision, view.term)
     }
 }
 
-/// A header inside of a transaction: nothing but the revision.
+/// The header of a response nested in a transaction, which has only the revision.
 fn inner_header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision,
@@ -50,7 +50,7 @@ fn inner_header(revision: i64) -> Option<ResponseHeader> {
     })
 }
 
-/// What one row of a range shows, encoded; `None` when its record has to be fetched.
+/// The encoded `KeyValue` for a row of a range; `None` if its record has to be fetched first.
 pub fn row_bytes<'r>(
     row: &Row,
     projection: Projection,
@@ -73,7 +73,7 @@ pub fn row_bytes<'r>(
     }
 }
 
-/// A row answered from the index alone: etcd 3.7 leaves the lease out.
+/// A row built from the index alone. Like etcd 3.7, it omits the lease.
 pub fn index_row(row: &Row) -> KeyValueView<'_> {
     KeyValueView {
         key: row.key.as_deref().unwrap_or_default(),
@@ -101,10 +101,10 @@ pub const RESPONSE_PUT: u8 = 0x12;
 /// The end of a `RangeResponse` whose count is one.
 const COUNT_ONE: [u8; 2] = [COUNT, 1];
 
-/// The most that a row takes in a response beside its record: tags, lengths, and numbers from the index.
+/// Upper bound on a row's encoded size apart from its record: tags, lengths, and numbers from the index.
 const ROW_OVERHEAD_BYTES: usize = 64;
 
-/// Bytes that a row of `length` bytes takes in a `RangeResponse`.
+/// The encoded size in a `RangeResponse` of a row of `length` bytes.
 pub fn kv_length(length: usize) -> usize {
     1 + varint_length(length as u64) + length
 }
@@ -132,18 +132,18 @@ pub fn put_field(out: &mut Vec<u8>, tag: u8, content: &[u8]) {
     out.extend_from_slice(content);
 }
 
-/// Bytes of a `RangeResponse` behind its header that shows one row of `length` bytes and counts it.
+/// The size, without the header, of a `RangeResponse` with one row of `length` bytes and a count of one.
 pub fn single_row_length(length: usize) -> usize {
     kv_length(length) + COUNT_ONE.len()
 }
 
-/// Appends all of such a response behind its header; `write` appends the row.
+/// Appends such a response after its header; `write` appends the row.
 pub fn put_single_row(out: &mut Vec<u8>, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
     put_kv_with(out, length, write);
     out.extend_from_slice(&COUNT_ONE);
 }
 
-/// The end of a `RangeResponse`: more and count.
+/// Appends the last fields of a `RangeResponse`: `more` and `count`.
 pub fn put_range_end(out: &mut Vec<u8>, more: bool, count: i64) {
     if more {
         out.extend_from_slice(&[MORE, 1]);
@@ -166,7 +166,7 @@ pub fn range_response(header: &ResponseHeader, rows: &RangeRows, records: &Recor
     Some(out)
 }
 
-/// The records that rows show; none when they are answered from the index.
+/// The revisions of the records that the rows return; none if the rows come from the index alone.
 pub fn returned_revisions(rows: &RangeRows) -> impl Iterator<Item = Revision> {
     let resolved = if rows.projection == Projection::FromIndex {
         0
@@ -176,13 +176,13 @@ pub fn returned_revisions(rows: &RangeRows) -> impl Iterator<Item = Revision> {
     rows.rows[..resolved].iter().map(|row| row.revision)
 }
 
-/// At most how many bytes the rows take in a response, as far as their records are here.
+/// Upper bound on the encoded size of the rows, counting only records that are available.
 pub fn rows_length(rows: &RangeRows, records: &Records<'_>) -> usize {
     let keys = rows.rows.iter().map(|row| row.key.as_ref().map_or(0, |key| key.len()));
     rows.rows.len() * ROW_OVERHEAD_BYTES + keys.sum::<usize>() + records.length(returned_revisions(rows))
 }
 
-/// At most how many bytes a transaction takes in a response, as far as its records are here.
+/// Estimates the encoded size of a transaction's rows and records, counting only records that are available.
 pub fn txn_length(resolved: &ResolvedTxn, records: &Records<'_>) -> usize {
     let operations = resolved.operations.iter().map(|operation| match operation {
         ResolvedOp::Range(rows) => rows_length(rows, records),
@@ -198,7 +198,7 @@ fn key_value(records: &Records<'_>, revision: Revision) -> Option<KeyValue> {
     KeyValue::decode(records.bytes(revision)?).ok()
 }
 
-/// The records that a put's answer shows.
+/// The response to a put; `None` if the previous value has to be fetched first.
 pub fn put_response(
     outcome: &PutOutcome,
     header: Option<ResponseHeader>,
@@ -211,7 +211,7 @@ pub fn put_response(
     Some(PutResponse { header, prev_kv })
 }
 
-/// The records that a deletion's answer shows.
+/// The response to a deletion; `None` if a previous value has to be fetched first.
 pub fn delete_response(
     outcome: &DeleteOutcome,
     header: Option<ResponseHeader>,
@@ -244,7 +244,7 @@ pub fn range_message(header: Option<ResponseHeader>, rows: &RangeRows, records: 
     })
 }
 
-/// A transaction's outcome with its ranges run: what is left to do is to show records.
+/// The outcome of an operation in a transaction, with the rows of its ranges looked up. Only records remain to be read.
 pub enum ResolvedOp {
     /// A range.
     Range(RangeRows),
@@ -254,29 +254,29 @@ pub enum ResolvedOp {
     Delete(DeleteOutcome),
     /// A nested transaction.
     Txn(ResolvedTxn),
-    /// Nothing.
+    /// An empty operation.
     Empty,
 }
 
-/// A transaction as it is shown.
+/// The outcome of a transaction with all its operations resolved.
 pub struct ResolvedTxn {
     revision: i64,
     succeeded: bool,
     operations: Vec<ResolvedOp>,
 }
 
-/// Runs over everything of an outcome and its request that a range has to be run for.
+/// Looks up the rows of the ranges in an outcome, and collects the records that are not in memory.
 pub struct RangeResolver<'a, K> {
     /// The index to run ranges on.
     pub keys: &'a K,
     /// Values for ranges sorted by value.
     pub records: &'a Records<'a>,
-    /// Records that were asked for and are not there.
+    /// Records that are needed but not in `records`.
     pub missing: Vec<Revision>,
 }
 
 impl<K: KeyReader> RangeResolver<'_, K> {
-    /// A transaction with its ranges run. What it lacks is in `missing`; then the result is not complete.
+    /// Resolves a transaction. The result is incomplete if `missing` is not empty afterwards.
     pub fn txn(&mut self, request: &TxnRequest, outcome: TxnOutcome) -> ResolvedTxn {
         let branch = if outcome.succeeded {
             &request.success
@@ -327,7 +327,7 @@ impl<K: KeyReader> RangeResolver<'_, K> {
         self.finish(run)
     }
 
-    /// Sorts and cuts a run whose rows are found.
+    /// Sorts the rows that a run has found and applies its limit.
     pub fn finish(&mut self, run: RangeRun) -> RangeRows {
         if run.needs_values() {
             self.require(run.rows().iter().map(|row| row.revision));
@@ -355,7 +355,7 @@ fn value_of<'r>(records: &'r Records<'_>, revision: Revision) -> &'r [u8] {
     fields.map_or(&[], |fields| fields.value)
 }
 
-/// The message of a transaction; `None` when a record is missing. `header` is the outermost's.
+/// The response to a transaction, with `header` at its top level; `None` if a record is missing.
 pub fn txn_response(
     resolved: &ResolvedTxn,
     header: Option<ResponseHeader>,
@@ -389,7 +389,7 @@ pub fn txn_response(
     })
 }
 
-/// The response to a transaction whose branch is one put that shows no record, as are the writes of Kubernetes.
+/// Fast path for a transaction whose branch is a single put without `prev_kv`, which is how Kubernetes writes.
 pub struct OnePutResponse {
     header: HeaderField,
     succeeded: &'static [u8],
@@ -430,7 +430,7 @@ impl OnePutResponse {
     }
 }
 
-/// A read-only transaction, its ranges finished.
+/// The response to a read-only transaction; `None` if a record is missing.
 pub fn read_txn_response(
     header: ResponseHeader,
     succeeded: bool,
@@ -450,7 +450,7 @@ pub fn read_txn_response(
     })
 }
 
-/// An encoded message.
+/// Encodes a message.
 pub fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }

@@ -1,4 +1,4 @@
-//! etcd's error table: which gRPC status stands for what went wrong.
+//! etcd's error table: maps errors to gRPC statuses.
 //!
 //! clientv3 recognises errors by their text, so texts are etcd's to the byte.
 
@@ -7,7 +7,7 @@ use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::Dropped;
 use crate::state::StateError;
 
-/// The status of a refusal.
+/// The status for an error of the state machine.
 pub fn status(error: &StateError) -> Status {
     let code = match error {
         StateError::EmptyKey
@@ -59,17 +59,17 @@ fn access_code(error: AuthError) -> Code {
     }
 }
 
-/// The status of a refusal for want of rights, or about users.
+/// The status for an authentication or authorization error.
 pub fn access(error: AuthError) -> Status {
     status(&error.into())
 }
 
-/// The status of a refusal in a call that streams, where grpc-go has other words for a message that can't be read.
+/// Like [`status`], for streaming calls, where grpc-go words decoding errors differently.
 pub fn stream_status(error: &StateError) -> Status {
     decode_error_text(error).map_or_else(|| status(error), Status::unreadable_message)
 }
 
-/// What Go's protobuf says of a message that can't be read. What exactly is wrong would be another text than etcd's.
+/// The text of Go's protobuf library for a decoding error. More detail would make it differ from etcd's.
 fn decode_error_text(error: &StateError) -> Option<&'static str> {
     match error {
         StateError::NestedTooDeep { .. } => Some("proto: exceeded maximum recursion depth"),
@@ -78,7 +78,7 @@ fn decode_error_text(error: &StateError) -> Option<&'static str> {
     }
 }
 
-/// The status of a proposal that came to nothing.
+/// The status for a request that the log core dropped.
 pub fn dropped(reason: Dropped) -> Status {
     match reason {
         Dropped::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),
@@ -98,7 +98,7 @@ pub fn dropped(reason: Dropped) -> Status {
     }
 }
 
-/// No answer in time.
+/// The request timed out.
 pub fn timed_out() -> Status {
     Status::new(Code::Unavailable, "etcdserver: request timed out")
 }
@@ -108,7 +108,7 @@ pub fn no_leader() -> Status {
     Status::new(Code::Unavailable, "etcdserver: no leader")
 }
 
-/// A learner does not answer this.
+/// Learners do not serve this method.
 pub fn not_for_learners() -> Status {
     Status::new(Code::FailedPrecondition, "etcdserver: rpc not supported for learner")
 }
@@ -123,12 +123,12 @@ pub fn too_large() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: request is too large")
 }
 
-/// `client-api-version` is no text.
+/// `client-api-version` is not valid UTF-8.
 pub fn unknown_version() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: invalid client api version")
 }
 
-/// The answer would take more memory than there is for all reads together.
+/// The response would need more memory than the whole budget for reads.
 pub fn exceeds_read_memory(max: usize) -> Status {
     Status::new(
         Code::ResourceExhausted,
@@ -139,7 +139,7 @@ pub fn exceeds_read_memory(max: usize) -> Status {
     )
 }
 
-/// A page that the answer needs could not be read. etcd has no words for it: it maps its file, and ends by a signal.
+/// A page could not be read. etcd has no such error: it maps its file into memory and would die of a signal.
 pub fn page_read_failed(description: &str) -> Status {
     Status::new(
         Code::Internal,
@@ -147,12 +147,12 @@ pub fn page_read_failed(description: &str) -> Status {
     )
 }
 
-/// A page that the answer needs is damaged.
+/// A page that the response needs is corrupt.
 pub fn corrupt() -> Status {
     status(&StateError::Corrupt)
 }
 
-/// The read took longer than the state it began with is kept.
+/// The read outlasted the state that it started on.
 pub fn expired() -> Status {
     Status::new(Code::Unavailable, "etcdserver: request timed out")
 }

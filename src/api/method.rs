@@ -1,11 +1,12 @@
-//! The table of methods: which call a path names, and what answers it.
+//! The table of gRPC methods: their paths, permissions and handlers.
 
 use crate::grpc::{Request, Status};
 
-/// Hands the table of methods to a macro. One line a call: its name here, service and name in its path, who may call it
-/// while authentication is on ([`Permission`]), and what answers it, which is a function of a
-/// request and a [`Context`](super::core::Context) (`unary`), or of the core, its network, the caller and the message's
-/// bytes (`direct`).
+/// Passes the method table to the macro `$then`. Each line has: the `Method` variant, the service and method name of
+/// the path, the [`Permission`] required while authentication is enabled, the kind of handler, and the handler.
+///
+/// A `unary` handler is an `async` function of a [`Context`](super::core::Context) and the decoded request. A `direct`
+/// handler takes the core, its network, the caller and the encoded message.
 macro_rules! methods {
     ($then:ident) => {
         $then! {
@@ -69,16 +70,16 @@ macro_rules! methods {
 }
 pub(super) use methods;
 
-/// Who may make a call while authentication is on.
+/// The permission that a method requires while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
-    /// Everybody.
+    /// None; anonymous callers are allowed.
     Anybody,
-    /// Who has logged in, or shown a certificate of a user's.
+    /// Any user, authenticated by token or client certificate.
     User,
-    /// Who has the role `root`.
+    /// A user with the role `root`.
     Root,
-    /// Who may read or write the keys in question, or change the user: that is decided where it happens.
+    /// Depends on the keys or users in the request, and is checked where the request is executed.
     Keys,
 }
 
@@ -110,21 +111,21 @@ macro_rules! define {
             /// Every method.
             pub const ALL: &[Method] = &[$(Method::$variant,)*];
 
-            /// Service and name, as they stand in the path.
+            /// The service and method name in the path.
             pub fn path(self) -> (&'static str, &'static str) {
                 match self {
                     $(Method::$variant => ($service, $name),)*
                 }
             }
 
-            /// Who may call it while authentication is on.
+            /// The permission required while authentication is enabled.
             pub fn permission(self) -> Permission {
                 match self {
                     $(Method::$variant => permission!($permission),)*
                 }
             }
 
-            /// The method of a call. Its path is taken apart only to say what is wrong with it.
+            /// The method of a call. The path is parsed only to produce an error.
             pub fn of(request: &Request<'_>) -> Result<Method, Status> {
                 let path = request.path();
                 $(if path == concat!("/", $service, "/", $name).as_bytes() {
@@ -148,12 +149,12 @@ macro_rules! define {
 methods!(define);
 
 impl Method {
-    /// Whether the callee may send more than one message.
+    /// Whether the server may send more than one message.
     pub fn streams_responses(self) -> bool {
         self.is_endless() || matches!(self, Method::RangeStream | Method::Snapshot)
     }
 
-    /// Whether it ends only when its caller, or the member, has had enough.
+    /// Whether the call stays open until the client cancels it or the member stops.
     pub fn is_endless(self) -> bool {
         self.streams_requests() || matches!(self, Method::HealthWatch | Method::Observe)
     }
@@ -166,7 +167,7 @@ impl Method {
         )
     }
 
-    /// Whether it changes state and is answered by a task with a response that can be long.
+    /// Whether it changes state and its task may produce a long response.
     pub fn has_long_write_response(self) -> bool {
         use Method::{Alarm, Campaign, Lock, MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
         matches!(
@@ -175,7 +176,7 @@ impl Method {
         )
     }
 
-    /// Whether the caller sends one message and is answered by one.
+    /// Whether the call has one request and one response.
     pub fn is_unary(self) -> bool {
         !self.streams_responses()
     }

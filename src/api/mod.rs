@@ -1,8 +1,14 @@
-//! The gRPC services, etcd's error table, and the plain HTTP endpoints.
+//! The client-facing API: gRPC services, plain HTTP endpoints, and etcd's error table.
 //!
-//! `core` is what the services of one serve core share. A file per service answers its calls, as functions over that;
-//! `method` is the table of them, and `services` alone knows all. `answer` makes bytes of outcomes. Knows sockets only
-//! through `net`.
+//! * `core`: the state that the services of one serve core share, and the dispatch of calls.
+//! * `method`: the table of gRPC methods and their handlers.
+//! * `services`: the handlers, one file per gRPC service.
+//! * `read`, `encode`: the read path, and the encoding of responses.
+//! * `http`: health checks, metrics and the JSON gateway.
+//! * `peers`: HTTP requests to and from other members, apart from the raft transport.
+//! * `auth`, `hash`: JWTs and passwords; hashes of the key-value history.
+//!
+//! All socket I/O goes through `net`.
 
 pub mod auth;
 pub mod core;

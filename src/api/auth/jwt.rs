@@ -1,8 +1,8 @@
-//! Signed tokens (`--auth-token=jwt,…`): text that says who its owner is, and a signature. etcd's members take those
-//! of ringd's and the other way round, and both take what was signed elsewhere with the same key.
+//! JWT authentication (`--auth-token=jwt,…`). ringd and etcd accept each other's tokens, and any others signed with the
+//! same key.
 //!
-//! The form is that of JSON Web Tokens. Which algorithm counts is set, and never read from a token. `jsonwebtoken`
-//! knows no ES512, and has other rules for times than etcd; what is left of it beside the cryptography is this file.
+//! The algorithm comes from the configuration, never from the token. The `jsonwebtoken` crate is not used because it
+//! lacks ES512 and validates times differently from etcd; apart from the cryptography, this file is all that is needed.
 
 use crate::config::auth::TokenKind;
 use crate::limits::access::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
@@ -24,19 +24,19 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// etcd's words for a member without a private key.
+/// etcd's error for a member without a private key.
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 
-/// What a token says.
+/// The claims of a token.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(in crate::api) struct Claims {
-    /// Its owner.
+    /// The user that the token was issued to.
     pub username: String,
-    /// The revision of users and roles at which it was made.
+    /// The auth revision when it was issued.
     pub revision: f64,
-    /// When it ends, in seconds since 1970.
+    /// Expiry, in Unix seconds.
     exp: Option<f64>,
-    /// Since when it counts.
+    /// Start of validity, in Unix seconds.
     nbf: Option<f64>,
 }
 
@@ -46,7 +46,7 @@ impl Claims {
     }
 }
 
-/// What a new token says, in etcd's order.
+/// The claims of a new token, in etcd's order.
 #[derive(Serialize)]
 struct NewClaims<'a> {
     exp: u64,
@@ -59,25 +59,25 @@ struct Header {
     alg: String,
 }
 
-/// What signs, and what checks that.
+/// A private key or HMAC secret.
 enum SigningKey {
     Secret(hmac::Key),
     Rsa(RsaKeyPair, &'static dyn algorithms::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
-    /// Others sign.
+    /// This member only verifies tokens.
     None,
 }
 
 /// The keys of one algorithm.
 pub struct Keys {
-    /// As tokens name it.
+    /// The value of the `alg` header.
     algorithm: &'static str,
     pair: SigningKey,
     public: Option<UnparsedPublicKey<Vec<u8>>>,
 }
 
-/// How an algorithm checks and signs.
+/// The verification and signing algorithms of a signature scheme.
 enum Scheme {
     Secret(hmac::Algorithm),
     Rsa(&'static dyn VerificationAlgorithm, &'static dyn algorithms::RsaEncoding),
@@ -88,7 +88,7 @@ enum Scheme {
     Ed25519,
 }
 
-/// The name of an algorithm in tokens, and what it is.
+/// The `alg` name and the scheme for a `sign-method`.
 fn algorithm(method: &str) -> Option<(&'static str, Scheme)> {
     use aws_lc_rs::signature::*;
     Some(match method {
@@ -119,9 +119,9 @@ fn algorithm(method: &str) -> Option<(&'static str, Scheme)> {
 }
 
 impl Keys {
-    /// Of a private key's file, or a public one's, or both.
+    /// Loads a private key, a public key, or both.
     fn new(method: &str, private: Option<&File>, public: Option<&File>) -> Result<Keys, TlsError> {
-        // The settings name no other.
+        // The configuration has validated the method.
         let (algorithm, kind) = algorithm(method).expect("an algorithm that is known");
         let mut keys = Keys {
             algorithm,
@@ -181,7 +181,7 @@ impl Keys {
         }
     }
 
-    /// What a token says, if it was signed with these.
+    /// Verifies a token's signature and returns its claims.
     fn read(&self, token: &[u8]) -> Option<Claims> {
         let text = std::str::from_utf8(token).ok()?;
         let (signed, signature) = text.rsplit_once('.')?;
@@ -209,18 +209,18 @@ fn pair(kind: &Scheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejecte
     }
 }
 
-/// Signed tokens of one core.
+/// Issues and verifies JWTs on one serve core.
 pub(in crate::api) struct JwtProvider {
     life: Duration,
     keys: RefCell<Arc<Keys>>,
-    /// Those that were found right: a signature takes longer to check than a request to answer.
+    /// Cache of verified tokens: checking a signature costs more than serving a request.
     verified: RefCell<HashMap<Box<[u8]>, Rc<Claims>>>,
 }
 
-/// The files of the keys, and what is in them.
+/// The key files and the keys last loaded from them.
 pub type KeyFiles = Reloadable<Keys>;
 
-/// Reads the keys that the settings name; none if tokens are not signed.
+/// Loads the configured key files. `None` unless tokens are JWTs.
 pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
     let TokenKind::Jwt(settings) = tokens else {
         return Ok(None);
@@ -239,7 +239,7 @@ pub fn open(tokens: &TokenKind) -> Result<Option<KeyFiles>, TlsError> {
     loaded.map(Some)
 }
 
-/// Has tokens go by what is in the files, for as long as there are any.
+/// Reloads the keys when their files change, until the provider is dropped.
 pub(in crate::api) async fn reload_periodically(tokens: Weak<JwtProvider>, mut files: KeyFiles) {
     loop {
         serve::sleep(JWT_KEY_RELOAD_INTERVAL).await;
@@ -262,7 +262,7 @@ fn now_s() -> f64 {
 }
 
 impl JwtProvider {
-    /// Signed with these keys; new ones live so long.
+    /// `life` is the TTL of new tokens.
     pub fn new(files: &KeyFiles, life: Duration) -> JwtProvider {
         JwtProvider {
             life,
@@ -271,13 +271,13 @@ impl JwtProvider {
         }
     }
 
-    /// From now on these keys count.
+    /// Switches to the reloaded keys.
     pub fn reload(&self, files: &KeyFiles) {
         self.keys.replace(files.value().clone());
         self.verified.borrow_mut().clear();
     }
 
-    /// What a token says, if it is right and counts now.
+    /// Returns the claims of a token that is correctly signed and currently valid.
     pub fn read(&self, token: &[u8]) -> Option<Rc<Claims>> {
         let verified = self.verified.borrow().get(token).cloned();
         let claims = match verified {
@@ -295,7 +295,7 @@ impl JwtProvider {
         claims.is_valid_at(now_s()).then_some(claims)
     }
 
-    /// What makes a token for a user; it takes as long as many requests.
+    /// Returns a closure that issues a token. Signing is slow, so it should run on a worker thread.
     pub fn signer(&self, username: String, revision: u64) -> impl FnOnce() -> Result<String, String> + Send + use<> {
         let (keys, life) = (self.keys.borrow().clone(), self.life);
         move || {
@@ -320,7 +320,7 @@ mod tests {
     use crate::config::security::NamedFile;
     use std::path::Path;
 
-    /// The files of a key pair, or of a secret.
+    /// Writes the files for a key pair or a secret.
     fn write(directory: &Path, method: &str) -> [Option<NamedFile>; 2] {
         use rcgen::*;
         let file = |name: &str, text: String| {
@@ -342,7 +342,7 @@ mod tests {
             _ => &PKCS_RSA_SHA256,
         };
         let pair = KeyPair::generate_for(algorithm).unwrap();
-        // As editors of other systems save them.
+        // With a byte order mark and CRLF, as Windows editors save files.
         let public = format!("\u{feff}{}", pair.public_key_pem().replace('\n', "\r\n"));
         [file("key", pair.serialize_pem()), file("public", public)]
     }
@@ -376,7 +376,7 @@ mod tests {
                 assert_eq!(verifier.read(token.as_bytes()), Some(claims), "{method}");
                 assert_eq!(verifier.signer("x".into(), 1)(), Err(VERIFY_ONLY.to_string()));
             }
-            // Under another algorithm, or changed, it is none.
+            // Tokens of other algorithms, and modified or truncated ones, are rejected.
             others
                 .iter()
                 .for_each(|other: &String| assert_eq!(signs.read(other.as_bytes()), None));

@@ -1,8 +1,7 @@
-//! Passwords: hashing them, and finding out whether one is right, beside the cores that serve.
+//! Password hashing and verification with bcrypt.
 //!
-//! bcrypt is slow on purpose, so that nobody can try many. A password that was found right is known for a time by a
-//! keyed digest, in memory alone: thousands of clients of one user that come back after a restart cost a hash, not
-//! thousands.
+//! bcrypt is deliberately slow. Verified passwords are therefore cached in memory as keyed digests, so that thousands
+//! of clients of one user that reconnect after a restart cost a single hash.
 
 use crate::limits::access::{PASSWORD_CACHE_ENTRIES, PASSWORD_MAX_BYTES};
 use aws_lc_rs::hmac;
@@ -12,20 +11,20 @@ use bcrypt::Version;
 use std::collections::HashSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Go's words for a password that is too long.
+/// The error text of Go's bcrypt.
 const TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 
-/// Those of one core. Its methods take long: they are for a thread that nobody waits for.
+/// One serve core's hasher and cache. Its methods are slow and must run on a worker thread.
 pub struct Passwords {
     cost: u32,
     key: hmac::Key,
     verified: Mutex<HashSet<[u8; 32]>>,
-    /// A hash that no password is known to, for users that are not there.
+    /// Verified against for unknown users, so that timing does not reveal which users exist.
     dummy_hash: OnceLock<String>,
 }
 
 impl Passwords {
-    /// None is known yet; new ones are hashed with this cost.
+    /// `cost` is the bcrypt cost for new hashes.
     pub fn new(cost: u32) -> Passwords {
         Passwords {
             cost,
@@ -35,7 +34,7 @@ impl Passwords {
         }
     }
 
-    /// The hash of a new password, in the form in which it is proposed.
+    /// Hashes a new password, base64-encoded as in the raft request.
     pub fn hash(&self, password: &str) -> Result<String, String> {
         if password.len() > PASSWORD_MAX_BYTES {
             return Err(TOO_LONG.to_string());
@@ -46,15 +45,15 @@ impl Passwords {
     fn hashed(&self, password: &str) -> Result<String, String> {
         let hash = bcrypt::hash_with_salt(password, self.cost, rand::random());
         let hash = hash.map_err(|error| error.to_string())?;
-        // As Go's, so that members of etcd take it.
+        // The `$2a$` format of Go's bcrypt, for compatibility with etcd members.
         Ok(hash.format_for_version(Version::TwoA))
     }
 
-    /// Whether a password is that of a hash. Without a hash it is not, and that takes as long to find out.
+    /// Whether `password` matches `hash`. Without a hash the result is false, and takes just as long.
     pub fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
         let Some(hash) = hash.and_then(|hash| std::str::from_utf8(hash).ok()) else {
             let hash = self.dummy_hash.get_or_init(|| self.hashed("").unwrap_or_default());
-            // What comes of it says nothing.
+            // Run only for its duration.
             let _ = bcrypt::verify(password, hash);
             return false;
         };
@@ -68,7 +67,7 @@ impl Passwords {
         if verified().contains(&digest) {
             return true;
         }
-        // A hash that is none, as an old database may have it, fits no password.
+        // A malformed hash, as an old database may contain, matches no password.
         let matches = bcrypt::verify(password, hash).unwrap_or(false);
         if matches {
             let mut verified = verified();
@@ -95,7 +94,7 @@ mod tests {
             assert!(!passwords.verify("Secret", Some(&hash)) && !passwords.verify("secret", None));
         }
         assert!(!passwords.verify("", Some(b"")) && !passwords.verify("", None));
-        // Made by Go's bcrypt of "123".
+        // A hash of "123" from Go's bcrypt.
         let go_hash = b"$2a$10$K1XDIO4Obe4fKdPaNkbPQ.c8ZpvLmjcJJrLkfXm6nF8yZcUDH9y0W";
         assert!(!passwords.verify("1234", Some(go_hash)));
         let long = "x".repeat(72);

@@ -1,14 +1,14 @@
-//! The writes of a core that the log core has not answered: which are taken, and which are not when there are too many.
+//! Backpressure on the writes that one serve core has in flight to the log core.
 //!
-//! While the log is fast, too many are a matter of moments: connections with more than a few writes under way are not
-//! read meanwhile, which costs neither side anything. While it is slow that would keep everything else of those
-//! connections waiting, too, and their clients would give up what they asked for. So no more are taken than the log can
-//! do in time, and the others are refused at once.
+//! While the log is fast, an excess drains quickly, so the core just stops reading from connections that have more than
+//! a few writes in flight. While the log is slow, that would also delay everything else on those connections until
+//! their clients time out. The core then accepts only as many writes as the log completes in time, and rejects the rest
+//! immediately.
 //!
-//! Whether it is slow is told by the shortest wait of an interval, as in CoDel (RFC 8289): behind a burst, or a disk
-//! that stood still for a moment, some wait is short again soon.
+//! The log counts as slow if the minimum latency of an interval is high, as in CoDel (RFC 8289). After a burst or a
+//! brief disk stall, some write soon has a low latency again.
 //!
-//! A connection with few writes under way has them taken in any case, however many others have.
+//! A connection with few writes in flight always has them accepted, regardless of the other connections.
 
 use crate::limits::overload::{
     WRITE_LATENCY_INTERVAL, WRITE_LATENCY_TARGET, WRITES_IN_FLIGHT_MIN, WRITES_PER_CONNECTION_MIN,
@@ -16,52 +16,51 @@ use crate::limits::overload::{
 };
 use std::time::Duration;
 
-/// What becomes of a write.
+/// The decision about a new write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteAdmission {
-    /// It is taken.
+    /// Accept the write.
     Accept,
-    /// It is taken, and for now the last of its connection.
+    /// Accept the write, and stop reading from its connection for now.
     AcceptAndPause,
-    /// It is refused.
+    /// Reject the write with "too many requests".
     Reject,
 }
 
-/// How many there may be, however fast the log is.
+/// Upper limits on the writes in flight, however fast the log is.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteLimits {
-    /// Writes.
+    /// Number of writes.
     pub count: usize,
-    /// Bytes of them.
+    /// Their total size.
     pub bytes: usize,
 }
 
-/// See the module's description.
+/// Counts the writes in flight and decides about new ones.
 pub(super) struct WriteBackpressure {
     limits: WriteLimits,
-    /// How many there may be now.
+    /// The limit on `count`, lowered while the log is slow.
     current_limit: usize,
     count: usize,
     bytes: usize,
-    /// By the slots of their connections. What a connection left behind counts for the next one in its slot.
+    /// Writes in flight by connection slot. Those of a closed connection count for the next one in its slot.
     per_connection: Vec<u32>,
     interval: Interval,
-    /// Nothing was answered in the last interval.
+    /// No write completed in the last interval, although some were in flight.
     is_stalled: bool,
 }
 
-/// What was seen since the bound was found.
+/// Measurements since the limit was last updated.
 #[derive(Default)]
 struct Interval {
     end: Duration,
     completed: usize,
     shortest_wait: Option<Duration>,
-    /// Whether any write has waited since it began.
+    /// Whether writes were in flight when the interval started.
     started_busy: bool,
 }
 
 impl WriteBackpressure {
-    /// None yet.
     pub fn new(limits: WriteLimits) -> WriteBackpressure {
         WriteBackpressure {
             limits,
@@ -74,7 +73,7 @@ impl WriteBackpressure {
         }
     }
 
-    /// What becomes of another write of the connection in `slot`.
+    /// Decides about a new write from the connection in `slot`.
     pub fn admit(&self, slot: usize) -> WriteAdmission {
         let has_few = || {
             self.per_connection
@@ -98,7 +97,7 @@ impl WriteBackpressure {
         self.is_stalled || self.current_limit < self.limits.count
     }
 
-    /// How many of the connections that are not read may go on.
+    /// How many paused connections may be resumed.
     pub fn resumable_connections(&self) -> usize {
         if self.count == 0 || self.is_log_slow() {
             usize::MAX
@@ -109,12 +108,12 @@ impl WriteBackpressure {
         }
     }
 
-    /// Bytes of all of them.
+    /// Total size of the writes in flight.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// One was taken.
+    /// Counts an accepted write.
     pub fn add(&mut self, slot: usize, bytes: usize) {
         if slot >= self.per_connection.len() {
             self.per_connection.resize(slot + 1, 0);
@@ -124,7 +123,7 @@ impl WriteBackpressure {
         self.bytes += bytes;
     }
 
-    /// One was answered, or given up, after this time.
+    /// A write completed or timed out after `waited`.
     pub fn remove(&mut self, slot: usize, bytes: usize, waited: Duration) {
         self.per_connection[slot] -= 1;
         self.count -= 1;
@@ -138,7 +137,7 @@ impl WriteBackpressure {
         *shortest_wait = Some(shortest_wait.map_or(waited, |shortest| shortest.min(waited)));
     }
 
-    /// Finds the bound anew when an interval is over.
+    /// Recomputes the limit at the end of an interval.
     pub fn update(&mut self, now: Duration) {
         if now < self.interval.end {
             return;
@@ -151,7 +150,7 @@ impl WriteBackpressure {
         let last = std::mem::replace(&mut self.interval, next);
         self.is_stalled = last.completed == 0 && last.started_busy;
         match last.shortest_wait {
-            // What takes three quarters of a long wait: neither long nor short, so that the bound stays.
+            // Aim for three quarters of `WAIT_LONG`, which falls in the band where the limit stays unchanged.
             Some(wait) if wait > WRITE_LATENCY_TARGET => {
                 let in_time =
                     last.completed as f64 * 0.75 * WRITE_LATENCY_TARGET.div_duration_f64(WRITE_LATENCY_INTERVAL);
@@ -175,11 +174,11 @@ mod tests {
     };
     const STEP: Duration = Duration::from_millis(10);
 
-    /// A log that does so many writes in a step, in order, and clients that try to send more than that.
+    /// A log that completes a fixed number of writes per step, in order, and clients that try to send more.
     struct Log {
         writes: WriteBackpressure,
         queue: VecDeque<(usize, Duration)>,
-        /// Connections that are not read.
+        /// Connections that are not being read.
         paused: VecDeque<usize>,
         now: Duration,
         rejected: usize,
@@ -211,7 +210,7 @@ mod tests {
             self.queue.push_back((slot, self.now));
         }
 
-        /// For a time, each of so many connections tries to have so many writes more under way in every step.
+        /// Runs for `time`. In every step each connection attempts `tries` writes and the log completes `per_step`.
         fn run(&mut self, time: Duration, per_step: usize, connections: usize, tries: usize) {
             (self.rejected, self.longest) = (0, Duration::ZERO);
             let end = self.now + time;
@@ -249,7 +248,7 @@ mod tests {
         assert!(log.rejected > 0);
         log.run(Duration::from_secs(20), 10, 32, 150);
         assert!(log.longest < 2 * WRITE_LATENCY_TARGET, "{:?}", log.longest);
-        // As soon as it is fast again, nobody is refused any more.
+        // Rejections stop as soon as the log is fast again.
         log.run(2 * WRITE_LATENCY_INTERVAL, 900, 32, 150);
         log.run(Duration::from_secs(10), 900, 32, 150);
         assert_eq!(log.rejected, 0);
@@ -277,7 +276,7 @@ mod tests {
         let accepted = log.writes.count;
         assert!((LIMITS.count..LIMITS.count + 500).contains(&accepted), "{accepted}");
         log.run(2 * WRITE_LATENCY_INTERVAL, 9000, 1, 1);
-        // Without too much under way a pause of the disk refuses nothing.
+        // With few writes in flight, a disk stall causes no rejections.
         log.run(3 * WRITE_LATENCY_INTERVAL, 0, 8, 1);
         assert_eq!(log.rejected, 0);
     }

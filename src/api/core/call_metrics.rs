@@ -1,10 +1,12 @@
-//! What a serve core counts of the calls it answers.
+//! Request metrics of a serve core.
 //!
-//! Counters of gRPC are etcd's (its `grpc_prometheus` interceptor's): a unary call has sent one message, even when it
-//! failed; the end of what the caller of a stream sends is one more message received; of a call that its caller gave up
-//! the status is Canceled, or DeadlineExceeded when its own time was over. The time of a unary request runs from the
-//! turn that received it to the turn that sends its answer, or the beginning of a long one, so it costs no clock
-//! reading and does not tell how fast callers read.
+//! The gRPC counters follow etcd's `grpc_prometheus` interceptor:
+//! * a unary call counts one sent message, even if it failed;
+//! * the end of a request stream counts as one more received message;
+//! * a call that its client abandoned has the status Canceled, or DeadlineExceeded if its deadline had passed.
+//!
+//! Unary latency runs from the loop iteration that received the request to the one that starts sending the response. It
+//! therefore needs no extra clock reads, and does not depend on how fast the client reads.
 
 use super::ApiCore;
 use crate::api::method::Method;
@@ -13,27 +15,26 @@ use crate::metrics::CoreMetrics;
 use crate::net::Net;
 use std::time::Duration;
 
-/// A call that ended in this turn.
+/// A call that completed in this loop iteration.
 pub(super) struct CompletedCall {
     pub method: Method,
     pub code: Code,
     pub times: CallTimes,
 }
 
-/// When what happened of a call.
+/// The timestamps of a call.
 #[derive(Clone, Copy)]
 pub(super) struct CallTimes {
-    /// It began.
+    /// When the call started.
     pub started: Duration,
-    /// Its last message came.
+    /// When its latest request message arrived.
     pub received: Duration,
-    /// Its answer was made, and began to leave as its caller takes it. Not known of one that left in the turn in which
-    /// the call ended.
+    /// When a response that is sent in parts started. `None` if the response was sent as the call completed.
     pub answered: Option<Duration>,
 }
 
 impl CallTimes {
-    /// Those of a call that begins.
+    /// The timestamps of a call that starts `now`.
     pub fn beginning(now: Duration) -> CallTimes {
         CallTimes {
             started: now,
@@ -42,7 +43,7 @@ impl CallTimes {
         }
     }
 
-    /// How long a call took that ends `now`.
+    /// The latency of a call that completes `now`.
     pub fn took(&self, now: Duration) -> Duration {
         self.answered.unwrap_or(now).saturating_sub(self.received)
     }

@@ -1,4 +1,4 @@
-//! Who asked, and the only way by which answers go there.
+//! The handle to a gRPC call, through which every response is sent.
 
 use crate::grpc::Status;
 use crate::http::SendError;
@@ -6,17 +6,17 @@ use crate::limits::API_DIRECT_BYTES;
 use crate::net::{Call, Net, Reservation};
 use bytes::Bytes;
 
-/// A call and the key of its state.
+/// Identifies a call and its [`CallState`](super::calls::CallState).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub(super) call: Call,
-    /// The key.
+    /// The key of the call's state in the core's call table.
     pub tag: u64,
 }
 
-/// What fails here fails because the call is gone, which its end tells.
+/// Sending fails only if the call has been closed, which the connection reports separately.
 impl Caller {
-    /// Answers a unary call with a whole message of `length` bytes, which `write` appends.
+    /// Completes a unary call with a message of `length` bytes, which `write` appends.
     pub fn reply(self, net: &mut Net, length: usize, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
         net.reply(self.call, length, write)
     }
@@ -31,47 +31,47 @@ impl Caller {
         net.begin_message(self.call, length)
     }
 
-    /// Sends a part of the message that was begun.
+    /// Sends a part of the message started by `begin_message`.
     pub fn send_part(self, net: &mut Net, part: Bytes) -> Result<(), SendError> {
         net.send_part(self.call, part)
     }
 
-    /// Ends the call.
+    /// Completes the call with `status`.
     pub fn finish(self, net: &mut Net, status: &Status) -> Result<(), SendError> {
         net.finish(self.call, status)
     }
 
-    /// Whether somebody still waits.
+    /// Whether the call is still open.
     pub fn is_open(self, net: &Net) -> bool {
         net.is_open(self.call)
     }
 
-    /// Whether a response would reach nobody: the call is over, or the HTTP client behind it has disconnected.
+    /// Whether a response would be lost: the call is closed, or the HTTP client behind it has disconnected.
     pub fn is_abandoned(self, net: &Net) -> bool {
         net.is_abandoned(self.call)
     }
 
-    /// Whether the caller takes more now.
+    /// Whether the stream has send capacity.
     pub fn has_capacity(self, net: &Net) -> bool {
         net.capacity(self.call) > 0
     }
 
-    /// Has the services told when there is room again.
+    /// Requests a `writable` event for when the stream has send capacity again.
     pub fn request_writable(self, net: &mut Net) {
         net.notify_writable(self.call);
     }
 
-    /// Whether memory is left for an answer of `length` bytes that is made at once. For a small one there always is.
+    /// Whether the memory budget allows buffering a response of `length` bytes. Small responses are always allowed.
     pub fn has_memory(self, net: &Net, length: usize) -> bool {
         length <= API_DIRECT_BYTES || net.has_memory(self.call)
     }
 
-    /// Takes hold of memory for a part, if that is left and the caller takes more.
+    /// Reserves memory for a response part, if the budget allows it and the stream has send capacity.
     pub fn reserve(self, net: &mut Net, bytes: usize) -> Option<Reservation> {
         net.reserve(self.call, bytes)
     }
 
-    /// Takes no more messages of the caller, or takes them again.
+    /// Pauses or resumes the delivery of the client's messages.
     pub fn set_paused(self, net: &mut Net, is_paused: bool) {
         net.set_paused(self.call, is_paused);
     }

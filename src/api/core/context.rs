@@ -1,10 +1,11 @@
-//! What runs as a task: calls that are not hot, long reads, and reads that need the disk.
+//! Tasks: calls that are not hot, long reads, and reads that need the disk.
 //!
-//! A task has a [`Context`], through which it reaches the log core, other members, what is published, and its caller. A
-//! read works in slices and yields between them, takes hold of the memory that it needs, and produces bytes only as the
-//! caller's window opens. It ends when its call is over, or when it takes too long. What it reads stays: a read that is
-//! noted keeps compactions from removing what it needs, so the newest view shows its records as the first did. A view
-//! that is cloned pins a whole window, so no task holds one while it waits for its caller.
+//! A task reaches the log core, the published view and its client through a [`Context`]. A long read works in slices
+//! and yields between them, reserves memory before it allocates, and encodes only as the client's send window opens. It
+//! stops when its call closes or its deadline passes.
+//!
+//! A read pins its revision against compaction, so later views contain the same records as the first. A cloned view
+//! keeps a whole event window alive, so no task holds one while it waits for its client.
 
 use super::ApiCore;
 use super::caller::Caller;
@@ -38,42 +39,42 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A task's hold on its call.
+/// A task's handle to its call and its serve core.
 pub struct Context {
     pub(in crate::api) connections: Connections<ApiCore>,
     pub(in crate::api) caller: Caller,
     writable: Rc<Notify>,
     store: Arc<Store>,
-    /// The store's.
+    /// Reads the page file of `store`.
     pub(in crate::api) pages: PageReader,
     pub(in crate::api) index: Arc<Index<View>>,
     memory: ReadMemory,
-    /// Since when it has been under way, or come on.
+    /// When the task started, or last called `reset_deadline`.
     started_at: Cell<Instant>,
-    /// The main revision at which it is noted as a reader, while it is.
+    /// The main revision that the task has pinned, if any.
     reads_at: Rc<Cell<Option<i64>>>,
-    /// Reads below this are not to wait for their callers any more.
+    /// Reads below this revision delay a compaction and must stop waiting for their clients.
     overdue: Rc<Cell<i64>>,
 }
 
-/// Among what a task gets its share of the core's time.
+/// The scheduling class of a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// The calls: it does no more than they do in their own turns.
+    /// Runs with ordinary calls, because it does no more work than they do.
     Foreground,
-    /// The long reads, aside.
+    /// Runs in the background queue, with the long reads.
     Background,
 }
 
-/// Why a task ends without an answer of its own.
+/// Why a task exited without sending a response itself.
 pub enum TaskExit {
-    /// The call is over.
+    /// The call was closed, so there is nobody to respond to.
     CallClosed,
-    /// It gets this status.
+    /// The call is to fail with this status.
     Failed(Status),
-    /// A page is damaged.
+    /// A page is corrupt: the call fails and the CORRUPT alarm is raised.
     Corrupt(String),
-    /// Another task goes on with the call.
+    /// The call was completed elsewhere, or another task continues it.
     HandedOver,
 }
 
@@ -97,7 +98,7 @@ impl From<RecordError> for TaskExit {
 }
 
 impl ApiCore {
-    /// A task's hold on a call; `None` while the core shuts down.
+    /// Creates the context for a task. `None` if the call is closed or the core is shutting down.
     fn task(&mut self, caller: Caller, reads_at: Option<i64>) -> Option<Context> {
         let connections = self.connections.clone()?;
         let writable = Rc::new(Notify::new());
@@ -117,10 +118,10 @@ impl ApiCore {
         })
     }
 
-    /// Ends what `task` began.
+    /// Completes the call of a task that has returned.
     fn task_ended(&mut self, net: &mut Net, caller: Caller, result: Result<(), TaskExit>) {
         match result {
-            // What it sent was counted as it went.
+            // The bytes were counted as they were sent.
             Ok(()) => self.complete_ok(net, caller, 0),
             Err(TaskExit::CallClosed | TaskExit::HandedOver) => {}
             Err(TaskExit::Failed(status)) => self.fail(net, caller, &status),
@@ -131,9 +132,11 @@ impl ApiCore {
         }
     }
 
-    /// Runs a read at `at_main` as a task. A compaction that went past that revision between the call's look at its
-    /// view and now may have begun to remove what the read needs, so the read is refused as one that came after it
-    /// (rule 10). One of a view whose store was replaced meanwhile can be tried again.
+    /// Runs a read at revision `at_main` as a task.
+    ///
+    /// A compaction may have passed that revision since `view` was taken, and begun to remove records. The read then
+    /// fails as if it had arrived after the compaction (rule 10). If the store was replaced in the meantime, it fails
+    /// with a status that clients retry.
     pub(in crate::api) fn spawn_read<F>(
         &mut self,
         net: &mut Net,
@@ -153,15 +156,15 @@ impl ApiCore {
             self.end_reading(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
-        // A hash reads from the compact revision on, once: that is no reason to keep the whole history in memory.
+        // A hash reads once from the compact revision, which is no reason to keep the whole history cached.
         if view.compact_revision.max(0) < at_main && at_main < view.revision {
             self.horizon.note_read(at_main);
         }
         self.spawn_task(caller, priority, Some(at_main), |task| body(task, view));
     }
 
-    /// Runs a task, unless the call or the core is about to end. `reads_at` is the revision at which the caller of this
-    /// has noted it as a reader, which is over with the task at the latest.
+    /// Spawns a task, unless the call is closed or the core is shutting down. `reads_at` is a revision that the calling
+    /// code has pinned; it is unpinned when the task exits, at the latest.
     pub(in crate::api) fn spawn_task<F>(
         &mut self,
         caller: Caller,
@@ -193,7 +196,7 @@ impl ApiCore {
         }
     }
 
-    /// Answers with a message that may be long: in parts, as the caller takes them. An error if no memory is left.
+    /// Responds with an encoded message, in parts if it is long. Fails if there is no memory to buffer it.
     pub(in crate::api) fn respond_bytes(&mut self, net: &mut Net, caller: Caller, bytes: &[u8]) -> Result<(), Status> {
         if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) {
             self.reply(net, caller, bytes.len(), |out| out.extend_from_slice(bytes));
@@ -213,7 +216,7 @@ impl ApiCore {
     }
 }
 
-/// Answers a unary call by what `answer` makes of its request.
+/// Decodes the request of a unary call and runs its `async` handler as a task.
 pub fn unary<Q, A>(
     core: &mut ApiCore,
     caller: Caller,
@@ -237,31 +240,31 @@ where
 }
 
 impl Context {
-    /// Makes nested calls with the caller's identity, which outlives the caller's token from here on.
+    /// A client for nested calls with the caller's identity, which from now on survives the expiry of its token.
     pub(in crate::api) fn client(&self) -> LocalClient<ApiCore> {
         self.connections.with(|core, _| core.pin_identity(self.caller));
         let Caller { call, tag } = self.caller;
         LocalClient::new(self.connections.clone(), ParentRequest::Call(call, tag), Vec::new())
     }
 
-    /// Asks the log core.
+    /// Sends a query to the log core and waits for the reply.
     pub(in crate::api) async fn query<Q: Rpc>(&self, question: Q) -> Result<Q::Response, Status> {
         query(&self.connections, question).await
     }
 
-    /// Waits until what is published contains everything that was committed before.
+    /// Waits for a ReadIndex round: afterwards the published view contains everything committed before this call.
     pub(in crate::api) async fn read_index(&self) -> Result<(), Status> {
         read_index(&self.connections).await
     }
 
-    /// Puts a request through the log: the header of its answer, and what it did.
+    /// Proposes a request and waits until it is applied. Returns the response header and the result.
     pub(in crate::api) async fn propose(
         &self,
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let header = self.connections.with(|core, _| match &request.authenticate {
-            // Who logs in is nobody yet, whatever it shows.
+            // A login is anonymous, whatever credentials it carries.
             Some(_) => Ok(RequestHeader {
                 id: core.request_id(),
                 ..Default::default()
@@ -271,7 +274,7 @@ impl Context {
         self.propose_with(header, request, quota_bytes).await
     }
 
-    /// Puts a request through the log for somebody who may be gone, by name.
+    /// Proposes a request on behalf of the named user. Works after the call has closed.
     pub(in crate::api) async fn propose_for(&self, name: &str, request: InternalRaftRequest) -> Result<(), Status> {
         let header = self.connections.with(|core, _| core.request_header_of(name));
         self.propose_with(header, request, 0).await.map(drop)
@@ -308,35 +311,35 @@ impl Context {
         Ok((header, outcome.result.map_err(|error| error::status(&error))?))
     }
 
-    /// A header as of the newest view.
+    /// A response header for the newest view.
     pub(in crate::api) fn header(&self) -> ResponseHeader {
         self.connections.with(|core, _| core.header())
     }
 
-    /// Who may do what by now, also if another store has taken the place of the task's.
+    /// The current users and roles, even if the task's store has been replaced.
     pub(in crate::api) fn permissions(&self) -> Option<Arc<Permissions>> {
         self.connections
             .with(|core, _| core.index.pin().view().permissions.clone())
     }
 
-    /// The newest view of the task's store. Not to be kept while the caller is waited for.
+    /// The newest view of the task's store. Must not be held while waiting for the client.
     pub(in crate::api) fn view(&self) -> View {
         self.index.pin().view().clone()
     }
 
-    /// A grant of nothing yet.
+    /// An empty reservation of read memory.
     pub(in crate::api) fn grant(&self) -> Grant {
         self.memory.grant()
     }
 
-    /// All that is needed was read: compactions need not wait for this task any more.
+    /// Releases the task's revision, so that compactions no longer wait for it.
     pub(in crate::api) fn unpin_revision(&self) {
         if let Some(at_main) = self.reads_at.take() {
             self.connections.with(|core, _| core.end_reading(at_main));
         }
     }
 
-    /// Goes on with a read at a revision that was let go of, unless a compaction has passed it meanwhile.
+    /// Pins a revision again. Fails if a compaction has passed it in the meantime.
     pub(in crate::api) fn pin_revision(&self, at_main: i64) -> Result<(), TaskExit> {
         self.unpin_revision();
         self.connections.with(|core, _| core.begin_reading(at_main));
@@ -347,12 +350,12 @@ impl Context {
         }
     }
 
-    /// Whether a compaction has waited long enough for what this reads.
+    /// Whether this read has delayed a compaction for too long.
     pub(in crate::api) fn is_overdue(&self) -> bool {
         self.reads_at.get().is_some_and(|at_main| at_main < self.overdue.get())
     }
 
-    /// Takes hold of more memory. Waits while others have it; not for ever, and not for more than there is.
+    /// Reserves more read memory, waiting a bounded time for other reads to release it.
     pub(in crate::api) async fn grow(&self, grant: &mut Grant, bytes: usize) -> Result<(), TaskExit> {
         let deadline = Instant::now() + API_MEMORY_WAIT;
         loop {
@@ -368,7 +371,7 @@ impl Context {
         }
     }
 
-    /// Fetches records, having taken hold of what they take.
+    /// Fetches records from the page store, reserving memory for each first.
     pub(in crate::api) async fn fetch(
         &self,
         view: &View,
@@ -385,7 +388,7 @@ impl Context {
         Ok(())
     }
 
-    /// An error when the call is over, or has taken too long.
+    /// Fails if the call is closed, the task has run too long, or its store has expired.
     pub(in crate::api) fn check_open(&self) -> Result<(), TaskExit> {
         let caller = self.caller;
         if !self.connections.with(|_, net| caller.is_open(net)) {
@@ -397,12 +400,12 @@ impl Context {
         Ok(())
     }
 
-    /// It has come on, so that it may take as long again.
+    /// Restarts the task's time limit after progress.
     pub(in crate::api) fn reset_deadline(&self) {
         self.started_at.set(Instant::now());
     }
 
-    /// Waits until the caller takes more.
+    /// Waits until the stream has send capacity.
     pub(in crate::api) async fn wait_writable(&self) -> Result<(), TaskExit> {
         let caller = self.caller;
         loop {
@@ -421,8 +424,8 @@ impl Context {
         }
     }
 
-    /// Waits until the caller takes more and others leave memory for `bytes` of it, and takes hold of that. Who has it
-    /// waits for no other memory. `None` when a compaction has waited long enough for what is read.
+    /// Waits for send capacity and for `bytes` of response memory, and reserves them. The holder must not wait for any
+    /// other memory. `None` once the read has delayed a compaction for too long.
     pub(in crate::api) async fn reserve(&self, bytes: usize) -> Result<Option<Reservation>, TaskExit> {
         loop {
             self.check_open()?;
@@ -436,7 +439,7 @@ impl Context {
         }
     }
 
-    /// Sends a message of a stream, once its caller takes more. That may take for ever.
+    /// Sends a stream message as soon as there is send capacity. There is no time limit.
     pub(in crate::api) async fn send_next(&self, method: Method, message: &impl Message) -> Result<(), TaskExit> {
         let (caller, length) = (self.caller, message.encoded_len());
         let send = || {
@@ -456,8 +459,8 @@ impl Context {
         Ok(())
     }
 
-    /// Sends a message as the caller takes it. The parts are copies: what is queued of it keeps no more alive than it
-    /// is counted for.
+    /// Sends a unary response in parts, under flow control. The parts are copies, so that a queued part keeps no more
+    /// memory alive than is accounted for.
     pub(in crate::api) async fn send_whole(&self, message: Bytes) -> Result<(), TaskExit> {
         let length = message.len();
         self.send(|net, caller| caller.begin_message(net, length))?;
@@ -467,7 +470,7 @@ impl Context {
         self.finish()
     }
 
-    /// Sends what is held of a message that was begun, as the caller takes it. Nothing is read for it any more.
+    /// Sends the buffered rest of a message under flow control. Unpins the revision, since nothing more is read.
     pub(in crate::api) async fn send_parts(&self, held: &[u8]) -> Result<(), TaskExit> {
         self.unpin_revision();
         for part in held.chunks(API_PART_BYTES) {
@@ -477,7 +480,7 @@ impl Context {
         Ok(())
     }
 
-    /// Ends the call with OK.
+    /// Completes the call with OK.
     pub(in crate::api) fn finish(&self) -> Result<(), TaskExit> {
         self.send(|net, caller| caller.finish(net, &Status::OK))
     }

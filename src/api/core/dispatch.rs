@@ -1,4 +1,4 @@
-//! What comes from connections: calls' heads and messages, ends, room, plain requests.
+//! Entry point for events from connections: admits calls and dispatches their messages to the services.
 
 use super::ApiCore;
 use super::authn::Credentials;
@@ -18,27 +18,27 @@ use bytes::Bytes;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What is kept of a call's head.
+/// The parsed request headers of a call.
 pub enum Head {
     /// A method of the API.
     Known {
-        /// Which.
+        /// The method.
         method: Method,
-        /// Whether `client-api-version` is text, or not there. Without, a unary call is refused once its message has
-        /// come.
+        /// Whether `client-api-version` is absent or valid UTF-8. If not, a unary call is rejected when its message
+        /// arrives.
         has_version: bool,
-        /// Whether it asks for a leader.
+        /// Whether the call has `hasleader: true` in its metadata.
         wants_leader: bool,
-        /// Its span, if it has one.
+        /// Set if the call is traced.
         span_context: Option<Box<SpanContext>>,
-        /// What it shows of its caller.
+        /// The client's token or certificate name.
         credentials: Rc<Credentials>,
     },
-    /// Anything else, with the status it gets.
+    /// A call that is rejected with this status.
     Refused(Status),
 }
 
-/// The metadata that etcd looks at: of each key the first value.
+/// The metadata keys that etcd reads. The first value of each counts.
 #[derive(Default)]
 struct CallMetadata<'a> {
     version: Option<&'a [u8]>,
@@ -67,7 +67,7 @@ impl<'a> CallMetadata<'a> {
     }
 }
 
-/// Tag of a call that is refused at once.
+/// The tag of a call that is rejected before it gets a state.
 const REFUSED: u64 = u64::MAX;
 
 impl Handler for ApiCore {
@@ -172,7 +172,7 @@ impl Handler for ApiCore {
             return;
         }
         if method.is_unary() && !last {
-            // grpc-go does not look at what follows.
+            // grpc-go ignores whatever follows the message of a unary call.
             net.ignore_input(call);
         }
         self.count_received(method, message.len());

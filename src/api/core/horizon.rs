@@ -2,25 +2,25 @@
 
 use crate::limits::pages::THIN_OLD_READ_PERIODS;
 
-/// A period or two behind the store, since watches ask for what has just been replaced; further while somebody reads
-/// in the past, as a list by pages does.
+/// Trails the store's revision by one or two periods, because watches read the values that were just replaced. Trails
+/// further while clients read old revisions, as a paginated list does.
 #[derive(Default)]
 pub struct Horizon {
-    /// The store's revision when the last period began, and when this one did.
+    /// The store's revision at the start of the previous and of the current period.
     revisions: [i64; 2],
-    /// The oldest revision that was read in the last span of periods, and in this one.
+    /// The oldest revision read in the previous and in the current span of periods.
     old_reads: [Option<i64>; 2],
-    /// Of this span.
+    /// Periods elapsed in the current span.
     periods: u32,
 }
 
 impl Horizon {
-    /// Where it is.
+    /// The oldest revision to keep cached.
     pub fn revision(&self) -> i64 {
         self.old_reads.into_iter().flatten().fold(self.revisions[0], i64::min)
     }
 
-    /// A period begins with the store at `revision`.
+    /// Starts a period with the store at `revision`.
     pub fn next_period(&mut self, revision: i64) {
         self.revisions = [self.revisions[1], revision];
         self.periods = (self.periods + 1) % THIN_OLD_READ_PERIODS;
@@ -29,7 +29,7 @@ impl Horizon {
         }
     }
 
-    /// Somebody reads at a revision that is not the newest.
+    /// Records a read at a past revision.
     pub fn note_read(&mut self, at_main: i64) {
         let oldest = self.old_reads[1].get_or_insert(at_main);
         *oldest = at_main.min(*oldest);
@@ -52,7 +52,7 @@ mod tests {
             (0..THIN_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
             assert_eq!(horizon.revision(), 150);
         }
-        // A newer list counts on when the older one is forgotten.
+        // A newer list still holds the horizon back after the older one has aged out.
         horizon.note_read(190);
         for expected in [190, 300] {
             (0..THIN_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));

@@ -1,44 +1,45 @@
-//! The keep-alives of one stream: answered in the order in which they came, as etcd does, which handles one after the
-//! other. Some answers come from this member's log core and some from the leader, asked for at once and later than
-//! others.
+//! Orders the keep-alive responses of one stream.
+//!
+//! etcd handles keep-alives one at a time, so clients get responses in request order. Here renewals run concurrently,
+//! locally or on the leader, and may complete out of order.
 
 use std::collections::VecDeque;
 
-/// What is known of the keep-alives of a stream that were not answered yet.
+/// The keep-alives of a stream that have no response yet.
 #[derive(Debug, Default)]
 pub(in crate::api) struct KeepAlives {
-    /// How many were answered.
+    /// Number of responses sent, which is also the sequence number of the first pending request.
     responded: u64,
-    /// Of each other one, in their order: the lease and, once it is known, what is left of it in seconds.
+    /// The lease id of each pending request and, once known, its TTL in seconds.
     pending: VecDeque<(i64, Option<i64>)>,
 }
 
 impl KeepAlives {
-    /// One came, for this lease: its number.
+    /// Adds a request for this lease and returns its sequence number.
     pub fn push(&mut self, id: i64) -> u64 {
         self.pending.push_back((id, None));
         self.responded + self.pending.len() as u64 - 1
     }
 
-    /// How many wait for their answer.
+    /// Number of pending requests.
     pub fn count(&self) -> usize {
         self.pending.len()
     }
 
-    /// The lease of a numbered one that was not answered yet.
+    /// The lease id of a pending request.
     pub fn lease(&self, number: u64) -> Option<i64> {
         let position = usize::try_from(number.checked_sub(self.responded)?).ok()?;
         self.pending.get(position).map(|(id, _)| *id)
     }
 
-    /// What is left of the lease of a numbered one is known.
+    /// Sets the TTL of a pending request.
     pub fn resolve(&mut self, number: u64, ttl_s: i64) {
         if self.lease(number).is_some() {
             self.pending[(number - self.responded) as usize].1 = Some(ttl_s);
         }
     }
 
-    /// The next that can be answered: its lease and what is left of that.
+    /// Removes the oldest request if its TTL is known. Returns the lease id and the TTL.
     pub fn pop(&mut self) -> Option<(i64, i64)> {
         let (id, Some(ttl_s)) = *self.pending.front()? else {
             return None;
@@ -66,7 +67,7 @@ mod tests {
         );
         let fourth = keep_alives.push(9);
         keep_alives.resolve(fourth, 40);
-        // One that was answered already changes nothing.
+        // Resolving a request that already has its response has no effect.
         keep_alives.resolve(numbers[0], 50);
         keep_alives.resolve(numbers[2], 0);
         assert_eq!(

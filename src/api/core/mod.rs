@@ -1,8 +1,11 @@
-//! What the services of one serve core share: its calls, what they read, what they ask of the log core.
+//! The state that the services of one serve core share.
 //!
-//! [`ApiCore`] is a list of parts, each of which owns its state. The services are functions over it, in files of their
-//! own above this module; it reaches them through [`Services`] alone. Calls that are not hot are `async` functions of a
-//! [`Context`] and their request; the hot ones take the core as it is, and no task.
+//! [`ApiCore`] is a list of parts, each of which owns its state and has its own methods. Operations that involve
+//! several parts are in four files: `dispatch` (events from connections), `respond` (completing calls), `submit`
+//! (requests to the log core) and `context` (tasks).
+//!
+//! The services are functions over `ApiCore` outside this module, which reaches them only through [`Services`]. Hot
+//! calls borrow the core directly and need no task. The others are `async` functions of a [`Context`] and a request.
 
 mod admission;
 mod authn;
@@ -77,12 +80,12 @@ use store::Store;
 use watches::Watches;
 pub use write_queue::WriteThrottle;
 
-/// What every core's services are told.
+/// Configuration and shared handles, the same for every serve core.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Who answers.
+    /// The cluster and member ids for response headers.
     pub identity: Identity,
-    /// Where the ids of requests begin to count: different from one life of the member to the next.
+    /// The base of request ids. Differs between restarts, so that ids are not reused.
     pub first_request_id: u64,
     /// `--max-txn-ops`.
     pub max_txn_operations: usize,
@@ -94,49 +97,49 @@ pub struct Settings {
     pub has_gateway: bool,
     /// `--feature-gates`.
     pub gates: FeatureGates,
-    /// The version reported.
+    /// The etcd version that this member reports.
     pub version: &'static str,
-    /// Time until an unanswered request is given up.
+    /// Time after which a pending request fails.
     pub request_timeout: Duration,
     /// `--warning-apply-duration`: a request that takes longer is logged.
     pub slow_request_threshold: Duration,
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
-    /// Writes of a core that may be under way.
+    /// Limits on one core's writes in flight.
     pub write_limits: WriteLimits,
     /// Shared by all serve cores.
     pub write_throttle: WriteThrottle,
-    /// What long reads of all cores may hold.
+    /// The memory budget of long reads, shared by all cores.
     pub read_memory: ReadMemory,
     /// Memory for long keys of this core's watches, in bytes.
     pub watch_key_bytes: usize,
-    /// What plain HTTP offers on each listener, by its number.
+    /// The role of each listener, by listener index.
     pub listener_roles: Arc<[ListenerRole]>,
-    /// Whether a listener's URL asks for TLS, by its number.
+    /// Whether each listener's URL requires TLS, by listener index.
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
     pub browsers: HttpAccess,
-    /// What the cores count.
+    /// The metrics of all serve cores.
     pub metrics: Arc<Registry>,
-    /// What the member's threads do, once all of them run.
+    /// Thread and mailbox statistics. Set once all threads have started.
     pub activities: Arc<OnceLock<ThreadStats>>,
-    /// What is counted of other members.
+    /// Per-peer transport counters.
     pub peers: Arc<crate::peers::transport::counters::Counters>,
-    /// This member, as it tells others of itself.
+    /// The identity that this member presents to its peers.
     pub local: LocalMember,
-    /// Its place in the cluster.
+    /// The current leader and this member's role, as published by the log core.
     pub standing: Arc<SharedRaftStatus>,
-    /// Where the log core's time begins.
+    /// The instant from which the log core's clock counts.
     pub log_core_epoch: Instant,
     /// `--election-timeout`.
     pub election_timeout: Duration,
-    /// `--auth-token` and what goes with it.
+    /// `--auth-token` and related flags.
     pub access: AuthConfig,
 }
 
-/// What answers calls and plain requests: everything above this module.
+/// The handlers of gRPC calls and HTTP requests. A trait, so that this module does not depend on them.
 pub trait Services {
-    /// Answers a message of a call, now or later. The error ends the call.
+    /// Handles a request message; the response may follow later. An error completes the call with that status.
     fn call(
         &self,
         core: &mut ApiCore,
@@ -146,19 +149,19 @@ pub trait Services {
         message: Bytes,
     ) -> Result<(), Status>;
 
-    /// The caller of a stream has no more to ask.
+    /// The client has closed its side of a request stream.
     fn half_closed(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method);
 
-    /// There is room again on a stream.
+    /// A stream has send capacity again.
     fn writable(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method);
 
-    /// Answers a plain HTTP request, now or later.
+    /// Handles a plain HTTP request; the response may follow later.
     fn http(&self, core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]);
 
-    /// The state of another member took the place of what the core reads.
+    /// A snapshot from another member has replaced the store.
     fn store_replaced(&self, core: &mut ApiCore);
 
-    /// Answers what was gathered in a turn.
+    /// Processes the work that was batched during this loop iteration.
     fn turn_end(&self, core: &mut ApiCore, net: &mut Net);
 }
 

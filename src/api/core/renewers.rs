@@ -1,16 +1,16 @@
-//! The leases that a serve core renews by itself, as the log core lets it (`state::lease`).
+//! Leases that a serve core may renew without a round trip to the log core (see `state::lease`).
 
 use crate::limits::API_RENEWERS;
 use crate::state::lease::Renewer;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How leases are renewed, by their ids. What is missing is asked for again with the next renewal.
+/// Renewal handles by lease id. A missing handle is obtained from the log core with the next renewal.
 #[derive(Default)]
 pub(in crate::api) struct Renewers(HashMap<i64, Renewer>);
 
 impl Renewers {
-    /// Renews a lease from `now` on, by the log core's clock: for how many seconds. `None` if only the log core can.
+    /// Renews a lease at `now` on the log core's clock and returns its TTL. `None` if the log core has to renew it.
     pub fn renew(&mut self, id: i64, now: Duration) -> Option<i64> {
         let ttl_s = self.0.get(&id)?.renew(now);
         if ttl_s.is_none() {
@@ -19,7 +19,7 @@ impl Renewers {
         ttl_s
     }
 
-    /// Keeps what the log core answered the renewal of a lease with. With too many, every other one goes.
+    /// Stores a handle from the log core. When the map is full, every second entry is evicted.
     pub fn insert(&mut self, id: i64, renewer: Option<Renewer>) {
         let Some(renewer) = renewer else { return };
         if self.0.len() >= API_RENEWERS {

@@ -1,27 +1,28 @@
-//! What calls asked for: the beginning of each request, kept as it came, so that a line can be made of it should the
-//! call take long. A call that does not costs a copy of a few bytes and nothing else.
+//! Keeps the first bytes of each request for the slow request log.
+//!
+//! The bytes are formatted only if the call turns out slow, so a fast call pays for a short copy and nothing else.
 
 use crate::api::method::Method;
 use crate::limits::API_REQUEST_PREFIX_BYTES;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use std::fmt::Write;
 
-/// The beginning of a request.
+/// The first bytes of an encoded request.
 #[derive(Clone, Copy)]
 struct Prefix {
-    /// Of the whole request.
+    /// Length of the whole request.
     length: usize,
     bytes: [u8; API_REQUEST_PREFIX_BYTES],
 }
 
-/// Those of all calls, by the keys of their states.
+/// The request prefixes of all calls, indexed by call tag.
 #[derive(Default)]
 pub(super) struct RequestPrefixes {
     prefixes: Vec<Prefix>,
 }
 
 impl RequestPrefixes {
-    /// Keeps what there is room for of a call's request.
+    /// Stores as much of a call's request as fits.
     pub fn record(&mut self, key: usize, request: &[u8]) {
         if key >= self.prefixes.len() {
             let empty = Prefix {
@@ -36,7 +37,7 @@ impl RequestPrefixes {
         prefix.bytes[..available].copy_from_slice(&request[..available]);
     }
 
-    /// What the call asked for, as etcd writes it into its log: keys and numbers, and of values their sizes alone.
+    /// Formats the request as etcd logs it: keys and numbers in full, values only as their sizes.
     pub fn text(&self, key: usize, method: Method) -> String {
         let (Some(prefix), Some((name, fields))) = (self.prefixes.get(key), schema(method)) else {
             return String::new();
@@ -51,15 +52,15 @@ impl RequestPrefixes {
     }
 }
 
-/// How a field is told.
+/// How a protobuf field is formatted, with its name.
 enum Field {
     Number(&'static str),
     /// In hexadecimal, as etcdctl does.
     Id(&'static str),
-    /// A number that stands for a word.
+    /// An enum, with the names of its variants.
     Enum(&'static str, &'static [&'static str]),
     Text(&'static str),
-    /// Nothing but how long it is.
+    /// Only the length is printed.
     Size(&'static str),
     Message(&'static str, &'static [(u32, Field)]),
 }
@@ -123,7 +124,7 @@ static TXN: [(u32, Field); 3] = [
 static LEASE_GRANT: [(u32, Field); 2] = [(1, Field::Number("ttl")), (2, Field::Id("id"))];
 static LEASE_REVOKE: [(u32, Field); 1] = [(1, Field::Id("id"))];
 
-/// The name and the fields of a method's request; `None` of those whose time says nothing of the member.
+/// The name and fields of a method's request. `None` for methods whose latency does not reflect the member's health.
 fn schema(method: Method) -> Option<(&'static str, &'static [(u32, Field)])> {
     match method {
         Method::Range => Some(("", &RANGE)),
@@ -136,12 +137,12 @@ fn schema(method: Method) -> Option<(&'static str, &'static [(u32, Field)])> {
     }
 }
 
-/// Whether a call of this method ought to be quick, whoever calls.
+/// Whether slow calls of this method are counted and logged.
 pub(super) fn is_slow_logged(method: Method) -> bool {
     schema(method).is_some()
 }
 
-/// Tells the fields of a message of `length` bytes whose first ones are `available`.
+/// Formats a message of `length` bytes, of which `available` is a prefix.
 fn format_fields(text: &mut String, fields: &[(u32, Field)], available: &[u8], length: usize) {
     let (mut rest, mut missing) = (available, 0);
     while !rest.is_empty() {
@@ -161,7 +162,7 @@ fn format_fields(text: &mut String, fields: &[(u32, Field)], available: &[u8], l
         if !text.is_empty() && !text.ends_with('<') {
             text.push(' ');
         }
-        // A string takes all of it.
+        // Writing to a `String` cannot fail.
         let _ = match field {
             Field::Number(name) => write!(text, "{name}:{}", value as i64),
             Field::Id(name) => write!(text, "{name}:{value:x}"),
@@ -279,7 +280,7 @@ mod tests {
         }
     }
 
-    /// What can be read was read before by those who answer; what can't leaves no more than a short text.
+    /// Prefixes are recorded before the request is validated, so formatting must cope with malformed input.
     #[test]
     fn arbitrary_bytes_give_a_bounded_text() {
         let mut prefixes = RequestPrefixes::default();

@@ -1,12 +1,12 @@
-//! How many of something a core does at once.
+//! A single-threaded semaphore that never waits.
 
 use std::rc::Rc;
 
-/// Counts what is under way, by the [`Slot`]s that were taken.
+/// Counts operations in flight by the [`Slot`]s that exist.
 #[derive(Default)]
 pub struct Slots(Rc<()>);
 
-/// One of them, free again when dropped.
+/// A permit, released on drop.
 pub struct Slot(#[expect(dead_code, reason = "its life is what counts")] Rc<()>);
 
 impl Slots {

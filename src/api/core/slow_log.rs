@@ -1,6 +1,6 @@
-//! Requests that took long: each is counted, and leaves a line as etcd's do, with where its time went.
+//! The slow request log: etcd's "apply request took too long", extended by the time spent in each phase.
 //!
-//! A call that was quick costs a comparison. Lines are few, however many calls a slow disk holds up.
+//! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
 use super::ApiCore;
 use super::call_metrics::CallTimes;
@@ -11,35 +11,35 @@ use crate::limits::API_SLOW_LINES_PER_SECOND;
 use std::time::Duration;
 use tracing::field;
 
-/// What a call had to wait for before its answer could be made.
+/// Whether a call has got past its wait for raft, and when.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum CallProgress {
-    /// Nothing, or it is not over.
+    /// The call is still waiting, or had nothing to wait for.
     #[default]
     Pending,
-    /// A read may see what is published, since this time.
+    /// A read was cleared to use the published view at this time.
     Readable(Duration),
     /// A write was applied.
     Applied {
-        /// When that was heard.
+        /// When the serve core received the result.
         at: Duration,
-        /// For how long apply had had it to do.
+        /// Time spent in the apply stage.
         applying: Duration,
     },
 }
 
-/// How many lines there were lately.
+/// Limits the log lines per second.
 #[derive(Default)]
 pub(super) struct SlowLogLimiter {
-    /// When the second began in which they are counted.
+    /// The start of the current one-second window.
     since: Duration,
     logged: u32,
-    /// Requests that took long and have no line, since the last one that has.
+    /// Slow requests that were not logged since the last line.
     suppressed: u64,
 }
 
 impl SlowLogLimiter {
-    /// Whether there may be another line; if so, how many requests have none.
+    /// `None` if this line must be suppressed. Otherwise the number of lines suppressed before it.
     fn admit(&mut self, now: Duration) -> Option<u64> {
         if now.saturating_sub(self.since) >= Duration::from_secs(1) {
             (self.since, self.logged) = (now, 0);
@@ -53,16 +53,16 @@ impl SlowLogLimiter {
     }
 }
 
-/// Where a call's time went.
+/// A call's latency, split into phases.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Phases {
-    /// Until it was known that a read may see what is published.
+    /// Waiting for ReadIndex.
     confirming: Option<Duration>,
-    /// Until a write was in the log of a majority, and on this disk.
+    /// Until the write was committed and durable in the local WAL.
     logging: Option<Duration>,
-    /// Until apply was done with it; waiting for a checkpoint counts.
+    /// Until it was applied, including any wait for a checkpoint.
     applying: Option<Duration>,
-    /// Until the answer was made.
+    /// Until the response was encoded.
     answering: Option<Duration>,
 }
 

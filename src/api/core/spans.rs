@@ -1,8 +1,8 @@
-//! Spans, for distributed tracing: which calls have one, and what it says.
+//! Distributed tracing: samples calls and emits their spans.
 //!
-//! As in etcd, a call has a span if its caller's has one, which `traceparent` tells (W3C Trace Context), and where the
-//! caller has none, so many calls of a million. That is decided when the call begins. Spans leave through a mailbox
-//! that nobody waits for: what finds no room is dropped.
+//! As in etcd, a call is traced if its `traceparent` (W3C Trace Context) is sampled. Calls without one are sampled at a
+//! configured rate per million. The decision is made when the call starts. Spans go to the exporter through a mailbox,
+//! and are dropped if it is full.
 
 use super::ApiCore;
 use super::call_metrics::CallTimes;
@@ -13,51 +13,51 @@ use crate::reactor::mailbox::Sender;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-/// Flags that a caller may set: that it is sampled, and that its trace's id is random.
+/// W3C trace flags: `sampled`, and the mask of `sampled` and `random`.
 const SAMPLED: u8 = 1;
 const KNOWN_FLAGS: u8 = 3;
 
-/// A call that has a span.
+/// The trace context of a sampled call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpanContext {
-    /// The trace.
+    /// The trace id.
     pub trace: [u8; 16],
-    /// The caller's span; `None` where the trace begins.
+    /// The parent span id; `None` for a root span.
     pub parent: Option<[u8; 8]>,
-    /// The caller's flags.
+    /// The trace flags.
     pub flags: u8,
-    /// What others keep with the trace.
+    /// The vendor-specific `tracestate`.
     pub state: String,
-    /// Where the caller reached this member.
+    /// The local address of the call's connection.
     pub address: Option<SocketAddr>,
 }
 
-/// What is told of a call that is over.
+/// The span of a completed call.
 #[derive(Debug)]
 pub struct Span {
-    /// Its place among other spans.
+    /// The trace and parent that the span belongs to.
     pub span_context: Box<SpanContext>,
-    /// What was called.
+    /// The gRPC method.
     pub method: Method,
-    /// From its beginning.
+    /// Start time.
     pub began: SystemTime,
-    /// To its end.
+    /// End time.
     pub ended: SystemTime,
-    /// How it ended.
+    /// The gRPC status code.
     pub code: Code,
-    /// The words of an error.
+    /// The status message; empty on success.
     pub message: String,
 }
 
-/// Decides which calls of a core have spans, and sends those on.
+/// Samples the calls of one core and sends their spans to the exporter.
 pub struct Tracer {
     spans: Sender<Span, 1>,
-    /// Below which the 63 random bits of a sampled trace lie.
+    /// A trace is sampled if its 63 random bits are below this.
     threshold: u64,
 }
 
 impl Tracer {
-    /// Samples so many calls of a million.
+    /// Samples `sampling_rate` calls per million.
     pub fn new(spans: Sender<Span, 1>, sampling_rate: u32) -> Tracer {
         let threshold = (u128::from(sampling_rate) << 63) / 1_000_000;
         Tracer {
@@ -66,7 +66,7 @@ impl Tracer {
         }
     }
 
-    /// Whether a call with this metadata has a span.
+    /// Returns the trace context if a call with this metadata is sampled.
     pub(super) fn admit(&self, metadata: &Metadata<'_>) -> Option<Box<SpanContext>> {
         if let Some(parent) = metadata.get("traceparent").and_then(|text| parse_traceparent(&text)) {
             let is_sampled = parent.flags & SAMPLED != 0;
@@ -80,7 +80,7 @@ impl Tracer {
                 })
             });
         }
-        // OpenTelemetry's rule, by which other samplers come to the same.
+        // OpenTelemetry's `TraceIdRatioBased` rule, so that other samplers reach the same decision.
         let drawn: u64 = if self.threshold > 0 { rand::random() } else { u64::MAX };
         (drawn >> 1 < self.threshold).then(|| {
             let mut trace: [u8; 16] = rand::random();
@@ -94,13 +94,13 @@ impl Tracer {
     }
 }
 
-/// Reads a `traceparent`: version, trace, span and flags, in hexadecimal. What is none counts for nothing.
+/// Parses a `traceparent`: version, trace id, span id and flags, in hexadecimal. `None` if it is malformed.
 fn parse_traceparent(text: &[u8]) -> Option<SpanContext> {
     let mut parts = text.split(|byte| *byte == b'-');
     let [version] = parse_hex(parts.next()?)?;
     let (trace, parent) = (parse_hex(parts.next()?)?, parse_hex(parts.next()?)?);
     let [flags] = parse_hex(parts.next()?)?;
-    // Later versions may say more.
+    // Later versions may append fields.
     let is_known = match version {
         0 => parts.next().is_none() && flags <= KNOWN_FLAGS,
         version => version != u8::MAX,

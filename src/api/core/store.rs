@@ -1,8 +1,7 @@
-//! What serve cores read: the index of a log core and the page file under it; and how they go on with the next when a
-//! snapshot of another member has taken the place of the state.
+//! The store that serve cores read (index and page file), and its replacement by a snapshot from another member.
 //!
-//! Each store knows the one after it, so that all cores see the new one from the same moment on: whoever was shown
-//! something of it finds it on every other core. What was begun on the old one may end there, for a time.
+//! Each store links to its successor, so all cores switch at the same moment: a client that has seen data of the new
+//! store on one core finds it on every other. Reads in flight may finish on the old store for a limited time.
 
 use super::ApiCore;
 use crate::io::disk::DiskError;
@@ -14,17 +13,17 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-/// One of them.
+/// An index with its page file.
 pub struct Store {
     index: Arc<Index<View>>,
     file: PageFile,
-    /// The last entry contained when it was opened: what contains less is of another store.
+    /// The applied index when the store was opened. A view with a lower one belongs to an earlier store.
     since: u64,
     next: OnceLock<(Arc<Store>, Instant)>,
 }
 
 impl Store {
-    /// That of a log core that has started, with its page file at `path`. Blocks.
+    /// Opens the page file at `path` for the index of a log core that has started. Blocks.
     pub fn open(index: &Arc<Index<View>>, path: &Path) -> Result<Arc<Store>, DiskError> {
         let (file, _) = PageFile::open(path)?;
         Ok(Arc::new(Store {
@@ -35,8 +34,8 @@ impl Store {
         }))
     }
 
-    /// Lets all cores go on with `next`. The memory of this one is given back when none of them reads it any more, by a
-    /// thread of its own: that takes longer than a core that serves has.
+    /// Makes all cores switch to `next`. A separate thread frees this store after the last core has dropped it, because
+    /// freeing the index takes too long for a serve core.
     pub fn replace(self: Arc<Store>, next: Arc<Store>) {
         let replaced = self.next.set((next, Instant::now()));
         assert!(replaced.is_ok(), "a store is replaced once");
@@ -50,22 +49,22 @@ impl Store {
         }
     }
 
-    /// Its index.
+    /// The key index.
     pub fn index(&self) -> &Arc<Index<View>> {
         &self.index
     }
 
-    /// Its page file.
+    /// The page file.
     pub fn file(&self) -> &PageFile {
         &self.file
     }
 
-    /// Whether a view is not of a store before this one.
+    /// Whether `view` belongs to this store rather than to an earlier one.
     pub(in crate::api) fn owns(&self, view: &View) -> bool {
         view.applied_index >= self.since
     }
 
-    /// Whether what reads it has to end: another took its place some time ago.
+    /// Whether the store was replaced so long ago that reads on it must stop.
     pub(in crate::api) fn is_expired(&self) -> bool {
         let next = self.next.get();
         next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_GRACE)

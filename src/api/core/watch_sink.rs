@@ -1,4 +1,4 @@
-//! The connection between a core's watch hub and its calls.
+//! Connects a core's watch hub to its gRPC streams.
 
 use super::caller::Caller;
 use crate::api::method::Method;
@@ -13,13 +13,13 @@ use std::cell::RefCell;
 pub(super) struct Sink<'a> {
     net: &'a mut Net,
     callers: &'a [Option<Caller>],
-    /// Streams found without room.
+    /// Streams that had no send capacity.
     blocked: RefCell<Vec<Caller>>,
     metrics: &'a CoreMetrics,
 }
 
 impl<'a> Sink<'a> {
-    /// For the streams of `callers`, by their tags.
+    /// `callers` is indexed by stream id.
     pub fn new(net: &'a mut Net, callers: &'a [Option<Caller>], metrics: &'a CoreMetrics) -> Sink<'a> {
         Sink {
             net,
@@ -65,7 +65,7 @@ impl WatchSink for Sink<'_> {
         let Some(caller) = self.caller(stream) else { return };
         let length = message.length();
         self.count(length);
-        // A stream that is gone meanwhile is told by `cancelled`.
+        // Send errors are ignored: the `cancelled` event reports a stream that has closed.
         if length <= WATCH_COPIED_BYTES_MAX {
             let _ = caller.send_message(self.net, length, |out| message.copy_to(out));
         } else if caller.begin_message(self.net, length).is_ok() {

@@ -1,4 +1,4 @@
-//! The watches of one core: its hub, and the calls on which the hub's messages leave.
+//! The watches of one serve core: its hub, and the gRPC streams that carry the hub's messages.
 
 use super::caller::Caller;
 use super::watch_sink::Sink;
@@ -20,42 +20,42 @@ use crate::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
 use std::time::{Duration, Instant};
 
-/// See the module's description.
+/// The watch hub with its streams and scheduling state.
 pub struct Watches {
     hub: Hub,
-    /// The calls of the streams, by their tags.
+    /// The call of each stream, indexed by call tag.
     callers: Vec<Option<Caller>>,
     streams: usize,
-    /// Whether the hub is to be advanced at the end of this turn.
+    /// Whether the hub must be advanced at the end of this loop iteration.
     is_due: bool,
-    /// Since when the hub has more to do.
+    /// When the hub last stopped with work left.
     paused: Option<Instant>,
-    /// Pages that could not be loaded, for the next turn of the hub.
+    /// Pages that were found corrupt while loading, to be reported to the hub when it next advances.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
-    /// Whether a task loads pages or has another turn come.
+    /// Whether a task is in flight that loads pages and schedules the next advance.
     pub(in crate::api) has_task: bool,
-    /// The revision of users and roles at which the watches are permitted; `None` while authentication is off.
+    /// The auth revision at which the watches were last authorized; `None` while authentication is disabled.
     permitted_at: Option<u64>,
-    /// The main revision at which the hub is registered as a reader, while it streams oversized revisions.
+    /// The main revision that the hub has pinned while it streams oversized revisions.
     reads_at: Option<i64>,
-    /// Since that registration no compaction removes what is visible from this main revision on.
+    /// Because of that pin, compaction keeps everything that is visible from this main revision on.
     protected_from: i64,
     backpressure: WriteThrottle,
     /// Whether this core counts in `backpressure`.
     is_overloaded: bool,
 }
 
-/// What a client asks of a stream.
+/// A client's request on a watch stream.
 pub enum Request<'a> {
-    /// A watch.
+    /// Creates a watch.
     Create(CreateRequest<'a>),
-    /// The end of a watch.
+    /// Cancels the watch with this id.
     Cancel(i64),
-    /// How far the stream is.
+    /// Requests a progress notification.
     Progress,
 }
 
-/// What the hub reads beside the view.
+/// The hub's access to the page cache and the index.
 struct HubHistory<'a> {
     cache: RefMut<'a, PageCache>,
     index: &'a Index<View>,
@@ -90,7 +90,7 @@ impl History for HubHistory<'_> {
 }
 
 impl Watches {
-    /// Those of core `number`, from a revision on.
+    /// The watches of core `number`, with the store at `revision`.
     pub(super) fn new(settings: &Settings, number: usize, revision: i64) -> Watches {
         let config = HubConfig {
             cluster_id: settings.identity.cluster_id,
@@ -116,7 +116,7 @@ impl Watches {
         }
     }
 
-    /// A stream begins.
+    /// Registers a new stream.
     pub(super) fn open(&mut self, caller: Caller, now: Duration, metrics: &CoreMetrics) {
         let slot = caller.tag as usize;
         if slot >= self.callers.len() {
@@ -128,7 +128,7 @@ impl Watches {
         self.count(metrics);
     }
 
-    /// A stream is over.
+    /// Removes a stream and its watches.
     pub(super) fn close(&mut self, caller: Caller, metrics: &CoreMetrics) {
         self.callers[caller.tag as usize] = None;
         self.hub.close(caller.tag);
@@ -144,7 +144,7 @@ impl Watches {
         }
     }
 
-    /// There is room on a stream again.
+    /// A stream has send capacity again.
     pub fn writable(&mut self, caller: Caller) {
         self.hub.writable(caller.tag);
         self.is_due = true;
@@ -155,46 +155,46 @@ impl Watches {
         self.hub.is_busy(caller.tag)
     }
 
-    /// The call of a stream that is open.
+    /// The call of an open stream.
     pub fn caller(&self, stream: StreamId) -> Option<Caller> {
         *self.callers.get(stream as usize)?
     }
 
-    /// Another member's state has replaced the store; it was compacted without regard to this core's readers.
+    /// A snapshot has replaced the store. The new store was compacted without regard to this core's pins.
     pub(super) fn store_replaced(&mut self) {
         self.protected_from = i64::MAX;
         self.published();
     }
 
-    /// Before the hub is advanced: the core has answered so many calls in this turn.
+    /// Reports the calls completed in this loop iteration, so that the hub can size its share of the core's time.
     pub fn count_others(&mut self, calls: usize) {
         let waited = self.paused.take().map_or(Duration::ZERO, |paused| paused.elapsed());
         self.hub.count_others(calls, waited);
     }
 
-    /// Something was published.
+    /// A new view was published.
     pub fn published(&mut self) {
         self.is_due |= self.streams > 0;
     }
 
-    /// When the watches have to be looked at even if nothing happens.
+    /// When the hub's next timer is due.
     pub fn next_tick(&self) -> Option<Duration> {
         self.hub.next_tick()
     }
 
-    /// The time of `next_tick` may have come.
+    /// Schedules an advance if the timer has expired.
     pub fn tick(&mut self, now: Duration) {
         self.is_due |= self.hub.next_tick().is_some_and(|tick| tick <= now);
     }
 
-    /// Pages were loaded, but these.
+    /// The page loading task has finished; `corrupt_pages` failed to load.
     pub fn loaded(&mut self, corrupt_pages: Vec<(PageAddress, Corrupt)>) {
         self.has_task = false;
         self.corrupt_pages = corrupt_pages;
         self.is_due = true;
     }
 
-    /// Does what a stream's client asks.
+    /// Handles a client's request.
     pub fn request(&mut self, net: &mut Net, caller: Caller, request: Request<'_>, view: &View, metrics: &CoreMetrics) {
         let now = net.now();
         let (started_at, before) = (Instant::now(), self.hub.counters());
@@ -208,12 +208,12 @@ impl Watches {
         self.is_due = true;
     }
 
-    /// Whether the hub is to be advanced in this turn. Asked once a turn.
+    /// Whether the hub must be advanced. Called once per loop iteration.
     pub fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.is_due) && self.streams > 0
     }
 
-    /// Ends the watches that there is a reason for, by stream, key and `range_end`.
+    /// Cancels each watch for which `reason`, given its stream, key and `range_end`, returns a cancel reason.
     fn end(
         &mut self,
         net: &mut Net,
@@ -225,7 +225,7 @@ impl Watches {
         self.hub.end(reason, view, &mut sink);
     }
 
-    /// Sends what the streams take of what was published.
+    /// Sends published events, as far as the streams have capacity.
     pub fn advance(
         &mut self,
         net: &mut Net,
@@ -251,7 +251,7 @@ impl Watches {
         advance
     }
 
-    /// The watches are what they are now.
+    /// Updates the watch gauges.
     fn count(&self, metrics: &CoreMetrics) {
         let (streams, watches, lagging) = self.hub.sizes();
         metrics.watch_streams.set(streams as u64);
@@ -261,8 +261,8 @@ impl Watches {
         metrics.pending_events.set(self.hub.pending_events() as u64);
     }
 
-    /// The hub sent messages for a time; `before` is what it had sent until then. Reading the clock for every message
-    /// would cost more than most of them: each gets an equal part of the time.
+    /// Records the send latencies of the messages since `before`. Reading the clock per message would cost more than
+    /// most messages do, so each is attributed an equal share of `time`.
     fn count_sends(&self, metrics: &CoreMetrics, before: Counters, time: Duration) {
         self.count(metrics);
         let after = self.hub.counters();

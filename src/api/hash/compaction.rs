@@ -1,8 +1,8 @@
-//! The hash of every compaction, made and kept as on etcd (`state::compaction_hash`).
+//! Computes and stores the hash of every compaction, as etcd does (see `state::compaction_hash`).
 //!
-//! One core makes them, aside of its calls. It counts as a reader at the last compaction that it knows, so that the
-//! next one removes nothing before it is hashed or given up. Those that come meanwhile wait for their turn. As on etcd
-//! none is made of a compaction that was under way when the member started, or when it took over another one's state.
+//! One serve core does this in the background. It pins the revision of the last compaction that it has handled, so the
+//! next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is no
+//! hash for a compaction that was in progress at startup or when a snapshot was installed.
 
 use super::{History, Values, report_corruption};
 use crate::api::core::store::Store;
@@ -18,14 +18,14 @@ use crate::state::compaction_hash::{CompactionHasher, HashSource, StoredRecord};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// What compactions leave, as a core reads it.
+/// The records that survive compactions, read through a serve core.
 struct Survivors<'a>(History<'a>);
 
 impl HashSource for Survivors<'_> {
     type Error = TaskExit;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), TaskExit> {
-        // Nothing that counts is removed meanwhile, so every view has it, and none is held for long.
+        // The pin keeps every relevant record in all views, so take a fresh view instead of holding one for long.
         let view = self.0.index.pin().view().clone();
         let Revision { main, sub } = from;
         self.0
@@ -54,7 +54,7 @@ impl HashSource for Survivors<'_> {
     }
 }
 
-/// What `next` hashes. Where compactions before it were left out, the hasher has to know first what those left.
+/// Hashes the compaction `next`. If earlier compactions were skipped, the hasher first catches up with them.
 async fn hash(
     mut hasher: CompactionHasher,
     survivors: &Survivors<'_>,
@@ -66,10 +66,10 @@ async fn hash(
     hasher.hash(survivors, next.revision).await
 }
 
-/// Has this core hash every compaction from now on.
+/// Makes this core hash every compaction from now on.
 pub fn enable(core: &mut ApiCore) {
     let compacted = |core: &ApiCore| Some(core.index.pin().view().compact_revision);
-    // One that came before this core counted as a reader may have begun to remove.
+    // Retry until the pin is stable: a compaction published before it may already be removing records.
     while core.compaction_hashes.through != compacted(core) {
         core.compaction_hashes.through = compacted(core);
         core.publish_reading();
@@ -77,14 +77,14 @@ pub fn enable(core: &mut ApiCore) {
     core.compaction_hashes.hasher = core.compaction_hashes.through.map(CompactionHasher::new);
 }
 
-/// The state of another member has come. What is being hashed of the former one ends by itself.
+/// Starts over after the store was replaced. A hash in progress on the old store stops by itself and restarts then.
 pub(in crate::api) fn restart(core: &mut ApiCore) {
     if core.compaction_hashes.hasher.is_some() {
         enable(core);
     }
 }
 
-/// Looks whether a compaction is to be hashed.
+/// Starts hashing the next compaction, if there is one and no hash is in progress.
 pub(in crate::api) fn poll(core: &mut ApiCore) {
     let Some(hasher) = core.compaction_hashes.hasher.take() else {
         return;

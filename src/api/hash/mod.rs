@@ -1,4 +1,4 @@
-//! HashKV and Hash: over the whole history, in slices, from the page store and the window of one view.
+//! HashKV and Hash: hashes of the whole history of one view, read in slices from the page store and the event window.
 
 pub mod compaction;
 
@@ -35,7 +35,7 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
         compact_revision: hash.compact_revision,
         hash_revision: hash.revision,
     };
-    // What a compaction at this revision hashed goes before, as on etcd.
+    // As in etcd, the stored hash of a compaction at this revision takes precedence.
     if let Some(stored_hash) = core.readers.compactions().hash_at(request.revision) {
         let header = core.settings.identity.header_of(core.index.pin().view());
         core.respond(net, caller, &response(Some(header), stored_hash));
@@ -46,8 +46,8 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
     })
 }
 
-/// etcd's covers the leases, members and alarms in its file, too. Here these are stored at other times than they
-/// change, so that it would tell one member from itself after a restart.
+/// Hashes only the key-value history. etcd also hashes the leases, members and alarms in its file, but ringd stores
+/// these later than they change, so a member's hash would differ after a restart.
 pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: HashRequest = decode(message).map_err(|error| error::status(&error))?;
     hash_history(core, net, caller, 0, |header, KvHash { hash, .. }| {
@@ -55,12 +55,12 @@ pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: B
     })
 }
 
-/// Where this core reads now.
+/// The core's current store and page reader.
 pub(super) fn source(core: &ApiCore) -> Source {
     (core.store.clone(), core.pages.clone())
 }
 
-/// Answers with a hash of the history up to a revision, 0 for all of it.
+/// Responds with the hash of the history up to `revision`, or of all of it for 0.
 fn hash_history(
     core: &mut ApiCore,
     net: &mut Net,
@@ -71,7 +71,7 @@ fn hash_history(
     let view = core.index.clone().pin().view().clone();
     let header = Some(core.settings.identity.header_of(&view));
     let hasher = KvHasher::new(revision, all_readable(&view)).map_err(|error| error::status(&error))?;
-    // What the hash says of records at the compact revision needs the index as it was there.
+    // Records at the compact revision are hashed according to the index as of that revision, so pin it.
     let at_main = view.compact_revision.max(0);
     core.spawn_read(
         net,
@@ -89,10 +89,10 @@ fn hash_history(
     Ok(())
 }
 
-/// Where a history is.
+/// A store and the reader of its page file.
 pub(super) type Source = (Arc<Store>, PageReader);
 
-/// Has the log core know of a damaged page that a history could not be read for.
+/// Reports a corrupt page to the log core, which raises the CORRUPT alarm.
 pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
     if let Err(TaskExit::Corrupt(description)) = read {
         let description = description.clone();
@@ -123,12 +123,11 @@ fn stored_bytes<'b>(head: &RecordHead<'_>, value: Option<&[u8]>, buffer: &'b mut
 pub(super) struct History<'a> {
     pages: &'a PageReader,
     pub index: &'a Arc<Index<View>>,
-    /// An error when who wants it is gone, or it takes too long.
+    /// Fails once the read is canceled or has run too long.
     check_open: &'a dyn Fn() -> Result<(), TaskExit>,
 }
 
 impl<'a> History<'a> {
-    /// As the core reads it.
     pub fn new(
         pages: &'a PageReader,
         index: &'a Arc<Index<View>>,
@@ -141,7 +140,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Takes a hasher through it.
+    /// Feeds the history to `hasher`.
     pub async fn hash_kv(&self, view: &View, mut hasher: KvHasher) -> Result<KvHash, TaskExit> {
         while !{
             let pinned = self.index.pin();
@@ -163,7 +162,7 @@ impl<'a> History<'a> {
         Ok(hasher.finish())
     }
 
-    /// Every record of the view from one on, in revision order, as stored, until `visit` returns false.
+    /// Visits the view's records in revision order, starting at `from`, until `visit` returns false.
     pub async fn records(
         &self,
         view: &View,

@@ -23,7 +23,7 @@ pub(super) fn render(status: Option<&Status>) -> Response {
     Response::new(200, "application/json; charset=utf-8", body)
 }
 
-/// The endpoint needs no login, so the credentials for a discovery service are left out.
+/// The endpoint is unauthenticated, so credentials for a discovery service are redacted.
 fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const REDACTED: &str = "REDACTED";
     let is_secret = |flag: &str| ["discovery-password", "discovery-user"].contains(&flag.trim_start_matches('-'));

@@ -1,21 +1,21 @@
-//! `/health`, `/livez` and `/readyz`: what is looked at, and the words for what was found.
+//! The checks behind `/health`, `/livez` and `/readyz`, and their responses.
 
 use super::response::{Response, TEXT};
 use crate::log_core::mailbox::messages::Status;
 use crate::proto::etcdserverpb::AlarmType;
 
-/// Why a check could not be made or failed.
+/// Why a check failed or could not run.
 pub(super) type Failure<'a> = &'a str;
 
-/// etcd does not serve clients before it has published; ringd does, and reports this.
+/// etcd does not serve clients until it has published its attributes; ringd does, and reports this.
 const UNPUBLISHED: &str = "the member has not published its name and client URLs yet";
 
-/// What a set of checks is for.
+/// The kind of probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Whether the process has to be started again.
+    /// Liveness: failure means that the process should be restarted.
     Live,
-    /// Whether requests may be sent to it.
+    /// Readiness: failure means that the member should get no requests.
     Ready,
 }
 
@@ -31,7 +31,7 @@ pub(super) enum Check {
 }
 
 impl Kind {
-    /// Its name in paths and metrics.
+    /// The name in paths and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Live => "livez",
@@ -58,7 +58,7 @@ impl Kind {
         self.checks().iter().copied().chain(own)
     }
 
-    /// What a path names: all checks of a kind, or one.
+    /// Parses a probe's path into its kind and, if it names one, a single check.
     pub fn of_path(path: &str) -> Option<(Kind, Option<Check>)> {
         for kind in [Kind::Live, Kind::Ready] {
             let Some(rest) = path.strip_prefix('/').and_then(|path| path.strip_prefix(kind.name())) else {
@@ -75,7 +75,7 @@ impl Kind {
     }
 }
 
-/// The number of a check in the metrics, below `CHECKS`.
+/// The index of a check in the metrics, below `CHECKS`.
 pub(super) fn check_number(kind: Kind, check: Check) -> usize {
     match kind {
         Kind::Live => 0,
@@ -83,11 +83,11 @@ pub(super) fn check_number(kind: Kind, check: Check) -> usize {
     }
 }
 
-/// How many checks there are.
+/// The number of checks that have metrics.
 pub(super) const CHECKS: usize = 5;
 
 impl Check {
-    /// Its name in paths, answers and metrics.
+    /// The name in paths, responses and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
@@ -98,18 +98,18 @@ impl Check {
         }
     }
 
-    /// Whether the log core is asked. A serializable read is answered from what this core can see, whoever else is
-    /// stuck.
+    /// Whether the check needs the log core's status. A serializable read does not, so it passes even if the log core
+    /// is stalled.
     pub fn needs_status(self) -> bool {
         self != Check::SerializableRead
     }
 
-    /// Whether etcd makes it by a range.
+    /// Whether etcd implements the check as a range request.
     pub fn reads(self) -> bool {
         matches!(self, Check::SerializableRead | Check::LinearizableRead)
     }
 
-    /// Makes the check for the member `own` whose state is `status`.
+    /// Runs the check for the member with id `own`.
     pub fn run(self, own: u64, status: Result<&Status, Failure>) -> Result<(), String> {
         if self == Check::SerializableRead {
             return Ok(());
@@ -135,13 +135,13 @@ impl Check {
     }
 }
 
-/// Why `/health` is false, if it is.
+/// The reason why `/health` fails, if it does.
 pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) -> Option<String> {
     let raised = status
         .alarms
         .iter()
         .map(|alarm| AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None));
-    // etcd refuses a write only after its alarm is applied; ringd refuses at once.
+    // etcd rejects writes only after the alarm is applied; ringd rejects them immediately.
     for alarm in raised.chain(status.is_over_quota.then_some(AlarmType::Nospace)) {
         if !excluded.iter().any(|name| name == alarm.as_str_name()) {
             return Some(match alarm {
@@ -157,7 +157,7 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
     }
 }
 
-/// The answer of `/health`.
+/// The response of `/health`.
 pub(super) fn response(problem: Option<String>) -> Response {
     match problem {
         None => Response::new(200, TEXT, r#"{"health":"true","reason":""}"#.to_string()),
@@ -170,8 +170,8 @@ pub(super) fn response(problem: Option<String>) -> Response {
     }
 }
 
-/// The answer of `/livez`, `/readyz` and the paths below them. What failed is always told, the rest with `verbose`. A
-/// full disk (`shortage`) fails nothing: reads, deletions, compactions and leases go on.
+/// The response of `/livez`, `/readyz` and the paths below them. The checks are listed on failure or with `verbose`. A
+/// full disk (`shortage`) is no failure, because reads, deletions, compactions and leases still work.
 pub(super) fn checks_response(
     kind: Kind,
     results: &[(Check, Result<(), String>)],

@@ -1,8 +1,7 @@
-//! Plain HTTP on the client, metrics and peer listeners: which path is what, and how answers look.
+//! Plain HTTP on the client, metrics and peer listeners: routing and the simple endpoints.
 //!
-//! Paths are matched as Go's `ServeMux` does it: an unclean path is redirected to the clean one, an unknown one gets
-//! its
-//! 404. What needs the member's state is asked of the log core and answered when it has replied.
+//! Paths are matched as by Go's `ServeMux`: an unclean path is redirected to the clean one, and an unknown path gets a
+//! "404 page not found". Endpoints that need the member's status respond after the log core has replied.
 
 mod debug_vars;
 mod gateway;
@@ -24,10 +23,10 @@ use crate::state::version::storage_version;
 use health::{Check, Failure, Kind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 
-/// What is answered when the member's state is known.
+/// An endpoint whose response depends on the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Endpoint {
-    /// `/metrics`, by whatever method.
+    /// `/metrics`, with any HTTP method.
     Metrics,
     /// `/version`.
     Version,
@@ -37,7 +36,7 @@ pub(super) enum Endpoint {
     Members,
     /// `/downgrade/enabled`.
     Downgrade,
-    /// `/health`, leaving alarms of these names out.
+    /// `/health`, ignoring the alarms in `excluded`.
     Health { excluded: Vec<String>, serializable: bool },
     /// `/livez`, `/readyz` and the paths of single checks.
     Checks {
@@ -48,7 +47,7 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    /// Whether the log core is asked for it.
+    /// Whether the log core has to be queried.
     fn needs_status(&self) -> bool {
         match self {
             Endpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
@@ -56,7 +55,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether it says that linearizable reads are answered.
+    /// Whether the endpoint needs a ReadIndex round.
     fn is_linearizable(&self) -> bool {
         match self {
             Endpoint::Health { serializable, .. } => !serializable,
@@ -67,29 +66,29 @@ impl Endpoint {
     }
 }
 
-/// The type of Prometheus' text format, with etcd's parameters.
+/// The content type of Prometheus' text format, with etcd's parameters.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// etcd makes sure by reading; what stands for that read here is counted like it.
+/// etcd's health checks run a range request, so each check here counts as one in the metrics.
 const HEALTH_RANGES: u64 = 1;
 
-/// Where a request leads.
+/// The result of routing a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Route {
     Endpoint(Endpoint),
-    /// What follows the gateway's root.
+    /// A gateway call, with the path after the gateway's root.
     Call(String),
     Response(Response),
 }
 
-/// A request for a page.
+/// A request that waits for the member's status.
 struct EndpointRequest {
     exchange: Exchange,
     allowed_origin: AllowedOrigin,
     endpoint: Endpoint,
 }
 
-/// Answers a plain request, now or when the member's state is known.
+/// Handles a plain HTTP request.
 pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, request: &http1::Request, body: &[u8]) {
     let listener = net.peer(exchange.connection).map_or(0, |peer| peer.listener);
     let role = core.settings.listener_roles.get(listener).copied().unwrap_or_default();
@@ -123,7 +122,7 @@ pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, requ
     }
 }
 
-/// A host without its port, as Go takes them apart: what has no port, or is not well formed, stays whole.
+/// Strips the port like Go's `net.SplitHostPort`. A host that has no port or is malformed is returned unchanged.
 fn hostname(host: &[u8]) -> &[u8] {
     let Some(colon) = host.iter().rposition(|byte| *byte == b':') else {
         return host;
@@ -137,8 +136,7 @@ fn hostname(host: &[u8]) -> &[u8] {
     }
 }
 
-/// The answer to who asks for a host that is not among those of `--host-whitelist`: a web page may have had the DNS
-/// lead its own name here.
+/// The response to a host that is not in `--host-whitelist`, which protects against DNS rebinding.
 fn misdirected(host: &[u8]) -> Response {
     let text = format!(
         "\netcd received your request, but the Host header was unrecognized.\n\n\
@@ -152,9 +150,9 @@ fn misdirected(host: &[u8]) -> Response {
     Response::error(421, &text)
 }
 
-/// Has the log core tell what a page is about, and answers.
+/// Queries the log core, then responds.
 async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointRequest) {
-    // Without a leader /health says so and does not try.
+    // Without a leader, /health reports that instead of attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.standing.leader() != 0);
     let reports_no_leader = matches!(pending.endpoint, Endpoint::Health { .. }) && !has_leader;
     let read_index_error = match pending.endpoint.is_linearizable() && !reports_no_leader {
@@ -162,7 +160,7 @@ async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointR
         false => None,
     };
     let status = match &read_index_error {
-        // Other checks can be made all the same.
+        // The other checks can still run.
         Some(failure) if !matches!(pending.endpoint, Endpoint::Checks { .. }) => Err(failure.clone()),
         _ => query(&connections, rpc::Status {}).await,
     };
@@ -170,7 +168,7 @@ async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointR
 }
 
 impl EndpointRequest {
-    /// Answers with what is known of the member's state, and of why a read that had to be confirmed is not.
+    /// Responds, given the member's status and the error of the ReadIndex round, if it failed.
     fn respond(
         self,
         core: &ApiCore,
@@ -182,7 +180,7 @@ impl EndpointRequest {
         let response = match (self.endpoint, status) {
             (Endpoint::Metrics, status) => {
                 let body = metrics::render(core, status.ok());
-                // As with etcd, a page does not count itself.
+                // As in etcd, a scrape does not include itself in the count.
                 core.metrics().scrapes.add(1);
                 Response::new(200, METRICS, body)
             }
@@ -304,7 +302,7 @@ fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Rou
     Route::Endpoint(endpoint)
 }
 
-/// Go's answer to a path that is not clean.
+/// Go's redirect for an unclean path.
 fn redirect(method: &str, clean: &str, query: &str) -> Response {
     let mut location = escape_path(clean);
     if !query.is_empty() {
@@ -320,7 +318,7 @@ fn redirect(method: &str, clean: &str, query: &str) -> Response {
     response.with("Location", location)
 }
 
-/// A path without `.`, `..` and empty parts, beginning with a slash and ending with one if it did.
+/// Removes `.`, `..` and empty segments. The result starts with a slash, and keeps a trailing one.
 fn clean_path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
@@ -352,7 +350,7 @@ fn escape_path(path: &str) -> String {
     escaped
 }
 
-/// The text that percent signs (and in queries plus signs) stand for. `None` when it is malformed.
+/// Percent-decodes `text`. `None` if it is malformed.
 fn unescape(text: &str, plus_is_space: bool) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -371,7 +369,7 @@ fn unescape(text: &str, plus_is_space: bool) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The names and values of a query; malformed pairs are left out, as Go does it.
+/// The parameters of a query string. Like Go, it skips malformed pairs.
 struct Query(Vec<(String, String)>);
 
 impl Query {
@@ -393,7 +391,7 @@ impl Query {
         Some(value)
     }
 
-    /// Every value of a name that is not empty.
+    /// All non-empty values of a parameter.
     fn all(&self, name: &str) -> Vec<String> {
         let found = self
             .0

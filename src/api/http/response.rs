@@ -1,4 +1,4 @@
-//! Answers to plain HTTP requests, in the forms in which Go's servers write them.
+//! Plain HTTP responses, formatted as Go's servers write them.
 
 use crate::http::date::Civil;
 use crate::http::http1::ResponseError;
@@ -7,19 +7,19 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What a listener offers over plain HTTP.
+/// Which HTTP endpoints a listener serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ListenerRole {
-    /// Everything, with CORS fields, as etcd's client URLs do.
+    /// All client endpoints, with CORS headers, as on etcd's client URLs.
     #[default]
     Client,
-    /// `/metrics` and health alone.
+    /// Only `/metrics` and the health checks.
     Metrics,
-    /// What peers ask each other.
+    /// The endpoints for other members.
     Peer,
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::api) struct Response {
     pub status: u16,
@@ -28,13 +28,13 @@ pub(in crate::api) struct Response {
 }
 
 impl Response {
-    /// A body of this type.
+    /// A response with a body of this content type.
     pub fn new(status: u16, content_type: &'static str, body: String) -> Response {
         let fields = vec![("Content-Type", content_type.into())];
         Response { status, fields, body }
     }
 
-    /// No body, of no type.
+    /// A response without a body or content type.
     pub fn empty(status: u16) -> Response {
         Response {
             status,
@@ -43,12 +43,12 @@ impl Response {
         }
     }
 
-    /// Plain text that browsers are to take for nothing else, as Go's `http.Error` sends it, the line's end included.
+    /// An error as Go's `http.Error` sends it: plain text with `nosniff` and a trailing newline.
     pub fn error(status: u16, text: &str) -> Response {
         Response::plain(status, format!("{text}\n"))
     }
 
-    /// Plain text that browsers are to take for nothing else.
+    /// Plain text with `X-Content-Type-Options: nosniff`.
     pub fn plain(status: u16, body: String) -> Response {
         Response::new(status, TEXT, body).with("X-Content-Type-Options", "nosniff")
     }
@@ -59,21 +59,21 @@ impl Response {
     }
 }
 
-/// The type of plain text.
+/// The content type of plain text.
 pub(in crate::api) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The origin whose web pages may read an answer, and ask further, as the answer says; `*` for all.
+/// The value of `Access-Control-Allow-Origin`; `None` for a response without CORS headers.
 pub(in crate::api) type AllowedOrigin = Option<Arc<str>>;
 
-/// Answers a plain request.
+/// Sends a complete response.
 pub(in crate::api) fn respond(net: &mut Net, exchange: Exchange, allowed_origin: &AllowedOrigin, response: &Response) {
-    // An exchange whose peer is gone needs no answer.
+    // Fails only if the client has disconnected.
     let _ = with_fields(allowed_origin, response, |fields| {
         net.respond(exchange, response.status, fields, response.body.as_bytes())
     });
 }
 
-/// Begins an answer whose body comes in parts.
+/// Starts a response whose body follows in parts.
 pub(in crate::api) fn start(
     net: &mut Net,
     exchange: Exchange,
@@ -85,7 +85,7 @@ pub(in crate::api) fn start(
     })
 }
 
-/// Hands over all fields that an answer has.
+/// Calls `act` with all header fields of the response.
 fn with_fields<R>(allowed_origin: &AllowedOrigin, response: &Response, act: impl FnOnce(&[(&str, &str)]) -> R) -> R {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let date = Civil::from_unix(now.as_secs()).to_string();
@@ -102,11 +102,11 @@ fn with_fields<R>(allowed_origin: &AllowedOrigin, response: &Response, act: impl
     act(&fields)
 }
 
-/// Answers another member's question.
+/// Sends a protobuf response to another member.
 pub(in crate::api) fn respond_protobuf(net: &mut Net, exchange: Exchange, body: &[u8]) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let date = Civil::from_unix(now.as_secs()).to_string();
     let fields = [("Content-Type", "application/protobuf"), ("Date", &date)];
-    // An exchange whose peer is gone needs no answer.
+    // Fails only if the peer has disconnected.
     let _ = net.respond(exchange, 200, &fields, body);
 }

@@ -1,4 +1,4 @@
-//! Paths, queries and the words of health, without a server.
+//! Tests of routing, query parsing and health responses, without a server.
 
 use super::*;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};

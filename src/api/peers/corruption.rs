@@ -1,9 +1,8 @@
-//! Whether all members hold the same: comparisons of the hashes of their histories (etcd's `etcdserver/corrupt.go`).
+//! Corruption checks: the leader compares the members' hashes (etcd's `etcdserver/corrupt.go`).
 //!
-//! Three of them, all asked for by flags: before a member with data serves anything, which is `initial_check`; by
-//! the leader in intervals; by the leader of what compactions hashed on their way, which are at the same revision
-//! everywhere. The leader raises CORRUPT for who differs, or for member 0 where there is no majority to tell who that
-//! is.
+//! Two optional checks run periodically. One hashes the whole history; the other compares the hashes of compactions,
+//! which have the same revision on every member. The leader raises CORRUPT for a member that differs, or for member 0
+//! if no quorum agrees on a hash. The check at startup is in `initial_check`.
 
 use crate::api::core::ApiCore;
 use crate::api::peers::hash_kv::{self, COMPACTED, FUTURE, HashError};
@@ -18,16 +17,16 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Which comparisons are made again and again, and how often.
+/// The intervals of the periodic checks; `None` disables one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CorruptionChecks {
-    /// Of whole histories.
+    /// The check of the whole history.
     pub periodic: Option<Duration>,
-    /// Of compactions.
+    /// The check of compaction hashes.
     pub compactions: Option<Duration>,
 }
 
-/// What another member said of its history.
+/// A peer's response to `/members/hashkv`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct PeerHash {
     #[serde(default)]
@@ -44,10 +43,10 @@ pub(super) struct PeerHashHeader {
     pub revision: i64,
 }
 
-/// Another member, and what it said or why it said nothing.
+/// A peer's id, and its hash or the error.
 type PeerResult = (u64, Result<PeerHash, String>);
 
-/// Asks all members but this one for their hash up to a revision.
+/// Requests the hash up to `revision` from all other members.
 async fn fetch_all(cx: &PeerTaskContext, members: &[Member], revision: i64) -> Vec<PeerResult> {
     let others = members
         .iter()
@@ -67,7 +66,7 @@ async fn fetch(cx: &PeerTaskContext, member: &Member, revision: i64) -> Result<P
     })
 }
 
-/// Requests a member's hash up to a revision, 0 for its newest, from one URL after the other.
+/// Requests a member's hash up to `revision`, or its newest for 0, trying each of its peer URLs.
 pub(super) async fn request_hash(cx: &PeerTaskContext, member: &Member, revision: i64) -> Result<PeerHash, String> {
     let body = format!(r#"{{"revision":{revision}}}"#);
     let mut last = String::new();
@@ -94,7 +93,7 @@ pub(super) async fn request_hash(cx: &PeerTaskContext, member: &Member, revision
     Err(last)
 }
 
-/// Compares in intervals, as the leader, as long as the core serves.
+/// Runs the history check at each interval while this member is the leader.
 pub async fn monitor(connections: Connections<ApiCore>, interval: Duration) {
     let cx = PeerTaskContext::new(&connections);
     tracing::info!(?interval, "enabled corruption checking");
@@ -108,7 +107,7 @@ pub async fn monitor(connections: Connections<ApiCore>, interval: Duration) {
     }
 }
 
-/// Waits for the next turn. False when the core is over.
+/// Sleeps for the interval. Returns false if the core is shutting down.
 async fn wait_interval(cx: &PeerTaskContext, interval: Duration) -> bool {
     serve::sleep(interval).await;
     !cx.is_stopping()
@@ -139,8 +138,8 @@ async fn compare(cx: &PeerTaskContext) -> Result<(), String> {
     Ok(())
 }
 
-/// Who differs, and how. `first` is the leader's hash from before the others were asked, `second` the one from after
-/// that, when the leader's newest revision was `newest`.
+/// Returns the first member that differs, and the reason. `first` is the leader's hash from before the peers were
+/// queried, and `second` from afterwards, when its newest revision was `newest`.
 fn find_mismatch(
     own: u64,
     first: &KvHash,
@@ -172,7 +171,7 @@ fn find_mismatch(
     None
 }
 
-/// Compares compactions in intervals, as the leader, as long as the core serves.
+/// Runs the compaction hash check at each interval while this member is the leader.
 pub async fn monitor_compactions(connections: Connections<ApiCore>, interval: Duration) {
     let cx = PeerTaskContext::new(&connections);
     let mut checked = 0;
@@ -183,7 +182,7 @@ pub async fn monitor_compactions(connections: Connections<ApiCore>, interval: Du
     }
 }
 
-/// Compares the newest compaction that all members have a hash of, if it is beyond `checked`.
+/// Checks the newest compaction after `checked` for which all members have a hash.
 async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
     tracing::info!("starting compact hash check");
     let Some(status) = cx.status().await else { return };
@@ -216,14 +215,14 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
     tracing::info!("number-of-hashes-checked" = count, "finished compaction hash check");
 }
 
-/// What a comparison of a compaction says.
+/// The result of comparing the hashes of one compaction.
 #[derive(Debug, PartialEq, Eq)]
 enum Comparison {
-    /// All have the same.
+    /// All members agree.
     Equal,
-    /// Those who answered have the same, and some did not answer, or not for the same compaction.
+    /// The comparable hashes agree, but some members did not respond or hashed a different range.
     Skipped,
-    /// These differ from a majority; member 0 stands for nobody knows who.
+    /// These members differ from the quorum. Member 0 means that no quorum agrees.
     Differs(Vec<u64>),
 }
 

@@ -1,16 +1,15 @@
-//! What peers are told over plain HTTP, in etcd's forms, beside raft's own paths, whose connections the transport takes
-//! over.
+//! The peer endpoints `/members` and `/downgrade/enabled`, in etcd's formats.
 
 use crate::api::http::response::Response;
 use crate::grpc::Status;
 use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::state::members::Member;
 
-/// The answer to `/members`: the members as JSON, and whose they are.
+/// The response of `/members`: the member list as JSON, with the cluster id in a header.
 pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
-    // Strings and numbers in a list are always JSON.
+    // Serializing strings and numbers cannot fail.
     let list = serde_json::to_string(members).unwrap_or_default();
-    // Go's encoder writes these three so, and they stand in no place but a string.
+    // Go's encoder escapes these three characters, which can only occur inside strings.
     let list = list
         .replace('&', "\\u0026")
         .replace('<', "\\u003c")
@@ -18,7 +17,7 @@ pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
     Response::new(200, "application/json", format!("{list}\n")).with("X-Etcd-Cluster-Id", format!("{cluster_id:x}"))
 }
 
-/// The answer to `/downgrade/enabled`: whether a downgrade is under way, or why the read that makes sure failed.
+/// The response of `/downgrade/enabled`: whether a downgrade is in progress, or why the linearizable read failed.
 pub(in crate::api) fn downgrade(cluster_id: u64, status: Result<&MemberStatus, &Status>) -> Response {
     let answer = match status {
         Ok(status) => {

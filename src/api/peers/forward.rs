@@ -1,5 +1,4 @@
-//! Requests that only the leader can answer, at a member that does not lead: they are passed on to its peer URLs, as
-//! etcd does it, again and again until it answers or the time is over.
+//! Forwards requests that only the leader can serve to its peer URLs, as etcd does, retrying until the request timeout.
 
 use crate::api::core::slots::Slot;
 use crate::api::core::{ApiCore, query};
@@ -19,10 +18,10 @@ use crate::state::members::Member;
 use prost::Message;
 use std::time::{Duration, Instant};
 
-/// All members after a promotion, or why it was refused.
+/// The member list after a promotion, or the reason for its rejection.
 type Promoted = Result<Vec<Member>, MemberError>;
 
-/// A request on its way to whoever leads.
+/// A request that is being forwarded to the leader.
 pub(in crate::api) struct Forward {
     connections: Connections<ApiCore>,
     asker: PeerClient,
@@ -33,7 +32,7 @@ pub(in crate::api) struct Forward {
 }
 
 impl Forward {
-    /// One from this core; there may be too many already.
+    /// Fails if the core is shutting down or has too many forwarded requests in flight.
     pub fn of_core(core: &ApiCore, connections: &Connections<ApiCore>) -> Result<Forward, Status> {
         if core.is_stopping() {
             return Err(error::stopped());
@@ -57,7 +56,7 @@ impl Forward {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Who leads, once somebody does.
+    /// Waits until there is a leader.
     async fn leader(&self) -> Result<LeaderAddress, Status> {
         loop {
             if let Some(leader) = query(&self.connections, rpc::Leader {}).await? {
@@ -73,7 +72,8 @@ impl Forward {
         }
     }
 
-    /// Asks the leader until `read` finds an answer in what it says; where this member leads by now, `locally` does.
+    /// Sends the request until `read` accepts a response. If this member has become the leader, calls `locally`
+    /// instead.
     async fn send_to_leader<T>(
         &self,
         line: &str,
@@ -118,7 +118,7 @@ impl Forward {
         }
     }
 
-    /// Renews a lease; 0 when there is none.
+    /// Renews a lease and returns its TTL, or 0 if it does not exist.
     pub async fn renew(&self, id: i64) -> Result<i64, Status> {
         let body = LeaseKeepAliveRequest { id }.encode_to_vec();
         let read = |answer: PeerResponse| match answer.status {
@@ -136,7 +136,7 @@ impl Forward {
         self.send_to_leader("POST /leases", &body, read, locally).await
     }
 
-    /// What is left of a lease; `None` when there is none.
+    /// The remaining TTL of a lease; `None` if it does not exist.
     pub async fn time_to_live(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Status> {
         let request = LeaseInternalRequest {
             lease_time_to_live_request: Some(LeaseTimeToLiveRequest { id, keys }),
@@ -162,7 +162,7 @@ impl Forward {
             .await
     }
 
-    /// Has the leader promote a learner. The leader checks the client's token itself.
+    /// Forwards the promotion of a learner. The leader checks the client's token itself.
     pub async fn promote(
         mut self,
         change: &rpc::ChangeMembers,

@@ -1,4 +1,4 @@
-//! The hash of this member's history for other members: `/members/hashkv`.
+//! `/members/hashkv`: serves the hash of this member's history to its peers.
 
 use crate::api::core::{ApiCore, TaskExit, all_readable};
 use crate::api::error;
@@ -16,22 +16,22 @@ use crate::state::hash::KvHasher;
 use serde_json::Value;
 use std::time::Instant;
 
-/// The path.
+/// The endpoint's path.
 pub(in crate::api) const PATH: &str = "/members/hashkv";
-/// etcd's words for revisions that can't be hashed, which other members look for.
+/// etcd's errors for revisions that cannot be hashed. Peers match these texts.
 pub(in crate::api) const COMPACTED: &str = "mvcc: required revision has been compacted";
 pub(in crate::api) const FUTURE: &str = "mvcc: required revision is a future revision";
 
-/// Why there is no hash.
+/// Why a hash could not be computed.
 pub(in crate::api) enum HashError {
-    /// The revision can't be looked at.
+    /// The revision is compacted or in the future.
     BadRevision(StateError),
-    /// The reading failed.
+    /// Reading the history failed.
     ReadFailed(TaskExit),
 }
 
-/// The hash of this member's history up to a revision, 0 for all of it, and its newest revision. The hash of a
-/// compaction at this revision goes before, as etcd has it.
+/// Returns the hash of the history up to `revision` (0 for all of it) and the store's newest revision. As in etcd, the
+/// stored hash of a compaction at that revision takes precedence.
 pub(in crate::api) async fn hash_at(
     connections: &Connections<ApiCore>,
     revision: i64,
@@ -59,7 +59,7 @@ pub(in crate::api) async fn hash_at(
     Ok((hashed.map_err(HashError::ReadFailed)?, view.revision))
 }
 
-/// Takes a hasher through the history, which somebody keeps from being removed.
+/// Feeds the history to `hasher`. The compact revision must be pinned.
 async fn read(
     connections: &Connections<ApiCore>,
     (store, pages): &Source,
@@ -82,7 +82,7 @@ async fn read(
     hashed
 }
 
-/// The revision that a question asks for, as Go reads its JSON; `None` if it is none.
+/// Parses the requested revision as Go's JSON decoder does. `None` if the body is invalid.
 fn revision_of(body: &[u8]) -> Option<i64> {
     match serde_json::from_slice(body).ok()? {
         Value::Null => Some(0),
@@ -97,7 +97,7 @@ fn revision_of(body: &[u8]) -> Option<i64> {
     }
 }
 
-/// The answer, as Go writes it: what is zero is left out.
+/// Encodes the response like Go, which omits zero fields.
 fn hash_response(cluster_id: u64, hash: KvHash, revision: i64) -> Response {
     let mut fields = vec![format!(r#""header":{{"revision":{revision}}}"#)];
     if hash.hash != 0 {
@@ -115,7 +115,7 @@ fn hash_response(cluster_id: u64, hash: KvHash, revision: i64) -> Response {
         .with("X-Etcd-Cluster-Id", format!("{cluster_id:x}"))
 }
 
-/// Takes another member's question for a hash.
+/// Handles a peer's request for a hash.
 pub(in crate::api) fn handle(
     core: &mut ApiCore,
     net: &mut Net,

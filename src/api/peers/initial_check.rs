@@ -21,9 +21,9 @@ use std::time::Instant;
 enum Outcome {
     Equal,
     Different,
-    /// It has responded, but the two have no range of revisions in common.
+    /// The peer responded, but the two members have no range of revisions in common.
     Incomparable,
-    /// With the error.
+    /// The request failed with this error.
     Unreachable(String),
 }
 

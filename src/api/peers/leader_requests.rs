@@ -1,5 +1,5 @@
-//! What other members ask over plain HTTP and only the leader answers: leases, and whether a learner may be promoted
-//! (etcd's `lease/leasehttp` and `etcdhttp/peer.go`). And the hash of this member's history.
+//! Peer endpoints for requests that followers forward to the leader: leases and learner promotion (etcd's
+//! `lease/leasehttp` and `etcdhttp/peer.go`). Also routes `/members/hashkv`.
 
 use crate::api::core::{ApiCore, query};
 use crate::api::error;
@@ -23,29 +23,29 @@ use crate::state::lease::TimeToLive;
 use crate::state::members::Member;
 use prost::Message;
 
-/// What is asked.
+/// A parsed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaderRequest {
-    /// `/leases`: renew it.
+    /// `/leases`: renew this lease.
     Renewal(i64),
-    /// `/leases/internal`: what is left of it, and whether its keys are wanted.
+    /// `/leases/internal`: the TTL of this lease, and whether to list its keys.
     TimeToLive(i64, bool),
-    /// `/members/promote/`: make it a voter.
+    /// `/members/promote/`: promote this learner.
     Promotion(u64),
 }
 
 const PROMOTION: &str = "/members/promote/";
 
-/// etcd's word for a member that does not lead, or does not know whether it does.
+/// etcd's error from a member that is not the leader, or cannot confirm that it is.
 const NOT_PRIMARY: &str = "not a primary lessor";
 
-/// An answer.
+/// A text or protobuf response.
 enum LeaderResponse {
     Text(Response),
     Message(Vec<u8>),
 }
 
-/// What a request asks, or the answer to one that is wrong; `None` if it is no such question.
+/// Parses a request, or returns the error response for it. `None` if the path is not one of these endpoints.
 fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, Response>> {
     let path = request.path();
     let is_promotion = path.starts_with(PROMOTION);
@@ -82,7 +82,7 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
     Some(parsed.ok_or_else(|| Response::error(400, "error unmarshalling request")))
 }
 
-/// Takes a question of another member, if the request is one.
+/// Handles the request if it is for one of these endpoints. Returns whether it was.
 pub(in crate::api) fn try_handle(
     core: &mut ApiCore,
     net: &mut Net,
@@ -165,7 +165,7 @@ async fn promote(
     member: u64,
     token: Option<String>,
 ) -> Result<LeaderResponse, Status> {
-    // A peer's certificate is not a user's: as in etcd, only the token counts.
+    // As in etcd, only the token identifies the user, not the peer's certificate.
     let permitted = connections.with(|core, _| core.require_root(token.as_deref().map(str::as_bytes)));
     permitted.inspect_err(|refusal| {
         let error = &*refusal.message;
@@ -193,13 +193,13 @@ fn not_found() -> LeaderResponse {
     LeaderResponse::Text(Response::error(404, "lease not found"))
 }
 
-/// What is said when the log core does not answer.
+/// The response to a request that failed with `status`.
 fn failure_response(parsed: LeaderRequest, cluster_id: u64, status: &Status) -> Response {
     tracing::debug!(?parsed, "a member's question is not answered: {}", status.message);
     let text = "waiting for node to catch up its applied index has timed out";
     match parsed {
         LeaderRequest::Promotion(_) => with_cluster_id(internal_error(), cluster_id),
-        // etcd's handler takes any failure for one of leadership.
+        // etcd's handler reports any failure like this.
         LeaderRequest::Renewal(_) | LeaderRequest::TimeToLive(..) => Response::error(408, text),
     }
 }
@@ -233,7 +233,7 @@ fn promoted(cluster_id: u64, result: Result<Vec<Member>, MemberError>) -> Respon
     }
 }
 
-/// What etcd answers to everything that has no status of its own.
+/// etcd's response to errors that have no specific HTTP status.
 fn internal_error() -> Response {
     let body = r#"{"message":"Internal Server Error"}"#;
     Response::new(500, "application/json", format!("{body}\n"))

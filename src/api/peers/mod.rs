@@ -1,4 +1,4 @@
-//! What members ask each other over plain HTTP, and what follows of the answers.
+//! HTTP requests between members, apart from the raft transport: both the endpoints and the tasks that call them.
 
 pub mod corruption;
 pub(super) mod endpoints;

@@ -1,4 +1,4 @@
-//! What a member does on its own with other members' answers: how such a task reaches the log core and the others.
+//! The context of tasks that query other members, such as the version monitor and the corruption checks.
 
 use crate::api::core::{ApiCore, query, read_index};
 use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
@@ -9,20 +9,20 @@ use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One such task's hold on its core.
+/// A task's access to the log core and to other members.
 #[derive(Clone)]
 pub(in crate::api) struct PeerTaskContext {
     pub connections: Connections<ApiCore>,
-    /// This member.
+    /// This member's id.
     pub member_id: u64,
-    /// How long a member may take to answer.
+    /// The timeout of a request to another member.
     pub timeout: Duration,
     asker: PeerClient,
     standing: Arc<SharedRaftStatus>,
 }
 
 impl PeerTaskContext {
-    /// On this core.
+    /// A context with the normal request timeout.
     pub fn new(connections: &Connections<ApiCore>) -> PeerTaskContext {
         connections.with(|core, _| PeerTaskContext {
             connections: connections.clone(),
@@ -33,7 +33,7 @@ impl PeerTaskContext {
         })
     }
 
-    /// As `new`, for one that has less time.
+    /// A context with a custom timeout.
     pub fn with_timeout(connections: &Connections<ApiCore>, timeout: Duration) -> PeerTaskContext {
         PeerTaskContext {
             timeout,
@@ -41,32 +41,32 @@ impl PeerTaskContext {
         }
     }
 
-    /// Whether the core shuts down.
+    /// Whether the core is shutting down.
     pub fn is_stopping(&self) -> bool {
         self.connections.with(|core, _| core.is_stopping())
     }
 
-    /// Whether this member leads, as far as it knows.
+    /// Whether this member believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         self.standing.leader() == self.member_id
     }
 
-    /// The member's state.
+    /// The member's status, from the log core.
     pub async fn status(&self) -> Option<Box<MemberStatus>> {
         query(&self.connections, rpc::Status {}).await.ok()
     }
 
-    /// Whether what is published now contains everything that was committed before.
+    /// Runs a ReadIndex round and returns whether it succeeded.
     pub async fn read_index_succeeds(&self) -> bool {
         read_index(&self.connections).await.is_ok()
     }
 
-    /// Tells the log core something that is not answered.
+    /// Sends the log core a request that has no reply.
     pub fn post(&self, request: Request) {
         self.connections.with(|core, _| core.post(request));
     }
 
-    /// Asks another member.
+    /// Sends an HTTP request to another member.
     pub async fn ask(&self, question: &PeerRequest<'_>) -> Result<PeerResponse, String> {
         self.asker.send(question, self.timeout).await
     }

@@ -1,5 +1,5 @@
-//! The cluster's version as the leader finds it: every few seconds it asks the other members at their peer URLs which
-//! versions they are, and has the log say what all have in common.
+//! The cluster version monitor. Every few seconds the leader requests each member's version from its peer URLs, and
+//! proposes the lowest as the cluster version.
 
 use crate::api::core::ApiCore;
 use crate::api::peers::task_context::PeerTaskContext;
@@ -14,13 +14,13 @@ use crate::state::version::{self, MinorVersion};
 use serde::Deserialize;
 use std::time::Instant;
 
-/// What of `/version` counts.
+/// The field of `/version` that is used.
 #[derive(Deserialize)]
 struct VersionResponse {
     etcdserver: String,
 }
 
-/// Watches over the cluster's version as long as the core serves. Looks at once when this member begins to lead.
+/// Runs until the core shuts down. Checks immediately when this member becomes the leader.
 pub async fn monitor(connections: Connections<ApiCore>) {
     let cx = PeerTaskContext::new(&connections);
     let mut due = None;
@@ -66,7 +66,7 @@ pub async fn monitor(connections: Connections<ApiCore>) {
     }
 }
 
-/// Why authentication is not to be turned on: members whose data would come to differ from that of the others.
+/// The reason why authentication must not be enabled, if a member's data would then diverge.
 pub(in crate::api) async fn auth_blocker(connections: &Connections<ApiCore>) -> Option<String> {
     let cx = PeerTaskContext::with_timeout(connections, MEMBER_PROBE_TIMEOUT);
     let status = cx.status().await?;
@@ -75,7 +75,7 @@ pub(in crate::api) async fn auth_blocker(connections: &Connections<ApiCore>) -> 
         .next()
 }
 
-/// Versions of etcd that carry out transactions of users which later ones refuse.
+/// Describes each etcd version that applies transactions which later versions reject as unauthorized.
 fn auth_incompatibilities(versions: &[Option<String>]) -> Vec<String> {
     let is_unfit = |version: &&String| match parse_version(version) {
         Some([3, 5, patch]) => patch < 30,
@@ -91,7 +91,7 @@ fn auth_incompatibilities(versions: &[Option<String>]) -> Vec<String> {
     versions.iter().flatten().filter(is_unfit).map(problem).collect()
 }
 
-/// The versions of all members; of one that does not answer, nothing.
+/// The version of each member; `None` for one that does not respond.
 async fn fetch_all(cx: &PeerTaskContext, status: &MemberStatus) -> Vec<Option<String>> {
     let asked = status.members.iter().map(|member| fetch(cx, member));
     serve::join(asked).await

@@ -1,8 +1,8 @@
-//! Answers that are made whole before they are sent: transactions, and writes that show what was there before.
+//! Responses that are encoded whole before they are sent: read-only transactions, and writes that return records.
 //!
-//! Small ones are made in the call's own turn, or as soon as a few pages have come from the disk. For larger ones a
-//! task among the long reads takes hold of the memory first: of the records it fetches, and of twice the answer, which
-//! is a message and its bytes for a moment. Larger responses to writes are streamed instead, see `written`.
+//! Small ones are encoded in the same loop iteration, or after a few pages have been loaded. For a larger transaction,
+//! a background task first reserves memory for the records that it fetches and for twice the response, which briefly
+//! exists both as a message and encoded. Larger responses to writes are streamed instead, see `write_response`.
 
 use crate::api::core::{ApiCore, CallProgress, Caller, Context, Priority, ReadTarget, TaskExit, WriteRequest};
 use crate::api::encode::{self, RangeResolver, encode};
@@ -28,11 +28,11 @@ use crate::state::plan;
 use crate::state::range::{RangeRows, RangeRun, ReadableRevisions};
 use bytes::Bytes;
 
-/// What is missing to make an answer.
+/// Why the response to a write cannot be encoded right away.
 pub(in crate::api) enum EncodeFailure {
     /// Records that are not in memory.
     MissingRecords(Vec<Revision>),
-    /// It is too large to be made whole.
+    /// The response is too large to be buffered.
     TooLarge,
 }
 
@@ -43,14 +43,14 @@ pub(in crate::api) fn read_txn(
     request: TxnRequest,
 ) -> Result<(), Status> {
     core.decided(caller, CallProgress::Readable(net.now()));
-    // Which branch is taken, and how many compares that takes, is not known yet.
+    // An estimate: the branch taken and the number of compares evaluated are not known yet.
     let ranges = (request.compare.len() + request.success.len().max(request.failure.len())) as u64;
     core.metrics().ranges.add(ranges);
     core.metrics().read_txns.add(u64::from(ranges > 1));
     serve_read_txn(core, net, caller, request, API_SMALL_LOADS)
 }
 
-/// Answers from the newest view, and tries again after each of up to `loads` pages that it lacks.
+/// Serves the transaction from the newest view. On a cache miss, loads the page and retries, up to `loads` times.
 fn serve_read_txn(
     core: &mut ApiCore,
     net: &mut Net,
@@ -102,7 +102,7 @@ fn serve_read_txn(
     Ok(())
 }
 
-/// Loads a page for a record and goes on, among the calls: behind long reads a small answer would wait for long.
+/// Loads a page and calls `resume`, at foreground priority so that a small response does not queue behind long reads.
 fn after_load(
     core: &mut ApiCore,
     caller: Caller,
@@ -126,18 +126,19 @@ fn after_load(
     });
 }
 
-/// Whether an answer that needed the disk goes to the long reads after all, which wait for memory and are not refused.
+/// Whether a response that needed the disk should move to the background path, which waits for memory instead of
+/// failing.
 fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> bool {
     loads < API_SMALL_LOADS && !caller.has_memory(net, answer.len())
 }
 
-/// A write whose answer shows records.
+/// An applied write whose response may contain records.
 pub(in crate::api) struct AppliedWrite {
     pub payload: WriteRequest,
     pub answer: ApplyResponse,
 }
 
-/// Shows what a write did: at once when that is little and in the window, else by a task.
+/// Responds to a write: immediately if the response is small and its records are in memory, otherwise from a task.
 pub(in crate::api) fn respond_to_write(
     core: &mut ApiCore,
     net: &mut Net,
@@ -149,7 +150,7 @@ pub(in crate::api) fn respond_to_write(
     respond_to_write_within(core, net, caller, write, view, hold, API_SMALL_LOADS);
 }
 
-/// Tries again after each of up to `loads` pages that a few records lack.
+/// On a cache miss for a few records, loads the page and retries, up to `loads` times.
 fn respond_to_write_within(
     core: &mut ApiCore,
     net: &mut Net,
@@ -160,7 +161,7 @@ fn respond_to_write_within(
     loads: usize,
 ) {
     if !core.store.owns(view) {
-        // What it shows was in a store that was replaced since: the answer comes too late.
+        // The records were in a store that has since been replaced.
         return core.fail(net, caller, &error::timed_out());
     }
     let encoded = encode_small_write(core, &write, view);
@@ -183,11 +184,11 @@ fn respond_to_write_within(
         };
         return after_load(core, caller, view, (address, id), failure_after_apply, retry);
     }
-    // Its records were kept by the answer's own hold (rule 13), and are from now on kept as those of other reads.
+    // Until now `hold` protected the records from compaction (rule 13). An ordinary pin takes over.
     let reads_at = write.answer.reads_at();
     reads_at.into_iter().for_each(|at_main| core.begin_reading(at_main));
     drop(hold);
-    // A compaction that came before may be waiting for it already.
+    // An earlier compaction may already be waiting for this pin.
     core.start_read_deadline();
     let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
     core.spawn_task(caller, Priority::Background, reads_at, move |cx| async move {
@@ -198,7 +199,7 @@ fn respond_to_write_within(
     });
 }
 
-/// The response to a write, or the page that it lacks; [`CacheLookup::SlowPath`] when it is too large to be made in this turn.
+/// Encodes the response to a write, or returns the missing page. [`CacheLookup::SlowPath`] if it is too large.
 fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, CacheLookup> {
     let pinned = core.index.pin();
     let rows = match (&write.answer, &write.payload) {
@@ -281,7 +282,7 @@ async fn encode_read_txn(
     Ok(encode(&response.expect("nothing is missing")))
 }
 
-/// The answer to a small transaction, or the page that it lacks; [`CacheLookup::SlowPath`] when it is not so small.
+/// Encodes the response to a small transaction, or returns the missing page. [`CacheLookup::SlowPath`] if it is large.
 fn read_small_txn(
     request: &TxnRequest,
     readable: ReadableRevisions,
@@ -294,7 +295,7 @@ fn read_small_txn(
     let mut records = Records::resident(view);
     let needed = plan::needed_by_txn(request, keys, view.revision);
     let values = needed.len();
-    // Each page that comes has all rows found again, which is much for many of them.
+    // Every retry after a page load looks up all rows again, which is too expensive for many rows.
     let if_few = |lookup, rows: usize| {
         if values + rows <= API_DIRECT_ROWS {
             lookup
@@ -333,7 +334,7 @@ fn read_small_txn(
     Ok(response.map(|response| encode(&response)).ok_or(CacheLookup::SlowPath))
 }
 
-/// Runs the ranges of a transaction if all of them together are short. Whether they were.
+/// Runs the ranges of a transaction. Returns false if together they have too many rows.
 fn run_short(ranges: &mut [RangeRun], keys: &impl KeyReader, net: &mut Net) -> bool {
     let mut left = API_SLICE_ROWS;
     ranges.iter_mut().all(|run| {
@@ -345,7 +346,7 @@ fn run_short(ranges: &mut [RangeRun], keys: &impl KeyReader, net: &mut Net) -> b
     })
 }
 
-/// The oldest revision that a read-only transaction looks at, as far as it can be read.
+/// The oldest revision that a read-only transaction reads, but no lower than the compact revision.
 fn lowest_revision(request: &TxnRequest, view: &View) -> i64 {
     let revisions = request
         .success
@@ -359,7 +360,7 @@ fn lowest_revision(request: &TxnRequest, view: &View) -> i64 {
     lowest.max(view.compact_revision)
 }
 
-/// The response to a write, or what is missing for it.
+/// Encodes the response to a write from the available records.
 fn encode_write(
     keys: &impl KeyReader,
     write: &AppliedWrite,

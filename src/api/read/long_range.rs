@@ -1,8 +1,8 @@
-//! Long ranges: answers of any length, their rows found as the caller takes them.
+//! Long ranges: responses of any length, encoded under the client's flow control.
 //!
-//! A unary answer begins with its length, so the range is walked twice: once for the length, once for the bytes. Rows
-//! in key order are found in the index each time, a few at a time, and none are kept. Other orders have to hold all
-//! rows, against the memory budget.
+//! A gRPC message starts with its length, so the range is walked twice: once to measure it and once to encode it. In
+//! key order, each walk reads rows from the index in batches and keeps none. Other sort orders have to hold all rows,
+//! which counts against the memory budget.
 
 use crate::api::core::{ApiCore, Caller, Context, PendingRead, Priority, ReadTarget, TaskExit};
 use crate::api::encode::{self, RangeResolver};
@@ -24,10 +24,10 @@ use crate::state::range::{RangeRows, RangeRun};
 use crate::state::validate;
 use bytes::Bytes;
 
-/// What sorting a row takes for a moment, in sizes of the row.
+/// Peak memory for sorting a row, as a multiple of its size.
 const SORT_MEMORY_FACTOR: usize = 3;
 
-/// Goes on with a range that is long or needs the disk.
+/// Continues a range in a background task, because it is long or needs the disk.
 pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeRun) {
     let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
@@ -59,7 +59,7 @@ pub(in crate::api) fn range_stream(
     range_stream_now(core, net, caller, &request)
 }
 
-/// Answers a range by a stream from what is published.
+/// Serves a `RangeStream` from the published view.
 pub(in crate::api) fn range_stream_now(
     core: &mut ApiCore,
     net: &mut Net,
@@ -95,7 +95,7 @@ async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<Walk, TaskExit>
     Ok(Walk::of_rows(found, Some(memory)))
 }
 
-/// All rows of a range, sorted and cut, and what they take held.
+/// Finds all rows of a range, sorted and limited, and reserves their memory in `grant`.
 pub(in crate::api) async fn find(
     cx: &Context,
     view: &View,
@@ -145,8 +145,8 @@ async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Re
     cx.finish()
 }
 
-/// Sends the chunks of a `RangeStream`: only the last has header, more and count. Between two chunks nothing is kept
-/// from compactions; one that passes `at_main` there ends the stream, as in etcd.
+/// Sends the chunks of a `RangeStream`. Only the last has the header, `more` and `count`. The revision is not pinned
+/// between chunks: a compaction that passes `at_main` then fails the stream, as in etcd.
 async fn send_stream(
     cx: &Context,
     header: &ResponseHeader,

@@ -1,14 +1,13 @@
-//! What long reads hold in memory while they run, against one share of the memory budget for all cores.
+//! The memory budget of long reads, shared by all serve cores.
 //!
-//! A read takes hold of bytes before it allocates them. When the share is used up, one read at a time may go beyond it
-//! (so that reads which wait for each other's bytes can't all wait for ever) and the others wait until there is room.
-//! A read that would need more than the share by itself is refused. So all reads together hold at most twice the share
-//! they are given here; `server` gives half of what the budget says.
+//! A read reserves bytes before it allocates them. When the budget is exhausted, one read at a time may overdraw it
+//! while the others wait, so that reads cannot deadlock on each other's memory. A read that alone needs more than the
+//! budget is rejected. Together, reads therefore hold at most twice the budget; `server` passes half of their share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The share, for all cores. Clones are the same.
+/// The budget. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ReadMemory {
     shared: Arc<Shared>,
@@ -18,22 +17,22 @@ pub struct ReadMemory {
 struct Shared {
     max: usize,
     used: AtomicUsize,
-    /// Whether some read may go beyond `max` now.
+    /// Whether a read is currently overdrawing the budget.
     exceeded: AtomicBool,
 }
 
-/// How an attempt to hold more ended.
+/// The result of [`Grant::grow`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrowResult {
-    /// The bytes are held.
+    /// The bytes are reserved.
     Granted,
-    /// Others have to let go first.
+    /// Other reads must release memory first.
     Busy,
-    /// The read would hold more than there is for all.
+    /// The read would exceed the whole budget by itself.
     TooLarge,
 }
 
-/// What one read holds; given back when dropped.
+/// One read's reservation, released on drop.
 #[derive(Debug)]
 pub struct Grant {
     shared: Arc<Shared>,
@@ -42,7 +41,7 @@ pub struct Grant {
 }
 
 impl ReadMemory {
-    /// A share of `max` bytes.
+    /// A budget of `max` bytes.
     pub fn new(max: usize) -> ReadMemory {
         ReadMemory {
             shared: Arc::new(Shared {
@@ -53,7 +52,7 @@ impl ReadMemory {
         }
     }
 
-    /// A read that holds nothing yet.
+    /// An empty reservation.
     pub fn grant(&self) -> Grant {
         Grant {
             shared: self.shared.clone(),
@@ -62,19 +61,19 @@ impl ReadMemory {
         }
     }
 
-    /// What one read may hold at most.
+    /// The largest reservation that one read may have.
     pub fn max(&self) -> usize {
         self.shared.max
     }
 
-    /// What all reads hold.
+    /// Total bytes reserved.
     pub fn used(&self) -> usize {
         self.shared.used.load(Ordering::Relaxed)
     }
 }
 
 impl Grant {
-    /// Grants `bytes` more, if that is possible now.
+    /// Tries to reserve `bytes` more, without waiting.
     pub fn grow(&mut self, bytes: usize) -> GrowResult {
         let Shared { max, used, exceeded } = &*self.shared;
         if self.bytes.saturating_add(bytes) > *max {
@@ -92,7 +91,7 @@ impl Grant {
         GrowResult::Granted
     }
 
-    /// Gives back all but `bytes`.
+    /// Releases all but `bytes`.
     pub fn shrink(&mut self, bytes: usize) {
         let released = self.bytes.saturating_sub(bytes);
         self.bytes -= released;

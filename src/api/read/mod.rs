@@ -1,6 +1,12 @@
-//! Reads of clients: a key from memory (`point`), short ranges from memory or a page or two (`cached`), long ones in
-//! slices as their callers take them (`sliced`), and answers that have to be made whole (`buffered`).
-//! Responses to writes that return records are made whole if they are small, and else streamed (`written`).
+//! The read path.
+//!
+//! * `point`: gets of a single key, served from memory in batches.
+//! * `short_range`: a few rows, from memory or after loading a page or two.
+//! * `long_range`: ranges of any length, read in slices under flow control.
+//! * `buffered`: responses that are encoded whole: read-only transactions, and small responses to writes.
+//! * `write_response`: large responses to writes, which are streamed.
+//!
+//! They get their records from `records`, within the budget of `memory`.
 
 pub(super) mod buffered;
 pub(super) mod long_range;

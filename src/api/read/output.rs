@@ -1,7 +1,7 @@
 //! Sends a message of known length in parts, each encoded only when the caller can take it and its memory is reserved.
 //!
-//! Once a compaction has waited long enough for the read, the rest of the message is read at once and buffered. If
-//! there is no memory for that, the read fails as if it had come after the compaction.
+//! Once the read has delayed a compaction for too long, the rest of the message is read at once and buffered. If there
+//! is no memory for that, the read fails as if it had arrived after the compaction.
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode;
@@ -22,7 +22,7 @@ pub(super) struct Output<'a> {
     memory: Memory,
 }
 
-/// What accounts for `Output::part`.
+/// The reservation that covers `Output::part`.
 enum Memory {
     None,
     Part(Reservation),
@@ -53,7 +53,7 @@ impl Output<'_> {
         }
     }
 
-    /// Sends the part, and waits for room for the next one, of at least `bytes`.
+    /// Sends the current part, and waits for capacity and memory for the next one, of at least `bytes`.
     async fn next_part(&mut self, bytes: usize) -> Result<(), TaskExit> {
         if matches!(self.memory, Memory::Rest { .. }) {
             return Ok(());
@@ -115,14 +115,14 @@ impl Output<'_> {
             if left == 0 {
                 break;
             }
-            // The next one has to be fetched, or does not fit.
+            // The next row has to be fetched, or does not fit.
             let Some(row) = walk.batch.pop() else {
                 continue;
             };
             left -= 1;
             let length = encode::kv_length(row_length(cx, seen, &row, walk.projection, &mut buffer).await?);
             if length > self.available() {
-                // No view is held while the caller is waited for.
+                // Hold no view while waiting for the client.
                 view = None;
                 walk.batch.release_pages();
                 self.next_part(length).await?;

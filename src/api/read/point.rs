@@ -1,7 +1,7 @@
-//! Gets, which are ranges of a single key: those that come in one turn are answered together at its end.
+//! Gets (ranges of a single key). Those that arrive in one loop iteration are served as a batch at its end.
 //!
-//! What a lookup costs is waiting for memory. Together they wait as often as one (`pages::prefetch`), and the
-//! published state is pinned once for all. A get that comes alone is answered in its turn as well.
+//! A lookup mostly waits for CPU cache misses. Prefetching lets a batch overlap them (`pages::prefetch`), and the view
+//! is pinned only once. A single get is still served in its own iteration.
 
 use crate::api::core::{ApiCore, Caller, PendingRead, ReadTarget};
 use crate::api::encode;
@@ -19,14 +19,14 @@ use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::wire::HeaderField;
 use crate::state::validate::has_revision_filter;
 
-/// What is known of a get before it is answered.
+/// The result of the batched lookup for one get.
 struct Prefetched<'a> {
-    /// Its key at the view's revision.
+    /// The key's metadata at the view's revision.
     newest: Option<KeyMeta>,
     leaves: &'a Leaves,
 }
 
-/// Answers a get at the end of the turn, or before when there are as many as can be answered together.
+/// Queues a get until the end of the loop iteration, or until the batch is full.
 pub(in crate::api) fn get(core: &mut ApiCore, net: &mut Net, caller: Caller, request: RangeRequest) {
     debug_assert!(request.range_end.is_empty());
     core.gets.push((caller, request));
@@ -35,7 +35,7 @@ pub(in crate::api) fn get(core: &mut ApiCore, net: &mut Net, caller: Caller, req
     }
 }
 
-/// Answers the gets of this turn, or lets them wait until others confirm that they may be.
+/// Serves the queued gets. With several voters, linearizable ones wait for ReadIndex first.
 pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
     if core.gets.is_empty() {
         return;
@@ -53,7 +53,7 @@ pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
     core.gets = gets;
 }
 
-/// Answers ranges from what is published.
+/// Serves ranges from the published view.
 pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
     let index = core.index.clone();
     let pinned = index.pin();
@@ -73,8 +73,8 @@ pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[
     }
 }
 
-/// Answers a get that shows a record as it is, and has it in memory: what `serve_range` would answer, by a shorter
-/// way. Whether it did; what is refused, or has to be loaded, or can't be read, goes the longer way.
+/// Fast path of `serve_range` for a get that returns a whole record from memory. Returns false if the general path is
+/// needed: for errors, page loads and unreadable records.
 fn try_fast_get(
     core: &mut ApiCore,
     net: &mut Net,
@@ -115,7 +115,7 @@ fn try_fast_get(
     })
 }
 
-/// Answers with a row of `row_length` bytes, which `write` appends, if it may be answered at once; whether it did.
+/// Responds with a row of `row_length` bytes, which `write` appends. Returns false if it may not be buffered.
 fn try_reply_row(
     core: &mut ApiCore,
     net: &mut Net,
@@ -141,8 +141,8 @@ fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, w
     core.reply(net, caller, length, write);
 }
 
-/// Finds each key at the view's revision, and asks the memory for its record, in the window or in the cached pages.
-/// Says in which pages.
+/// Looks up each key at the view's revision and prefetches its record, in the event window or the page cache. Also
+/// returns the leaves that it found.
 fn look_up(
     core: &ApiCore,
     pinned: &Pinned<'_, View>,
@@ -172,9 +172,9 @@ fn look_up(
     (newest, pages.warm(&mut core.pages.cache(), &stored[..stored_count]))
 }
 
-/// Whether a get is answered with the record of its key, whole.
+/// Whether the request returns the unfiltered, complete record of a single key.
 fn returns_whole_record(request: &RangeRequest) -> bool {
-    // Those that others had to confirm come together, gets and longer ranges.
+    // A batch from a ReadIndex round contains longer ranges as well as gets.
     let is_get = request.range_end.is_empty();
     is_get && !request.keys_only && !request.count_only && !has_revision_filter(request)
 }

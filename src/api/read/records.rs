@@ -1,7 +1,6 @@
-//! The bytes of records named by revision: from the event window, else from the page store.
+//! Reads records by revision: from the event window if they are recent, otherwise from the page store.
 //!
-//! A record in the window is borrowed. One that is not is read by this core itself, into its own page cache, without
-//! blocking the core.
+//! Records in the window are borrowed. The serve core reads the others asynchronously into its own page cache.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -18,29 +17,29 @@ use rustc_hash::FxHashMap;
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 
-/// Why a record can't be had.
+/// Why a record could not be read.
 #[derive(Debug)]
 pub enum RecordError {
-    /// The page is damaged or does not hold what the index names: a CORRUPT alarm is due.
+    /// The page is corrupt or lacks a record that the index refers to. Raises the CORRUPT alarm.
     Corrupt(String),
-    /// The disk did not give the page this time, which says nothing of what is stored: where, and its answer.
+    /// An I/O error, with its location. It does not imply that the stored data is bad.
     Disk(String),
     /// The view was held too long.
     Expired,
 }
 
-/// What taking records from the core's page cache came to.
+/// The result of looking records up in the core's page cache.
 pub enum CacheLookup {
-    /// All of them are here now.
+    /// All records were found.
     Hit,
-    /// This page has to be loaded first, for this record.
+    /// This page must be loaded first, for this record.
     Miss(PageAddress, RecordId),
-    /// Not as they are wanted, because they are too much or can't be read: who fetches them is told why.
+    /// The records are too large or unreadable. The general read path handles them and reports any error.
     SlowPath,
 }
 
 impl CacheLookup {
-    /// Whether all are here.
+    /// Whether all records were found.
     pub fn is_hit(&self) -> bool {
         matches!(self, CacheLookup::Hit)
     }
@@ -64,12 +63,12 @@ impl PageReader {
         }
     }
 
-    /// Reads of another file, with a cache of the same size: pages are known by their places in the file.
+    /// A reader for another file, with an empty cache of the same size: the cache is keyed by file offset.
     pub fn of_file(&self, file: &PageFile) -> PageReader {
         PageReader::new(PageFileReader::new(file), self.cache_bytes)
     }
 
-    /// Runs `read` until it misses no page, loading those it misses.
+    /// Runs `read`, loading each page that it misses and retrying.
     pub async fn retry<T>(
         &self,
         view: &View,
@@ -94,8 +93,8 @@ impl PageReader {
             .map_err(|corrupt| self.corrupt(&corrupt))
     }
 
-    /// Loads a page that a read of the record `id` missed. In a small store the leaves that lie around it come
-    /// with it: a longer read costs hardly more than a short one, and who reads here and there comes to those too.
+    /// Loads a page that a read of record `id` missed. In a small store, adjacent leaves are read with it: the longer
+    /// read costs little more, and random reads will soon need them too.
     pub async fn load_with_read_ahead(
         &self,
         view: &View,
@@ -115,14 +114,14 @@ impl PageReader {
             rest = after;
             match self.keep(view, page, bytes)? {
                 Err(corrupt) if page == address => return Err(self.corrupt(&corrupt)),
-                // Whoever needs the page will find the damage.
+                // Corruption of an adjacent page is reported by the read that needs it.
                 Err(_) | Ok(()) => {}
             }
         }
         Ok(())
     }
 
-    /// The page and the leaves to load with it, each right behind the other in the file.
+    /// The page and the leaves to read with it, contiguous in the file.
     fn read_ahead_run(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
         let cache = self.cache.borrow();
         let is_small = view.pages.bytes_in_use() <= API_READ_AHEAD_STORE_BYTES;
@@ -133,8 +132,8 @@ impl PageReader {
             .unwrap_or_else(|| vec![*address])
     }
 
-    /// Loads pages at the same time. They come into the cache in their order, so that a small one has the last ones.
-    /// Returns those that are damaged. A page that the disk did not give, which is logged, fails them all.
+    /// Loads pages concurrently and caches them in the given order, so that a small cache keeps the last ones. Returns
+    /// the corrupt pages. An I/O error on any page fails the whole call.
     pub async fn load_all(
         &self,
         view: &View,
@@ -154,7 +153,7 @@ impl PageReader {
         Ok(corrupt_pages)
     }
 
-    /// Keeps what a read brought, unless it is damaged.
+    /// Verifies and caches the result of a page read.
     fn insert(
         &self,
         view: &View,
@@ -173,12 +172,12 @@ impl PageReader {
         }
     }
 
-    /// Names the file, too.
+    /// A corruption error that includes the file's path.
     pub fn corrupt(&self, corrupt: &Corrupt) -> RecordError {
         RecordError::Corrupt(format!("page file {}: {corrupt}", self.file.path().display()))
     }
 
-    /// Drops pages that the store has no more, a part at a time, and gives their memory back in the end.
+    /// Evicts a batch of pages after the store has shrunk, and returns the memory to the OS after the last batch.
     pub fn shed(&self, view: &View) {
         let in_use = usize::try_from(view.pages.bytes_in_use()).unwrap_or(usize::MAX);
         if self.cache.borrow_mut().shed(in_use) {
@@ -226,14 +225,14 @@ pub(super) fn encoded_length(head: &RecordHead<'_>, value_length: usize) -> usiz
     KeyValueView::of_head(head).encoded_length_with(value_length)
 }
 
-/// Records of one view, those that the window lacks fetched beforehand.
+/// The records of one view: those in its event window, and those fetched from the page store so far.
 pub struct Records<'v> {
     view: &'v View,
     fetched: FxHashMap<Revision, Bytes>,
 }
 
 impl<'v> Records<'v> {
-    /// The records of a view, as far as its window goes.
+    /// Starts with only the records in the view's event window.
     pub fn resident(view: &'v View) -> Records<'v> {
         Records {
             view,
@@ -241,7 +240,7 @@ impl<'v> Records<'v> {
         }
     }
 
-    /// Those of `revisions` that the window lacks.
+    /// Those of `revisions` that still have to be fetched.
     pub fn missing(&self, revisions: impl IntoIterator<Item = Revision>) -> Vec<Revision> {
         revisions
             .into_iter()
@@ -249,7 +248,7 @@ impl<'v> Records<'v> {
             .collect()
     }
 
-    /// Bytes of those of `revisions` that are here.
+    /// Total size of those of `revisions` that are available.
     pub fn length(&self, revisions: impl IntoIterator<Item = Revision>) -> usize {
         let lengths = revisions
             .into_iter()
@@ -257,7 +256,7 @@ impl<'v> Records<'v> {
         lengths.sum()
     }
 
-    /// Takes `revisions` from the core's page cache, up to `bytes_max` bytes of them.
+    /// Fetches `revisions` from the page cache without I/O, up to `bytes_max` bytes in total.
     pub fn take_cached(&mut self, pages: &PageReader, revisions: &[Revision], bytes_max: usize) -> CacheLookup {
         let mut cache = pages.cache();
         let mut left = bytes_max;
@@ -286,7 +285,7 @@ impl<'v> Records<'v> {
         self.fetched.insert(revision, bytes.into());
     }
 
-    /// Fetches records.
+    /// Fetches records from the page store.
     pub async fn fetch(&mut self, pages: &PageReader, revisions: Vec<Revision>) -> Result<(), RecordError> {
         for revision in revisions {
             let record = pages.record(self.view, revision).await?;
@@ -356,7 +355,7 @@ mod tests {
         }
     }
 
-    /// How a read of the record from the page file at `path` ends, and with which status.
+    /// Reads the record from the page file at `path`. Returns the error's description and gRPC code.
     fn read_from(path: PathBuf) -> (String, Option<Code>) {
         let (sender, receiver) = mpsc::channel();
         let options = CoreOptions {
@@ -451,7 +450,7 @@ mod tests {
 
     #[test]
     fn disk_read_error_is_internal_and_not_corruption() {
-        // Where this process has no memory, reading it fails with EIO.
+        // Reading an unmapped address of this process fails with EIO.
         let (description, code) = read_from("/proc/self/mem".into());
         assert!(description.starts_with("disk: read /proc/self/mem: "), "{description}");
         assert!(description.contains("(os error 5), at byte offset "), "{description}");

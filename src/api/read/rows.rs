@@ -1,5 +1,4 @@
-//! Rows of a long range on their way into its answer: those that are in memory, in the event window or in cached pages,
-//! are taken without a wait, and several together.
+//! Encodes the rows of a long range in batches. Rows in the event window or the page cache are copied without waiting.
 
 use crate::api::encode::{self, row_bytes};
 use crate::api::read::records::{Records, encoded_length, record_id};
@@ -10,16 +9,16 @@ use crate::pages::{Near, PageCache, Record, RecordHead};
 use crate::state::range::{Projection, Row};
 use std::collections::VecDeque;
 
-/// Cache lines of a record that are asked for ahead; the processor goes on with those behind by itself.
+/// Cache lines to prefetch per record. The hardware prefetcher continues from there.
 const ROW_LINES: usize = 6;
 
-/// Rows that were found and not shown yet.
+/// Rows that have been found but not yet encoded.
 #[derive(Clone)]
 pub struct RowBatch {
     /// Tag of the response's field that the rows are elements of.
     tag: u8,
     rows: VecDeque<Row>,
-    /// Where the last one of the page store was.
+    /// The leaf of the last record read from the page store.
     near: Near,
 }
 
@@ -73,32 +72,32 @@ impl RowBatch {
         self.tag
     }
 
-    /// Whether all of them have been shown.
+    /// Whether all rows have been consumed.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// How many there are.
+    /// Number of rows left.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Takes more.
+    /// Replaces the rows with the next batch.
     pub fn refill(&mut self, rows: VecDeque<Row>) {
         self.rows = rows;
     }
 
-    /// Lets the pages go that it still holds: for when the caller is waited for.
+    /// Drops the reference to the current leaf, before waiting for the client.
     pub fn release_pages(&mut self) {
         self.near = Near::default();
     }
 
-    /// Takes the next one out.
+    /// Removes the next row.
     pub fn pop(&mut self) -> Option<Row> {
         self.rows.pop_front()
     }
 
-    /// The encoded length of the next row if it shows a whole record that is in memory. Its value is not read.
+    /// The encoded length of the next row, if it is a whole record that is in memory. Does not read the value.
     pub fn next_length(&mut self, view: &View, cache: &mut PageCache, projection: Projection) -> Option<usize> {
         let row = self.rows.front().filter(|_| projection == Projection::Record)?;
         if let Some(event) = view.window.event(row.revision) {
@@ -109,8 +108,8 @@ impl RowBatch {
         self.near.head(&view.pages, cache, id, length).ok().flatten()
     }
 
-    /// Appends rows to a part for as long as they are in memory and take no more than `left` bytes together: how many,
-    /// at most `rows_max`.
+    /// Appends up to `rows_max` rows to `part`, while they are in memory and fit into `left` bytes. Returns their
+    /// number.
     pub fn put(
         &mut self,
         view: &View,
@@ -128,7 +127,7 @@ impl RowBatch {
         let (rows, near, tag) = (self.rows.iter().take(rows_max), &mut self.near, self.tag);
         let put = if projection == Projection::Record {
             let found = rows.map_while(|row| find(view, cache, near, row).filter(|found| fits(found.length())));
-            // All are found before the first is copied, so that the memory is asked for them together.
+            // Find all rows before copying the first, so that their prefetches overlap.
             let found: Vec<Resident<'_>> = found.inspect(Resident::prefetch).collect();
             found.iter().for_each(|found| found.put(tag, part));
             found.len()

@@ -1,5 +1,5 @@
-//! Short ranges, such as the read of a key: answered at once from memory, else as soon as a page or two have come from
-//! the disk, among the calls and not behind long reads.
+//! Short ranges: served immediately from memory, or after loading a page or two at foreground priority, so that they do
+//! not queue behind long reads.
 
 use crate::api::core::{ApiCore, Caller, Context, Priority, ReadTarget, TaskExit};
 use crate::api::encode::{self, Identity, RangeResolver};
@@ -15,17 +15,17 @@ use crate::pages::{PageAddress, RecordId};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::state::range::RangeRun;
 
-/// What a short range comes to.
+/// The result of trying to encode a short range.
 pub(in crate::api) enum ShortRange {
     /// The encoded response.
     Response(Vec<u8>),
     /// This page has to be loaded first, for this record.
     Miss(PageAddress, RecordId),
-    /// Its rows are few, but much, or can't be read: it goes the way of long ones.
+    /// The rows are too large or unreadable, so the range takes the path of long ranges.
     SlowPath,
 }
 
-/// The answer to a range whose few rows were found.
+/// Encodes the response to a range whose rows have been found.
 pub(in crate::api) fn encode_short_range(
     run: &RangeRun,
     keys: &Pinned<'_, View>,
@@ -44,8 +44,7 @@ pub(in crate::api) fn encode_short_range(
     }
 }
 
-/// What `finish` makes of runs once the records that it asks for are here, from the core's page cache; else what keeps
-/// them from being.
+/// Runs `finish`, fetching the records that it misses from the page cache and retrying. Fails if that is not possible.
 pub(in crate::api) fn finish_cached<T>(
     keys: &Pinned<'_, View>,
     records: &mut Records<'_>,
@@ -70,8 +69,8 @@ pub(in crate::api) fn finish_cached<T>(
     }
 }
 
-/// Answers a range from what is published: at once if it is short and in memory, else by a task. One that is a little
-/// longer is made whole, too, though not in its call's own turn: walked twice it would take half as much time again.
+/// Serves a range from the published view: immediately if it is short and in memory, otherwise from a task. A medium
+/// range is also encoded whole, in the background, because walking it twice would take 50 % longer.
 pub(in crate::api) fn serve_range(
     core: &mut ApiCore,
     net: &mut Net,
@@ -83,7 +82,7 @@ pub(in crate::api) fn serve_range(
     let view = pinned.view();
     let readable = core.readable(caller, view, ReadTarget::Range(request))?;
     let mut run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
-    // One row more tells that the range is long.
+    // One extra row shows whether the range is long.
     let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
     net.charge_keys(run.counted());
     let short = match found && run.rows().len() <= API_DIRECT_ROWS {
@@ -95,7 +94,7 @@ pub(in crate::api) fn serve_range(
     {
         return core.respond_bytes(net, caller, bytes);
     }
-    // Only at the newest revision are keys counted without being looked at.
+    // Keys can be counted without a scan only at the newest revision.
     let is_new = run.at_main() == view.revision;
     let is_whole = || is_new && RangeRun::rows_at_most(request, pinned, run.at_main()) <= API_WHOLE_ROWS;
     let held = view.clone();
@@ -111,12 +110,12 @@ pub(in crate::api) fn serve_range(
     Ok(())
 }
 
-/// Whether a page is loaded for a short range, and not too long for it.
+/// Whether a page is small enough to be loaded on the short path.
 pub(in crate::api) fn is_small_page(address: &PageAddress) -> bool {
     address.length() <= API_PART_BYTES
 }
 
-/// Goes on with a short range that needs the disk, or more time.
+/// Continues a short range in a task, because it needs the disk or more time.
 pub(in crate::api) fn spawn_short_range(
     core: &mut ApiCore,
     net: &mut Net,
@@ -127,7 +126,7 @@ pub(in crate::api) fn spawn_short_range(
 ) {
     let (at_main, identity) = (run.at_main(), core.settings.identity);
     core.spawn_read(net, caller, view, at_main, priority, move |task, view| async move {
-        // Each page that comes has all rows found again, which is much for many of them.
+        // Every retry after a page load looks up all rows again, which is too expensive for many rows.
         let loads = if priority == Priority::Foreground {
             API_SHORT_LOADS
         } else {
@@ -162,12 +161,12 @@ async fn send_short_range(
     Err(TaskExit::HandedOver)
 }
 
-/// Whether there is memory for an answer that is made at once; else it is made as its client takes it.
+/// Whether the response may be buffered whole. Otherwise it is encoded under flow control.
 fn has_memory(cx: &Context, length: usize) -> bool {
     cx.connections.with(|_, net| cx.caller.has_memory(net, length))
 }
 
-/// Ends a unary call with a message that its turn takes at once.
+/// Completes a unary call with a message that is small enough to be sent at once.
 fn reply(cx: &Context, message: &[u8]) -> Result<(), TaskExit> {
     cx.connections
         .with(|core, net| core.response_started(net, cx.caller, message.len()));

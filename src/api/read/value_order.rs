@@ -1,7 +1,7 @@
 //! Orders rows by value while holding only two values at a time.
 //!
-//! A merge sort that reads a value for each comparison. Reads refuse values that do not fit in memory instead; this is
-//! for transactions that have already taken effect and must be answered.
+//! A merge sort that reads a value for each comparison. Plain reads fail instead if their values do not fit in memory;
+//! this is for transactions that have already taken effect and must get a response.
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::read::walk::with_row;

@@ -1,4 +1,4 @@
-//! Old versions leave a core's page cache, so that it grows with the keys that are read and not with their history.
+//! Evicts stale versions from a core's page cache, so that it grows with the keys read and not with their history.
 
 use crate::api::core::ApiCore;
 use crate::limits::pages::{THIN_GIVE_BACK_BYTES, THIN_PAUSE_MAX, THIN_PAUSE_MIN, THIN_PERIOD};
@@ -12,7 +12,7 @@ use crate::reactor::{allocator, serve};
 use std::array;
 use std::time::Instant;
 
-/// Thins the core's cache for as long as the core runs: step after step while that pays, else a step now and then.
+/// Runs for the lifetime of the core. Steps follow quickly while they free memory, and back off exponentially if not.
 pub async fn run(connections: Connections<ApiCore>) {
     let (mut thinner, mut pause) = (Thinner::default(), THIN_PAUSE_MAX);
     let (mut period_start, mut peak_bytes) = (Instant::now(), 0);
@@ -37,7 +37,7 @@ pub async fn run(connections: Connections<ApiCore>) {
     }
 }
 
-/// `peak_bytes` is the most that the cache has held since memory was last given back.
+/// `peak_bytes` is the cache's largest size since memory was last returned to the OS.
 fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
     *peak_bytes = bytes.max(*peak_bytes);
     if *peak_bytes >= bytes + THIN_GIVE_BACK_BYTES {
@@ -46,7 +46,7 @@ fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
     }
 }
 
-/// Which of the records a read at `horizon` or later can show.
+/// Which of the records are visible to a read at `horizon` or later.
 fn are_live(heads: &[RecordHead<'_>], keys: &Pinned<'_, View>, horizon: i64) -> [bool; TOGETHER] {
     let horizon = horizon.max(keys.view().compact_revision).min(keys.view().revision);
     let names: [&[u8]; TOGETHER] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));

@@ -13,7 +13,7 @@ use crate::state::range::{Projection, RangeRows, RangeRun, Row};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// The rows of a range in the order in which they are shown. A clone goes on from the same place.
+/// An iterator over the rows of a range, in response order. A clone continues from the same position.
 #[derive(Clone)]
 pub(super) struct Walk {
     source: Source,
@@ -23,13 +23,13 @@ pub(super) struct Walk {
 
 #[derive(Clone)]
 enum Source {
-    /// The index, each time.
+    /// Rows are read from the index during each walk.
     Index { run: Box<RangeRun>, done: bool },
-    /// All of them are here.
+    /// All rows are in memory.
     SortedRows { held: Rc<SortedRows>, next: usize },
 }
 
-/// Rows that were sorted. Those whose records tell the rest are kept as their revisions.
+/// Sorted rows. If the response is built from records, only their revisions are kept.
 struct SortedRows {
     rows: Vec<Row>,
     revisions: Vec<Revision>,
@@ -59,7 +59,7 @@ impl SortedRows {
         }
     }
 
-    /// Some rows from number `at` on.
+    /// The batch that starts at row `at`.
     fn batch(&self, at: usize) -> VecDeque<Row> {
         let named = |revision: &Revision| Row {
             revision: *revision,
@@ -73,17 +73,17 @@ impl SortedRows {
     }
 }
 
-/// What a row takes in memory, its key included.
+/// The memory that a row occupies, including its key.
 pub(super) fn row_size(row: &Row) -> usize {
     size_of::<Row>() + row.key.as_ref().map_or(0, |key| key.len())
 }
 
-/// A part of a walk that was measured.
+/// The size of a walk, or of one chunk of it.
 pub(super) struct Measured {
     pub rows: usize,
     /// Bytes of the rows in a `RangeResponse`.
     pub length: usize,
-    /// What is told at the end of a range, more and count, if nothing follows.
+    /// The range's `more` and `count`, if the walk has reached its end.
     pub end: Option<(bool, i64)>,
 }
 
@@ -100,7 +100,7 @@ impl Walk {
         }
     }
 
-    /// Rows that were found and sorted. `memory` shrinks to what they take from now on.
+    /// Rows that are already sorted. `memory` shrinks to their remaining size.
     pub fn of_rows(found: RangeRows, memory: Option<Grant>) -> Walk {
         Walk::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
     }
@@ -126,7 +126,7 @@ impl Walk {
         }
     }
 
-    /// More and count, at the end of the walk.
+    /// The range's `more` and `count`, at the end of the walk.
     fn summary(self) -> (bool, i64) {
         match self.source {
             Source::Index { run, .. } => {
@@ -138,7 +138,7 @@ impl Walk {
     }
 }
 
-/// Looks for more rows if none is left of the last batch, and yields then. Whether there is one.
+/// Refills an empty batch and yields. Returns false at the end of the walk.
 pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, TaskExit> {
     while walk.batch.is_empty() {
         match &mut walk.source {
@@ -161,7 +161,7 @@ pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, TaskExit
     Ok(true)
 }
 
-/// Hands the encoded row to `take`, wherever it is.
+/// Passes the encoded row to `take`, fetching its record if necessary.
 pub(super) async fn with_row<R>(
     cx: &Context,
     view: &View,
@@ -195,7 +195,7 @@ pub(super) async fn row_length(
     }
 }
 
-/// Walks to the end, or as far as a chunk goes: until it has `chunk_bytes` and enough rows, and another follows.
+/// Measures to the end of the walk, or until a chunk has `chunk_bytes` and the minimum of rows and more rows follow.
 pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<Measured, TaskExit> {
     let (mut rows, mut length) = (0, 0);
     let (mut view, mut buffer) = (None, Vec::new());

@@ -1,8 +1,8 @@
 //! Streams the response to a write that returns records: previous values, and the ranges of a transaction.
 //!
-//! The write has taken effect, so its response must not be refused for its size. As with a long range, the records are
-//! measured first and then read as the caller takes them, and the task counts as a reader for compactions. Only rows
-//! that are sorted, or were read between two writes, have to be held; [`held_bytes`] bounds them before the proposal.
+//! The write has taken effect, so its response must not be rejected for its size. As with a long range, the records are
+//! measured first and then read under flow control, with the revision pinned against compaction. Only rows that are
+//! sorted, or were read between two writes, have to be held; [`held_bytes`] bounds them before the proposal.
 
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
@@ -51,7 +51,7 @@ enum Piece {
     },
     /// The rows, `more` and `count` of a `RangeResponse`.
     Range(Box<RangeRun>),
-    /// Either of these two, measured.
+    /// `Records` or `Range` after measuring.
     Rows {
         walk: Box<Walk>,
         rows: usize,
@@ -144,7 +144,7 @@ impl WriteResponse {
         self.pieces.push(Piece::Close);
     }
 
-    /// Sends it and ends the call.
+    /// Sends the response and completes the call.
     pub async fn send(mut self, cx: &Context) -> Result<(), TaskExit> {
         let mut grant = cx.grant();
         let length = self.measure(cx, &mut grant).await?;
@@ -244,8 +244,8 @@ async fn walk(cx: &Context, mut run: RangeRun, grant: &mut Grant) -> Result<Walk
     Ok(Walk::of_rows(run.finish(|at| &ranks[at][..]), None))
 }
 
-/// The failure to report for a write that has taken effect. Every other status could be read as a refusal; after a
-/// timeout clients know that the outcome is open.
+/// The failure to report for a write that has taken effect. Any other status could be mistaken for a rejection; after a
+/// timeout, clients know that the outcome is unknown.
 pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
     let reason = match ended {
         TaskExit::CallClosed | TaskExit::HandedOver => return ended,

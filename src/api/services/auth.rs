@@ -1,4 +1,4 @@
-//! The Auth service. Users and roles are replicated state: all but passwords is decided there.
+//! The Auth service. Users and roles are replicated state, so apply validates everything except passwords.
 
 use crate::api::core::{ApiCore, Context};
 use crate::api::error;
@@ -14,11 +14,11 @@ use crate::state::outcome::ApplyResponse;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How many letters a token begins with.
+/// Length of the random part of a simple token.
 const TOKEN_LETTERS: usize = 16;
 const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
-/// A request as an entry of the log.
+/// Wraps a request in an `InternalRaftRequest`.
 macro_rules! entry {
     ($field:ident, $request:expr) => {
         InternalRaftRequest {
@@ -28,7 +28,7 @@ macro_rules! entry {
     };
 }
 
-/// Puts a request through the log.
+/// Proposes an auth request and waits for its result.
 async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
     match cx.propose(request, 0).await? {
         (header, ApplyResponse::Access(answer)) => Ok((Some(header), answer)),
@@ -36,7 +36,7 @@ async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<R
     }
 }
 
-/// Changes users or roles. Who did what is told in the log of the member that was asked.
+/// Proposes a change of users or roles. The member that received the request logs it with the user who made it.
 async fn change(cx: &Context, request: InternalRaftRequest, message: String) -> Result<Option<ResponseHeader>, Status> {
     let asker = cx.connections.with(|core, _| core.asker_name(cx.caller));
     let (header, _) = propose(cx, request).await?;
@@ -44,7 +44,7 @@ async fn change(cx: &Context, request: InternalRaftRequest, message: String) -> 
     Ok(header)
 }
 
-/// Has a function run that takes as long as a hash of a password, in its turn, unless that comes too late.
+/// Runs CPU-heavy work such as bcrypt on a worker thread. The work is skipped if the request has timed out by then.
 async fn run_password_job<T: Send + 'static>(
     cx: &Context,
     compute: impl FnOnce() -> T + Send + 'static,
@@ -70,7 +70,7 @@ async fn hash(cx: &Context, password: String) -> Result<String, Status> {
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
 }
 
-/// Refuses a name that no page file takes.
+/// Rejects a name that is too long to be a key in the page file.
 fn check_name(name: &str) -> Result<(), Status> {
     match name.len() <= KEY_MAX_BYTES {
         true => Ok(()),
@@ -108,8 +108,8 @@ pub(super) async fn status(cx: &Context, request: AuthStatusRequest) -> Result<A
     }
 }
 
-/// The password is checked here, and the log-in goes through the log: so every member knows the token. If users or
-/// roles changed meanwhile, the password may have, too, and is checked again.
+/// Verifies the password locally, then proposes the login so that every member learns the token. If users or roles
+/// changed in between, the password may have changed too and is verified again.
 pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
     let AuthenticateRequest { name, password } = request;
     let password: Arc<str> = password.into();
@@ -129,7 +129,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
         let letters = (0..TOKEN_LETTERS).map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char);
         let request = InternalAuthenticateRequest {
             name: name.clone(),
-            // Members need not know one that is signed.
+            // A JWT is self-contained, so members need not store it.
             simple_token: if signed.is_none() {
                 letters.collect()
             } else {

@@ -1,4 +1,4 @@
-//! `Snapshot`, the state as etcd's database file, and `Defragment`.
+//! `Maintenance.Snapshot`, which streams the state in etcd's database format, and `Maintenance.Defragment`.
 
 use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
 use crate::api::error;
@@ -28,7 +28,7 @@ pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message:
     Ok(())
 }
 
-/// Everything that was applied when this began, in a checkpoint.
+/// Returns the root of a checkpoint that contains everything applied before this call.
 async fn checkpointed_root(cx: &Context) -> Result<Root, TaskExit> {
     let wanted = cx.view().applied_index;
     loop {
@@ -37,13 +37,13 @@ async fn checkpointed_root(cx: &Context) -> Result<Root, TaskExit> {
             return Ok(root);
         }
         cx.query(rpc::Checkpoint { shrink: false }).await?;
-        // It is published behind the entry that is being applied.
+        // The new root is published only after the entry that is currently being applied.
         serve::sleep(Duration::from_millis(1)).await;
         cx.check_open()?;
     }
 }
 
-/// Sends the file, and its hash as the last message.
+/// Streams the database file, followed by its SHA-256 as the last message.
 async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     let status = cx.query(rpc::Status {}).await?;
     let version = storage_version(status.cluster_version.as_deref());
@@ -64,7 +64,7 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     cx.finish()
 }
 
-/// Sends a part as soon as the caller takes it; for as long as that goes on the whole may take.
+/// Sends a part under flow control. Each part restarts the time limit, so only a stalled transfer times out.
 async fn send_part(cx: &Context, version: &str, remaining_bytes: u64, part: Bytes) -> Result<(), TaskExit> {
     cx.wait_writable().await?;
     cx.reset_deadline();
@@ -86,8 +86,8 @@ fn failed(error: &std::io::Error) -> TaskExit {
     TaskExit::Failed(error::page_read_failed(&error.to_string()))
 }
 
-/// Has checkpoints move what lies at the page file's end into its holes, until it is about as long as what is in it.
-/// Everybody is served meanwhile.
+/// Runs checkpoints that move pages from the end of the page file into free space, until the file is about the size of
+/// its contents. The member keeps serving.
 pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<DefragmentResponse, Status> {
     let (mut least, mut fruitless) = (u64::MAX, 0);
     while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
@@ -96,7 +96,7 @@ pub(super) async fn defragment(cx: &Context, _: DefragmentRequest) -> Result<Def
         if file.size <= file.size_in_use + slack && !file.is_removing {
             break;
         }
-        // What a checkpoint frees can be used by the second one after it.
+        // Space freed by a checkpoint becomes usable only two checkpoints later.
         let extent = file.size + file.size_in_use;
         fruitless = if extent < least { 0 } else { fruitless + 1 };
         least = least.min(extent);

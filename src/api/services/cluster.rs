@@ -1,4 +1,4 @@
-//! Changes of the membership and of who leads: the Cluster service, and `MoveLeader`.
+//! The Cluster service and `Maintenance.MoveLeader`: membership changes and leadership transfer.
 
 use crate::api::core::Context;
 use crate::api::peers::forward::Forward;
@@ -19,8 +19,8 @@ use crate::state::identity;
 use crate::state::members::Member;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The other members that answer now. They are asked when the membership is to change: of one that has just died, or
-/// stands still, the connections may still seem to be there, and with it the majority could go for good.
+/// Probes the other members and returns those that respond. Connection state is not enough before a membership change:
+/// a member that has just died or stalled may still look connected, and counting it could lose the quorum permanently.
 async fn reachable_members(cx: &PeerTaskContext) -> Vec<u64> {
     let status = cx.status().await;
     let members = status.map(|status| status.members).unwrap_or_default();
@@ -41,7 +41,7 @@ async fn reachable_members(cx: &PeerTaskContext) -> Vec<u64> {
     probes.await.into_iter().flatten().collect()
 }
 
-/// A member as clients are told of it.
+/// Converts a member to its protobuf form.
 fn message_of(member: &Member) -> MemberMessage {
     MemberMessage {
         id: member.id,
@@ -56,8 +56,8 @@ fn messages_of(members: &[Member]) -> Vec<MemberMessage> {
     members.iter().map(message_of).collect()
 }
 
-/// The canonical texts of peer URLs. None, or one that is no URL, is refused: etcd takes those of an update, and its
-/// other members panic at them.
+/// Validates peer URLs and returns their canonical form. An empty list or an invalid URL is rejected. etcd accepts
+/// these in an update, and its other members then panic.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     let bad = || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     let urls = given.iter().map(|text| strict_url(text).map(|url| url.text));
@@ -65,7 +65,7 @@ fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     if urls.is_empty() { Err(bad()) } else { Ok(urls) }
 }
 
-/// The header of answers that are not about the store.
+/// The header for responses that have no store revision.
 fn header(cx: &Context) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision: 0,
@@ -73,7 +73,7 @@ fn header(cx: &Context) -> Option<ResponseHeader> {
     })
 }
 
-/// Changes the membership: all members after it.
+/// Changes the membership and returns the new member list.
 async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>, Status> {
     let counts_members = matches!(change, MemberChange::Add(_) | MemberChange::Remove(_));
     let (id, is_multi_voter) = cx
@@ -101,7 +101,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
 }
 
 pub(super) async fn add(cx: &Context, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
-    // etcd sorts and respells those of a new member, and keeps those of an update as they come.
+    // etcd sorts and normalizes the URLs of a new member, but keeps those of an update as given.
     let mut peer_urls = peer_urls(&request.peer_ur_ls)?;
     peer_urls.sort();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -157,7 +157,7 @@ pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<Mem
 pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
     let to = request.target_id;
     match cx.query(rpc::MoveLeader { to }).await? {
-        // etcd's has no header.
+        // etcd sends no header either.
         Ok(()) => Ok(MoveLeaderResponse::default()),
         Err(MoveError::NotLeader) => Err(member_error_status(MemberError::NotLeader)),
         Err(MoveError::BadTransferee) => Err(Status::new(
@@ -189,7 +189,7 @@ fn member_error_status(error: MemberError) -> Status {
             "etcdserver: re-configuration failed due to not enough started members",
         ),
         MemberError::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
-        // Clients know the answer by its text; how far the learner lags is in the leader's log.
+        // Clients match this text, so the learner's lag is only in the leader's log.
         MemberError::LearnerNotReady => (
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member which is in sync with leader",

@@ -1,7 +1,7 @@
-//! `Maintenance.Downgrade`: whether the cluster may go down to the version before, that it is to, and that it is not.
+//! `Maintenance.Downgrade`: validates, enables or cancels a downgrade to the previous minor version.
 //!
-//! Members of both versions are admitted while it is under way; the leader lowers the cluster's version
-//! (`state::version`), and an etcd that leads ends the downgrade once all members are of the lower version.
+//! During a downgrade, members of both versions may join. The leader lowers the cluster version (`state::version`), and
+//! an etcd leader finishes the downgrade once all members run the lower version.
 
 use crate::api::core::Context;
 use crate::grpc::{Code, Status};
@@ -13,11 +13,11 @@ use crate::proto::etcdserverpb::{
 use crate::proto::membershippb::DowngradeInfoSetRequest;
 use crate::state::version::MinorVersion;
 
-/// What is asked.
+/// A parsed `DowngradeRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DowngradeCommand {
     action: DowngradeAction,
-    /// The version to go to; `None` where that is not asked.
+    /// The target version; may be `None` only for a cancellation.
     target: Option<MinorVersion>,
 }
 
@@ -33,7 +33,7 @@ impl DowngradeCommand {
         Ok(DowngradeCommand { action, target })
     }
 
-    /// What a cluster in this state says to it: the request for the log, or nothing if the answer is known.
+    /// Validates the command against the cluster's state. Returns the change to propose, if one is needed.
     fn validate_against(&self, status: &MemberStatus) -> Result<Option<DowngradeInfoSetRequest>, Status> {
         let is_in_progress = status.downgrade.as_ref().is_some_and(|downgrade| downgrade.enabled);
         if self.action == DowngradeAction::Cancel {
@@ -60,7 +60,7 @@ impl DowngradeCommand {
     }
 }
 
-/// Answers with the version that the cluster had.
+/// The response carries the cluster version from before the request.
 pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result<DowngradeResponse, Status> {
     let command = DowngradeCommand::parse(&request)?;
     cx.read_index().await?;

@@ -1,4 +1,4 @@
-//! The Election service: candidates wait in a [`WaitQueue`], and who is first in it leads.
+//! The Election service: candidates wait in a [`WaitQueue`], and the first one is the leader.
 
 use super::wait_queue::{QueueEntry, WaitQueue, first_kv, revision, unknown_error};
 use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit};
@@ -73,7 +73,7 @@ pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: 
     core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
         let Err(ended) = stream_leaders(&cx, &WaitQueue::new(&cx, request.name)).await;
         match ended {
-            // etcd does not say why.
+            // etcd closes the stream without an error.
             TaskExit::Failed(_) => cx.finish(),
             ended => Err(ended),
         }
@@ -81,7 +81,7 @@ pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: 
     Ok(())
 }
 
-/// Tells who leads and what they proclaim, one after the other.
+/// Streams each successive leader and the values that it proclaims.
 async fn stream_leaders(cx: &Context, queue: &WaitQueue<'_>) -> Result<Infallible, TaskExit> {
     loop {
         let (header, kv) = next_leader(queue).await?;
@@ -105,7 +105,7 @@ async fn send_leader(cx: &Context, header: Option<ResponseHeader>, kv: KeyValue)
     cx.send_next(Method::Observe, &LeaderResponse { header, kv }).await
 }
 
-/// Who leads, or is the next to.
+/// Returns the current leader, or waits for the next one.
 async fn next_leader(queue: &WaitQueue<'_>) -> Result<(Option<ResponseHeader>, KeyValue), Status> {
     let response: RangeResponse = queue.call(Method::Range, &queue.first()).await?;
     if let Some(kv) = response.kvs.into_iter().next() {
@@ -125,7 +125,7 @@ async fn next_leader(queue: &WaitQueue<'_>) -> Result<(Option<ResponseHeader>, K
     }
 }
 
-/// Proclaims a value, for who still has their place.
+/// Proclaims a value. Fails if the leader's key no longer exists.
 async fn put(queue: &WaitQueue<'_>, entry: &QueueEntry, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
     let answer: TxnResponse = queue.call(Method::Txn, &entry.put(value)).await?;
     match answer.succeeded {
@@ -134,7 +134,7 @@ async fn put(queue: &WaitQueue<'_>, entry: &QueueEntry, value: Bytes) -> Result<
     }
 }
 
-/// The place that a caller says to have.
+/// The queue entry that a `LeaderKey` refers to.
 fn entry_of(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
     let leader = leader.ok_or_else(|| unknown_error("\"leader\" field must be provided"))?;
     Ok(QueueEntry {

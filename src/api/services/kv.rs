@@ -1,4 +1,4 @@
-//! The KV service: requests checked, reads handed on, writes proposed and their outcomes shown.
+//! The KV service: validates requests, passes reads to `read`, proposes writes and responds with their results.
 
 use crate::api::core::{ApiCore, Caller, Context, PendingRead, Proposal, WriteRequest};
 use crate::api::encode::OnePutResponse;
@@ -78,7 +78,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         return Err(error::exceeds_read_memory(most));
     }
     drop(pinned);
-    // A transaction that puts nothing is held back by no quota, but what it costs otherwise is never 0.
+    // The quota does not apply to a transaction without puts. Any other transaction has a cost above 0.
     let proposal = Proposal {
         field: TXN,
         message: &message,
@@ -97,7 +97,7 @@ pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<
     Ok(CompactionResponse { header })
 }
 
-/// Answers a write from what apply did.
+/// Responds to a write that has been applied.
 pub(super) fn applied(core: &mut ApiCore, net: &mut Net, caller: Caller, payload: WriteRequest, applied: Applied) {
     let Applied {
         outcome, view, hold, ..

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub(super) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
-    // etcd picks an id above zero; one that is in use is refused by the state, which is as unlikely as there.
+    // Like etcd, picks a random positive id. A collision is rejected by apply, and is as unlikely as in etcd.
     while request.id == 0 {
         request.id = (rand::random::<u64>() >> 1) as i64;
     }
@@ -63,13 +63,13 @@ pub(super) async fn time_to_live(
     }
     let lease = match cx.query(rpc::TimeToLive { id, keys }).await? {
         Ok(lease) => lease,
-        // Another member leads.
+        // This member is not the leader.
         Err(_) => Forward::begin(&cx.connections)?.time_to_live(id, keys).await?,
     };
     Ok(time_to_live_response(cx.header(), id, lease))
 }
 
-/// Refuses callers who may not read the keys of a lease; without an id, of all leases.
+/// Fails unless the caller may read the keys of the lease, or of all leases if `id` is `None`.
 async fn authorize_read(cx: &Context, id: Option<i64>) -> Result<(), Status> {
     let user = cx.connections.with(|core, _| core.asker_as_of(cx.caller))?;
     let Some(user) = user else { return Ok(()) };
@@ -97,7 +97,7 @@ fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLi
     }
 }
 
-/// A long list is encoded when its caller has room for it: until then callers share it.
+/// Callers share the list of ids. A long list is encoded only once its stream has send capacity.
 pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error))?;
     core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
@@ -119,7 +119,7 @@ pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: B
     Ok(())
 }
 
-/// What a lease takes in the making of a list: as a message, and encoded.
+/// Memory per lease while a list is built: the message and its encoding.
 const LISTED_BYTES: usize = 24;
 
 fn list(header: ResponseHeader, ids: &[i64]) -> LeaseLeasesResponse {
@@ -142,7 +142,7 @@ pub(super) fn keep_alive(core: &mut ApiCore, net: &mut Net, caller: Caller, mess
     Ok(())
 }
 
-/// Renews the lease of a numbered keep-alive.
+/// Renews the lease for keep-alive number `nth` of the stream.
 fn renew(core: &mut ApiCore, net: &mut Net, caller: Caller, nth: u64, id: i64) {
     match renew_locally(core, net, id) {
         Some(ttl_s) => renewed(core, net, caller, nth, Some(ttl_s)),
@@ -153,7 +153,7 @@ fn renew(core: &mut ApiCore, net: &mut Net, caller: Caller, nth: u64, id: i64) {
     }
 }
 
-/// Renews it once it is known that the user may write all keys of the lease; else the stream ends.
+/// Renews the lease if the user may write all its keys, and otherwise fails the stream.
 fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, user: (String, u64)) {
     let Some(connections) = core.connections() else { return };
     serve::spawn(async move {
@@ -171,7 +171,7 @@ fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, use
     });
 }
 
-/// Renews a lease without the log core, if that is possible: for how many seconds.
+/// Renews a lease without the log core if possible, and returns its TTL.
 fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     let now = net.instant().saturating_duration_since(core.settings.log_core_epoch);
     let ttl_s = core.renewers.renew(id, now)?;
@@ -179,7 +179,7 @@ fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     Some(ttl_s)
 }
 
-/// The log core's answer to a numbered keep-alive: what is left of the lease, and how to renew it without asking.
+/// Handles the log core's reply to a keep-alive: the TTL, and a handle for renewing the lease locally.
 pub(super) fn renewed_by_log_core(
     core: &mut ApiCore,
     net: &mut Net,
@@ -191,8 +191,8 @@ pub(super) fn renewed_by_log_core(
     renewed(core, net, caller, nth, ttl_s);
 }
 
-/// Takes no more keep-alives of a stream that has many unanswered, or does not take its answers, until that changes:
-/// answers come whether there is room or not.
+/// Backpressure: pauses a stream while it has too many pending keep-alives or no send capacity. Responses are queued
+/// regardless of capacity, so this is what bounds them.
 pub(super) fn keep_alive_flow(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     let has_capacity = caller.has_capacity(net);
     let Some(state) = core.state(caller) else { return };
@@ -205,7 +205,7 @@ pub(super) fn keep_alive_flow(core: &mut ApiCore, net: &mut Net, caller: Caller)
     }
 }
 
-/// The stream ends when its client has no more to ask and everything was answered.
+/// Completes a half-closed stream once all its responses are sent.
 pub(super) fn keep_alive_half_closed(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     let Some(state) = core.state(caller) else { return };
     state.half_closed = true;
@@ -214,12 +214,12 @@ pub(super) fn keep_alive_half_closed(core: &mut ApiCore, net: &mut Net, caller: 
     }
 }
 
-/// What is left of the lease of a numbered keep-alive is known: it is answered, and those behind it that waited.
+/// Records the result of a keep-alive, and sends all responses that are now next in order.
 fn renewed(core: &mut ApiCore, net: &mut Net, caller: Caller, number: u64, ttl_s: Option<i64>) {
     let Some(state) = core.state(caller) else { return };
     match (ttl_s, state.keep_alives.lease(number)) {
         (Some(ttl_s), _) => state.keep_alives.resolve(number, ttl_s),
-        // This member does not lead, or can't be sure.
+        // This member is not the leader, or cannot confirm that it is.
         (None, Some(id)) => return forward_renewal(core, net, caller, id, number),
         (None, None) => return,
     }
@@ -242,7 +242,7 @@ fn renewed(core: &mut ApiCore, net: &mut Net, caller: Caller, number: u64, ttl_s
     }
 }
 
-/// Has the leader renew a lease.
+/// Forwards a renewal to the leader.
 fn forward_renewal(core: &mut ApiCore, net: &mut Net, caller: Caller, id: i64, number: u64) {
     let Some(connections) = core.connections() else {
         return core.fail(net, caller, &error::stopped());

@@ -1,4 +1,4 @@
-//! The Lock service: a lock is a [`WaitQueue`], and who is first in it has the lock.
+//! The Lock service: a lock is a [`WaitQueue`], and the first entry holds it.
 
 use super::wait_queue::{WaitQueue, first_kv, unknown_error};
 use crate::api::core::Context;

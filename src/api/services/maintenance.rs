@@ -1,4 +1,4 @@
-//! The Maintenance and Health services, as far as they are built.
+//! `Maintenance.Status`, `Maintenance.Alarm`, and the gRPC Health service.
 
 use crate::api::core::{ApiCore, Caller, Context};
 use crate::api::error;
@@ -19,8 +19,8 @@ use crate::state::version::storage_version;
 use bytes::Bytes;
 use prost::Message;
 
-/// An alarm as Go prints the message: fields that are zero are left out. (Go separates them by one or two spaces, as
-/// the build has it.)
+/// Formats an alarm as Go prints the message, omitting zero fields. (Go separates fields by one or two spaces,
+/// depending on the build.)
 fn alarm_text(alarm: &AlarmMember) -> String {
     let mut fields = Vec::new();
     if alarm.member_id != 0 {
@@ -70,7 +70,7 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
 }
 
 pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    // Who has logged in may look.
+    // Any user may list alarms; changing them requires root.
     if request.action != AlarmAction::Get as i32 {
         cx.connections
             .with(|core, _| core.admits_asker(cx.caller, Permission::Root))?;
@@ -100,7 +100,7 @@ pub(super) async fn health_check(_: &Context, request: HealthCheckRequest) -> Re
 }
 
 pub(super) fn health_list(core: &mut ApiCore, net: &mut Net, caller: Caller, _: Bytes) -> Result<(), Status> {
-    // An entry of the map by hand: Go writes its key even when that is empty, prost does not.
+    // The map entry is encoded by hand, because Go writes an empty key and prost omits it.
     let mut entry = vec![0x0a, 0x00, 0x12, SERVING.encoded_len() as u8];
     SERVING.encode_raw(&mut entry);
     let mut response = vec![0x0a, entry.len() as u8];
@@ -108,7 +108,7 @@ pub(super) fn health_list(core: &mut ApiCore, net: &mut Net, caller: Caller, _: 
     core.respond_bytes(net, caller, &response)
 }
 
-/// Tells the status at once and then every change; the stream ends with the member.
+/// Sends the current status and keeps the stream open until the member stops.
 pub(super) fn health_watch(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: HealthCheckRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let response = match request.service.as_str() {

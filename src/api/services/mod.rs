@@ -1,4 +1,4 @@
-//! What answers each call, plain request and reply of the log core: the only file that knows all services.
+//! The gRPC services, and the routing of calls, HTTP requests and log core replies to their handlers.
 
 mod auth;
 mod backup;
@@ -57,7 +57,7 @@ impl Services for Api {
     methods!(calls);
 
     fn half_closed(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method) {
-        // A watch stream goes on when its client has no more to ask.
+        // A watch stream stays open after its client has half-closed it.
         if method != Method::Watch {
             lease::keep_alive_half_closed(core, net, caller);
         }
@@ -87,7 +87,7 @@ impl Services for Api {
     }
 }
 
-/// Takes a reply of the log core.
+/// Handles a reply from the log core.
 pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     core.follow_store();
     if let Reply::Published = reply {
@@ -126,7 +126,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     }
 }
 
-/// Answers the reads of a round, and has the next one asked for.
+/// Starts the next ReadIndex round, and serves the reads of the one that has completed.
 fn read_index_completed(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRead>) {
     core.read_index_completed(net);
     let mut ranges = Vec::new();

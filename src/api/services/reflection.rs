@@ -1,5 +1,4 @@
-//! Server reflection: tells tools such as `grpcurl` what services there are, and how their messages look. etcd has
-//! none.
+//! gRPC server reflection, which lets tools such as `grpcurl` discover services and messages. etcd does not have it.
 
 use super::lease::keep_alive_flow;
 use crate::api::core::{ApiCore, Caller};
@@ -27,7 +26,7 @@ pub(super) fn old_info(core: &mut ApiCore, net: &mut Net, caller: Caller, messag
     respond(core, net, caller, Method::OldReflection, message)
 }
 
-/// Answers a message of the stream at once.
+/// Responds to one request of the stream.
 fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, message: Bytes) -> Result<(), Status> {
     let request: ServerReflectionRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let response = ServerReflectionResponse {

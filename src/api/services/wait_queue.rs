@@ -1,8 +1,10 @@
-//! Queues of keys, as etcd's client library keeps them: who wants a lock, or to lead, puts a key of their own below a
-//! name, and it is their turn once those that were created before are gone.
+//! The wait queue behind locks and elections, compatible with etcd's `concurrency` package.
 //!
-//! So callers of the Lock and Election services and users of the library wait for each other. All is done by calls in
-//! the caller's name ([`Context::client`]), which may need a permission for the keys below the name.
+//! Each waiter creates a key under the queue's name, and is at the front once all keys with a lower create revision are
+//! gone. Callers of the Lock and Election services and users of the client library therefore exclude each other.
+//!
+//! The queue uses nested calls with the caller's identity ([`Context::client`]), so with authentication the caller
+//! needs permission for the keys under the name.
 
 use crate::api::core::{ApiCore, Context};
 use crate::api::error;
@@ -23,23 +25,23 @@ use crate::state::StateError;
 use bytes::Bytes;
 use prost::Message;
 
-/// Time to live of a lease that is made for somebody who brings none. Nobody renews it.
+/// TTL of the lease that is granted for a caller without one. It is never renewed.
 const LEASE_TTL_S: i64 = 60;
 
-/// The queue of a name, and who asks about it.
+/// One caller's access to a named queue.
 pub struct WaitQueue<'a> {
     cx: &'a Context,
     client: LocalClient<ApiCore>,
-    /// The user, for what is to be done once the caller has gone.
+    /// The caller's user name, for cleanup after the call has been canceled.
     user: String,
     name: Bytes,
 }
 
-/// A place in a queue.
+/// A waiter's key in a queue.
 #[derive(Clone, Debug)]
 pub struct QueueEntry {
     pub key: Bytes,
-    /// At which the key was created.
+    /// The key's create revision.
     pub revision: i64,
     pub lease: i64,
 }
@@ -54,12 +56,12 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// Makes a call in the caller's name.
+    /// Makes a nested call with the caller's identity.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
         self.client.unary(method.path(), request).await.map_err(as_client_error)
     }
 
-    /// The lease for a key: a new one for who has none.
+    /// Returns `id`, or grants a new lease if it is 0.
     pub async fn lease(&self, id: i64) -> Result<i64, Status> {
         if id != 0 {
             return Ok(id);
@@ -69,8 +71,8 @@ impl<'a> WaitQueue<'a> {
         Ok(granted.id)
     }
 
-    /// Goes to the end of the queue, or back to the place that the lease has in it. The answer begins with the key if
-    /// that was there, and ends with the queue's first one.
+    /// Joins the queue, or finds the entry that the lease already has. The first response of the returned transaction
+    /// has the existing key, if any; the second has the first key of the queue.
     ///
     /// A call that is canceled during the write deletes the key it created. A retry with the same lease may have found
     /// that key meanwhile, so it writes the key once more, and the deletion applies to the first version only.
@@ -102,7 +104,7 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// Leaves the queue if the caller has gone, and so would never learn that it is its turn.
+    /// Leaves the queue if the caller has gone, since it would hold the lock without knowing.
     pub async fn leave_if_canceled(&self, entry: &QueueEntry) -> Result<(), Status> {
         let checked = self.check_caller();
         if checked.is_err() {
@@ -138,7 +140,7 @@ impl<'a> WaitQueue<'a> {
         Ok((QueueEntry { key, revision, lease }, answer))
     }
 
-    /// Waits until nobody in the queue is before a place, which is left if that fails: the caller may have gone.
+    /// Waits until `entry` is at the front. On failure, including cancellation, the entry is removed.
     pub async fn wait(&self, entry: &QueueEntry) -> Result<(), Status> {
         let waited = self.wait_for_turn(entry).await.and_then(|()| self.check_caller());
         if waited.is_err() {
@@ -157,7 +159,7 @@ impl<'a> WaitQueue<'a> {
             let before: RangeResponse = self.call(Method::Range, &before).await?;
             let Some(last) = before.kvs.first() else { return Ok(()) };
             match self.wait_for_deletion(&last.key, revision(&before.header)).await {
-                // A compaction was quicker than the watch.
+                // The start revision was compacted before the watch began; check again.
                 Err(status) if status == compacted() => {}
                 waited => waited?,
             }
@@ -174,7 +176,7 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// Leaves the queue, even if the caller has gone. If that fails the end of the lease does it.
+    /// Leaves the queue, even if the caller has gone. If that fails, the key disappears when its lease expires.
     pub async fn leave(&self, entry: &QueueEntry) {
         self.undo(entry.end()).await;
     }
@@ -189,7 +191,7 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// Asks for the first one in the queue.
+    /// The request for the first key in the queue.
     pub fn first(&self) -> RangeRequest {
         let (key, range_end) = self.range();
         RangeRequest {
@@ -202,7 +204,7 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// All keys of the queue: they begin with its name and a slash.
+    /// The key range of the queue: the prefix `name/`.
     pub fn range(&self) -> (Bytes, Bytes) {
         let with = |last: u8| Bytes::from([&self.name[..], &[last]].concat());
         (with(b'/'), with(b'/' + 1))
@@ -224,7 +226,7 @@ impl<'a> WaitQueue<'a> {
 }
 
 impl QueueEntry {
-    /// Puts a value there, unless it is lost.
+    /// A transaction that sets the value if the key still exists with its create revision.
     pub fn put(&self, value: Bytes) -> TxnRequest {
         let put = PutRequest {
             key: self.key.clone(),
@@ -235,7 +237,7 @@ impl QueueEntry {
         self.if_still_owned(Request::RequestPut(put))
     }
 
-    /// Gives it up, unless it is lost.
+    /// A transaction that deletes the key under the same condition.
     pub fn end(&self) -> TxnRequest {
         let delete = DeleteRangeRequest {
             key: self.key.clone(),
@@ -263,11 +265,11 @@ impl QueueEntry {
     }
 }
 
-/// What happens to keys that are watched.
+/// The events of a nested watch.
 pub struct Events(LocalStream<ApiCore, WatchResponse>);
 
 impl Events {
-    /// What happened next, once something has.
+    /// Waits for the next response that has events.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             let response = self.0.next().await.map_err(as_client_error)?;
@@ -285,8 +287,8 @@ impl Events {
     }
 }
 
-/// What the services themselves refuse has no code in etcd, and neither have its errors once they went through the
-/// client library, by which etcd's services ask.
+/// An error with the code Unknown. In etcd these services return plain Go errors, and they call the server through the
+/// client library, which strips the code from etcd's own errors too.
 pub fn unknown_error(text: &'static str) -> Status {
     Status::new(Code::Unknown, text)
 }
@@ -307,7 +309,7 @@ pub fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// The first row that an operation of a transaction has read, if it was to read any.
+/// The first key returned by an operation of a transaction, if that operation is a range.
 pub fn first_kv(answer: &TxnResponse, operation: usize) -> Option<&KeyValue> {
     match answer.responses.get(operation)?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),

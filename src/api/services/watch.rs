@@ -1,7 +1,7 @@
-//! The Watch service: streams of calls over the core's watch hub.
+//! The Watch service, on top of the core's watch hub.
 //!
-//! The hub is advanced once per turn, when anything happened that concerns it: a publication, a request, room on a
-//! stream, a tick. Pages that a lagging watch needs are loaded by a task, which then has the hub advanced again.
+//! The hub is advanced at most once per loop iteration, after a new view, a request, new send capacity or a timer. A
+//! task loads the pages that unsynced watches need, and then schedules another advance.
 
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
 use crate::api::error;
@@ -37,20 +37,20 @@ pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message
     let view = core.index.pin();
     core.watches.request(net, caller, request, view.view(), metrics);
     if !caller.has_capacity(net) || core.watches.is_busy(caller) {
-        // Answers to requests come whether there is room or not, so no more of them are taken until there is.
+        // Responses are queued regardless of send capacity, so stop reading requests until they have drained.
         caller.set_paused(net, true);
         caller.request_writable(net);
     }
     Ok(())
 }
 
-/// There is room on a stream again.
+/// A stream has send capacity again.
 pub(super) fn writable(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     caller.set_paused(net, core.watches.is_busy(caller));
     core.watches.writable(caller);
 }
 
-/// Advances the hub when that is due.
+/// Advances the hub if it has work.
 pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
     if core.watches.take_due() {
         advance_hub(core, net);
@@ -76,7 +76,7 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
             continue;
         };
         tracing::warn!("reset a watch stream: a large revision was compacted or became unreadable while it was sent");
-        // Clients reconnect after this status, and resume behind the last revision that they received.
+        // Clients reconnect after this status, and resume after the last revision that they received.
         core.fail(net, caller, &error::expired());
     }
     if advance.more || !advance.missing.is_empty() {
@@ -84,7 +84,7 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     }
 }
 
-/// Loads pages and has the hub advanced again.
+/// Loads the missing pages in a task, then schedules another advance.
 fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
     if std::mem::replace(&mut core.watches.has_task, true) {
         return;
@@ -106,7 +106,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
         };
         serve::next_turn().await;
         connections.with(|core, _| {
-            // Pages are known by their places, and there are others in the file of the next store.
+            // Page addresses are meaningless in the page file of a store that has replaced this one.
             let is_same = Arc::ptr_eq(&store, &core.store);
             core.watches.loaded(if is_same { corrupt_pages } else { Vec::new() });
         });

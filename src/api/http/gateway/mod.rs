@@ -1,6 +1,7 @@
-//! etcd's calls as JSON over plain HTTP: `POST /v3/…`, as etcd's gateway answers it.
+//! The JSON gateway: `POST /v3/…`, compatible with etcd's grpc-gateway.
 //!
-//! A request becomes a [local call](crate::net::LocalCall), and its [answer](answering) JSON as it comes.
+//! A request becomes a [local call](crate::net::LocalCall), whose [response](responder) is converted to JSON as it
+//! arrives.
 
 mod responder;
 mod routes;
@@ -20,13 +21,13 @@ use crate::reactor::serve;
 use responder::Responder;
 use std::time::Duration;
 
-/// Where the paths of the gateway begin, and where they began once.
+/// The gateway's path prefix, and its deprecated alias.
 pub(super) const ROOT: &str = "/v3/";
 pub(super) const OLD_ROOT: &str = "/v3beta/";
 
 const JSON: &str = "application/json";
 
-/// Answers a request whose path goes on with `path` behind [`ROOT`].
+/// Handles a request; `path` is the part after [`ROOT`].
 pub(super) fn handle(
     core: &mut ApiCore,
     net: &mut Net,
@@ -55,28 +56,28 @@ pub(super) fn handle(
     }
 }
 
-/// What a request asks.
+/// A parsed gateway request.
 struct GatewayRequest {
     method: Method,
     messages: Vec<Vec<u8>>,
-    /// What it is answered by.
+    /// The schema of the response.
     response: &'static Schema,
     metadata: Vec<(String, Vec<u8>)>,
     timeout: Option<Duration>,
 }
 
-/// The call that a path names.
+/// The gRPC method for a path.
 fn method(path: &str) -> Result<Method, Status> {
     routes::find(path).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
 }
 
-/// What a call takes, and what it is answered by.
+/// The request and response schemas of a method.
 fn schemas(method: Method) -> Result<(&'static Schema, &'static Schema), Status> {
     let (service, name) = method.path();
     schema::call(service, name).ok_or_else(|| Status::unknown_method(name, service))
 }
 
-/// The messages that a text stands for.
+/// Converts a JSON body to protobuf messages.
 fn messages(core: &ApiCore, method: Method, schema: &'static Schema, text: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
     let messages = match method.streams_requests() {
         true => json::all_to_protobuf(schema, text),
@@ -114,7 +115,7 @@ fn invalid(text: String) -> Status {
     Status::new(Code::InvalidArgument, text)
 }
 
-/// What a request says to the call that it becomes: who asks, and fields that are marked as metadata.
+/// The gRPC metadata for a request: its `Authorization` header and its `Grpc-Metadata-*` headers.
 fn metadata(request: &Request) -> Vec<(String, Vec<u8>)> {
     let fields = request.fields.iter().filter_map(|(name, value)| {
         if name == "authorization" {
@@ -127,12 +128,12 @@ fn metadata(request: &Request) -> Vec<(String, Vec<u8>)> {
     fields.collect()
 }
 
-/// The answer of a call that went well, which etcd marks as one of gRPC's.
+/// A successful response, with the header that etcd's gateway adds.
 fn ok_response(body: String) -> Response {
     Response::new(200, JSON, body).with("Grpc-Metadata-Content-Type", "application/grpc")
 }
 
-/// The answer of a call that did not.
+/// The response to a failed call.
 fn error_response(status: &Status) -> Response {
     let response = Response::new(http_status(status.code), JSON, status_json(status));
     match status.code {
@@ -152,7 +153,7 @@ fn status_json(status: &Status) -> String {
     text
 }
 
-/// What stands for a status in HTTP, by Google's table.
+/// Google's standard mapping of gRPC codes to HTTP statuses.
 fn http_status(code: Code) -> u16 {
     match code {
         Code::Ok => 200,

@@ -1,10 +1,9 @@
-//! The way of a call's answer to a client of plain HTTP: a short one is sent whole, of a long one each part once the
-//! client has taken enough of those before. Of a stream each message is a line, `{"result":…}`, sent at once, and so is
-//! what it ends with if that is an error.
+//! Sends a call's response to an HTTP client as JSON. A short response is sent whole, a long one in parts under flow
+//! control. Each message of a stream is one line, `{"result":…}`, sent immediately; a final error is another line.
 //!
 //! Over HTTP/1.1 each line is one chunk, because some clients parse each chunk by itself. A chunk begins with its
-//! length, so a long message is buffered, within the memory for long reads. One that does not fit there is sent in
-//! several chunks.
+//! length, so a long message is buffered, within the memory budget of long reads. A message that does not fit there is
+//! sent in several chunks.
 
 use super::{JSON, error_response, http_status, ok_response, status_json};
 use crate::api::core::ApiCore;
@@ -20,15 +19,15 @@ use crate::reactor::serve;
 use bytes::Bytes;
 use std::time::Instant;
 
-/// What surrounds a message of a stream.
+/// The JSON around each message of a stream.
 const LINE_START: &str = "{\"result\":";
 const LINE_END: &str = "}\n";
 
-/// Why an answer ends before it is whole.
+/// Why a response did not complete.
 pub(super) enum StreamError {
-    /// The call ended so.
+    /// The call failed with this status.
     Failed(Status),
-    /// Nobody waits for it any more, or a message ended in its middle.
+    /// The client has gone, or a message broke off after part of it was sent.
     Aborted,
 }
 
@@ -44,17 +43,17 @@ impl From<ResponseError> for StreamError {
     }
 }
 
-/// What takes messages as text.
+/// A destination for messages converted to JSON.
 pub(super) trait JsonSink {
-    /// What is to be sent next.
+    /// The output buffer.
     fn out(&mut self) -> &mut String;
 
     fn connections(&self) -> &Connections<ApiCore>;
 
-    /// Sends what there is, and waits until the client has taken enough of it.
+    /// Sends the buffer, and waits until the client has read enough of it.
     async fn send_part(&mut self) -> Result<(), StreamError>;
 
-    /// Writes a message of `left` bytes.
+    /// Converts and writes the next message of `call`, which is `left` bytes long.
     async fn write(
         &mut self,
         call: &mut LocalCall<ApiCore>,
@@ -76,7 +75,7 @@ pub(super) trait JsonSink {
                 }
             };
             left = left.saturating_sub(part.len());
-            // While the client is waited for, the part counts as if it were still queued.
+            // While waiting for the client, the part counts against the memory budget as if it were still queued.
             let _held = self.connections().with(|_, net| net.force_reserve(part.len()));
             for piece in part.chunks(API_PART_BYTES) {
                 writer.feed(piece, self.out());
@@ -93,13 +92,13 @@ pub(super) trait JsonSink {
     }
 }
 
-/// An answer on its way.
+/// An HTTP response in progress.
 pub(super) struct Responder {
     connections: Connections<ApiCore>,
     exchange: Exchange,
     allowed_origin: AllowedOrigin,
     is_stream: bool,
-    /// What is to be sent next.
+    /// The output buffer.
     out: String,
     has_started: bool,
 }
@@ -121,7 +120,7 @@ impl Responder {
         }
     }
 
-    /// Sends what is asked, and forwards what is answered; the end of a short answer stays to be sent.
+    /// Sends the requests to the call and forwards its responses. The rest of a unary response is left for `end`.
     pub async fn forward(
         &mut self,
         mut call: LocalCall<ApiCore>,
@@ -131,7 +130,7 @@ impl Responder {
         let mut messages = messages.into_iter().map(Bytes::from).peekable();
         let mut is_sending = self.is_stream;
         loop {
-            // A call takes no more requests while its responses pile up, so both directions have to make progress.
+            // A call accepts no more requests while its responses pile up, so both directions have to make progress.
             while messages
                 .next_if(|message| call.try_send(message, !self.is_stream))
                 .is_some()
@@ -184,7 +183,7 @@ impl Responder {
             self.connections
                 .with(|_, net| net.begin_response_chunk(self.exchange, total))?;
         }
-        // Nothing fails inside the chunk but the connection.
+        // From here on only the connection can fail, so the chunk cannot be left incomplete.
         write_line(schema, &message, async |text| self.send(text).await).await
     }
 
@@ -205,7 +204,7 @@ impl Responder {
         Ok(())
     }
 
-    /// Sends the rest, or what went wrong.
+    /// Sends the rest of the response, or the error.
     pub fn end(self, result: Result<(), StreamError>) {
         let (exchange, is_stream) = (self.exchange, self.is_stream);
         let (last, is_whole) = match result {
@@ -221,7 +220,7 @@ impl Responder {
         self.connections.with(|_, net| match self.has_started {
             false => respond(net, exchange, &self.allowed_origin, &last),
             true if is_whole => {
-                // Who is gone needs no end.
+                // These fail only if the client has disconnected.
                 let _ = net.send_response_part(exchange, last.body.as_bytes());
                 let _ = net.finish_response(exchange);
             }
@@ -267,7 +266,7 @@ async fn write_line(
     take(&text).await
 }
 
-/// Waits a while for memory to buffer a message. Whether there is some.
+/// Waits a bounded time for memory to buffer a message. Returns whether it was reserved.
 async fn reserve(grant: &mut Grant, bytes: usize) -> bool {
     let deadline = Instant::now() + JSON_BUFFER_WAIT;
     loop {
@@ -278,7 +277,7 @@ async fn reserve(grant: &mut Grant, bytes: usize) -> bool {
     }
 }
 
-/// The next part of the message in progress, or why there is none.
+/// The next part of the message in progress.
 async fn next_part(call: &mut LocalCall<ApiCore>) -> Result<Bytes, Status> {
     match call.next().await {
         LocalEvent::Part(part) => Ok(part),
@@ -287,7 +286,7 @@ async fn next_part(call: &mut LocalCall<ApiCore>) -> Result<Bytes, Status> {
     }
 }
 
-/// Waits until the client has taken enough of an answer.
+/// Waits until the client has read enough of the response.
 pub(super) async fn drained(connections: &Connections<ApiCore>, exchange: Exchange) {
     while let Some(drained) = connections.with(|_, net| net.response_drained(exchange)) {
         drained.notified().await;

@@ -1,8 +1,8 @@
-//! The table of JSON's paths: which call each of them is.
+//! The gateway's routes.
 
 use crate::api::method::Method;
 
-/// By what follows `/v3/`. Some calls have a second path.
+/// Paths after `/v3/`. Some methods have two.
 const ROUTES: &[(&str, Method)] = &[
     ("kv/range", Method::Range),
     ("kv/put", Method::Put),
@@ -57,7 +57,7 @@ const ROUTES: &[(&str, Method)] = &[
     ("election/resign", Method::Resign),
 ];
 
-/// The call of a path, by what follows `/v3/`.
+/// The method for the path after `/v3/`.
 pub(super) fn find(path: &str) -> Option<Method> {
     let found = ROUTES.iter().find(|(known, _)| *known == path);
     found.map(|(_, method)| *method)

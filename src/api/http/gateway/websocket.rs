@@ -1,5 +1,5 @@
-//! Calls over a websocket, for browsers and others that can't stream both ways otherwise: what the client sends is read
-//! as a body is, and each line of an answer is a text message.
+//! The gateway over WebSocket, for browsers and other clients without bidirectional HTTP streaming. Each client message
+//! is parsed like a request body, and each response is sent as a text message.
 
 use super::responder::{JsonSink, StreamError, drained};
 use super::{invalid, messages, metadata, method, schemas, status_json};
@@ -23,18 +23,18 @@ use tungstenite::protocol::frame::{CloseFrame, Frame};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 
-/// What RFC 6455 has a server add to the client's key.
+/// The GUID that RFC 6455 appends to the client's key.
 const KEY_END: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const BUFFER_BYTES: usize = 4096;
-/// What a client's control frame has beside its text.
+/// The header size of a client's control frame.
 const CONTROL_HEAD_BYTES: usize = 6;
 
-/// Whether a request wants to go on as a websocket.
+/// Whether the request is a WebSocket upgrade.
 pub(super) fn is_upgrade(request: &Request) -> bool {
     listed(request, "upgrade").any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Agrees to a websocket, and makes the call that the path names with what comes over it.
+/// Completes the handshake and runs the call for `path` over the WebSocket.
 pub(super) fn handle(
     core: &mut ApiCore,
     net: &mut Net,
@@ -56,7 +56,7 @@ pub(super) fn handle(
             &refusal.with("Sec-WebSocket-Version", "13"),
         );
     }
-    // Pages of other origins could use what a browser keeps for this one, and read the answers.
+    // A page of another origin could otherwise use the browser's credentials for this one, and read the responses.
     if request.get("origin").is_some() && allowed_origin.is_none() {
         return refused(net, 403, "--cors does not name this origin");
     }
@@ -73,7 +73,7 @@ pub(super) fn handle(
     if listed(request, "sec-websocket-protocol").next() == Some(b"Bearer") {
         fields.push(("Sec-WebSocket-Protocol", "Bearer"));
     }
-    // Who is gone needs no answer.
+    // Fails only if the client has disconnected.
     let Ok(readable) = net.switch_protocols(exchange, &fields) else {
         return;
     };
@@ -98,37 +98,37 @@ pub(super) fn handle(
     });
 }
 
-/// The token that a browser's script, which can't set other fields, names as a protocol: `Bearer, TOKEN`.
+/// Browser scripts cannot set headers, so they pass the token as a subprotocol: `Bearer, TOKEN`.
 fn token(request: &Request) -> Option<Vec<u8>> {
     let mut protocols = listed(request, "sec-websocket-protocol");
     protocols.next().filter(|first| *first == b"Bearer")?;
     protocols.next().map(<[u8]>::to_vec)
 }
 
-/// The parts of a field that is a list.
+/// The elements of a comma-separated header.
 fn listed<'r>(request: &'r Request, name: &str) -> impl Iterator<Item = &'r [u8]> {
     let list = request.get(name).unwrap_or_default();
     list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
-/// A connection that has become a websocket.
+/// An upgraded connection.
 struct Socket {
     connections: Connections<ApiCore>,
     exchange: Exchange,
-    /// Wakes when bytes have come, or the client is gone.
+    /// Notified when bytes arrive or the client disconnects.
     readable: Rc<Notify>,
     context: WebSocketContext,
     wire: Wire,
-    /// Bytes of a message that is not whole.
+    /// Bytes received of an incomplete message.
     unfinished: usize,
-    /// Whether answers come one by one, each as a result or an error.
+    /// Whether responses are a stream, each wrapped as a result or an error.
     is_stream: bool,
-    /// Text of the message that is being sent, and whether a part of it is on its way.
+    /// The unsent text of the current message.
     out: String,
     is_mid_message: bool,
 }
 
-/// Bytes that came, and bytes to be sent.
+/// The input and output buffers that tungstenite reads and writes.
 #[derive(Default)]
 struct Wire {
     input: Bytes,
@@ -176,7 +176,7 @@ impl Socket {
         }
     }
 
-    /// Hands what comes to the call, and sends what it answers, until one of both ends.
+    /// Relays messages between the WebSocket and the call until either closes.
     async fn serve(
         &mut self,
         mut call: LocalCall<ApiCore>,
@@ -186,7 +186,7 @@ impl Socket {
         let mut waiting = VecDeque::new();
         let mut accepts_more = true;
         loop {
-            // One at a time, for what the client says counts meanwhile.
+            // One response at a time, so that the client's messages are processed in between.
             let answer = call.try_next();
             let is_idle = answer.is_none();
             match answer {
@@ -212,7 +212,7 @@ impl Socket {
                         .connections
                         .with(|core, _| messages(core, method, request_schema, &text));
                     waiting.extend(read?.into_iter().map(Bytes::from));
-                    // Calls with a single request do not look at what follows.
+                    // Calls with a single request ignore further messages.
                     accepts_more = method.streams_requests();
                     if !accepts_more && !method.is_unary() {
                         self.send_last(&mut call, &mut waiting).await;
@@ -226,7 +226,7 @@ impl Socket {
         }
     }
 
-    /// Sends the only request of a call that answers with a stream.
+    /// Sends the only request of a server-streaming call.
     async fn send_last(&self, call: &mut LocalCall<ApiCore>, waiting: &mut VecDeque<Bytes>) {
         for message in waiting.drain(..) {
             call.send(message, false).await;
@@ -234,7 +234,7 @@ impl Socket {
         call.half_close();
     }
 
-    /// The next message of the client, if it is whole.
+    /// The client's next message, once it is complete.
     fn receive(&mut self) -> Result<Option<Vec<u8>>, StreamError> {
         loop {
             match self.context.read(&mut self.wire) {
@@ -263,7 +263,7 @@ impl Socket {
         }
     }
 
-    /// Sends a message of an answer.
+    /// Sends one response message.
     async fn send_message(
         &mut self,
         call: &mut LocalCall<ApiCore>,
@@ -276,7 +276,7 @@ impl Socket {
         self.send_text(true).await
     }
 
-    /// Sends what there is of a message's text.
+    /// Sends the buffered text as a frame.
     async fn send_text(&mut self, is_last: bool) -> Result<(), StreamError> {
         let kind = if self.is_mid_message {
             Data::Continue
@@ -302,7 +302,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Says what went wrong, if anything did, and goodbye.
+    /// Sends the error, if any, and a close frame.
     async fn end(mut self, result: Result<(), StreamError>) {
         if let Err(StreamError::Failed(status)) = &result
             && !self.is_mid_message
@@ -311,7 +311,7 @@ impl Socket {
                 true => format!("{{\"error\":{}}}", status_json(status)),
                 false => status_json(status),
             };
-            // Who is gone need not be told.
+            // Fails only if the client has disconnected.
             let _ = self.send_text(true).await;
         }
         let frame = CloseFrame {
@@ -320,7 +320,6 @@ impl Socket {
         };
         let _ = self.context.close(&mut self.wire, Some(frame));
         let _ = self.flush();
-        // An exchange that is gone needs no end.
         let _ = self.connections.with(|_, net| net.finish_response(self.exchange));
     }
 }

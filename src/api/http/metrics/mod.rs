@@ -1,9 +1,8 @@
-//! The page of `/metrics`, under etcd's names.
+//! `/metrics`, with etcd's metric names and descriptions.
 //!
-//! Three sources: the member's state with what the log core counted, what all serve cores counted, and what the system
-//! tells of the process. A series whose occasion does not exist here is there and 0, as in an etcd that never had it.
-//! `ringd_request_duration_seconds` is ours: etcd's histogram of the same begins at a millisecond. So are
-//! `ringd_disk_full` and those of `own`.
+//! The values come from the log core's status, the serve cores' counters, and the OS. Series for events that cannot
+//! occur in ringd are exported as 0. Metrics named `ringd_*` are additions; `ringd_request_duration_seconds` exists
+//! because the buckets of etcd's equivalent start at one millisecond.
 
 mod peers;
 mod placeholders;
@@ -40,7 +39,7 @@ fn request_type(method: Method) -> &'static str {
     }
 }
 
-/// Room for what so many cores count; `extensive` as `--metrics=extensive`.
+/// Creates the metrics of `cores` serve cores; `extensive` is `--metrics=extensive`.
 pub fn registry(cores: usize, extensive: bool) -> Registry {
     Registry::new(cores, Method::ALL.len(), health::CHECKS, extensive)
 }
@@ -49,7 +48,7 @@ fn flag(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
-/// The whole page; without `status`, when the log core does not answer, what is known without it.
+/// Renders all metrics. If the log core did not reply, those that need its `status` are omitted.
 pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
     let mut text = Text::default();
     let registry = &*core.settings.metrics;
@@ -291,7 +290,7 @@ fn live_keys(core: &ApiCore) -> u64 {
     }
 }
 
-/// What was done to the store, read and written.
+/// Counters of key-value operations.
 fn put_operations(text: &mut Text, status: &Status, registry: &Registry) {
     let counters = &status.counters;
     let ranges = registry.sum(|core| &core.ranges) + counters.ranges;
@@ -343,7 +342,7 @@ fn put_disk(text: &mut Text, status: &Status) {
     );
 }
 
-/// As in etcd there is no such family before the first alarm. etcd counts how often each was raised since it started.
+/// As in etcd, the family is absent before the first alarm. etcd's value is the number of activations since startup.
 fn put_alarms(text: &mut Text, status: &Status) {
     if status.alarms.is_empty() {
         return;
@@ -434,7 +433,7 @@ fn put_health(text: &mut Text, registry: &Registry) {
     }
 }
 
-/// The latencies of unary requests that were made: with etcd's bounds, then with finer ones.
+/// Latencies of the unary methods that have been called: with etcd's buckets, then with finer ones.
 fn put_requests(text: &mut Text, registry: &Registry) {
     let summed = |method: Method, of: fn(&MethodMetrics) -> &metrics::Latency| {
         let mut sum = LatencySum::default();
@@ -465,7 +464,7 @@ fn put_requests(text: &mut Text, registry: &Registry) {
     }
 }
 
-/// What reads took, and how many are under way.
+/// Read latencies, and the number of long reads in flight.
 fn put_reads(text: &mut Text, registry: &Registry) {
     let help = "Times from the receipt of a range to its answer.";
     text.family("etcd_server_range_duration_seconds", Histogram, help);
@@ -494,10 +493,10 @@ fn put_reads(text: &mut Text, registry: &Registry) {
     );
 }
 
-/// One of a core's histograms.
+/// Selects one of a core's histograms.
 type HistogramOf = fn(&CoreMetrics) -> &SharedHistogram;
 
-/// A histogram of all cores' times.
+/// Writes a histogram summed over all cores.
 fn put_times(text: &mut Text, registry: &Registry, name: &'static str, help: &str, of: HistogramOf) {
     text.family(name, Histogram, help);
     if let Some(times) = SharedHistogram::sum(registry.cores().map(of)) {
@@ -532,8 +531,8 @@ fn grpc_labels(method: Method) -> [(&'static str, &'static str); 3] {
     ]
 }
 
-/// The methods that have series from the start on, as in etcd. Those of locks and elections, and those that etcd lacks,
-/// get theirs with the first call.
+/// The methods to export. As in etcd, most have series from startup. Lock, Election and reflection methods get theirs
+/// with the first call.
 fn exported_methods(registry: &Registry) -> impl Iterator<Item = Method> {
     Method::ALL.iter().copied().filter(|method| {
         let service = method.path().0;
@@ -542,7 +541,7 @@ fn exported_methods(registry: &Registry) -> impl Iterator<Item = Method> {
     })
 }
 
-/// Times of all calls, of each method from the start on as in etcd: none unless metrics are to be extensive.
+/// Handling times of all methods, exported only with `--metrics=extensive`.
 fn put_handling(text: &mut Text, registry: &Registry) {
     let help = "Times from a unary request's receipt to its answer, and from the beginning of a stream to its end.";
     text.family("grpc_server_handling_seconds", Histogram, help);

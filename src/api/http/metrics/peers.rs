@@ -1,16 +1,16 @@
-//! Series about other members: what their connections carry, and whether they live. There are none of a sole member.
+//! Per-peer network metrics. A single-node cluster has none.
 
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
 use crate::metrics::{Cell, SharedHistogram, Text};
 use crate::peers::transport::counters::{Counters, PeerCounters, SnapshotCounters};
 
-/// A number of one peer.
+/// Selects one counter of a peer.
 type Number = fn(&PeerCounters) -> &Cell;
 
-/// Of snapshots: name, kind, help and the number.
+/// A snapshot metric: name, kind, help text and selector.
 type SnapshotNumber = (&'static str, Kind, &'static str, fn(&SnapshotCounters) -> &Cell);
 
-/// By whose id the peer is told.
+/// The labels that hold the peer's id.
 const TO: &str = "To";
 const FROM: &str = "From";
 
@@ -70,7 +70,7 @@ const DIRECTIONS: [Direction; 2] = [
     },
 ];
 
-/// All of them. `local` is this member's id.
+/// Writes all peer metrics. `local` is this member's id.
 pub(super) fn put(text: &mut Text, local: u64, counters: &Counters) {
     let local = format!("{local:x}");
     let peers: Vec<_> = counters.iter().map(|(id, peer)| (format!("{id:x}"), peer)).collect();
@@ -99,7 +99,7 @@ pub(super) fn put(text: &mut Text, local: u64, counters: &Counters) {
     }
 }
 
-/// Series of peers between which there were no snapshots are left out, as etcd's are.
+/// As in etcd, peers without any snapshot transfer are omitted.
 fn put_snapshots(text: &mut Text, direction: &Direction, peers: &[(String, &PeerCounters)]) {
     let Direction { label, of, .. } = direction;
     let had_any = |counters: &SnapshotCounters| {

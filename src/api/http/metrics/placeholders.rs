@@ -1,4 +1,4 @@
-//! Series of what a single member never does, or of what etcd has and ringd has not: there, and 0.
+//! etcd metrics that ringd does not measure. They are exported as 0, so that existing dashboards and alerts find them.
 
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
 use crate::metrics::{Buckets, Text, exponential};
@@ -68,7 +68,7 @@ static RECEIVED: [f64; 10] = exponential(0.1, 2.0);
 static PAUSE_MS: [f64; 13] = exponential(1.0, 2.0);
 static INDEX_MS: [f64; 14] = exponential(0.5, 2.0);
 
-/// Histograms, with etcd's bounds.
+/// Histograms, with etcd's buckets.
 const HISTOGRAMS: &[(&str, &[f64], &str)] = &[
     (
         "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
@@ -137,7 +137,7 @@ const HISTOGRAMS: &[(&str, &[f64], &str)] = &[
     ),
 ];
 
-/// All of them.
+/// Writes all placeholders.
 pub(super) fn put(text: &mut Text) {
     for (name, kind, help, value) in NUMBERS {
         text.single(name, *kind, help, *value);

@@ -1,4 +1,4 @@
-//! What the system tells of the process, under the names of Prometheus' own client.
+//! Process metrics, with the names of Prometheus' Go client.
 
 use super::put_numbers;
 use crate::metrics::Kind::{Counter, Gauge};

@@ -1,5 +1,4 @@
-//! Series that etcd has no like of: what cores do, how full mailboxes and page caches are, what group commits take, and
-//! what is used of the memory budget.
+//! Metrics that etcd does not have: core activity, mailboxes, page caches, group commits and the memory budget.
 
 use crate::api::core::ApiCore;
 use crate::log_core::mailbox::messages::Status;
@@ -9,18 +8,18 @@ use crate::metrics::{CoreMetrics, Text};
 use crate::pages::CacheUse;
 use crate::reactor::activity::{MailboxGauge, ThreadStats};
 
-/// The log core's name.
+/// The `core` label of the log core.
 const LOG: &str = "log";
-/// For what no single serve core has.
+/// The `core` label for what all serve cores share.
 const ALL_SERVE: &str = "serve";
 
-/// A share of the memory budget: the core that has it, its name, what is used of it and what may be.
+/// A share of the memory budget: core, name, bytes used, and limit.
 type Share<'a> = (&'a str, &'static str, u64, u64);
 
-/// All of them; what the log core has to tell only with its `status`.
+/// Writes all of these metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut Text, core: &ApiCore, status: Option<&Status>) {
     let settings = &core.settings;
-    // There is one as soon as anybody is served.
+    // Set before the first client is served.
     let Some(activities) = settings.activities.get() else {
         return;
     };
@@ -36,7 +35,7 @@ pub(super) fn put(text: &mut Text, core: &ApiCore, status: Option<&Status>) {
     let memory = status.map(|status| &status.memory);
     put_page_caches(text, &cores, memory);
     let reads = &settings.read_memory;
-    // Reads may hold twice their most for a time.
+    // Reads may temporarily hold twice their budget.
     let reads = (ALL_SERVE, "reads", reads.used() as u64, 2 * reads.max() as u64);
     let of_cores = cores.iter().flat_map(|(name, core)| of_serve_core(name, core));
     let of_log = memory.into_iter().flat_map(|memory| of_log_core(LOG, memory));
@@ -60,7 +59,7 @@ fn put_cores(text: &mut Text, activities: &ThreadStats) {
     }
 }
 
-/// A number of a mailbox.
+/// Selects one value of a mailbox.
 type OfMailbox = fn(&MailboxGauge) -> u64;
 
 fn put_mailboxes(text: &mut Text, mailboxes: &[MailboxGauge]) {
@@ -129,7 +128,7 @@ fn put_page_caches(text: &mut Text, cores: &[(&str, &CoreMetrics)], memory: Opti
     }
 }
 
-/// A serve core's.
+/// The shares of a serve core.
 fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
     let shares = [
         ("answers", &core.answers),
@@ -139,7 +138,7 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
     shares.map(|(share, bytes)| (name, share, bytes.used.get(), bytes.limit.get()))
 }
 
-/// The log core's. The window holds what is not stored yet beside its own share.
+/// The shares of the log core. The window's limit includes the records that are not checkpointed yet.
 fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 6] {
     let (limits, CacheUse { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;

@@ -1,4 +1,4 @@
-//! Names, kinds and sums of the series.
+//! Tests of metric labels and of summing over cores.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Watches, and the bytes of all messages.
+//! Watch metrics, and the bytes of all gRPC messages.
 
 use super::{HistogramOf, put_times};
 use crate::metrics::Kind::{Counter, Gauge};
