@@ -1,112 +1,40 @@
-//! Who asks, found out once for every call, and the only way to what may be read.
+//! Identifies the user of a call and checks their permissions.
+//!
+//! [`Authenticator`] holds a serve core's state for verifying tokens and passwords. [`CallAuth`] applies it to one
+//! call, and is the only source of the [`ReadableRevisions`] that a client's read needs.
 
-use super::ApiCore;
+use super::Settings;
 use super::caller::Caller;
-use crate::api::auth::jwt::JwtProvider;
+use super::calls::Calls;
+use super::credentials::{Credentials, CredentialsCache, PinnedUser, VerifiedUser};
+use super::token_wait::{TokenWaits, token_index};
+use crate::api::auth::jwt::{self, JwtProvider, KeyFiles};
+use crate::api::auth::passwords::Passwords;
 use crate::api::error;
 use crate::api::method::Permission;
-use crate::auth::{AuthError, Permissions, Principal, User};
+use crate::auth::{AuthError, Permissions, Principal};
 use crate::grpc::Status;
-use crate::limits::access::CREDENTIAL_CACHE_ENTRIES;
+use crate::limits::access::LOGINS_WAITING_MAX;
+use crate::mvcc::index::Index;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
+use crate::reactor::serve;
 use crate::state::authz;
 use crate::state::range::ReadableRevisions;
-use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-/// What a caller shows of itself.
-#[derive(Debug, Default)]
-pub struct Credentials {
-    /// What it got for a password, or brought from elsewhere.
-    pub token: Option<Box<[u8]>>,
-    /// The common name of its certificate, where that is a user's.
-    pub common_name: Option<Rc<str>>,
-    known: OnceCell<Known>,
-    pinned: Option<Pinned>,
-}
-
-/// The user of a token that was valid when a long call began. Expiry of the token does not affect it; deleting the user
-/// or changing the password does.
-#[derive(Debug)]
-struct Pinned {
-    name: Box<str>,
-    /// The user's [`User::since`] at that time.
-    since: u64,
-}
-
-/// Whose a token was found to be.
-#[derive(Debug)]
-struct Known {
-    /// The revision of users and roles at which that was so, and the second.
-    at: (u64, u64),
-    name: Box<str>,
-    user: Arc<User>,
-}
-
-impl Credentials {
-    /// Whether it is known who has the token.
-    pub(super) fn are_known(&self) -> bool {
-        self.known.get().is_some()
-    }
-}
-
-/// The newest credentials of a core by their tokens: whose a token is, is found out once a second and not for each
-/// call.
-pub(super) struct Shown {
-    recent: Vec<(u64, Rc<Credentials>)>,
-    /// Those of who shows nothing.
-    none: Rc<Credentials>,
-}
-
-impl Default for Shown {
-    fn default() -> Shown {
-        let none = Rc::<Credentials>::default();
-        let recent = vec![(0, none.clone()); CREDENTIAL_CACHE_ENTRIES];
-        Shown { recent, none }
-    }
-}
-
-impl Shown {
-    /// What a call shows by a token, and its connection by a certificate.
-    pub fn credentials(&mut self, token: Option<&[u8]>, common_name: Option<&Rc<str>>, now_s: u64) -> Rc<Credentials> {
-        let Some(text) = token else {
-            return match common_name {
-                None => self.none.clone(),
-                name => Rc::new(Credentials {
-                    common_name: name.cloned(),
-                    ..Default::default()
-                }),
-            };
-        };
-        let text = text.strip_prefix(b"Bearer ").unwrap_or(text);
-        let letters = text
-            .iter()
-            .take(4)
-            .fold(0, |sum, letter| 31 * sum + usize::from(*letter));
-        let (since_s, recent) = &mut self.recent[letters % CREDENTIAL_CACHE_ENTRIES];
-        if *since_s != now_s || recent.token.as_deref() != Some(text) {
-            *since_s = now_s;
-            *recent = Rc::new(Credentials {
-                token: Some(text.into()),
-                ..Default::default()
-            });
-        }
-        recent.clone()
-    }
-}
-
-/// What is to be read.
+/// The request whose keys are to be read.
 #[derive(Clone, Copy, Debug)]
 pub enum ReadTarget<'a> {
-    /// Of a range.
+    /// A range.
     Range(&'a RangeRequest),
-    /// Of a transaction that only reads.
+    /// A read-only transaction.
     Txn(&'a TxnRequest),
 }
 
-/// All that can be read of a view: for other members, and for callers whose permission is that of their method.
+/// Read access to a whole view without a check: for peers, and for methods whose own permission is sufficient.
 pub fn all_readable(view: &View) -> ReadableRevisions {
     ReadableRevisions {
         revision: view.revision,
@@ -114,69 +42,94 @@ pub fn all_readable(view: &View) -> ReadableRevisions {
     }
 }
 
-/// Whose a signed token is. It counts until its owner, or the password, is another one; in etcd until any user or role
-/// changes, which is too soon for tokens that were signed elsewhere.
-fn owner<'a>(signed: &JwtProvider, token: &[u8], permissions: &'a Permissions) -> Result<Principal<'a>, AuthError> {
-    let claims = signed.read(token).ok_or(AuthError::InvalidToken)?;
-    let asker = permissions
+/// The user of a JWT. The token stays valid until that user is recreated or changes their password. etcd invalidates
+/// it when any user or role changes, which is too early for tokens that were signed elsewhere.
+fn jwt_user<'a>(jwt: &JwtProvider, token: &[u8], permissions: &'a Permissions) -> Result<Principal<'a>, AuthError> {
+    let claims = jwt.read(token).ok_or(AuthError::InvalidToken)?;
+    let principal = permissions
         .existing_user(&claims.username)
         .ok_or(AuthError::InvalidToken)?;
-    let since = asker.account().map_or(u64::MAX, |account| account.since);
+    let since = principal.account().map_or(u64::MAX, |account| account.since);
     match claims.revision >= since as f64 {
-        true => Ok(asker),
+        true => Ok(principal),
         false => Err(AuthError::OldRevision),
     }
 }
 
-impl ApiCore {
-    /// What a caller may read of a view. Reads take nothing else, so none goes past this.
-    pub(in crate::api) fn readable(
-        &self,
-        caller: Caller,
-        view: &View,
-        wanted: ReadTarget<'_>,
-    ) -> Result<ReadableRevisions, Status> {
-        if let Some(permissions) = &view.permissions {
-            let asker = self.asker(caller, permissions).map_err(error::access)?;
-            let permitted = match wanted {
-                ReadTarget::Range(range) => authz::check_range(asker, range),
-                ReadTarget::Txn(txn) => authz::check_read_txn(asker, txn),
-            };
-            permitted.map_err(error::access)?;
-        }
-        Ok(all_readable(view))
-    }
+/// The authentication state of one serve core.
+pub(in crate::api) struct Authenticator {
+    cache: CredentialsCache,
+    /// The second in which the latest request message arrived. Cached verifications expire when it changes.
+    now_s: u64,
+    /// Simple tokens expire by the log core's clock.
+    log_core_epoch: Instant,
+    /// Set with `--auth-token=jwt`.
+    jwt: Option<Rc<JwtProvider>>,
+    passwords: Arc<Passwords>,
+    /// Password hashes and JWT signatures that are queued or running on worker threads.
+    password_jobs: usize,
+    pub(super) token_waits: TokenWaits,
+}
 
-    /// Who makes a call.
-    pub(in crate::api) fn asker<'a>(
-        &'a self,
-        caller: Caller,
-        permissions: &'a Permissions,
-    ) -> Result<Principal<'a>, AuthError> {
-        match self.calls.get(caller) {
-            Some(state) => self.identify(&state.credentials, permissions),
-            None => Ok(permissions.anonymous()),
+impl Authenticator {
+    pub(super) fn new(settings: &Settings) -> Authenticator {
+        Authenticator {
+            cache: CredentialsCache::default(),
+            now_s: 0,
+            log_core_epoch: settings.log_core_epoch,
+            jwt: None,
+            passwords: Arc::new(Passwords::new(settings.access.bcrypt_cost)),
+            password_jobs: 0,
+            token_waits: TokenWaits::default(),
         }
     }
 
-    /// Requires the root role for a request that is not a call, by its token alone.
-    pub(in crate::api) fn require_root(&self, token: Option<&[u8]>) -> Result<(), Status> {
-        let pinned = self.index.pin();
-        let Some(permissions) = &pinned.view().permissions else {
+    /// Switches from simple tokens to JWTs, and reloads the keys whenever their files change.
+    pub(super) fn enable_jwt(&mut self, files: KeyFiles, ttl: Duration) {
+        let provider = Rc::new(JwtProvider::new(&files, ttl));
+        serve::spawn(jwt::reload_periodically(Rc::downgrade(&provider), files));
+        self.jwt = Some(provider);
+    }
+
+    pub fn jwt(&self) -> Option<Rc<JwtProvider>> {
+        self.jwt.clone()
+    }
+
+    pub fn passwords(&self) -> Arc<Passwords> {
+        self.passwords.clone()
+    }
+
+    /// Counts a job for a worker thread. Returns false if there are too many already.
+    pub fn try_start_password_job(&mut self) -> bool {
+        let is_admitted = self.password_jobs < LOGINS_WAITING_MAX;
+        self.password_jobs += usize::from(is_admitted);
+        is_admitted
+    }
+
+    pub fn finish_password_job(&mut self) {
+        self.password_jobs -= 1;
+    }
+
+    pub(super) fn set_time(&mut self, now: Duration) {
+        self.now_s = now.as_secs();
+    }
+
+    /// The credentials for a new call.
+    pub(super) fn credentials(&mut self, token: Option<&[u8]>, common_name: Option<&Rc<str>>) -> Rc<Credentials> {
+        self.cache.get(token, common_name, self.now_s)
+    }
+
+    /// Requires the root role for a plain HTTP request, which only its token identifies.
+    pub fn require_root(&self, view: &View, token: Option<&[u8]>) -> Result<(), Status> {
+        let Some(permissions) = &view.permissions else {
             return Ok(());
         };
         let credentials = Credentials {
             token: token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token).into()),
             ..Default::default()
         };
-        let asker = self.identify(&credentials, permissions).map_err(error::access)?;
-        asker.may_administer().map_err(error::access)
-    }
-
-    /// The token of a call, to be forwarded to the leader.
-    pub(in crate::api) fn token_of(&self, caller: Caller) -> Option<String> {
-        let token = self.calls.get(caller)?.credentials.token.as_ref()?;
-        String::from_utf8(token.to_vec()).ok()
+        let principal = self.identify(&credentials, permissions).map_err(error::access)?;
+        principal.may_administer().map_err(error::access)
     }
 
     fn identify<'a>(
@@ -185,14 +138,14 @@ impl ApiCore {
         permissions: &'a Permissions,
     ) -> Result<Principal<'a>, AuthError> {
         let at = (permissions.revision(), self.now_s);
-        if let Some(Known { name, user, .. }) = credentials.known.get().filter(|known| known.at == at) {
+        if let Some(VerifiedUser { name, user, .. }) = credentials.verified.get().filter(|verified| verified.at == at) {
             return Ok(permissions.user_with(name, user));
         }
-        if let Some(Pinned { name, since }) = &credentials.pinned
-            && let Some(asker) = permissions.existing_user(name)
-            && asker.account().is_some_and(|account| account.since == *since)
+        if let Some(PinnedUser { name, since }) = &credentials.pinned
+            && let Some(principal) = permissions.existing_user(name)
+            && principal.account().is_some_and(|account| account.since == *since)
         {
-            return Ok(asker);
+            return Ok(principal);
         }
         let Some(token) = &credentials.token else {
             return Ok(match &credentials.common_name {
@@ -200,59 +153,65 @@ impl ApiCore {
                 None => permissions.anonymous(),
             });
         };
-        let asker = match &self.signed_tokens {
-            Some(signed) => owner(signed, token, permissions)?,
+        let principal = match &self.jwt {
+            Some(jwt) => jwt_user(jwt, token, permissions)?,
             None => {
-                let now = self.settings.log_core_epoch.elapsed();
+                let now = self.log_core_epoch.elapsed();
                 permissions.token(token, now).ok_or(AuthError::InvalidToken)?
             }
         };
-        if let Some(user) = permissions.account(asker.name) {
-            // What was known before stays, and is passed over.
-            let _ = credentials.known.set(Known {
+        if let Some(user) = permissions.account(principal.name) {
+            // A stale result cannot be replaced; the check of `at` above skips it.
+            let _ = credentials.verified.set(VerifiedUser {
                 at,
-                name: asker.name.into(),
+                name: principal.name.into(),
                 user,
             });
         }
-        Ok(asker)
+        Ok(principal)
+    }
+}
+
+/// Authentication and authorization of one call. Creating it looks nothing up.
+#[derive(Clone, Copy)]
+pub(in crate::api) struct CallAuth<'a> {
+    pub(super) authenticator: &'a Authenticator,
+    pub(super) calls: &'a Calls,
+    pub(super) index: &'a Index<View>,
+    pub(super) caller: Caller,
+}
+
+impl<'a> CallAuth<'a> {
+    /// `None` once the call has completed.
+    fn credentials(self) -> Option<&'a Credentials> {
+        Some(&self.calls.get(self.caller)?.credentials)
     }
 
-    /// Whether authentication is on.
-    pub(in crate::api) fn has_users(&self) -> bool {
-        self.index.pin().view().permissions.is_some()
-    }
-
-    /// The name of the caller; empty if anonymous. While authentication is off only a certificate gives a name.
-    pub(in crate::api) fn asker_name(&self, caller: Caller) -> String {
-        let pinned = self.index.pin();
-        let name = match &pinned.view().permissions {
-            Some(permissions) => self.asker(caller, permissions).ok().map(|asker| asker.name),
-            None => self
-                .calls
-                .get(caller)
-                .and_then(|state| state.credentials.common_name.as_deref()),
-        };
-        name.unwrap_or_default().to_string()
-    }
-
-    /// Who makes a call, by name and revision of users and roles, if that is to be checked elsewhere: `None` for root,
-    /// and while authentication is off. Nobody is refused.
-    pub(in crate::api) fn asker_as_of(&self, caller: Caller) -> Result<Option<(String, u64)>, Status> {
-        let pinned = self.index.pin();
-        let Some(permissions) = &pinned.view().permissions else {
-            return Ok(None);
-        };
-        let asker = self.asker(caller, permissions).map_err(error::access)?;
-        match asker.revision {
-            0 => Err(error::access(AuthError::UserEmpty)),
-            _ if asker.may_administer().is_ok() => Ok(None),
-            revision => Ok(Some((asker.name.to_string(), revision))),
+    /// The user who makes the call.
+    pub fn principal(self, permissions: &'a Permissions) -> Result<Principal<'a>, AuthError> {
+        match self.credentials() {
+            Some(credentials) => self.authenticator.identify(credentials, permissions),
+            None => Ok(permissions.anonymous()),
         }
     }
 
-    /// Refuses callers without a permission. What is about keys is decided where these are read or written.
-    pub(in crate::api) fn admits_asker(&self, caller: Caller, permission: Permission) -> Result<(), Status> {
+    /// Authorizes a read of `view`. Reads require the returned value, so none can skip this check.
+    #[inline]
+    pub fn readable(self, view: &View, target: ReadTarget<'_>) -> Result<ReadableRevisions, Status> {
+        if let Some(permissions) = &view.permissions {
+            let principal = self.principal(permissions).map_err(error::access)?;
+            let permitted = match target {
+                ReadTarget::Range(range) => authz::check_range(principal, range),
+                ReadTarget::Txn(txn) => authz::check_read_txn(principal, txn),
+            };
+            permitted.map_err(error::access)?;
+        }
+        Ok(all_readable(view))
+    }
+
+    /// Checks a method's permission. Access to keys is checked later, where they are read or written.
+    #[inline]
+    pub fn authorize(self, permission: Permission) -> Result<(), Status> {
         if matches!(permission, Permission::Anybody | Permission::Keys) {
             return Ok(());
         }
@@ -260,60 +219,97 @@ impl ApiCore {
         let Some(permissions) = &pinned.view().permissions else {
             return Ok(());
         };
-        let asker = self.asker(caller, permissions).map_err(error::access)?;
+        let principal = self.principal(permissions).map_err(error::access)?;
         let permitted = match permission {
-            Permission::Root => asker.may_administer(),
-            _ if asker.revision == 0 => Err(AuthError::UserEmpty),
+            Permission::Root => principal.may_administer(),
+            _ if principal.revision == 0 => Err(AuthError::UserEmpty),
             _ => Ok(()),
         };
         permitted.map_err(error::access)
     }
 
-    /// The header of a request that goes through the log: whose it is.
-    pub(in crate::api) fn request_header(&mut self, caller: Caller) -> Result<RequestHeader, Status> {
-        let id = self.request_id();
+    /// The call's token, for forwarding to the leader.
+    pub fn token(self) -> Option<String> {
+        String::from_utf8(self.credentials()?.token.as_ref()?.to_vec()).ok()
+    }
+
+    /// The user's name; empty if anonymous. While authentication is disabled, only a certificate provides a name.
+    pub fn user_name(self) -> String {
+        let pinned = self.index.pin();
+        let name = match &pinned.view().permissions {
+            Some(permissions) => self.principal(permissions).ok().map(|principal| principal.name),
+            None => self
+                .credentials()
+                .and_then(|credentials| credentials.common_name.as_deref()),
+        };
+        name.unwrap_or_default().to_string()
+    }
+
+    /// The user's name and the auth revision, for a permission check on the log core. `None` if no check is needed:
+    /// for root, and while authentication is disabled. Anonymous callers are rejected.
+    pub fn user_to_check(self) -> Result<Option<(String, u64)>, Status> {
+        let pinned = self.index.pin();
+        let Some(permissions) = &pinned.view().permissions else {
+            return Ok(None);
+        };
+        let principal = self.principal(permissions).map_err(error::access)?;
+        match principal.revision {
+            0 => Err(error::access(AuthError::UserEmpty)),
+            _ if principal.may_administer().is_ok() => Ok(None),
+            revision => Ok(Some((principal.name.to_string(), revision))),
+        }
+    }
+
+    /// The header for a proposal with this id, naming the user that apply will authorize.
+    pub(super) fn request_header(self, id: u64) -> Result<RequestHeader, Status> {
         let pinned = self.index.pin();
         let mut header = RequestHeader {
             id,
             ..Default::default()
         };
         if let Some(permissions) = &pinned.view().permissions {
-            let asker = self.asker(caller, permissions).map_err(error::access)?;
-            (header.username, header.auth_revision) = (asker.name.to_string(), asker.revision);
+            let principal = self.principal(permissions).map_err(error::access)?;
+            (header.username, header.auth_revision) = (principal.name.to_string(), principal.revision);
         }
         Ok(header)
     }
 
-    /// The header of a request that goes through the log for a user as they are now, or for nobody.
-    pub(super) fn request_header_of(&mut self, name: &str) -> RequestHeader {
-        let id = self.request_id();
+    /// The index in the call's token, if the token may come from a login that this member has not applied yet.
+    pub(super) fn awaited_login(self) -> Option<u64> {
+        let credentials = self.credentials()?;
+        let token = credentials
+            .token
+            .as_ref()
+            .filter(|_| credentials.verified.get().is_none())?;
         let pinned = self.index.pin();
-        let permissions = pinned.view().permissions.as_ref().filter(|_| !name.is_empty());
-        let revision = permissions.map_or(0, |permissions| permissions.user(name).revision);
-        RequestHeader {
-            id,
-            username: name.to_string(),
-            auth_revision: revision,
-        }
+        let view = pinned.view();
+        let index = token_index(token).filter(|index| *index >= view.applied_index)?;
+        let now = self.authenticator.log_core_epoch.elapsed();
+        let is_known = view.permissions.as_ref()?.token(token, now).is_some();
+        (!is_known).then_some(index)
     }
 
-    /// Keeps the user of a call's token, if that is valid now, for the rest of the call and for its nested calls.
-    pub(super) fn pin_identity(&mut self, caller: Caller) {
-        let pinned = self.pinned_credentials(caller);
-        if let Some((credentials, state)) = pinned.zip(self.state(caller)) {
-            state.credentials = Rc::new(credentials);
-        }
-    }
-
-    fn pinned_credentials(&self, caller: Caller) -> Option<Credentials> {
-        let token = self.calls.get(caller)?.credentials.token.as_ref()?;
+    /// Credentials that keep the token's user after the token expires. `None` unless the token is valid now.
+    pub(super) fn pinned_credentials(self) -> Option<Credentials> {
+        let token = self.credentials()?.token.as_ref()?;
         let index = self.index.pin();
-        let asker = self.asker(caller, index.view().permissions.as_ref()?).ok()?;
-        let (name, since) = (asker.name.into(), asker.account()?.since);
+        let principal = self.principal(index.view().permissions.as_ref()?).ok()?;
+        let (name, since) = (principal.name.into(), principal.account()?.since);
         Some(Credentials {
             token: Some(token.clone()),
-            pinned: Some(Pinned { name, since }),
+            pinned: Some(PinnedUser { name, since }),
             ..Default::default()
         })
+    }
+}
+
+/// The header for a proposal on behalf of the named user, at the view's auth revision. An empty name is anonymous.
+pub(super) fn request_header_for(view: &View, id: u64, name: &str) -> RequestHeader {
+    let permissions = view.permissions.as_ref().filter(|_| !name.is_empty());
+    let auth_revision = permissions.map_or(0, |permissions| permissions.user(name).revision);
+    RequestHeader {
+        id,
+        username: name.to_string(),
+        auth_revision,
     }
 }

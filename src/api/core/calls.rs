@@ -1,79 +1,94 @@
-//! The calls of a core that are not over: what is kept of them, and their end.
+//! The table of a serve core's open gRPC calls.
 
-use super::ApiCore;
-use super::authn::Credentials;
-use super::call_metrics::{CallTimes, CompletedCall};
+use super::call_metrics::{CallTimes, CompletedCall, LocalMetrics};
 use super::caller::Caller;
-use super::request_prefix::RequestPrefixes;
-use super::slow_log::{CallProgress, SlowLogLimiter};
-use super::spans::SpanContext;
-use crate::api::core::keep_alives::KeepAlives;
-use crate::api::error;
+use super::credentials::Credentials;
+use super::keep_alives::KeepAlives;
+use super::slow_log::{CallProgress, SlowCall, SlowLog};
+use super::spans::{SpanContext, Tracer};
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
 use crate::limits::API_HELD_BYTES;
-use crate::net::{Call, Net};
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::proto::health::HealthCheckRequest;
-use crate::proto::v3electionpb::LeaderRequest;
+use crate::net::Call;
 use crate::reactor::serve::Notify;
-use crate::state::depth::decode;
 use bytes::Bytes;
 use slab::Slab;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What is kept of a call.
-pub struct CallState {
+/// How much of a call's request side has arrived.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::api) enum RequestState {
+    /// No message yet.
+    Awaiting,
+    /// At least one message.
+    Received,
+    /// The only message of a server-streaming call. As in grpc-go, it is dispatched once the client has half-closed.
+    Held(Bytes),
+    /// The client has closed a request stream, and the call completes after its last response.
+    HalfClosed,
+}
+
+impl RequestState {
+    /// Records the arrival of a message. Returns whether it is the first.
+    pub(super) fn receive(&mut self) -> bool {
+        let is_first = matches!(self, RequestState::Awaiting);
+        if is_first {
+            *self = RequestState::Received;
+        }
+        is_first
+    }
+
+    fn take_held(&mut self) -> Option<Bytes> {
+        let RequestState::Held(message) = self else { return None };
+        let message = std::mem::take(message);
+        *self = RequestState::Received;
+        Some(message)
+    }
+}
+
+/// The state of an open call.
+pub(in crate::api) struct CallState {
     pub(super) call: Call,
-    pub(super) method: Method,
-    /// Whether a message came: a unary call must have one, and no second.
-    pub(super) answered: bool,
-    /// Keep-alives that were not answered yet.
+    pub method: Method,
+    pub request: RequestState,
+    /// Keep-alives that have no response yet.
     pub keep_alives: KeepAlives,
-    /// Whether more keep-alives of it are held back.
+    /// Whether the delivery of further requests is paused.
     pub paused: bool,
-    /// Whether the caller has no more to ask.
-    pub half_closed: bool,
     pub(super) times: CallTimes,
-    /// What it waited for.
-    pub(super) decided: CallProgress,
-    /// Bytes of an answer that its caller takes bit by bit.
-    pub(super) length: usize,
-    /// When it ends by itself.
+    pub(super) progress: CallProgress,
+    /// The size of a response that is being sent in parts.
+    pub(super) response_length: usize,
+    /// From the client's `grpc-timeout`.
     pub(super) deadline: Option<Duration>,
-    /// Wakes the task that produces the answer when there is room.
+    /// Wakes the call's task when there is send capacity or the call completes.
     pub(super) writable: Option<Rc<Notify>>,
-    /// The message of a call that answers with a stream: as in grpc-go the call begins when its caller has sent all.
-    pub(super) held: Option<Bytes>,
-    /// Whether `client-api-version` is text, or not there.
+    /// Whether `client-api-version` is absent or valid UTF-8.
     pub(super) has_version: bool,
-    /// Whether it asked for a leader.
+    /// Whether the call has `hasleader: true` in its metadata.
     pub(super) wants_leader: bool,
-    /// Its span, if it has one.
+    /// Set if the call is traced.
     pub(super) span_context: Option<Box<SpanContext>>,
-    /// What it shows of its caller.
     pub(super) credentials: Rc<Credentials>,
-    /// Whose watches are on the stream, once authentication has asked for that.
+    /// The user who owns the stream's watches, once authentication has required one.
     pub watcher: Option<Box<str>>,
 }
 
 impl CallState {
-    /// That of a call that begins now.
+    /// The state of a call that starts `now`.
     pub(super) fn new(call: Call, method: Method, now: Duration, credentials: Rc<Credentials>) -> CallState {
         CallState {
             call,
             method,
-            answered: false,
+            request: RequestState::Awaiting,
             keep_alives: KeepAlives::default(),
             paused: false,
-            half_closed: false,
-            times: CallTimes::beginning(now),
-            decided: CallProgress::Pending,
-            length: 0,
+            times: CallTimes::new(now),
+            progress: CallProgress::Pending,
+            response_length: 0,
             deadline: None,
             writable: None,
-            held: None,
             has_version: true,
             wants_leader: false,
             span_context: None,
@@ -83,143 +98,146 @@ impl CallState {
     }
 }
 
-/// The calls of a core.
-#[derive(Default)]
-pub(super) struct Calls {
+/// The open calls of a serve core, with the metrics, slow log and tracing of their completion.
+pub(in crate::api) struct Calls {
     states: Slab<CallState>,
-    /// Bytes of `CallState::held` of all of them.
+    /// Total size of the messages in [`RequestState::Held`].
     held_bytes: usize,
-    /// Those that ended in this turn.
-    pub ended: Vec<CompletedCall>,
-    pub prefixes: RequestPrefixes,
-    pub slow_lines: SlowLogLimiter,
+    /// Calls that completed in this loop iteration.
+    completed: Vec<CompletedCall>,
+    pub(super) slow_log: SlowLog,
+    pub(super) tracer: Option<Tracer>,
+    metrics: LocalMetrics,
 }
 
 impl Calls {
-    /// Notes a call that begins.
-    pub fn insert(&mut self, state: CallState) -> Caller {
+    pub(super) fn new(slow_request_threshold: Duration, metrics: LocalMetrics) -> Calls {
+        Calls {
+            states: Slab::new(),
+            held_bytes: 0,
+            completed: Vec::new(),
+            slow_log: SlowLog::new(slow_request_threshold),
+            tracer: None,
+            metrics,
+        }
+    }
+
+    /// Adds a call that has started.
+    pub(super) fn insert(&mut self, state: CallState) -> Caller {
         let call = state.call;
         let tag = self.states.insert(state) as u64;
         Caller { call, tag }
     }
 
-    /// The state of a call that is not over.
-    pub fn get_mut(&mut self, caller: Caller) -> Option<&mut CallState> {
-        let state = self.states.get_mut(caller.tag as usize);
-        state.filter(|state| state.call == caller.call)
-    }
-
-    /// The state of a call that is not over.
+    /// `None` once the call has completed, even if its tag has been reused.
     pub fn get(&self, caller: Caller) -> Option<&CallState> {
         let state = self.states.get(caller.tag as usize);
         state.filter(|state| state.call == caller.call)
     }
 
-    /// The state of a call by its key.
+    /// Like [`Calls::get`].
+    pub fn get_mut(&mut self, caller: Caller) -> Option<&mut CallState> {
+        let state = self.states.get_mut(caller.tag as usize);
+        state.filter(|state| state.call == caller.call)
+    }
+
+    /// The call that currently has this tag.
     pub fn by_tag(&self, tag: u64) -> Option<&CallState> {
         self.states.get(tag as usize)
     }
 
-    /// Those that something is true of.
-    pub fn which(&self, is_meant: impl Fn(&CallState) -> bool) -> Vec<Caller> {
-        let meant = self.states.iter().filter(|(_, state)| is_meant(state));
-        let callers = meant.map(|(key, state)| Caller {
+    /// The open calls that match `predicate`.
+    pub fn matching(&self, predicate: impl Fn(&CallState) -> bool) -> Vec<Caller> {
+        let matches = self.states.iter().filter(|(_, state)| predicate(state));
+        let callers = matches.map(|(key, state)| Caller {
             call: state.call,
             tag: key as u64,
         });
         callers.collect()
     }
 
-    /// Wakes all tasks that wait for room.
-    pub fn wake_tasks(&self) {
-        let rooms = self.states.iter().filter_map(|(_, state)| state.writable.as_ref());
-        rooms.for_each(|writable| writable.notify());
-    }
-}
-
-/// Why a message of a call that answers with a stream can't be read.
-pub(super) fn unreadable(method: Method, message: &Bytes) -> Option<Status> {
-    let decoded = match method {
-        Method::RangeStream => decode::<RangeRequest>(message.clone()).map(drop),
-        Method::Observe => decode::<LeaderRequest>(message.clone()).map(drop),
-        _ => decode::<HealthCheckRequest>(message.clone()).map(drop),
-    };
-    decoded.err().map(|error| error::stream_status(&error))
-}
-
-impl ApiCore {
-    /// The state of a call that is not over.
-    pub(in crate::api) fn state(&mut self, caller: Caller) -> Option<&mut CallState> {
-        self.calls.get_mut(caller)
+    /// Wakes all tasks that wait for send capacity, so that they check their deadlines.
+    pub(super) fn wake_tasks(&self) {
+        let tasks = self.states.iter().filter_map(|(_, state)| state.writable.as_ref());
+        tasks.for_each(|task| task.notify());
     }
 
-    /// What a call waited for is there.
-    pub(in crate::api) fn decided(&mut self, caller: Caller, decided: CallProgress) {
-        if let Some(state) = self.state(caller) {
-            state.decided = decided;
+    /// Records the end of a call's wait for raft, for the slow request log.
+    pub fn set_progress(&mut self, caller: Caller, progress: CallProgress) {
+        if let Some(state) = self.get_mut(caller) {
+            state.progress = progress;
         }
     }
 
-    /// Keeps the message of a call until its caller has sent all. One that can't be read is refused at once.
-    pub(super) fn hold(&mut self, net: &mut Net, caller: Caller, method: Method, message: &Bytes) {
-        if let Some(status) = unreadable(method, message) {
-            return self.fail(net, caller, &status);
+    /// Buffers a call's message until its client half-closes. Fails if too many bytes are buffered.
+    pub(super) fn hold(&mut self, caller: Caller, message: &[u8]) -> Result<(), Status> {
+        if self.held_bytes + message.len() > API_HELD_BYTES {
+            let text = "grpc: too many bytes buffered for calls whose clients have not closed their send direction";
+            return Err(Status::new(Code::ResourceExhausted, text));
         }
-        if self.calls.held_bytes + message.len() > API_HELD_BYTES {
-            let text = "grpc: too many bytes of requests whose callers have not sent all";
-            return self.fail(net, caller, &Status::new(Code::ResourceExhausted, text));
+        self.held_bytes += message.len();
+        if let Some(state) = self.get_mut(caller) {
+            // Copied, because the message may be a slice of a much larger buffer.
+            state.request = RequestState::Held(Bytes::copy_from_slice(message));
         }
-        self.calls.held_bytes += message.len();
-        if let Some(state) = self.state(caller) {
-            // A copy: the message may be a slice of a far larger buffer.
-            state.held = Some(Bytes::copy_from_slice(message));
-        }
+        Ok(())
     }
 
-    /// The message that was kept, once its caller has sent all.
+    /// Takes the message that `hold` buffered.
     pub(super) fn release(&mut self, caller: Caller) -> Option<Bytes> {
-        let message = self.state(caller)?.held.take()?;
-        self.calls.held_bytes -= message.len();
+        let message = self.get_mut(caller)?.request.take_held()?;
+        self.held_bytes -= message.len();
         Some(message)
     }
 
-    /// A unary call's answer of `length` bytes begins to leave, as its caller takes it.
-    pub(in crate::api) fn response_started(&mut self, net: &Net, caller: Caller, length: usize) {
-        self.count_sent_bytes(length);
-        if let Some(state) = self.state(caller) {
-            state.times.answered = Some(net.now());
-            state.length = length;
+    /// Records that a unary response of `length` bytes starts `now`, to be sent in parts.
+    pub fn response_started(&mut self, caller: Caller, now: Duration, length: usize) {
+        self.metrics.count_sent_bytes(length);
+        if let Some(state) = self.get_mut(caller) {
+            state.times.responded = Some(now);
+            state.response_length = length;
         }
     }
 
-    /// A call was answered to its end, with a message of `length` bytes if that leaves now.
-    pub(in crate::api) fn complete_ok(&mut self, net: &Net, caller: Caller, length: usize) {
-        self.count_sent_bytes(length);
-        self.forget(net, caller, Ok(length));
-    }
-
-    /// A call is over, with an answer of so many bytes or an error.
-    pub(super) fn forget(&mut self, net: &Net, caller: Caller, result: Result<usize, &Status>) {
-        let Some(state) = self.state(caller) else { return };
+    /// Removes a call that completed with a response of so many bytes or with an error, and wakes its task. Returns
+    /// its method, or `None` if it had completed before.
+    pub(super) fn complete(&mut self, caller: Caller, now: Duration, result: Result<usize, &Status>) -> Option<Method> {
+        let state = self.get_mut(caller)?;
         let (method, writable, times) = (state.method, state.writable.take(), state.times);
-        let (decided, length) = (state.decided, state.length);
-        let (held, span_context) = (state.held.take(), state.span_context.take());
-        self.calls.held_bytes -= held.map_or(0, |message| message.len());
-        self.calls.states.remove(caller.tag as usize);
-        if times.took(net.now()) > self.settings.slow_request_threshold {
-            let result = result.map(|now| now.max(length));
-            self.tell_slow(caller.tag as usize, method, &times, decided, net.now(), result);
+        let (progress, response_length) = (state.progress, state.response_length);
+        let (held, span_context) = (state.request.take_held(), state.span_context.take());
+        self.held_bytes -= held.map_or(0, |message| message.len());
+        let tag = caller.tag as usize;
+        self.states.remove(tag);
+        if self.slow_log.is_slow(&times, now) {
+            let result = result.map(|length| length.max(response_length));
+            let call = SlowCall {
+                tag,
+                method,
+                times,
+                progress,
+                result,
+            };
+            self.slow_log.log(call, now, &self.metrics);
         }
-        if let Some(span_context) = span_context {
-            self.end_span(span_context, method, &times, net.now(), result.err());
+        if let (Some(span_context), Some(tracer)) = (span_context, &mut self.tracer) {
+            tracer.end_span(span_context, method, &times, now, result.err());
         }
         let code = result.err().map_or(Code::Ok, |status| status.code);
-        self.calls.ended.push(CompletedCall { method, code, times });
-        if method == Method::Watch {
-            self.watches.close(caller, self.settings.metrics.core(self.number));
-        }
+        self.completed.push(CompletedCall { method, code, times });
         if let Some(writable) = writable {
             writable.notify();
         }
+        Some(method)
+    }
+
+    /// The number of calls completed in this loop iteration so far.
+    pub fn completed_count(&self) -> usize {
+        self.completed.len()
+    }
+
+    /// Moves the calls completed in this loop iteration into the metrics.
+    pub(super) fn flush_metrics(&mut self, now: Duration) {
+        self.metrics.count_completed(self.completed.drain(..), now);
     }
 }

@@ -8,18 +8,20 @@
 //! keeps a whole event window alive, so no task holds one while it waits for its client.
 
 use super::ApiCore;
+use super::authn::request_header_for;
 use super::caller::Caller;
-use super::log_client::{propose, query};
-use super::read_index::read_index;
 use super::slow_log::CallProgress;
 use super::store::Store;
+use super::submit::{propose, query, read_index};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::read::memory::{Grant, GrowResult, ReadMemory};
 use crate::api::read::records::{PageReader, RecordError, Records};
 use crate::auth::Permissions;
 use crate::grpc::Status;
-use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, FETCHED_RECORD_BYTES, PIN_AGE_MAX};
+use crate::limits::{
+    API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
+};
 use crate::log_core::mailbox::messages::{Dropped, Request};
 use crate::log_core::mailbox::rpc::{self, Applied, Rpc};
 use crate::mvcc::index::Index;
@@ -89,7 +91,7 @@ impl From<RecordError> for TaskExit {
         match failure {
             RecordError::Corrupt(description) => TaskExit::Corrupt(description),
             RecordError::Disk(description) => {
-                tracing::error!("a page could not be read: {description}");
+                tracing::error!("failed to read a page:  {description}");
                 TaskExit::Failed(error::page_read_failed(&description))
             }
             RecordError::Expired => TaskExit::Failed(error::expired()),
@@ -102,19 +104,19 @@ impl ApiCore {
     fn task(&mut self, caller: Caller, reads_at: Option<i64>) -> Option<Context> {
         let connections = self.connections.clone()?;
         let writable = Rc::new(Notify::new());
-        self.state(caller)?.writable = Some(writable.clone());
-        let (pages, index) = (self.pages.clone(), self.index.clone());
+        self.calls.get_mut(caller)?.writable = Some(writable.clone());
+        let (pages, index) = (self.reads.pages.clone(), self.reads.index.clone());
         Some(Context {
             connections,
             caller,
             writable,
-            store: self.store.clone(),
+            store: self.reads.store.clone(),
             pages,
             index,
             memory: self.settings.read_memory.clone(),
             started_at: Cell::new(Instant::now()),
             reads_at: Rc::new(Cell::new(reads_at)),
-            overdue: self.reading.overdue(),
+            overdue: self.pins.overdue().clone(),
         })
     }
 
@@ -126,7 +128,7 @@ impl ApiCore {
             Err(TaskExit::CallClosed | TaskExit::HandedOver) => {}
             Err(TaskExit::Failed(status)) => self.fail(net, caller, &status),
             Err(TaskExit::Corrupt(description)) => {
-                self.post(Request::Corrupt { description });
+                self.log.post(Request::Corrupt { description });
                 self.fail(net, caller, &error::corrupt());
             }
         }
@@ -148,17 +150,17 @@ impl ApiCore {
     ) where
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
-        if !self.store.owns(&view) {
+        if !self.reads.store.owns(&view) {
             return self.fail(net, caller, &error::expired());
         }
-        self.begin_reading(at_main);
-        if self.index.pin().view().compact_revision > at_main.max(view.compact_revision) {
-            self.end_reading(at_main);
+        self.pins.pin(at_main);
+        if self.reads.compact_revision() > at_main.max(view.compact_revision) {
+            self.pins.unpin(at_main);
             return self.fail(net, caller, &error::status(&StateError::Compacted));
         }
         // A hash reads once from the compact revision, which is no reason to keep the whole history cached.
         if view.compact_revision.max(0) < at_main && at_main < view.revision {
-            self.horizon.note_read(at_main);
+            self.reads.horizon.note_read(at_main);
         }
         self.spawn_task(caller, priority, Some(at_main), |task| body(task, view));
     }
@@ -175,7 +177,7 @@ impl ApiCore {
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
         let Some(task) = self.task(caller, reads_at) else {
-            reads_at.into_iter().for_each(|at_main| self.end_reading(at_main));
+            reads_at.into_iter().for_each(|at_main| self.pins.unpin(at_main));
             return;
         };
         let (connections, reads_at) = (task.connections.clone(), task.reads_at.clone());
@@ -183,10 +185,7 @@ impl ApiCore {
         let task = async move {
             let result = body.await;
             connections.with(|core, net| {
-                reads_at
-                    .take()
-                    .into_iter()
-                    .for_each(|at_main| core.end_reading(at_main));
+                reads_at.take().into_iter().for_each(|at_main| core.pins.unpin(at_main));
                 core.task_ended(net, caller, result);
             });
         };
@@ -194,6 +193,23 @@ impl ApiCore {
             Priority::Foreground => serve::spawn(task),
             Priority::Background => serve::spawn_background(task),
         }
+    }
+
+    /// If the newest compaction waits for reads of this core, starts their deadline.
+    pub(in crate::api) fn start_read_deadline(&mut self) {
+        let compacted = self.reads.compact_revision();
+        let Some(connections) = &self.connections else { return };
+        if !self.pins.start_deadline(compacted) {
+            return;
+        }
+        let connections = connections.clone();
+        serve::spawn(async move {
+            serve::sleep(COMPACTION_READER_GRACE).await;
+            connections.with(|core, _| {
+                core.pins.overdue().set(compacted);
+                core.calls.wake_tasks();
+            });
+        });
     }
 
     /// Responds with an encoded message, in parts if it is long. Fails if there is no memory to buffer it.
@@ -221,7 +237,7 @@ pub fn unary<Q, A>(
     core: &mut ApiCore,
     caller: Caller,
     message: Bytes,
-    answer: impl AsyncFnOnce(&Context, Q) -> Result<A, Status> + 'static,
+    handler: impl AsyncFnOnce(&Context, Q) -> Result<A, Status> + 'static,
 ) -> Result<(), Status>
 where
     Q: Message + Default + HasSchema + 'static,
@@ -232,7 +248,7 @@ where
         return Err(error::stopped());
     }
     core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
-        let response = answer(&cx, request).await?;
+        let response = handler(&cx, request).await?;
         cx.connections.with(|core, net| core.respond(net, caller, &response));
         Err(TaskExit::HandedOver)
     });
@@ -242,7 +258,12 @@ where
 impl Context {
     /// A client for nested calls with the caller's identity, which from now on survives the expiry of its token.
     pub(in crate::api) fn client(&self) -> LocalClient<ApiCore> {
-        self.connections.with(|core, _| core.pin_identity(self.caller));
+        self.connections.with(|core, _| {
+            let pinned = core.auth(self.caller).pinned_credentials();
+            if let Some((credentials, state)) = pinned.zip(core.calls.get_mut(self.caller)) {
+                state.credentials = Rc::new(credentials);
+            }
+        });
         let Caller { call, tag } = self.caller;
         LocalClient::new(self.connections.clone(), ParentRequest::Call(call, tag), Vec::new())
     }
@@ -263,20 +284,26 @@ impl Context {
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
-        let header = self.connections.with(|core, _| match &request.authenticate {
-            // A login is anonymous, whatever credentials it carries.
-            Some(_) => Ok(RequestHeader {
-                id: core.request_id(),
-                ..Default::default()
-            }),
-            None => core.request_header(self.caller),
+        let header = self.connections.with(|core, _| {
+            let id = core.log.next_request_id();
+            match &request.authenticate {
+                // A login is anonymous, whatever credentials it carries.
+                Some(_) => Ok(RequestHeader {
+                    id,
+                    ..Default::default()
+                }),
+                None => core.auth(self.caller).request_header(id),
+            }
         })?;
         self.propose_with(header, request, quota_bytes).await
     }
 
     /// Proposes a request on behalf of the named user. Works after the call has closed.
     pub(in crate::api) async fn propose_for(&self, name: &str, request: InternalRaftRequest) -> Result<(), Status> {
-        let header = self.connections.with(|core, _| core.request_header_of(name));
+        let header = self.connections.with(|core, _| {
+            let id = core.log.next_request_id();
+            request_header_for(core.reads.index.pin().view(), id, name)
+        });
         self.propose_with(header, request, 0).await.map(drop)
     }
 
@@ -305,7 +332,8 @@ impl Context {
         } = propose(&self.connections, proposal).await?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
-            core.decided(self.caller, CallProgress::Applied { at, applying });
+            core.calls
+                .set_progress(self.caller, CallProgress::Applied { at, applying });
             core.settings.identity.header(outcome.revision, view.term)
         });
         Ok((header, outcome.result.map_err(|error| error::status(&error))?))
@@ -319,7 +347,7 @@ impl Context {
     /// The current users and roles, even if the task's store has been replaced.
     pub(in crate::api) fn permissions(&self) -> Option<Arc<Permissions>> {
         self.connections
-            .with(|core, _| core.index.pin().view().permissions.clone())
+            .with(|core, _| core.reads.index.pin().view().permissions.clone())
     }
 
     /// The newest view of the task's store. Must not be held while waiting for the client.
@@ -335,14 +363,14 @@ impl Context {
     /// Releases the task's revision, so that compactions no longer wait for it.
     pub(in crate::api) fn unpin_revision(&self) {
         if let Some(at_main) = self.reads_at.take() {
-            self.connections.with(|core, _| core.end_reading(at_main));
+            self.connections.with(|core, _| core.pins.unpin(at_main));
         }
     }
 
     /// Pins a revision again. Fails if a compaction has passed it in the meantime.
     pub(in crate::api) fn pin_revision(&self, at_main: i64) -> Result<(), TaskExit> {
         self.unpin_revision();
-        self.connections.with(|core, _| core.begin_reading(at_main));
+        self.connections.with(|core, _| core.pins.pin(at_main));
         self.reads_at.set(Some(at_main));
         match self.index.pin().view().compact_revision > at_main {
             true => Err(TaskExit::Failed(error::status(&StateError::Compacted))),
@@ -449,7 +477,7 @@ impl Context {
                     return Ok(false);
                 }
                 let sent = caller.send_message(net, length, |out| message.encode_raw(out));
-                core.count_streamed(method, length);
+                core.metrics.count_streamed(method, length);
                 sent.map(|()| true).map_err(|_| TaskExit::CallClosed)
             })
         };
@@ -465,7 +493,7 @@ impl Context {
         let length = message.len();
         self.send(|net, caller| caller.begin_message(net, length))?;
         self.connections
-            .with(|core, net| core.response_started(net, self.caller, length));
+            .with(|core, net| core.calls.response_started(self.caller, net.now(), length));
         self.send_parts(&message).await?;
         self.finish()
     }

@@ -1,41 +1,43 @@
 //! Entry point for events from connections: admits calls and dispatches their messages to the services.
 
 use super::ApiCore;
-use super::authn::Credentials;
 use super::caller::Caller;
-use super::calls::{CallState, unreadable};
-use super::request_prefix;
+use super::calls::{CallState, RequestState};
+use super::credentials::Credentials;
 use super::spans::SpanContext;
 use crate::api::error;
 use crate::api::http::response::ListenerRole;
 use crate::api::method::Method;
+use crate::auth::AuthError;
 use crate::grpc::{Code, Metadata, Request as GrpcRequest, Status};
 use crate::http::http1;
+use crate::limits::REPLACED_STORE_GRACE;
 use crate::net::{Call, ClientInfo, Exchange, Handler, Net};
-use crate::peers::transport::Transport;
-use crate::reactor::serve::Stream;
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::health::HealthCheckRequest;
+use crate::proto::v3electionpb::LeaderRequest;
+use crate::reactor::serve::{self, Stream};
+use crate::state::depth::decode;
 use bytes::Bytes;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The parsed request headers of a call.
 pub enum Head {
-    /// A method of the API.
-    Known {
-        /// The method.
-        method: Method,
-        /// Whether `client-api-version` is absent or valid UTF-8. If not, a unary call is rejected when its message
-        /// arrives.
-        has_version: bool,
-        /// Whether the call has `hasleader: true` in its metadata.
-        wants_leader: bool,
-        /// Set if the call is traced.
-        span_context: Option<Box<SpanContext>>,
-        /// The client's token or certificate name.
-        credentials: Rc<Credentials>,
-    },
+    /// A call of a known method that has passed the checks on its headers.
+    Known(AdmittedHead),
     /// A call that is rejected with this status.
     Refused(Status),
+}
+
+/// The fields of a [`CallState`] that come from the request headers.
+pub struct AdmittedHead {
+    method: Method,
+    /// If false, a unary call is rejected when its message arrives.
+    has_version: bool,
+    wants_leader: bool,
+    span_context: Option<Box<SpanContext>>,
+    credentials: Rc<Credentials>,
 }
 
 /// The metadata keys that etcd reads. The first value of each counts.
@@ -90,7 +92,7 @@ impl Handler for ApiCore {
         let has_version = version.is_none_or(|version| std::str::from_utf8(version).is_ok());
         let wants_leader = leader == Some(b"true");
         if !method.is_unary() {
-            if let Err(status) = self.admits_learner(method, None) {
+            if let Err(status) = self.admission.check_learner(method, None) {
                 return Head::Refused(status);
             }
             if !has_version {
@@ -98,42 +100,44 @@ impl Handler for ApiCore {
             }
         }
         if has_version {
-            let clients = &self.metrics().clients;
+            let clients = &self.metrics.clients;
             clients.count(version, !method.is_unary());
         }
         if !method.is_unary()
-            && let Err(status) = self.admits_leaderless(wants_leader)
+            && let Err(status) = self.admission.check_leader(wants_leader)
         {
             return Head::Refused(status);
         }
         let by_certificate = self.settings.access.users_by_certificate && gateway.is_none();
         let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
-        let credentials = self.shown.credentials(token, common_name, self.now_s);
-        let tracer = self.tracer.as_ref();
-        Head::Known {
+        let credentials = self.authenticator.credentials(token, common_name);
+        let tracer = self.calls.tracer.as_ref();
+        Head::Known(AdmittedHead {
             method,
             has_version,
             wants_leader,
             span_context: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
             credentials,
-        }
+        })
     }
 
     fn inherit(&self, head: &mut Head, call: Call, tag: u64) {
-        if let (Head::Known { credentials, .. }, Some(parent)) = (head, self.calls.get(Caller { call, tag })) {
+        if let (Head::Known(AdmittedHead { credentials, .. }), Some(parent)) =
+            (head, self.calls.get(Caller { call, tag }))
+        {
             *credentials = parent.credentials.clone();
         }
     }
 
     fn started(&mut self, net: &mut Net, call: Call, head: Head, timeout: Option<Duration>) -> u64 {
         let refusal = match head {
-            Head::Known {
+            Head::Known(AdmittedHead {
                 method,
                 has_version,
                 wants_leader,
                 mut span_context,
                 credentials,
-            } if !self.is_stopping => {
+            }) if !self.is_stopping => {
                 let now = net.now();
                 if let Some(span_context) = &mut span_context {
                     span_context.address = net.local_address(call.connection);
@@ -145,14 +149,13 @@ impl Handler for ApiCore {
                     span_context,
                     ..CallState::new(call, method, now, credentials)
                 });
-                self.count_started(method);
+                self.metrics.count_started(method);
                 if method == Method::Watch {
-                    let metrics = self.settings.metrics.core(self.number);
-                    self.watches.open(caller, now, metrics);
+                    self.watches.open(caller, now, &self.metrics);
                 }
                 return caller.tag;
             }
-            Head::Known { .. } => error::stopped(),
+            Head::Known(_) => error::stopped(),
             Head::Refused(status) => status,
         };
         let _ = net.finish(call, &refusal);
@@ -162,33 +165,34 @@ impl Handler for ApiCore {
     fn message(&mut self, net: &mut Net, call: Call, tag: u64, message: Bytes, last: bool) {
         let caller = Caller { call, tag };
         let now = net.now();
-        self.now_s = now.as_secs();
-        let Some(state) = self.state(caller) else { return };
+        self.authenticator.set_time(now);
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
         let (method, has_version, wants_leader) = (state.method, state.has_version, state.wants_leader);
         state.times.received = now;
-        if std::mem::replace(&mut state.answered, true) && !method.streams_requests() {
-            let unreadable = unreadable(method, &message);
-            self.fail(net, caller, &unreadable.unwrap_or_else(Status::second_stream_message));
-            return;
+        if !state.request.receive() && !method.streams_requests() {
+            let status = decode_error(method, &message).unwrap_or_else(Status::second_stream_message);
+            return self.fail(net, caller, &status);
         }
         if method.is_unary() && !last {
             // grpc-go ignores whatever follows the message of a unary call.
             net.ignore_input(call);
         }
-        self.count_received(method, message.len());
-        if request_prefix::is_slow_logged(method) {
-            self.calls.prefixes.record(tag as usize, &message);
-        }
+        self.metrics.count_received(method, message.len());
+        self.calls.slow_log.record_request(tag as usize, method, &message);
         if method.is_unary() {
-            let admitted = self.admits_learner(method, Some(&message));
+            let admitted = self.admission.check_learner(method, Some(&message));
             let admitted = admitted.and_then(|()| has_version.then_some(()).ok_or_else(error::unknown_version));
-            if let Err(status) = admitted.and_then(|()| self.admits_leaderless(wants_leader)) {
+            if let Err(status) = admitted.and_then(|()| self.admission.check_leader(wants_leader)) {
                 return self.fail(net, caller, &status);
             }
         }
         let is_whole = last || method.is_unary() || method.streams_requests();
         if !is_whole {
-            return self.hold(net, caller, method, &message);
+            // A malformed message is rejected without waiting for the half-close.
+            let held = decode_error(method, &message).map_or_else(|| self.calls.hold(caller, &message), Err);
+            return self.fail_if(net, caller, held);
         }
         self.dispatch(net, caller, method, message);
         if last {
@@ -198,9 +202,11 @@ impl Handler for ApiCore {
 
     fn half_closed(&mut self, net: &mut Net, call: Call, tag: u64) {
         let caller = Caller { call, tag };
-        let Some(state) = self.state(caller) else { return };
-        let (method, has_message) = (state.method, state.answered);
-        if let Some(message) = self.release(caller) {
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
+        let (method, has_message) = (state.method, !matches!(state.request, RequestState::Awaiting));
+        if let Some(message) = self.calls.release(caller) {
             return self.dispatch(net, caller, method, message);
         }
         if method.streams_requests() {
@@ -217,7 +223,9 @@ impl Handler for ApiCore {
 
     fn truncated(&mut self, net: &mut Net, call: Call, tag: u64) {
         let caller = Caller { call, tag };
-        let Some(state) = self.state(caller) else { return };
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
         let status = match state.method.is_unary() {
             true => Status::truncated_unary(),
             false => Status::truncated_stream(),
@@ -228,20 +236,22 @@ impl Handler for ApiCore {
     fn cancelled(&mut self, net: &mut Net, call: Call, tag: u64) {
         let caller = Caller { call, tag };
         let now = net.now();
-        let deadline = self.state(caller).and_then(|state| state.deadline);
+        let deadline = self.calls.get_mut(caller).and_then(|state| state.deadline);
         let expired = deadline.is_some_and(|deadline| deadline <= now);
         let status = match expired {
             true => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
             false => Status::new(Code::Canceled, "context canceled"),
         };
-        self.forget(net, caller, Err(&status));
+        self.complete(net, caller, Err(&status));
     }
 
     fn writable(&mut self, net: &mut Net, call: Call, tag: u64) {
         let caller = Caller { call, tag };
-        let Some(state) = self.state(caller) else { return };
-        if let Some(room) = &state.writable {
-            room.notify();
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
+        if let Some(writable) = &state.writable {
+            writable.notify();
         }
         let method = state.method;
         if method.streams_requests() {
@@ -252,13 +262,11 @@ impl Handler for ApiCore {
 
     fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
         let role = self.settings.listener_roles.get(listener).copied().unwrap_or_default();
-        self.transport.is_some() && role == ListenerRole::Peer && Transport::serves(request.path())
+        role == ListenerRole::Peer && self.peers.transport_serves(request)
     }
 
     fn take_over(&mut self, stream: Stream, connection: http1::Connection, request: http1::Request) {
-        if let Some(transport) = &self.transport {
-            transport.serve(stream, connection, request);
-        }
+        self.peers.hand_over(stream, connection, request);
     }
 
     fn http_request(&mut self, net: &mut Net, exchange: Exchange, request: http1::Request, body: Vec<u8>) {
@@ -270,16 +278,16 @@ impl Handler for ApiCore {
     fn turn_end(&mut self, net: &mut Net) {
         let services = self.services;
         services.turn_end(self, net);
-        self.count_ended(net.now());
+        self.calls.flush_metrics(net.now());
         self.release_writes(net);
-        self.requests.post_backlog();
-        self.read_on(net);
+        self.log.flush();
+        net.resume_reading(self.log.resumable_connections());
     }
 
     fn shutting_down(&mut self, net: &mut Net) {
         self.is_stopping = true;
-        self.asker.stop();
-        for caller in self.calls.which(|state| state.method.is_endless()) {
+        self.peers.client.stop();
+        for caller in self.calls.matching(|state| state.method.is_endless()) {
             self.fail(net, caller, &error::stopped());
         }
         self.connections = None;
@@ -287,16 +295,77 @@ impl Handler for ApiCore {
 }
 
 impl ApiCore {
-    pub(super) fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
+    /// Authorizes a request message and passes it to its handler.
+    fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
         self.follow_store();
-        if self.keeps_ahead(net, caller, method, &message) {
+        if let Some(index) = self.auth(caller).awaited_login()
+            && self
+                .authenticator
+                .token_waits
+                .push(index, net.now(), caller, method, &message)
+        {
             return;
         }
         let services = self.services;
-        let result = match self.admits_asker(caller, method.permission()) {
+        let result = match self.auth(caller).authorize(method.permission()) {
             Ok(()) => services.call(self, net, caller, method, message),
             Err(status) => Err(status),
         };
         self.fail_if(net, caller, result);
     }
+
+    /// Dispatches the delayed messages whose logins have been applied, and fails those that have timed out.
+    pub(in crate::api) fn resume_token_waits(&mut self, net: &mut Net) {
+        if self.authenticator.token_waits.is_empty() {
+            return;
+        }
+        let applied_index = self.reads.index.pin().view().applied_index;
+        let cutoff = net.now().saturating_sub(self.settings.request_timeout);
+        for delayed in self.authenticator.token_waits.take_due(applied_index, cutoff) {
+            match delayed.is_ready(applied_index) {
+                true => self.dispatch(net, delayed.caller, delayed.method, delayed.message),
+                false => self.fail(net, delayed.caller, &error::access(AuthError::InvalidToken)),
+            }
+        }
+    }
+
+    /// Switches to the newest store, if a snapshot has replaced this core's. Called before anything is read for a
+    /// request or a reply.
+    pub(in crate::api) fn follow_store(&mut self) {
+        while self.reads.switch_store() {
+            let services = self.services;
+            services.store_replaced(self);
+            self.watches.store_replaced();
+            let Some(connections) = self.connections() else {
+                continue;
+            };
+            // Reads on the old store that wait for their clients must notice when it expires.
+            serve::spawn(async move {
+                serve::sleep(REPLACED_STORE_GRACE).await;
+                connections.with(|core, _| core.calls.wake_tasks());
+            });
+        }
+    }
+
+    /// Fails the streams that require a leader, once there has been none for a while. Called periodically.
+    pub fn end_leaderless(&mut self, net: &mut Net) {
+        if self.admission.poll_leaderless(net.now()) {
+            for caller in self
+                .calls
+                .matching(|state| state.wants_leader && !state.method.is_unary())
+            {
+                self.fail(net, caller, &error::no_leader());
+            }
+        }
+    }
+}
+
+/// The status for a malformed request of a server-streaming call.
+fn decode_error(method: Method, message: &Bytes) -> Option<Status> {
+    let decoded = match method {
+        Method::RangeStream => decode::<RangeRequest>(message.clone()).map(drop),
+        Method::Observe => decode::<LeaderRequest>(message.clone()).map(drop),
+        _ => decode::<HealthCheckRequest>(message.clone()).map(drop),
+    };
+    decoded.err().map(|error| error::stream_status(&error))
 }

@@ -1,247 +1,161 @@
-//! What a serve core asks of its log core: tokens for the answers, bounds on what is not answered, and its time-out.
+//! A serve core's client of the log core: sends requests, matches replies to their waiters, and bounds what is in
+//! flight.
 
-use super::ApiCore;
+use super::Settings;
 use super::backpressure::{WriteAdmission, WriteBackpressure};
-use super::caller::Caller;
-use super::write_queue::{WriteQueue, WriteThrottle};
+use super::read_index::ReadIndexQueue;
+use super::waiter::Waiter;
+use super::write_queue::WriteQueue;
 use crate::api::error;
 use crate::grpc::Status;
-use crate::limits::overload::THROTTLE_POLL;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
-use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
-use crate::log_core::mailbox::rpc::{self, Applied, Propose, Rpc};
-use crate::net::{Connections, Net};
-use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
+use crate::log_core::mailbox::messages::Request;
+use crate::proto::etcdserverpb::RequestHeader;
 use crate::proto::wire::{put_varint, varint_length};
 use crate::reactor::mailbox::{SendError, Sender};
-use crate::reactor::serve::{self, Notify};
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use slab::Slab;
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::time::Duration;
 
-/// Of a request id, what does not tell the member.
+/// The bits of a request id that hold the counter. The rest identify the member.
 const REQUEST_ID_MASK: u64 = (1 << 48) - 1;
 
-/// What a reply of the log core is for. Hot calls are told apart; all else waits in a task.
-pub enum Waiter {
-    /// The answer to a write.
-    Write {
-        /// Whose.
-        caller: Caller,
-        /// What has to be known of it.
-        payload: WriteRequest,
-    },
-    /// A keep-alive of a stream.
-    KeepAlive {
-        /// Whose.
-        caller: Caller,
-        /// Its number in the stream.
-        nth: u64,
-        /// The lease.
-        id: i64,
-    },
-    /// Reads that wait for the confirmation that what they will see is recent enough.
-    Reads {
-        /// In the order in which they came.
-        reads: Vec<PendingRead>,
-    },
-    /// Whatever a task asks.
-    Task {
-        /// Where it waits.
-        answer: Rc<Oneshot<Reply>>,
-        /// Whether it is a write.
-        is_write: bool,
-    },
-}
+/// The field number of `InternalRaftRequest.header`.
+const HEADER_FIELD: u32 = 100;
 
-/// A read that waits.
-pub enum PendingRead {
-    /// `Range`.
-    Range {
-        /// Whose.
-        caller: Caller,
-        /// What it asks.
-        request: RangeRequest,
-    },
-    /// `RangeStream`.
-    RangeStream {
-        /// Whose.
-        caller: Caller,
-        /// What it asks.
-        request: RangeRequest,
-    },
-    /// `Txn` that only reads.
-    Txn {
-        /// Whose.
-        caller: Caller,
-        /// What it asks.
-        request: TxnRequest,
-    },
-    /// What a task reads.
-    Task {
-        /// Where it waits.
-        answer: Rc<Oneshot<()>>,
-    },
-}
-
-impl PendingRead {
-    pub(super) fn bytes(&self) -> usize {
-        let request = match self {
-            PendingRead::Range { request, .. } | PendingRead::RangeStream { request, .. } => request.encoded_len(),
-            PendingRead::Txn { request, .. } => request.encoded_len(),
-            PendingRead::Task { .. } => 0,
-        };
-        request + size_of::<PendingRead>()
-    }
-}
-
-/// What has to be known of a write to answer it.
-pub enum WriteRequest {
-    /// `Put`.
-    Put,
-    /// `DeleteRange`.
-    Delete,
-    /// `Txn`.
-    Txn(Box<TxnRequest>),
-}
-
-/// A request for the log: an `InternalRaftRequest` with one field.
-pub struct Proposal<'a> {
-    /// The field's number.
+/// A client's write, to be wrapped in an `InternalRaftRequest` without being encoded again.
+pub(in crate::api) struct Proposal<'a> {
+    /// The field number in `InternalRaftRequest`.
     pub field: u32,
-    /// What is in it.
+    /// The encoded request.
     pub message: &'a [u8],
-    /// Bytes that the quota counts for it; 0 for what the quota does not hold back.
+    /// The cost against the backend quota; 0 if the quota does not apply.
     pub quota_bytes: usize,
 }
 
-/// An answer that a task waits for.
-pub struct Oneshot<T> {
-    answer: RefCell<Option<Result<T, Status>>>,
-    arrived: Notify,
-}
-
-impl<T> Oneshot<T> {
-    pub(super) fn new() -> Rc<Oneshot<T>> {
-        Rc::new(Oneshot {
-            answer: RefCell::new(None),
-            arrived: Notify::new(),
-        })
-    }
-
-    /// Hands the answer over.
-    pub fn complete(&self, answer: Result<T, Status>) {
-        self.answer.replace(Some(answer));
-        self.arrived.notify();
-    }
-
-    pub(super) async fn wait(&self) -> Result<T, Status> {
-        loop {
-            if let Some(answer) = self.answer.take() {
-                return answer;
-            }
-            self.arrived.notified().await;
-        }
-    }
-}
-
-/// Asks the log core on a task's behalf.
-pub async fn query<Q: Rpc>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
-    query_as(connections, question, false).await
-}
-
-/// Has the log core put a request through the log, on a task's behalf.
-pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propose) -> Result<Applied, Status> {
-    query_as(connections, proposal, true).await
-}
-
-async fn query_as<Q: Rpc>(
-    connections: &Connections<ApiCore>,
-    question: Q,
-    is_write: bool,
-) -> Result<Q::Response, Status> {
-    let answer = Oneshot::new();
-    let waiting = Waiter::Task {
-        answer: answer.clone(),
-        is_write,
-    };
-    connections.with(|core, net| core.send_request(net, waiting, |token| question.request(token)));
-    match rpc::response::<Q>(answer.wait().await?) {
-        Ok(answer) => Ok(answer),
-        Err(reason) => Err(error::dropped(reason)),
-    }
-}
-
-/// A request that the log core has not answered yet.
+/// A request that has no reply yet.
 struct InFlight {
+    /// Part of the token, so that a late reply does not match a later request with the same key.
     generation: u32,
-    waiting: Waiter,
+    waiter: Waiter,
     since: Duration,
-    /// What it takes in memory.
+    /// The size of a client's write; 0 for other requests.
     bytes: usize,
 }
 
-/// The requests of one core.
-pub(super) struct Requests {
-    waiting: Slab<InFlight>,
+/// The requests from one serve core to the log core.
+pub(in crate::api) struct LogClient {
+    to_log_core: Sender<Request, 1>,
+    /// Requests that did not fit into the mailbox. Bounded by `in_flight`, plus a few that have no reply.
+    backlog: VecDeque<Request>,
+    in_flight: Slab<InFlight>,
+    generation: u32,
+    timeout: Duration,
+
     writes: WriteBackpressure,
     queue: WriteQueue<Request>,
-    /// Whether a task polls the queue.
-    is_polled: bool,
-    generation: u32,
-    to_log_core: Sender<Request, 1>,
-    /// What the full mailbox did not take. No longer than what waits, and a few that nobody waits for.
-    backlog: VecDeque<Request>,
+    /// Whether a task polls `queue`.
+    pub(super) is_polled: bool,
+    pub(super) read_index: ReadIndexQueue,
+
+    member_id: u64,
     last_id: u64,
-    /// Room for the next proposals.
+    max_request_bytes: usize,
+    /// Log entries are split off this buffer, to avoid an allocation for each.
     entry_buffer: BytesMut,
 }
 
-impl Requests {
-    /// None yet; the ids of this core's proposals begin behind `first_id`.
-    pub fn new(
-        to_log_core: Sender<Request, 1>,
-        first_id: u64,
-        writes: WriteBackpressure,
-        backpressure: WriteThrottle,
-    ) -> Requests {
-        Requests {
-            waiting: Slab::new(),
-            writes,
-            queue: WriteQueue::new(backpressure),
-            is_polled: false,
-            generation: 0,
+impl LogClient {
+    /// The client of serve core number `core`.
+    pub(super) fn new(to_log_core: Sender<Request, 1>, settings: &Settings, core: usize) -> LogClient {
+        LogClient {
             to_log_core,
             backlog: VecDeque::new(),
-            last_id: first_id,
+            in_flight: Slab::new(),
+            generation: 0,
+            timeout: settings.request_timeout + API_LOG_CORE_GRACE,
+            writes: WriteBackpressure::new(settings.write_limits),
+            queue: WriteQueue::new(settings.write_throttle.clone()),
+            is_polled: false,
+            read_index: ReadIndexQueue::default(),
+            member_id: settings.identity.member_id,
+            last_id: settings.first_request_id.wrapping_add((core as u64) << 40),
+            max_request_bytes: settings.max_request_bytes,
             entry_buffer: BytesMut::with_capacity(API_PROPOSALS_BYTES),
         }
     }
 
-    /// Takes out what waits for the answer with this token; `None` if it was given up.
-    fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
-        let key = token as u32 as usize;
-        let in_flight = self.waiting.get(key)?;
-        (u64::from(in_flight.generation) == token >> 32).then(|| self.remove(key, now))
+    /// A request id that is unique in the cluster: the low bits of the member id, then a counter whose start differs
+    /// between cores and between restarts.
+    pub fn next_request_id(&mut self) -> u64 {
+        self.last_id = self.last_id.wrapping_add(1);
+        (self.member_id << 48) | (self.last_id & REQUEST_ID_MASK)
     }
 
-    fn remove(&mut self, key: usize, now: Duration) -> Waiter {
-        let in_flight = self.waiting.remove(key);
-        if let Waiter::Write { caller, .. } = &in_flight.waiting {
-            let waited = now.saturating_sub(in_flight.since);
-            self.writes
-                .remove(caller.call.connection.slot(), in_flight.bytes, waited);
-            self.queue.completed(in_flight.bytes);
+    /// Encodes the log entry for a proposal. Fails if it exceeds `--max-request-bytes`.
+    pub(super) fn encode_entry(&mut self, header: &RequestHeader, proposal: &Proposal<'_>) -> Result<Bytes, Status> {
+        let Proposal { field, message, .. } = *proposal;
+        let header_length = header.encoded_len();
+        let length = field_length(HEADER_FIELD, header_length) + field_length(field, message.len());
+        if length > self.max_request_bytes {
+            return Err(error::too_large());
         }
-        in_flight.waiting
+        let entry = &mut self.entry_buffer;
+        entry.reserve(length);
+        put_varint(entry, u64::from(HEADER_FIELD) << 3 | 2);
+        put_varint(entry, header_length as u64);
+        header.encode_raw(entry);
+        put_varint(entry, u64::from(field) << 3 | 2);
+        put_varint(entry, message.len() as u64);
+        entry.put_slice(message);
+        Ok(entry.split().freeze())
     }
 
-    /// Sends a request that is not answered, or has a token.
-    fn post(&mut self, request: Request) {
+    /// Decides about a new write from the connection in `slot`.
+    pub(super) fn admit_write(&self, slot: usize) -> WriteAdmission {
+        self.writes.admit(slot)
+    }
+
+    /// How many of the connections that backpressure has paused may be resumed.
+    pub(super) fn resumable_connections(&self) -> usize {
+        self.writes.resumable_connections()
+    }
+
+    pub(super) fn update_backpressure(&mut self, now: Duration) {
+        self.writes.update(now);
+    }
+
+    /// Whether a request of `bytes` bytes may be sent. The limit bounds memory use when the log core falls behind.
+    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
+        let used = self.writes.bytes();
+        (used == 0 || used + bytes <= API_WAITING_BYTES) && self.in_flight.len() < API_WAITING
+    }
+
+    /// Sends the request that `request` builds from a token. The reply with that token goes to `waiter`.
+    pub(super) fn send(&mut self, now: Duration, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
+        self.generation = self.generation.wrapping_add(1);
+        let is_write = matches!(waiter, Waiter::Write { .. });
+        if let Waiter::Write { caller, .. } = &waiter {
+            self.writes.add(caller.call.connection.slot(), bytes);
+        }
+        let key = self.in_flight.insert(InFlight {
+            generation: self.generation,
+            waiter,
+            since: now,
+            bytes,
+        });
+        let request = request((u64::from(self.generation) << 32) | key as u64);
+        if !is_write {
+            self.post(request);
+        } else if let Some(request) = self.queue.push(request, bytes, now) {
+            self.post(request);
+        }
+    }
+
+    /// Sends a request without registering a waiter.
+    pub fn post(&mut self, request: Request) {
         if !self.backlog.is_empty() {
             self.backlog.push_back(request);
             return;
@@ -252,8 +166,16 @@ impl Requests {
         }
     }
 
-    /// Sends what found no room before, and wakes the log core.
-    pub fn post_backlog(&mut self) {
+    /// Sends the queued writes that may go. Returns whether the throttle still delays some.
+    pub(super) fn release_writes(&mut self, now: Duration) -> bool {
+        while let Some(request) = self.queue.pop(now) {
+            self.post(request);
+        }
+        self.queue.is_throttled()
+    }
+
+    /// Moves the backlog into the mailbox as far as it fits, and wakes the log core.
+    pub(super) fn flush(&mut self) {
         while let Some(request) = self.backlog.pop_front() {
             if let Err(SendError::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
                 self.backlog.push_front(request);
@@ -262,193 +184,43 @@ impl Requests {
         }
         self.to_log_core.ring();
     }
-}
 
-impl ApiCore {
-    /// A request id, different from every other of the cluster: a member's ids begin with its own, and go on from a
-    /// number that differs from one life to the next.
-    pub(in crate::api) fn request_id(&mut self) -> u64 {
-        self.requests.last_id = self.requests.last_id.wrapping_add(1);
-        (self.settings.identity.member_id << 48) | (self.requests.last_id & REQUEST_ID_MASK)
+    /// Takes the waiter for a reply's token; `None` if the request has timed out.
+    pub(super) fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
+        let key = token as u32 as usize;
+        let request = self.in_flight.get(key)?;
+        (u64::from(request.generation) == token >> 32).then(|| self.remove(key, now))
     }
 
-    /// Sends a request to the log core, whose reply will find `waiting`.
-    pub(in crate::api) fn send_request(
-        &mut self,
-        net: &mut Net,
-        waiting: Waiter,
-        request: impl FnOnce(u64) -> Request,
-    ) {
-        self.send_sized(net, waiting, 0, request);
+    /// The keys of all requests in flight.
+    pub(super) fn keys(&self) -> Vec<usize> {
+        self.in_flight.iter().map(|(key, _)| key).collect()
     }
 
-    /// As `ask`, for a request of `bytes` bytes. With too much waiting already it is given up at once, so that a log
-    /// core that falls behind costs no more memory.
-    fn send_sized(&mut self, net: &mut Net, waiting: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
-        let requests = &mut self.requests;
-        let held = requests.writes.bytes();
-        let is_over_limit = held > 0 && held + bytes > API_WAITING_BYTES;
-        if is_over_limit || requests.waiting.len() >= API_WAITING {
-            return self.fail_waiter(net, waiting, &error::dropped(Dropped::TooManyRequests));
-        }
-        requests.generation = requests.generation.wrapping_add(1);
-        let is_write = matches!(waiting, Waiter::Write { .. });
-        if let Waiter::Write { caller, .. } = &waiting {
-            requests.writes.add(caller.call.connection.slot(), bytes);
-        }
-        let key = requests.waiting.insert(InFlight {
-            generation: requests.generation,
-            waiting,
-            since: net.now(),
-            bytes,
-        });
-        let request = request((u64::from(requests.generation) << 32) | key as u64);
-        if !is_write {
-            requests.post(request);
-        } else if let Some(request) = requests.queue.push(request, bytes, net.now()) {
-            requests.post(request);
-        }
+    /// The keys of the requests that have timed out.
+    pub(super) fn expired_keys(&self, now: Duration) -> Vec<usize> {
+        let expired = self
+            .in_flight
+            .iter()
+            .filter(|(_, request)| request.since + self.timeout <= now);
+        expired.map(|(key, _)| key).collect()
     }
 
-    /// Sends the queued writes that may go, and makes sure of another turn while watches delay some.
-    pub(super) fn release_writes(&mut self, net: &Net) {
-        let requests = &mut self.requests;
-        while let Some(request) = requests.queue.pop(net.now()) {
-            requests.post(request);
+    /// Removes a request in flight and returns its waiter.
+    pub(super) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
+        let InFlight {
+            waiter, since, bytes, ..
+        } = self.in_flight.remove(key);
+        if let Waiter::Write { caller, .. } = &waiter {
+            self.writes
+                .remove(caller.call.connection.slot(), bytes, now.saturating_sub(since));
+            self.queue.completed(bytes);
         }
-        if requests.queue.is_throttled()
-            && !requests.is_polled
-            && let Some(connections) = self.connections.clone()
-        {
-            requests.is_polled = true;
-            serve::spawn(async move {
-                serve::sleep(THROTTLE_POLL).await;
-                connections.with(|core, _| core.requests.is_polled = false);
-            });
-        }
-    }
-
-    /// Proposes a client's write, of which `payload` has to be known when it is answered.
-    pub(in crate::api) fn propose(
-        &mut self,
-        net: &mut Net,
-        caller: Caller,
-        proposal: &Proposal<'_>,
-        payload: WriteRequest,
-    ) -> Result<(), Status> {
-        let connection = caller.call.connection;
-        match self.requests.writes.admit(connection.slot()) {
-            WriteAdmission::Accept => {}
-            WriteAdmission::AcceptAndPause => net.pause_reading(connection),
-            WriteAdmission::Reject => return Err(error::dropped(Dropped::TooManyRequests)),
-        }
-        let Proposal { field, message, .. } = *proposal;
-        let header = self.request_header(caller)?;
-        let id = header.id;
-        let header_length = header.encoded_len();
-        let fields = [
-            field_length(HEADER_FIELD, header_length),
-            field_length(field, message.len()),
-        ];
-        let length = fields.iter().sum();
-        if length > self.settings.max_request_bytes {
-            return Err(error::too_large());
-        }
-        let entry = &mut self.requests.entry_buffer;
-        entry.reserve(length);
-        put_varint(entry, u64::from(HEADER_FIELD) << 3 | 2);
-        put_varint(entry, header_length as u64);
-        header.encode_raw(entry);
-        put_varint(entry, u64::from(field) << 3 | 2);
-        put_varint(entry, message.len() as u64);
-        entry.put_slice(message);
-        let (entry, quota_bytes) = (entry.split().freeze(), proposal.quota_bytes);
-        self.send_sized(net, Waiter::Write { caller, payload }, length, |token| {
-            Propose {
-                id,
-                payload: entry,
-                quota_bytes,
-            }
-            .request(token)
-        });
-        Ok(())
-    }
-
-    /// Reads on where reading was held for too many writes, as far as there is room for more.
-    pub(super) fn read_on(&mut self, net: &mut Net) {
-        net.resume_reading(self.requests.writes.resumable_connections());
-    }
-
-    /// Sends a request that is not answered.
-    pub(in crate::api) fn post(&mut self, request: Request) {
-        self.requests.post(request);
-    }
-
-    /// What waits for a reply, if it was not given up. What waits in a task gets it.
-    pub(in crate::api) fn take_waiting(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
-        let waiting = self.requests.take(reply.token()?, net.now())?;
-        if let Reply::Dropped { reason, .. } = reply
-            && !matches!(reason, Dropped::TooManyRequests | Dropped::NoSpace | Dropped::Stopping)
-        {
-            self.count_failure(&waiting);
-        }
-        match waiting {
-            Waiter::Task { answer, .. } => {
-                answer.complete(Ok(reply));
-                None
-            }
-            waiting => Some((waiting, reply)),
-        }
-    }
-
-    /// A request came to nothing, and was not refused.
-    fn count_failure(&self, waiting: &Waiter) {
-        let is_write = matches!(waiting, Waiter::Write { .. } | Waiter::Task { is_write: true, .. });
-        self.metrics().proposals_failed.add(u64::from(is_write));
-    }
-
-    /// A request will not be answered.
-    pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiting: Waiter, status: &Status) {
-        match waiting {
-            Waiter::Write { caller, .. } | Waiter::KeepAlive { caller, .. } => self.fail(net, caller, status),
-            Waiter::Reads { reads } => self.reads_failed(net, reads, status),
-            Waiter::Task { answer, .. } => answer.complete(Err(status.clone())),
-        }
-    }
-
-    /// The log core has ended: gives up what waits for it. Nobody else can answer, and connections end when their calls
-    /// have. What is asked on that occasion is left for the next call.
-    pub fn log_core_ended(&mut self, net: &mut Net) {
-        let keys: Vec<usize> = self.requests.waiting.iter().map(|(key, _)| key).collect();
-        for key in keys {
-            let waiting = self.requests.remove(key, net.now());
-            self.fail_waiter(net, waiting, &error::stopped());
-        }
-    }
-
-    /// Gives up requests that waited too long, as etcd's request time-out does.
-    pub fn expire_requests(&mut self, net: &mut Net) {
-        let now = net.now();
-        self.requests.writes.update(now);
-        self.resume_token_waits(net);
-        let timeout = self.settings.request_timeout + API_LOG_CORE_GRACE;
-        let waiting = self.requests.waiting.iter();
-        let late: Vec<usize> = waiting
-            .filter(|(_, in_flight)| in_flight.since + timeout <= now)
-            .map(|(key, _)| key)
-            .collect();
-        for key in late {
-            let waiting = self.requests.remove(key, now);
-            self.count_failure(&waiting);
-            self.fail_waiter(net, waiting, &error::timed_out());
-        }
+        waiter
     }
 }
 
-/// The number of `InternalRaftRequest`'s header.
-const HEADER_FIELD: u32 = 100;
-
-/// What a field of `length` bytes takes.
+/// The encoded size of a length-delimited field with `length` bytes of content.
 fn field_length(number: u32, length: usize) -> usize {
     varint_length(u64::from(number) << 3) + varint_length(length as u64) + length
 }

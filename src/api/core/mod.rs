@@ -13,37 +13,43 @@ mod backpressure;
 mod call_metrics;
 mod caller;
 mod calls;
-mod compactions;
 mod context;
+mod credentials;
 mod dispatch;
 mod horizon;
 mod keep_alives;
 mod log_client;
+mod peer_link;
 mod read_index;
+mod read_path;
 mod read_pins;
 mod renewers;
 mod request_prefix;
+mod respond;
 pub(super) mod slots;
 mod slow_log;
 pub mod spans;
 pub mod store;
+mod submit;
 mod token_wait;
+mod waiter;
 mod watch_sink;
 mod watches;
 mod write_queue;
 
-pub use authn::{Credentials, ReadTarget, all_readable};
+pub use authn::{ReadTarget, all_readable};
 pub use backpressure::WriteLimits;
 pub use caller::Caller;
+pub(super) use calls::RequestState;
 pub use context::{Context, Priority, TaskExit, unary};
-pub use log_client::{PendingRead, Proposal, Waiter, WriteRequest, query};
-pub use read_index::read_index;
+pub(super) use log_client::Proposal;
 pub use slow_log::CallProgress;
+pub use submit::{query, read_index};
+pub(super) use waiter::{PendingRead, Waiter, WriteRequest};
 pub use watches::Request as WatchesRequest;
+pub use write_queue::WriteThrottle;
 
-use super::auth::jwt;
-use super::auth::jwt::{JwtProvider, KeyFiles};
-use super::auth::passwords::Passwords;
+use super::auth::jwt::KeyFiles;
 use super::encode::Identity;
 use super::http::response::ListenerRole;
 use super::method::Method;
@@ -54,31 +60,32 @@ use crate::config::feature_gates::FeatureGates;
 use crate::config::http_access::HttpAccess;
 use crate::grpc::Status;
 use crate::http::http1;
-use crate::limits::API_PART_BYTES;
 use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::metrics::Registry;
-use crate::mvcc::index::Index;
 use crate::mvcc::readers::Readers;
-use crate::mvcc::view::View;
 use crate::net::{Connections, Exchange, Net};
+use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMember;
-use crate::peers::transport::{PeerClient, Transport};
-use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use crate::proto::etcdserverpb::ResponseHeader;
 use crate::reactor::activity::ThreadStats;
 use crate::reactor::mailbox::Sender;
-use crate::reactor::serve;
+use crate::state::compaction_hash::CompactionHasher;
+use admission::Admission;
+use authn::{Authenticator, CallAuth};
 use bytes::Bytes;
-use compactions::CompactionHashes;
-use prost::Message;
+use call_metrics::LocalMetrics;
+use calls::Calls;
+use log_client::LogClient;
+use peer_link::PeerLink;
+use read_path::ReadPath;
+use read_pins::ReadPins;
 use renewers::Renewers;
-use slots::Slots;
-use std::rc::Rc;
+use spans::Tracer;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use store::Store;
 use watches::Watches;
-pub use write_queue::WriteThrottle;
 
 /// Configuration and shared handles, the same for every serve core.
 #[derive(Clone, Debug)]
@@ -165,54 +172,38 @@ pub trait Services {
     fn turn_end(&self, core: &mut ApiCore, net: &mut Net);
 }
 
-/// The common part of one core's services.
+/// The state of the API on one serve core.
 pub struct ApiCore {
     services: &'static dyn Services,
     pub(super) settings: Settings,
-    /// The core's number.
+    /// The serve core's number.
     pub(super) number: usize,
-    pub(super) store: Arc<Store>,
-    /// The store's.
-    pub(super) index: Arc<Index<View>>,
-    pub(super) pages: PageReader,
-    pub(super) horizon: horizon::Horizon,
-    pub(super) readers: Readers,
-    reading: read_pins::Reading,
-    calls: calls::Calls,
-    /// This core's connections, for tasks; there are none yet at its start, and none any more at its end.
+    pub(super) metrics: LocalMetrics,
+    /// The handle through which tasks reach the core. `None` before `attach` and during shutdown.
     connections: Option<Connections<ApiCore>>,
-    requests: log_client::Requests,
-    confirming: read_index::Confirming,
-    leaderless: admission::Leaderless,
-    pub(super) watches: Watches,
-    ahead: Vec<token_wait::Ahead>,
-    shown: authn::Shown,
-    /// The second in which the last message came.
-    now_s: u64,
-    /// Gets that came in this turn.
-    pub(super) gets: Vec<(Caller, RangeRequest)>,
-    pub(super) renewers: Renewers,
-    pub(super) compaction_hashes: CompactionHashes,
-    /// On the core where peers' connections live, what serves them.
-    transport: Option<Transport>,
-    /// Asks other members.
-    pub(super) asker: PeerClient,
-    /// Requests that are passed on to the leader.
-    pub(super) forwards: Slots,
-    /// Hashes that are being made for other members.
-    pub(super) peer_hashes: Slots,
-    tracer: Option<spans::Tracer>,
-    /// With `--auth-token=jwt`.
-    pub(super) signed_tokens: Option<Rc<JwtProvider>>,
-    pub(super) passwords: Arc<Passwords>,
-    /// Log-ins and new passwords whose hashes are waited for.
-    pub(super) passwords_waiting: usize,
     is_stopping: bool,
+
+    // Clients.
+    admission: Admission,
+    pub(super) calls: Calls,
+    pub(super) authenticator: Authenticator,
+    pub(super) watches: Watches,
+    pub(super) renewers: Renewers,
+
+    // The store.
+    pub(super) reads: ReadPath,
+    pub(super) pins: ReadPins,
+    /// `None` while a task uses it, and on cores that do not hash compactions.
+    pub(super) compaction_hasher: Option<CompactionHasher>,
+
+    // The log core and the other members.
+    pub(super) log: LogClient,
+    pub(super) peers: PeerLink,
 }
 
 impl ApiCore {
-    /// The common part of core `number`, for `services` that read `store` through `pages`. What they ask of the log
-    /// core goes through `requests`.
+    /// The state for serve core `number`, which reads `store` through `pages` and reaches the log core through
+    /// `requests`.
     pub fn new(
         services: &'static dyn Services,
         settings: Settings,
@@ -222,124 +213,94 @@ impl ApiCore {
         requests: Sender<Request, 1>,
         readers: Readers,
     ) -> ApiCore {
-        let first_id = settings.first_request_id.wrapping_add((number as u64) << 40);
-        let index = store.index().clone();
-        let watches = Watches::new(&settings, number, index.pin().view().revision);
+        let metrics = LocalMetrics::new(settings.metrics.clone(), number);
+        let revision = store.index().pin().view().revision;
         ApiCore {
             services,
             number,
-            store,
-            index,
-            pages,
-            horizon: horizon::Horizon::default(),
-            readers,
-            reading: Default::default(),
-            calls: Default::default(),
             connections: None,
-            requests: log_client::Requests::new(
-                requests,
-                first_id,
-                backpressure::WriteBackpressure::new(settings.write_limits),
-                settings.write_throttle.clone(),
-            ),
-            confirming: Default::default(),
-            leaderless: Default::default(),
-            watches,
-            ahead: Vec::new(),
-            shown: Default::default(),
-            now_s: 0,
-            gets: Vec::new(),
-            renewers: Default::default(),
-            compaction_hashes: Default::default(),
-            transport: None,
-            asker: PeerClient::new(settings.local.clone()),
-            forwards: Slots::default(),
-            peer_hashes: Slots::default(),
-            tracer: None,
-            signed_tokens: None,
-            passwords: Arc::new(Passwords::new(settings.access.bcrypt_cost)),
-            passwords_waiting: 0,
             is_stopping: false,
+            admission: Admission::new(settings.standing.clone(), settings.election_timeout),
+            calls: Calls::new(settings.slow_request_threshold, metrics.clone()),
+            authenticator: Authenticator::new(&settings),
+            watches: Watches::new(&settings, number, revision),
+            renewers: Renewers::default(),
+            reads: ReadPath::new(store, pages),
+            pins: ReadPins::new(readers, number, metrics.clone()),
+            compaction_hasher: None,
+            log: LogClient::new(requests, &settings, number),
+            peers: PeerLink::new(settings.local.clone()),
+            metrics,
             settings,
         }
     }
 
-    /// Tells the services the connections they serve.
+    /// Gives the core the handle to itself and its connections, which tasks need.
     pub fn attach(&mut self, connections: Connections<ApiCore>) {
         self.connections = Some(connections);
     }
 
-    /// Users' tokens are signed, with the keys in these files.
+    /// Enables or disables distributed tracing.
+    pub fn trace(&mut self, tracer: Option<Tracer>) {
+        self.calls.tracer = tracer;
+    }
+
+    /// Issues and verifies JWTs with the keys in `files`, if `--auth-token` selects them.
     pub fn sign_tokens(&mut self, files: KeyFiles) {
-        let TokenKind::Jwt(JwtConfig { life, .. }) = self.settings.access.tokens else {
-            return;
-        };
-        let signed = Rc::new(JwtProvider::new(&files, life));
-        serve::spawn(jwt::reload_periodically(Rc::downgrade(&signed), files));
-        self.signed_tokens = Some(signed);
+        if let TokenKind::Jwt(JwtConfig { life, .. }) = self.settings.access.tokens {
+            self.authenticator.enable_jwt(files, life);
+        }
     }
 
-    /// Gives the services of the core where peers' connections live what serves those.
+    /// Makes this core pass raft connections to `transport`.
     pub fn serve_peers(&mut self, transport: Transport) {
-        self.transport = Some(transport);
+        self.peers.set_transport(transport);
     }
 
-    /// When the watches have to be looked at even if nothing happens.
+    /// When the next timer of the watches is due.
     pub fn next_watch_tick(&self) -> Option<Duration> {
         self.watches.next_tick()
     }
 
-    /// The time of `next_watch_tick` may have come.
+    /// Runs the timer of the watches if it is due.
     pub fn watch_tick(&mut self, now: Duration) {
         self.watches.tick(now);
     }
 
-    /// The connections, for a task; `None` when the core ends.
-    pub(super) fn connections(&self) -> Option<Connections<ApiCore>> {
-        self.connections.clone()
+    /// Trims the page cache if the store has shrunk, and updates the memory gauges. Called periodically.
+    pub fn count_memory(&self, net: &Net) {
+        self.reads.pages.shed(self.reads.index.pin().view());
+        let (metrics, pages) = (&*self.metrics, self.reads.pages.cache().usage());
+        let (used, limits) = net.memory();
+        metrics.answers.set(used.responses, limits.responses);
+        metrics.requests.set(used.requests, limits.requests);
+        metrics.page_cache.set(pages.bytes, pages.capacity);
+        metrics.page_hits.set(pages.hits);
+        metrics.page_misses.set(pages.misses);
     }
 
-    /// Whether the core shuts down.
+    /// Whether the core is shutting down.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
     }
 
-    /// A header as of the newest view.
+    /// The handle for a new task; `None` during shutdown.
+    pub(super) fn connections(&self) -> Option<Connections<ApiCore>> {
+        self.connections.clone()
+    }
+
+    /// Authentication and authorization for one call.
+    pub(super) fn auth(&self, caller: Caller) -> CallAuth<'_> {
+        CallAuth {
+            authenticator: &self.authenticator,
+            calls: &self.calls,
+            index: &self.reads.index,
+            caller,
+        }
+    }
+
+    /// A response header for the newest view.
     pub(super) fn header(&self) -> ResponseHeader {
-        self.settings.identity.header_of(self.index.pin().view())
-    }
-
-    /// Answers a unary call.
-    pub(super) fn respond(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
-        let length = message.encoded_len();
-        if length > API_PART_BYTES {
-            let sent = self.respond_bytes(net, caller, &message.encode_to_vec());
-            // The write has taken effect, and "too many requests" would say that it has not.
-            let is_write = self
-                .state(caller)
-                .is_some_and(|state| state.method.has_long_write_response());
-            let sent = sent.map_err(|status| if is_write { super::error::timed_out() } else { status });
-            return self.fail_if(net, caller, sent);
-        }
-        self.reply(net, caller, length, |out| message.encode_raw(out));
-    }
-
-    /// Answers a unary call at once with a short message of `length` bytes, which `write` appends.
-    pub(super) fn reply(&mut self, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        // A call that is gone meanwhile needs no answer.
-        let _ = caller.reply(net, length, write);
-        self.complete_ok(net, caller, length);
-    }
-
-    /// Ends a call with a status.
-    pub(super) fn fail(&mut self, net: &mut Net, caller: Caller, status: &Status) {
-        let _ = caller.finish(net, status);
-        self.forget(net, caller, Err(status));
-    }
-
-    pub(super) fn fail_if(&mut self, net: &mut Net, caller: Caller, result: Result<(), Status>) {
-        if let Err(status) = result {
-            self.fail(net, caller, &status);
-        }
+        self.settings.identity.header_of(self.reads.index.pin().view())
     }
 }

@@ -1,81 +1,97 @@
-//! Which revisions this core's long reads are at, so that compactions keep what they need, and how long they wait for
-//! it.
+//! The revisions that a serve core pins against compaction, and how long a compaction waits for them.
 //!
-//! A compaction waits for a read, and never for who asked for it: what a client holds open must not keep a member from
-//! its upkeep. So a read lets go as soon as it has read all it needs, and between the chunks of a stream. One that is
-//! in the middle of a message when a compaction passes it has [`COMPACTION_READER_GRACE`]; then it reads the rest at once
-//! and holds that for its caller, and is ended where there is no memory for it.
+//! A compaction waits for reads but never for their clients, so that a stalled client cannot block a member's
+//! maintenance. A read therefore unpins as soon as it has read everything, and between the chunks of a stream. A read
+//! that is in the middle of a message when a compaction passes it gets [`crate::limits::COMPACTION_READER_GRACE`]. After
+//! that it reads and buffers the rest at once, or fails if there is no memory for that.
 
-use super::ApiCore;
-use crate::limits::COMPACTION_READER_GRACE;
-use crate::reactor::serve;
+use super::call_metrics::LocalMetrics;
+use crate::mvcc::readers::Readers;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The long reads of a core.
-#[derive(Default)]
-pub(super) struct Reading {
-    /// How many are at each main revision.
-    at: BTreeMap<i64, usize>,
-    /// The newest compaction for whose sake reads were given a time.
+/// The pinned revisions of one serve core. The lowest is published to the log core.
+pub(in crate::api) struct ReadPins {
+    /// Shared with the log core and the other serve cores.
+    pub readers: Readers,
+    /// This core's slot in `readers`.
+    core: usize,
+    /// The number of reads at each main revision.
+    counts: BTreeMap<i64, usize>,
+    /// The last compaction that needs no more hashing, if this core hashes compactions.
+    hashed_through: Option<i64>,
+    /// The newest compaction for which a deadline was started.
     awaited: i64,
-    /// Reads below this main revision have had theirs.
+    /// Reads below this main revision have passed their deadline.
     overdue: Rc<Cell<i64>>,
+    metrics: LocalMetrics,
 }
 
-impl Reading {
-    /// The revision below which reads are not to wait for their callers any more, now and later.
-    pub fn overdue(&self) -> Rc<Cell<i64>> {
-        self.overdue.clone()
-    }
-}
-
-impl ApiCore {
-    /// Notes a read in slices at a main revision: compaction keeps what it needs.
-    pub(in crate::api) fn begin_reading(&mut self, at_main: i64) {
-        *self.reading.at.entry(at_main).or_default() += 1;
-        self.metrics().long_reads.add(1);
-        self.publish_reading();
+impl ReadPins {
+    pub(super) fn new(readers: Readers, core: usize, metrics: LocalMetrics) -> ReadPins {
+        ReadPins {
+            readers,
+            core,
+            counts: BTreeMap::new(),
+            hashed_through: None,
+            awaited: 0,
+            overdue: Rc::default(),
+            metrics,
+        }
     }
 
-    /// A read noted with `begin_reading` is over.
-    pub(in crate::api) fn end_reading(&mut self, at_main: i64) {
-        if let Some(count) = self.reading.at.get_mut(&at_main) {
+    /// Keeps compaction from removing the records that are visible at `at_main`.
+    pub fn pin(&mut self, at_main: i64) {
+        *self.counts.entry(at_main).or_default() += 1;
+        self.metrics.long_reads.add(1);
+        self.publish();
+    }
+
+    /// Undoes one `pin`.
+    pub fn unpin(&mut self, at_main: i64) {
+        if let Some(count) = self.counts.get_mut(&at_main) {
             *count -= 1;
-            self.settings.metrics.core(self.number).long_reads.subtract(1);
+            self.metrics.long_reads.subtract(1);
             if *count == 0 {
-                self.reading.at.remove(&at_main);
+                self.counts.remove(&at_main);
             }
         }
-        self.publish_reading();
+        self.publish();
     }
 
-    /// Says what this core keeps from being removed: what its reads need, and what is still to be hashed.
-    pub(in crate::api) fn publish_reading(&self) {
-        let lowest = self.reading.at.keys().next().copied().unwrap_or(i64::MAX);
-        let hashed = self.compaction_hashes.through.unwrap_or(i64::MAX);
-        self.readers.set(self.number, lowest.min(hashed));
+    pub fn hashed_through(&self) -> Option<i64> {
+        self.hashed_through
     }
 
-    /// Something was published: if it is a compaction that waits for reads of this core, their time begins.
-    pub(in crate::api) fn start_read_deadline(&mut self) {
-        let compacted = self.index.pin().view().compact_revision;
-        let lowest = self.reading.at.keys().next();
-        if self.reading.awaited >= compacted || lowest.is_none_or(|lowest| *lowest >= compacted) {
-            return;
+    /// Keeps compactions after `revision` from removing anything until they are hashed.
+    pub fn set_hashed_through(&mut self, revision: i64) {
+        self.hashed_through = Some(revision);
+        self.publish();
+    }
+
+    fn publish(&self) {
+        let lowest = self.counts.keys().next().copied().unwrap_or(i64::MAX);
+        self.readers
+            .set(self.core, lowest.min(self.hashed_through.unwrap_or(i64::MAX)));
+    }
+
+    /// Returns true once per compaction that waits for reads of this core: their deadline starts then.
+    pub(super) fn start_deadline(&mut self, compact_revision: i64) -> bool {
+        let is_blocked = self
+            .counts
+            .keys()
+            .next()
+            .is_some_and(|lowest| *lowest < compact_revision);
+        let is_new = is_blocked && self.awaited < compact_revision;
+        if is_new {
+            self.awaited = compact_revision;
         }
-        let Some(connections) = self.connections.clone() else {
-            return;
-        };
-        self.reading.awaited = compacted;
-        serve::spawn(async move {
-            serve::sleep(COMPACTION_READER_GRACE).await;
-            connections.with(|core, _| {
-                core.reading.overdue.set(compacted);
-                // Those that wait for their callers look again.
-                core.calls.wake_tasks();
-            });
-        });
+        is_new
+    }
+
+    /// The revision below which reads must stop waiting for their clients. The cell is updated as deadlines pass.
+    pub(super) fn overdue(&self) -> &Rc<Cell<i64>> {
+        &self.overdue
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
-use super::ApiCore;
 use super::call_metrics::CallTimes;
-use super::request_prefix;
+use super::request_prefix::{RequestPrefixes, is_slow_logged};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::limits::API_SLOW_LINES_PER_SECOND;
+use crate::metrics::CoreMetrics;
 use std::time::Duration;
 use tracing::field;
 
@@ -30,7 +30,7 @@ pub enum CallProgress {
 
 /// Limits the log lines per second.
 #[derive(Default)]
-pub(super) struct SlowLogLimiter {
+struct SlowLogLimiter {
     /// The start of the current one-second window.
     since: Duration,
     logged: u32,
@@ -67,9 +67,9 @@ struct Phases {
 }
 
 impl Phases {
-    fn of(is_read: bool, received: Duration, took: Duration, decided: CallProgress) -> Phases {
+    fn of(is_read: bool, received: Duration, took: Duration, progress: CallProgress) -> Phases {
         let answering = |at: Duration| Some((received + took).saturating_sub(at));
-        match decided {
+        match progress {
             CallProgress::Readable(at) => Phases {
                 confirming: Some(at.saturating_sub(received)),
                 answering: answering(at),
@@ -97,37 +97,73 @@ impl Phases {
     }
 }
 
-impl ApiCore {
-    /// Tells of a call that took long: it ended `now` with an answer of so many bytes, or with an error.
+/// A call that exceeded the threshold.
+pub(super) struct SlowCall<'a> {
+    pub tag: usize,
+    pub method: Method,
+    pub times: CallTimes,
+    pub progress: CallProgress,
+    /// The size of the response, or the error.
+    pub result: Result<usize, &'a Status>,
+}
+
+/// The slow request log of one serve core.
+pub(super) struct SlowLog {
+    /// `--warning-apply-duration`.
+    threshold: Duration,
+    prefixes: RequestPrefixes,
+    limiter: SlowLogLimiter,
+}
+
+impl SlowLog {
+    pub fn new(threshold: Duration) -> SlowLog {
+        SlowLog {
+            threshold,
+            prefixes: RequestPrefixes::default(),
+            limiter: SlowLogLimiter::default(),
+        }
+    }
+
+    /// Keeps the start of a request, in case its call turns out slow.
+    pub fn record_request(&mut self, tag: usize, method: Method, request: &[u8]) {
+        if is_slow_logged(method) {
+            self.prefixes.record(tag, request);
+        }
+    }
+
+    pub fn is_slow(&self, times: &CallTimes, now: Duration) -> bool {
+        times.took(now) > self.threshold
+    }
+
+    /// Counts and logs a slow call that completed `now`.
     #[cold]
-    pub(super) fn tell_slow(
-        &mut self,
-        key: usize,
-        method: Method,
-        times: &CallTimes,
-        decided: CallProgress,
-        now: Duration,
-        result: Result<usize, &Status>,
-    ) {
-        if !request_prefix::is_slow_logged(method) {
+    pub fn log(&mut self, call: SlowCall<'_>, now: Duration, metrics: &CoreMetrics) {
+        let SlowCall {
+            tag,
+            method,
+            times,
+            progress,
+            result,
+        } = call;
+        if !is_slow_logged(method) {
             return;
         }
-        self.metrics().slow.add(1);
-        let Some(suppressed) = self.calls.slow_lines.admit(now) else {
+        metrics.slow.add(1);
+        let Some(suppressed) = self.limiter.admit(now) else {
             return;
         };
-        let is_read = method == Method::Range || matches!(decided, CallProgress::Readable(_));
+        let is_read = method == Method::Range || matches!(progress, CallProgress::Readable(_));
         let took = times.took(now);
-        let phases = Phases::of(is_read, times.received, took, decided);
+        let phases = Phases::of(is_read, times.received, took, progress);
         tracing::warn!(
             took = ?took,
-            "expected-duration" = ?self.settings.slow_request_threshold,
+            "expected-duration" = ?self.threshold,
             prefix = match method {
                 Method::Range => "read-only range ",
                 _ if is_read => "read-only txn ",
                 _ => "",
             },
-            request = self.calls.prefixes.text(key, method),
+            request = self.prefixes.text(tag, method),
             response = result.map(|length| format!("size:{length}")).unwrap_or_default(),
             error = result.err().map(|status| &*status.message),
             confirming = phases.confirming.map(field::debug),
@@ -168,13 +204,13 @@ mod tests {
             (false, applied(SECOND), [None, Some(2), Some(1), Some(2)]),
             (false, applied(9 * SECOND), [None, Some(0), Some(3), Some(2)]),
         ];
-        for (is_read, decided, expected) in table {
-            let phases = Phases::of(is_read, SECOND, 5 * SECOND, decided);
+        for (is_read, progress, expected) in table {
+            let phases = Phases::of(is_read, SECOND, 5 * SECOND, progress);
             let found = [phases.confirming, phases.logging, phases.applying, phases.answering];
             assert_eq!(
                 found,
                 expected.map(|seconds| seconds.map(|seconds| seconds * SECOND)),
-                "{decided:?}"
+                "{progress:?}"
             );
         }
     }

@@ -4,7 +4,6 @@
 //! configured rate per million. The decision is made when the call starts. Spans go to the exporter through a mailbox,
 //! and are dropped if it is full.
 
-use super::ApiCore;
 use super::call_metrics::CallTimes;
 use crate::api::method::Method;
 use crate::grpc::{Code, Metadata, Status};
@@ -92,6 +91,29 @@ impl Tracer {
             })
         })
     }
+
+    /// Emits the span of a call that completed `now`.
+    pub(super) fn end_span(
+        &mut self,
+        span_context: Box<SpanContext>,
+        method: Method,
+        times: &CallTimes,
+        now: Duration,
+        error: Option<&Status>,
+    ) {
+        let ended = SystemTime::now();
+        let took = now.saturating_sub(times.started);
+        let span = Span {
+            span_context,
+            method,
+            began: ended.checked_sub(took).unwrap_or(ended),
+            ended,
+            code: error.map_or(Code::Ok, |status| status.code),
+            message: error.map(|status| status.message.to_string()).unwrap_or_default(),
+        };
+        // The exporter polls the mailbox, so there is no need to wake it.
+        let _ = self.spans.push(SPANS_LANE, span);
+    }
 }
 
 /// Parses a `traceparent`: version, trace id, span id and flags, in hexadecimal. `None` if it is malformed.
@@ -127,37 +149,6 @@ fn parse_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
         *byte = digit(digits[0])? << 4 | digit(digits[1])?;
     }
     Some(bytes)
-}
-
-impl ApiCore {
-    /// Has calls traced from now on.
-    pub fn trace(&mut self, tracer: Option<Tracer>) {
-        self.tracer = tracer;
-    }
-
-    /// A call that has a span is over `now`.
-    pub(super) fn end_span(
-        &mut self,
-        span_context: Box<SpanContext>,
-        method: Method,
-        times: &CallTimes,
-        now: Duration,
-        error: Option<&Status>,
-    ) {
-        let Some(tracer) = &mut self.tracer else { return };
-        let ended = SystemTime::now();
-        let took = now.saturating_sub(times.started);
-        let span = Span {
-            span_context,
-            method,
-            began: ended.checked_sub(took).unwrap_or(ended),
-            ended,
-            code: error.map_or(Code::Ok, |status| status.code),
-            message: error.map(|status| status.message.to_string()).unwrap_or_default(),
-        };
-        // Nobody is woken for it.
-        let _ = tracer.spans.push(SPANS_LANE, span);
-    }
 }
 
 #[cfg(test)]

@@ -3,12 +3,11 @@
 //! Each store links to its successor, so all cores switch at the same moment: a client that has seen data of the new
 //! store on one core finds it on every other. Reads in flight may finish on the old store for a limited time.
 
-use super::ApiCore;
 use crate::io::disk::DiskError;
 use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
 use crate::mvcc::index::Index;
 use crate::mvcc::view::View;
-use crate::reactor::serve::{self, PageFile};
+use crate::reactor::serve::PageFile;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -45,7 +44,7 @@ impl Store {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("free".to_string()).spawn(free) {
-            tracing::warn!("no thread frees the state that was replaced, but a core that serves: {error}");
+            tracing::warn!("failed to spawn the cleanup thread; freeing the old store on a serve core: {error}");
         }
     }
 
@@ -69,32 +68,9 @@ impl Store {
         let next = self.next.get();
         next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_GRACE)
     }
-}
 
-impl ApiCore {
-    /// Goes on with the store that took the place of this core's, if one did. Asked before anything is read for a
-    /// request or a reply that came.
-    pub(in crate::api) fn follow_store(&mut self) {
-        while let Some((next, _)) = self.store.next.get() {
-            let next = next.clone();
-            self.index = next.index.clone();
-            self.pages = self.pages.of_file(&next.file);
-            self.store = next;
-            let services = self.services;
-            services.store_replaced(self);
-            self.watches.store_replaced();
-            self.end_old_reads();
-        }
-    }
-
-    /// Wakes the reads that wait for their callers once they have to end.
-    fn end_old_reads(&self) {
-        let Some(connections) = self.connections.clone() else {
-            return;
-        };
-        serve::spawn(async move {
-            serve::sleep(REPLACED_STORE_GRACE).await;
-            connections.with(|core, _| core.calls.wake_tasks());
-        });
+    /// The store that has replaced this one, if any.
+    pub(super) fn successor(&self) -> Option<&Arc<Store>> {
+        self.next.get().map(|(next, _)| next)
     }
 }

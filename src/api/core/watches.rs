@@ -1,14 +1,11 @@
 //! The watches of one serve core: its hub, and the gRPC streams that carry the hub's messages.
 
+use super::Settings;
 use super::caller::Caller;
+use super::read_pins::ReadPins;
 use super::watch_sink::Sink;
 use super::write_queue::WriteThrottle;
-use super::{ApiCore, Settings};
-use crate::api::error;
-use crate::api::method::Method;
 use crate::api::read::records::PageReader;
-use crate::auth::{AuthError, Permissions};
-use crate::grpc::Status;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::metrics::CoreMetrics;
 use crate::mvcc::index::Index;
@@ -21,7 +18,7 @@ use std::cell::RefMut;
 use std::time::{Duration, Instant};
 
 /// The watch hub with its streams and scheduling state.
-pub struct Watches {
+pub(in crate::api) struct Watches {
     hub: Hub,
     /// The call of each stream, indexed by call tag.
     callers: Vec<Option<Caller>>,
@@ -214,7 +211,7 @@ impl Watches {
     }
 
     /// Cancels each watch for which `reason`, given its stream, key and `range_end`, returns a cancel reason.
-    fn end(
+    pub fn cancel_if(
         &mut self,
         net: &mut Net,
         view: &View,
@@ -284,85 +281,25 @@ impl Watches {
             sends.per_event.observe(per_event, with_events);
         }
     }
-}
 
-impl ApiCore {
-    /// Keeps compactions from removing the oversized revisions that are being streamed, as long as for other reads.
-    pub(in crate::api) fn protect_streamed_revisions(&mut self) {
-        let wanted = self.watches.hub.reads_at();
-        let wanted = wanted.map(|at_main| at_main.max(self.reading.overdue().get()));
-        let before = std::mem::replace(&mut self.watches.reads_at, wanted);
+    /// Records the auth revision of the newest view. Returns whether it has changed.
+    pub fn update_auth_revision(&mut self, revision: Option<u64>) -> bool {
+        std::mem::replace(&mut self.permitted_at, revision) != revision
+    }
+
+    /// Pins the oversized revisions that are being streamed, under the same deadline as other reads. Returns whether
+    /// the pin has moved.
+    pub fn pin_streamed_revisions(&mut self, pins: &mut ReadPins, index: &Index<View>) -> bool {
+        let wanted = self.hub.reads_at().map(|at_main| at_main.max(pins.overdue().get()));
+        let before = std::mem::replace(&mut self.reads_at, wanted);
         if before == wanted {
-            return;
+            return false;
         }
-        wanted.into_iter().for_each(|at_main| self.begin_reading(at_main));
-        // A compaction that was published before the registration may have begun to remove.
-        let removed = self
-            .index
-            .pin()
-            .view()
-            .compact_revision
-            .min(self.watches.protected_from);
-        self.watches.protected_from = wanted.map_or(i64::MAX, |at_main| at_main.max(removed));
-        before.into_iter().for_each(|at_main| self.end_reading(at_main));
-        self.start_read_deadline();
+        wanted.into_iter().for_each(|at_main| pins.pin(at_main));
+        // A compaction that was published before the pin may already be removing records.
+        let removed = index.pin().view().compact_revision.min(self.protected_from);
+        self.protected_from = wanted.map_or(i64::MAX, |at_main| at_main.max(removed));
+        before.into_iter().for_each(|at_main| pins.unpin(at_main));
+        true
     }
-
-    /// Why a caller may not watch these keys, in the words of etcd's library; `None` if it may.
-    pub(in crate::api) fn refuses_watch(&mut self, caller: Caller, key: &[u8], range_end: &[u8]) -> Option<String> {
-        let index = self.index.clone();
-        let pinned = index.pin();
-        let permissions = pinned.view().permissions.as_ref()?;
-        // The smallest key stands for none.
-        let key = if key.is_empty() { b"\0" } else { key };
-        let (watcher, permitted) = match self.asker(caller, permissions) {
-            Ok(asker) => (
-                (asker.revision != 0).then(|| asker.name.into()),
-                asker.may_read(key, range_end),
-            ),
-            Err(error) => (None, Err(error)),
-        };
-        // An expired token refuses this watch only: the earlier ones on the stream keep their user.
-        if let Some(state) = self.state(caller).filter(|_| watcher.is_some()) {
-            state.watcher = watcher;
-        }
-        permitted.err().map(reason)
-    }
-
-    /// Finds the users of streams whose watches were created while authentication was off.
-    fn identify_watchers(&mut self, permissions: &Permissions) {
-        let unidentified = self
-            .calls
-            .which(|state| state.method == Method::Watch && state.watcher.is_none());
-        for caller in unidentified {
-            let asker = self.asker(caller, permissions).ok().filter(|asker| asker.revision != 0);
-            let watcher = asker.map(|asker| asker.name.into());
-            if let Some(state) = self.state(caller) {
-                state.watcher = watcher;
-            }
-        }
-    }
-
-    /// Ends watches whose users may not read their keys any more. etcd looks when they begin alone.
-    pub(in crate::api) fn end_forbidden_watches(&mut self, net: &mut Net, view: &View) {
-        let revision = view.permissions.as_ref().map(|permissions| permissions.revision());
-        if std::mem::replace(&mut self.watches.permitted_at, revision) == revision {
-            return;
-        }
-        let Some(permissions) = &view.permissions else { return };
-        self.identify_watchers(permissions);
-        let metrics = self.settings.metrics.core(self.number);
-        let calls = &self.calls;
-        self.watches.end(net, view, metrics, |stream, key, range_end| {
-            let watcher = calls.by_tag(stream).and_then(|state| state.watcher.as_deref());
-            let asker = watcher.map_or(permissions.anonymous(), |name| permissions.user(name));
-            asker.may_read(key, range_end).err().map(reason)
-        });
-    }
-}
-
-/// A refusal as Go prints the status that stands for it.
-fn reason(refusal: AuthError) -> String {
-    let Status { code, message } = error::access(refusal);
-    format!("rpc error: code = {code:?} desc = {message}")
 }

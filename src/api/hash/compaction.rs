@@ -68,37 +68,35 @@ async fn hash(
 
 /// Makes this core hash every compaction from now on.
 pub fn enable(core: &mut ApiCore) {
-    let compacted = |core: &ApiCore| Some(core.index.pin().view().compact_revision);
     // Retry until the pin is stable: a compaction published before it may already be removing records.
-    while core.compaction_hashes.through != compacted(core) {
-        core.compaction_hashes.through = compacted(core);
-        core.publish_reading();
+    while core.pins.hashed_through() != Some(core.reads.compact_revision()) {
+        core.pins.set_hashed_through(core.reads.compact_revision());
     }
-    core.compaction_hashes.hasher = core.compaction_hashes.through.map(CompactionHasher::new);
+    core.compaction_hasher = core.pins.hashed_through().map(CompactionHasher::new);
 }
 
 /// Starts over after the store was replaced. A hash in progress on the old store stops by itself and restarts then.
 pub(in crate::api) fn restart(core: &mut ApiCore) {
-    if core.compaction_hashes.hasher.is_some() {
+    if core.compaction_hasher.is_some() {
         enable(core);
     }
 }
 
 /// Starts hashing the next compaction, if there is one and no hash is in progress.
 pub(in crate::api) fn poll(core: &mut ApiCore) {
-    let Some(hasher) = core.compaction_hashes.hasher.take() else {
+    let Some(hasher) = core.compaction_hasher.take() else {
         return;
     };
-    let next = core.readers.compactions().after(hasher.through());
+    let next = core.pins.readers.compactions().after(hasher.through());
     let (Some(next), Some(connections)) = (next, core.connections()) else {
-        core.compaction_hashes.hasher = Some(hasher);
+        core.compaction_hasher = Some(hasher);
         return;
     };
-    let (store, pages) = (core.store.clone(), core.pages.clone());
+    let (store, pages) = (core.reads.store.clone(), core.reads.pages.clone());
     serve::spawn_background(async move {
         let started_at = Instant::now();
         let check_open = || {
-            let is_current = |core: &ApiCore| !core.is_stopping() && Arc::ptr_eq(&core.store, &store);
+            let is_current = |core: &ApiCore| !core.is_stopping() && Arc::ptr_eq(&core.reads.store, &store);
             if !connections.with(|core, _| is_current(core)) {
                 return Err(TaskExit::CallClosed);
             }
@@ -120,7 +118,7 @@ fn compaction_hashed(
     revision: i64,
     hashed: Result<(CompactionHasher, KvHash), TaskExit>,
 ) {
-    if !Arc::ptr_eq(store, &core.store) {
+    if !Arc::ptr_eq(store, &core.reads.store) {
         enable(core);
     } else {
         let hasher = match hashed {
@@ -131,7 +129,7 @@ fn compaction_hashed(
                     "compact-revision" = hash.compact_revision,
                     "storing new hash"
                 );
-                core.readers.compactions().record_hash(hash);
+                core.pins.readers.compactions().record_hash(hash);
                 hasher
             }
             Err(_) => {
@@ -139,10 +137,9 @@ fn compaction_hashed(
                 CompactionHasher::new(revision)
             }
         };
-        core.compaction_hashes.through = Some(revision);
-        core.compaction_hashes.hasher = Some(hasher);
-        core.publish_reading();
+        core.compaction_hasher = Some(hasher);
+        core.pins.set_hashed_through(revision);
     }
-    core.post(Request::CompactionHashed);
+    core.log.post(Request::CompactionHashed);
     poll(core);
 }

@@ -6,7 +6,6 @@ use super::core::store::Store;
 use super::core::{ApiCore, Caller, Priority, TaskExit, all_readable};
 use super::encode::encode;
 use super::error;
-
 use super::read::records::PageReader;
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
@@ -36,8 +35,8 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
         hash_revision: hash.revision,
     };
     // As in etcd, the stored hash of a compaction at this revision takes precedence.
-    if let Some(stored_hash) = core.readers.compactions().hash_at(request.revision) {
-        let header = core.settings.identity.header_of(core.index.pin().view());
+    if let Some(stored_hash) = core.pins.readers.compactions().hash_at(request.revision) {
+        let header = core.settings.identity.header_of(core.reads.index.pin().view());
         core.respond(net, caller, &response(Some(header), stored_hash));
         return Ok(());
     }
@@ -57,7 +56,7 @@ pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: B
 
 /// The core's current store and page reader.
 pub(super) fn source(core: &ApiCore) -> Source {
-    (core.store.clone(), core.pages.clone())
+    (core.reads.store.clone(), core.reads.pages.clone())
 }
 
 /// Responds with the hash of the history up to `revision`, or of all of it for 0.
@@ -68,7 +67,7 @@ fn hash_history(
     revision: i64,
     encode_response: impl FnOnce(Option<ResponseHeader>, KvHash) -> Bytes + 'static,
 ) -> Result<(), Status> {
-    let view = core.index.clone().pin().view().clone();
+    let view = core.reads.index.clone().pin().view().clone();
     let header = Some(core.settings.identity.header_of(&view));
     let hasher = KvHasher::new(revision, all_readable(&view)).map_err(|error| error::status(&error))?;
     // Records at the compact revision are hashed according to the index as of that revision, so pin it.
@@ -96,7 +95,7 @@ pub(super) type Source = (Arc<Store>, PageReader);
 pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
     if let Err(TaskExit::Corrupt(description)) = read {
         let description = description.clone();
-        connections.with(|core, _| core.post(Request::Corrupt { description }));
+        connections.with(|core, _| core.log.post(Request::Corrupt { description }));
     }
 }
 

@@ -181,7 +181,7 @@ impl EndpointRequest {
             (Endpoint::Metrics, status) => {
                 let body = metrics::render(core, status.ok());
                 // As in etcd, a scrape does not include itself in the count.
-                core.metrics().scrapes.add(1);
+                core.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)
             }
             (Endpoint::Version, Ok(status)) => version(core, status),
@@ -194,7 +194,7 @@ impl EndpointRequest {
                     Ok(status) => health::problem(status, &excluded, serializable),
                     Err(error) => Some(format!("RANGE ERROR:{}", error.message)),
                 };
-                let metrics = core.metrics();
+                let metrics = &core.metrics;
                 metrics.ranges.add(HEALTH_RANGES);
                 let answered = match problem {
                     Some(_) => &metrics.unhealthy,
@@ -227,7 +227,7 @@ fn check(
     });
     let results: Vec<_> = results.collect();
     for (check, result) in results.iter().filter(|(check, _)| kind.checks().contains(check)) {
-        let metrics = core.metrics();
+        let metrics = &core.metrics;
         metrics.count_check(health::check_number(kind, *check), result.is_ok());
         metrics.ranges.add(if check.reads() { HEALTH_RANGES } else { 0 });
     }

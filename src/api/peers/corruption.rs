@@ -187,7 +187,7 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
     tracing::info!("starting compact hash check");
     let Some(status) = cx.status().await else { return };
     let unchecked: Vec<KvHash> = cx.connections.with(|core, _| {
-        let hashes = core.readers.compactions().hashes();
+        let hashes = core.pins.readers.compactions().hashes();
         hashes.take_while(|hash| hash.revision > *checked).collect()
     });
     let mut count = 0;

@@ -4,7 +4,6 @@ use crate::api::core::slots::Slot;
 use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::grpc::Status;
-use crate::limits::API_FORWARDS;
 use crate::limits::transport::LEADER_RETRY_DELAY;
 use crate::log_core::mailbox::messages::{Dropped, LeaderAddress, MemberError};
 use crate::log_core::mailbox::rpc;
@@ -37,10 +36,10 @@ impl Forward {
         if core.is_stopping() {
             return Err(error::stopped());
         }
-        let slot = core.forwards.take(API_FORWARDS);
+        let slot = core.peers.forward_slot();
         Ok(Forward {
             connections: connections.clone(),
-            asker: core.asker.clone(),
+            asker: core.peers.client.clone(),
             deadline: Instant::now() + core.settings.request_timeout,
             token: None,
             _slot: slot.ok_or_else(|| error::dropped(Dropped::TooManyRequests))?,

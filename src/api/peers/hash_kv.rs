@@ -5,7 +5,7 @@ use crate::api::error;
 use crate::api::hash::{History, Source, report_corruption, source};
 use crate::api::http::response::{Response, respond};
 use crate::http::http1;
-use crate::limits::{PEER_HASHES_MAX, PIN_AGE_MAX};
+use crate::limits::PIN_AGE_MAX;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::view::View;
 use crate::net::{Connections, Exchange, Net};
@@ -37,15 +37,15 @@ pub(in crate::api) async fn hash_at(
     revision: i64,
 ) -> Result<(KvHash, i64), HashError> {
     let begun = connections.with(|core, _| {
-        let view = core.index.pin().view().clone();
-        if let Some(stored_hash) = core.readers.compactions().hash_at(revision) {
+        let view = core.reads.index.pin().view().clone();
+        if let Some(stored_hash) = core.pins.readers.compactions().hash_at(revision) {
             return Ok(Err((stored_hash, view.revision)));
         }
         let hasher = KvHasher::new(revision, all_readable(&view)).map_err(HashError::BadRevision)?;
         let at_main = view.compact_revision.max(0);
-        core.begin_reading(at_main);
-        if core.index.pin().view().compact_revision > at_main {
-            core.end_reading(at_main);
+        core.pins.pin(at_main);
+        if core.reads.index.pin().view().compact_revision > at_main {
+            core.pins.unpin(at_main);
             return Err(HashError::BadRevision(StateError::Compacted));
         }
         Ok(Ok((view, source(core), hasher, at_main)))
@@ -55,7 +55,7 @@ pub(in crate::api) async fn hash_at(
         Err(known) => return Ok(known),
     };
     let hashed = read(connections, &source, &view, hasher).await;
-    connections.with(|core, _| core.end_reading(at_main));
+    connections.with(|core, _| core.pins.unpin(at_main));
     Ok((hashed.map_err(HashError::ReadFailed)?, view.revision))
 }
 
@@ -135,7 +135,7 @@ pub(in crate::api) fn handle(
     let Some(revision) = revision_of(body) else {
         return refuse(net, Response::error(400, "error unmarshalling request"));
     };
-    let slot = core.peer_hashes.take(PEER_HASHES_MAX);
+    let slot = core.peers.hash_slot();
     let (Some(connections), Some(slot)) = (core.connections(), slot) else {
         return refuse(net, Response::error(503, "too many hashes are being made"));
     };

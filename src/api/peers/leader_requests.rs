@@ -166,13 +166,16 @@ async fn promote(
     token: Option<String>,
 ) -> Result<LeaderResponse, Status> {
     // As in etcd, only the token identifies the user, not the peer's certificate.
-    let permitted = connections.with(|core, _| core.require_root(token.as_deref().map(str::as_bytes)));
+    let permitted = connections.with(|core, _| {
+        let token = token.as_deref().map(str::as_bytes);
+        core.authenticator.require_root(core.reads.index.pin().view(), token)
+    });
     permitted.inspect_err(|refusal| {
         let error = &*refusal.message;
         tracing::warn!("member-id" = format!("{member:x}"), error, "failed to promote a member");
     })?;
     let change = rpc::ChangeMembers {
-        id: connections.with(|core, _| core.request_id()),
+        id: connections.with(|core, _| core.log.next_request_id()),
         change: MemberChange::Promote(member),
         reachable: None,
     };

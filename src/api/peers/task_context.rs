@@ -28,7 +28,7 @@ impl PeerTaskContext {
             connections: connections.clone(),
             member_id: core.settings.identity.member_id,
             timeout: core.settings.request_timeout,
-            asker: core.asker.clone(),
+            asker: core.peers.client.clone(),
             standing: core.settings.standing.clone(),
         })
     }
@@ -63,7 +63,7 @@ impl PeerTaskContext {
 
     /// Sends the log core a request that has no reply.
     pub fn post(&self, request: Request) {
-        self.connections.with(|core, _| core.post(request));
+        self.connections.with(|core, _| core.log.post(request));
     }
 
     /// Sends an HTTP request to another member.

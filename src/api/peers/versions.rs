@@ -41,7 +41,7 @@ pub async fn monitor(connections: Connections<ApiCore>) {
             continue;
         };
         let versions = fetch_all(&cx, &status).await;
-        if cx.connections.with(|core, _| core.has_users()) {
+        if cx.connections.with(|core, _| core.reads.is_auth_enabled()) {
             let unfit = auth_incompatibilities(&versions);
             unfit.iter().for_each(|problem| tracing::error!("{problem}"));
         }

@@ -42,11 +42,11 @@ pub(in crate::api) fn read_txn(
     caller: Caller,
     request: TxnRequest,
 ) -> Result<(), Status> {
-    core.decided(caller, CallProgress::Readable(net.now()));
+    core.calls.set_progress(caller, CallProgress::Readable(net.now()));
     // An estimate: the branch taken and the number of compares evaluated are not known yet.
     let ranges = (request.compare.len() + request.success.len().max(request.failure.len())) as u64;
-    core.metrics().ranges.add(ranges);
-    core.metrics().read_txns.add(u64::from(ranges > 1));
+    core.metrics.ranges.add(ranges);
+    core.metrics.read_txns.add(u64::from(ranges > 1));
     serve_read_txn(core, net, caller, request, API_SMALL_LOADS)
 }
 
@@ -58,15 +58,22 @@ fn serve_read_txn(
     request: TxnRequest,
     loads: usize,
 ) -> Result<(), Status> {
-    let index = core.index.clone();
+    let index = core.reads.index.clone();
     let pinned = index.pin();
     let view = pinned.view();
-    let readable = core.readable(caller, view, ReadTarget::Txn(&request))?;
-    match read_small_txn(&request, readable, &pinned, &core.pages, core.settings.identity, net)? {
+    let readable = core.auth(caller).readable(view, ReadTarget::Txn(&request))?;
+    match read_small_txn(
+        &request,
+        readable,
+        &pinned,
+        &core.reads.pages,
+        core.settings.identity,
+        net,
+    )? {
         Ok(bytes) if !waits_for_memory(net, caller, &bytes, loads) => {
             return core.respond_bytes(net, caller, &bytes);
         }
-        Err(CacheLookup::Miss(address, id)) if loads > 0 && is_small_page(&address) && core.store.owns(view) => {
+        Err(CacheLookup::Miss(address, id)) if loads > 0 && is_small_page(&address) && core.reads.store.owns(view) => {
             after_load(
                 core,
                 caller,
@@ -160,7 +167,7 @@ fn respond_to_write_within(
     hold: Option<Hold>,
     loads: usize,
 ) {
-    if !core.store.owns(view) {
+    if !core.reads.store.owns(view) {
         // The records were in a store that has since been replaced.
         return core.fail(net, caller, &error::timed_out());
     }
@@ -186,7 +193,7 @@ fn respond_to_write_within(
     }
     // Until now `hold` protected the records from compaction (rule 13). An ordinary pin takes over.
     let reads_at = write.answer.reads_at();
-    reads_at.into_iter().for_each(|at_main| core.begin_reading(at_main));
+    reads_at.into_iter().for_each(|at_main| core.pins.pin(at_main));
     drop(hold);
     // An earlier compaction may already be waiting for this pin.
     core.start_read_deadline();
@@ -201,7 +208,7 @@ fn respond_to_write_within(
 
 /// Encodes the response to a write, or returns the missing page. [`CacheLookup::SlowPath`] if it is too large.
 fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, CacheLookup> {
-    let pinned = core.index.pin();
+    let pinned = core.reads.index.pin();
     let rows = match (&write.answer, &write.payload) {
         (ApplyResponse::Delete(delete), _) => delete.previous.len() as u64,
         (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => rows_at_most(request, txn, &pinned),
@@ -217,7 +224,7 @@ fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Resu
         Err(EncodeFailure::TooLarge) => return Err(CacheLookup::SlowPath),
         Err(EncodeFailure::MissingRecords(missing)) => missing,
     };
-    match records.take_cached(&core.pages, &missing, API_PART_BYTES) {
+    match records.take_cached(&core.reads.pages, &missing, API_PART_BYTES) {
         CacheLookup::Hit => encode(&records).map_err(|_| CacheLookup::SlowPath),
         miss @ CacheLookup::Miss(..) if missing.len() <= API_DIRECT_ROWS => Err(miss),
         _ => Err(CacheLookup::SlowPath),

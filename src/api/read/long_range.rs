@@ -52,7 +52,7 @@ pub(in crate::api) fn range_stream(
 ) -> Result<(), Status> {
     let request: RangeRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     validate::check_range_stream(&request).map_err(|error| error::status(&error))?;
-    if !request.serializable && core.is_multi_voter() {
+    if !request.serializable && core.reads.is_multi_voter() {
         core.enqueue_read(net, PendingRead::RangeStream { caller, request });
         return Ok(());
     }
@@ -66,8 +66,8 @@ pub(in crate::api) fn range_stream_now(
     caller: Caller,
     request: &RangeRequest,
 ) -> Result<(), Status> {
-    let view = core.index.clone().pin().view().clone();
-    let readable = core.readable(caller, &view, ReadTarget::Range(request))?;
+    let view = core.reads.index.clone().pin().view().clone();
+    let readable = core.auth(caller).readable(&view, ReadTarget::Range(request))?;
     let run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
     let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
@@ -138,7 +138,7 @@ async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Re
     let length = head.len() + length + tail.len();
     let mut output = Output::begin(cx, length)?;
     cx.connections
-        .with(|core, net| core.response_started(net, cx.caller, length));
+        .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
     output.put(&head).await?;
     output.put_rows(&mut walk, rows).await?;
     output.end(&tail).await?;
@@ -172,7 +172,7 @@ async fn send_stream(
         let length = 1 + varint_length(response as u64) + response;
         let mut output = Output::begin(cx, length)?;
         cx.connections
-            .with(|core, _| core.count_streamed(Method::RangeStream, length));
+            .with(|core, _| core.metrics.count_streamed(Method::RangeStream, length));
         output.put(&head).await?;
         output.put_rows(&mut walk, rows).await?;
         output.end(&tail).await?;

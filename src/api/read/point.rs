@@ -29,19 +29,19 @@ struct Prefetched<'a> {
 /// Queues a get until the end of the loop iteration, or until the batch is full.
 pub(in crate::api) fn get(core: &mut ApiCore, net: &mut Net, caller: Caller, request: RangeRequest) {
     debug_assert!(request.range_end.is_empty());
-    core.gets.push((caller, request));
-    if core.gets.len() >= TOGETHER {
+    core.reads.gets.push((caller, request));
+    if core.reads.gets.len() >= TOGETHER {
         serve_gets(core, net);
     }
 }
 
 /// Serves the queued gets. With several voters, linearizable ones wait for ReadIndex first.
 pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
-    if core.gets.is_empty() {
+    if core.reads.gets.is_empty() {
         return;
     }
-    let mut gets = std::mem::take(&mut core.gets);
-    if core.is_multi_voter() {
+    let mut gets = std::mem::take(&mut core.reads.gets);
+    if core.reads.is_multi_voter() {
         let linearizable = gets.extract_if(.., |(_, request)| !request.serializable);
         let waiting: Vec<_> = linearizable.collect();
         for (caller, request) in waiting {
@@ -50,12 +50,12 @@ pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
     }
     serve_ranges(core, net, &gets);
     gets.clear();
-    core.gets = gets;
+    core.reads.gets = gets;
 }
 
 /// Serves ranges from the published view.
 pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
-    let index = core.index.clone();
+    let index = core.reads.index.clone();
     let pinned = index.pin();
     let header = HeaderField::new(&core.settings.identity.header_of(pinned.view()));
     for batch in ranges.chunks(TOGETHER) {
@@ -88,7 +88,7 @@ fn try_fast_get(
         return false;
     }
     let view = pinned.view();
-    let Ok(readable) = core.readable(caller, view, ReadTarget::Range(request)) else {
+    let Ok(readable) = core.auth(caller).readable(view, ReadTarget::Range(request)) else {
         return false;
     };
     let Ok(at_main) = readable.resolve(request.revision) else {
@@ -106,7 +106,7 @@ fn try_fast_get(
         return try_reply_row(core, net, caller, header, row.len(), |out| out.extend_from_slice(row));
     }
     let id = records::record_id(meta.revision);
-    let Ok(Some(record)) = view.pages.record_in(&mut core.pages.cache(), leaves, id) else {
+    let Ok(Some(record)) = view.pages.record_in(&mut core.reads.pages.cache(), leaves, id) else {
         return false;
     };
     let fields = KeyValueView::of_stored(&record.view());
@@ -137,7 +137,7 @@ fn try_reply_row(
 }
 
 fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
-    core.metrics().ranges.add(1);
+    core.metrics.ranges.add(1);
     core.reply(net, caller, length, write);
 }
 
@@ -169,7 +169,10 @@ fn look_up(
         }
     }
     window.warm(&recent[..recent_count]);
-    (newest, pages.warm(&mut core.pages.cache(), &stored[..stored_count]))
+    (
+        newest,
+        pages.warm(&mut core.reads.pages.cache(), &stored[..stored_count]),
+    )
 }
 
 /// Whether the request returns the unfiltered, complete record of a single key.

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 /// Starts the preload of the core's current store. One core of a member does this.
 pub fn spawn(core: &ApiCore) {
-    serve::spawn(run(core.store.clone()));
+    serve::spawn(run(core.reads.store.clone()));
 }
 
 /// Runs until the resident set is full or has the whole store. A read error ends it: requests report their own.

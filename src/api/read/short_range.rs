@@ -78,15 +78,15 @@ pub(in crate::api) fn serve_range(
     request: &RangeRequest,
     pinned: &Pinned<'_, View>,
 ) -> Result<(), Status> {
-    core.metrics().ranges.add(1);
+    core.metrics.ranges.add(1);
     let view = pinned.view();
-    let readable = core.readable(caller, view, ReadTarget::Range(request))?;
+    let readable = core.auth(caller).readable(view, ReadTarget::Range(request))?;
     let mut run = RangeRun::new(request, readable).map_err(|error| error::status(&error))?;
     // One extra row shows whether the range is long.
     let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
     net.charge_keys(run.counted());
     let short = match found && run.rows().len() <= API_DIRECT_ROWS {
-        true => encode_short_range(&run, pinned, view, &core.pages, core.settings.identity),
+        true => encode_short_range(&run, pinned, view, &core.reads.pages, core.settings.identity),
         false => ShortRange::SlowPath,
     };
     if let ShortRange::Response(bytes) = &short
@@ -169,6 +169,6 @@ fn has_memory(cx: &Context, length: usize) -> bool {
 /// Completes a unary call with a message that is small enough to be sent at once.
 fn reply(cx: &Context, message: &[u8]) -> Result<(), TaskExit> {
     cx.connections
-        .with(|core, net| core.response_started(net, cx.caller, message.len()));
+        .with(|core, net| core.calls.response_started(cx.caller, net.now(), message.len()));
     cx.send(|net, caller| caller.reply(net, message.len(), |out| out.extend_from_slice(message)))
 }

@@ -19,14 +19,14 @@ pub async fn run(connections: Connections<ApiCore>) {
     loop {
         serve::sleep(pause).await;
         let is_productive = connections.with(|core, _| {
-            let (keys, mut cache) = (core.index.pin(), core.pages.cache());
+            let (keys, mut cache) = (core.reads.index.pin(), core.reads.pages.cache());
             if period_start.elapsed() >= THIN_PERIOD {
                 period_start = Instant::now();
-                core.horizon.next_period(keys.view().revision);
+                core.reads.horizon.next_period(keys.view().revision);
                 cache.next_period();
                 release_memory_if_shrunk(cache.usage().bytes, &mut peak_bytes);
             }
-            let liveness = |heads: &[RecordHead<'_>]| are_live(heads, &keys, core.horizon.revision());
+            let liveness = |heads: &[RecordHead<'_>]| are_live(heads, &keys, core.reads.horizon.revision());
             thinner.step(&mut cache, liveness)
         });
         pause = if is_productive {

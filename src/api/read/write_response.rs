@@ -150,7 +150,7 @@ impl WriteResponse {
         let length = self.measure(cx, &mut grant).await?;
         let mut output = Output::begin(cx, length)?;
         cx.connections
-            .with(|core, net| core.response_started(net, cx.caller, length));
+            .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
         for piece in self.pieces {
             match piece {
                 Piece::Bytes(bytes) => output.put(&bytes).await?,
@@ -253,7 +253,7 @@ pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
         TaskExit::Corrupt(description) => {
             let reason = description.clone();
             cx.connections
-                .with(|core, _| core.post(LogRequest::Corrupt { description }));
+                .with(|core, _| core.log.post(LogRequest::Corrupt { description }));
             reason
         }
     };

@@ -1,11 +1,10 @@
 //! The Auth service. Users and roles are replicated state, so apply validates everything except passwords.
 
-use crate::api::core::{ApiCore, Context};
+use crate::api::core::Context;
 use crate::api::error;
 use crate::api::peers::versions;
 use crate::auth::{AuthError, AuthResponse};
 use crate::grpc::{Code, Status};
-use crate::limits::access::LOGINS_WAITING_MAX;
 use crate::limits::pages::KEY_MAX_BYTES;
 use crate::log_core::mailbox::messages::Dropped;
 use crate::proto::etcdserverpb::*;
@@ -38,7 +37,7 @@ async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<R
 
 /// Proposes a change of users or roles. The member that received the request logs it with the user who made it.
 async fn change(cx: &Context, request: InternalRaftRequest, message: String) -> Result<Option<ResponseHeader>, Status> {
-    let asker = cx.connections.with(|core, _| core.asker_name(cx.caller));
+    let asker = cx.connections.with(|core, _| core.auth(cx.caller).user_name());
     let (header, _) = propose(cx, request).await?;
     tracing::info!(by = asker, "{message}");
     Ok(header)
@@ -50,22 +49,20 @@ async fn run_password_job<T: Send + 'static>(
     compute: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
     let deadline = Instant::now() + cx.connections.with(|core, _| core.settings.request_timeout);
-    let add_pending = |core: &mut ApiCore, more: isize| {
-        core.passwords_waiting = core.passwords_waiting.saturating_add_signed(more);
-        core.passwords_waiting
-    };
-    if cx.connections.with(|core, _| add_pending(core, 1)) > LOGINS_WAITING_MAX {
-        cx.connections.with(|core, _| add_pending(core, -1));
+    if !cx
+        .connections
+        .with(|core, _| core.authenticator.try_start_password_job())
+    {
         return Err(error::dropped(Dropped::TooManyRequests));
     }
     let computed = serve::run_heavy(move || (Instant::now() < deadline).then(compute)).await;
-    cx.connections.with(|core, _| add_pending(core, -1));
+    cx.connections.with(|core, _| core.authenticator.finish_password_job());
     computed.ok_or_else(error::timed_out)
 }
 
 /// The hash of a new password.
 async fn hash(cx: &Context, password: String) -> Result<String, Status> {
-    let passwords = cx.connections.with(|core, _| core.passwords.clone());
+    let passwords = cx.connections.with(|core, _| core.authenticator.passwords());
     let hash = run_password_job(cx, move || passwords.hash(&password)).await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
 }
@@ -120,12 +117,15 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             .user(&name)
             .account()
             .and_then(|account| account.password.clone());
-        let (passwords, given) = (cx.connections.with(|core, _| core.passwords.clone()), password.clone());
+        let (passwords, given) = (
+            cx.connections.with(|core, _| core.authenticator.passwords()),
+            password.clone(),
+        );
         if !run_password_job(cx, move || passwords.verify(&given, hash.as_deref())).await? {
             tracing::warn!(user = name, "refused a log-in: wrong name or password");
             return Err(error::access(AuthError::AuthFailed));
         }
-        let signed = cx.connections.with(|core, _| core.signed_tokens.clone());
+        let signed = cx.connections.with(|core, _| core.authenticator.jwt());
         let letters = (0..TOKEN_LETTERS).map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char);
         let request = InternalAuthenticateRequest {
             name: name.clone(),

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
-    let file = PageFileReader::new(core.store.file());
+    let file = PageFileReader::new(core.reads.store.file());
     core.spawn_task(caller, Priority::Background, None, |cx| send(cx, file));
     Ok(())
 }
@@ -77,7 +77,7 @@ async fn send_part(cx: &Context, version: &str, remaining_bytes: u64, part: Byte
     let length = response.encoded_len();
     cx.send(|net, caller| caller.send_message(net, length, |out| response.encode_raw(out)))?;
     cx.connections
-        .with(|core, _| core.count_streamed(Method::Snapshot, length));
+        .with(|core, _| core.metrics.count_streamed(Method::Snapshot, length));
     Ok(())
 }
 

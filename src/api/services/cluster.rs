@@ -78,7 +78,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     let counts_members = matches!(change, MemberChange::Add(_) | MemberChange::Remove(_));
     let (id, is_multi_voter) = cx
         .connections
-        .with(|core, _| (core.request_id(), core.is_multi_voter()));
+        .with(|core, _| (core.log.next_request_id(), core.reads.is_multi_voter()));
     let answering = match counts_members && is_multi_voter {
         true => Some(reachable_members(&PeerTaskContext::with_timeout(&cx.connections, MEMBER_PROBE_TIMEOUT)).await),
         false => None,
@@ -94,7 +94,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     };
     let mut result = cx.query(question.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
-        let token = cx.connections.with(|core, _| core.token_of(cx.caller));
+        let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
         result = Forward::begin(&cx.connections)?.promote(&question, id, token).await?;
     }
     result.map(|members| messages_of(&members)).map_err(member_error_status)

@@ -30,11 +30,11 @@ pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
         point::get(core, net, caller, request);
         return Ok(());
     }
-    if !request.serializable && core.is_multi_voter() {
+    if !request.serializable && core.reads.is_multi_voter() {
         core.enqueue_read(net, PendingRead::Range { caller, request });
         return Ok(());
     }
-    let index = core.index.clone();
+    let index = core.reads.index.clone();
     serve_range(core, net, caller, &request, &index.pin())
 }
 
@@ -65,13 +65,13 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
     let request = decode_txn(message.clone(), max).map_err(|error| error::status(&error))?;
     validate::check_txn(&request, max).map_err(|error| error::status(&error))?;
     if validate::is_read_only(&request) {
-        if !validate::is_serializable(&request) && core.is_multi_voter() {
+        if !validate::is_serializable(&request) && core.reads.is_multi_voter() {
             core.enqueue_read(net, PendingRead::Txn { caller, request });
             return Ok(());
         }
         return buffered::read_txn(core, net, caller, request);
     }
-    let index = core.index.clone();
+    let index = core.reads.index.clone();
     let pinned = index.pin();
     let most = core.settings.read_memory.max();
     if write_response::held_bytes(&request, &pinned, pinned.view().revision, most) > most {

@@ -1,6 +1,6 @@
 //! The Lease service.
 
-use crate::api::core::{ApiCore, Caller, Context, Priority, TaskExit, Waiter, query};
+use crate::api::core::{ApiCore, Caller, Context, Priority, RequestState, TaskExit, Waiter, query};
 use crate::api::encode::encode;
 use crate::api::error;
 use crate::api::method::Method;
@@ -71,7 +71,7 @@ pub(super) async fn time_to_live(
 
 /// Fails unless the caller may read the keys of the lease, or of all leases if `id` is `None`.
 async fn authorize_read(cx: &Context, id: Option<i64>) -> Result<(), Status> {
-    let user = cx.connections.with(|core, _| core.asker_as_of(cx.caller))?;
+    let user = cx.connections.with(|core, _| core.auth(cx.caller).user_to_check())?;
     let Some(user) = user else { return Ok(()) };
     let writes = false;
     let permitted = cx.query(rpc::CheckLease { user, id, writes }).await?;
@@ -132,9 +132,11 @@ fn list(header: ResponseHeader, ids: &[i64]) -> LeaseLeasesResponse {
 pub(super) fn keep_alive(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: LeaseKeepAliveRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let id = request.id;
-    let Some(state) = core.state(caller) else { return Ok(()) };
+    let Some(state) = core.calls.get_mut(caller) else {
+        return Ok(());
+    };
     let nth = state.keep_alives.push(id);
-    match core.asker_as_of(caller)? {
+    match core.auth(caller).user_to_check()? {
         None => renew(core, net, caller, nth, id),
         Some(user) => renew_if_permitted(core, caller, nth, id, user),
     }
@@ -175,7 +177,7 @@ fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, use
 fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     let now = net.instant().saturating_duration_since(core.settings.log_core_epoch);
     let ttl_s = core.renewers.renew(id, now)?;
-    core.metrics().leases_renewed.add(1);
+    core.metrics.leases_renewed.add(1);
     Some(ttl_s)
 }
 
@@ -195,7 +197,9 @@ pub(super) fn renewed_by_log_core(
 /// regardless of capacity, so this is what bounds them.
 pub(super) fn keep_alive_flow(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     let has_capacity = caller.has_capacity(net);
-    let Some(state) = core.state(caller) else { return };
+    let Some(state) = core.calls.get_mut(caller) else {
+        return;
+    };
     let is_paused = state.keep_alives.count() >= API_KEEP_ALIVES || !has_capacity;
     if std::mem::replace(&mut state.paused, is_paused) != is_paused {
         caller.set_paused(net, is_paused);
@@ -207,8 +211,10 @@ pub(super) fn keep_alive_flow(core: &mut ApiCore, net: &mut Net, caller: Caller)
 
 /// Completes a half-closed stream once all its responses are sent.
 pub(super) fn keep_alive_half_closed(core: &mut ApiCore, net: &mut Net, caller: Caller) {
-    let Some(state) = core.state(caller) else { return };
-    state.half_closed = true;
+    let Some(state) = core.calls.get_mut(caller) else {
+        return;
+    };
+    state.request = RequestState::HalfClosed;
     if state.keep_alives.count() == 0 {
         core.fail(net, caller, &Status::OK);
     }
@@ -216,14 +222,16 @@ pub(super) fn keep_alive_half_closed(core: &mut ApiCore, net: &mut Net, caller: 
 
 /// Records the result of a keep-alive, and sends all responses that are now next in order.
 fn renewed(core: &mut ApiCore, net: &mut Net, caller: Caller, number: u64, ttl_s: Option<i64>) {
-    let Some(state) = core.state(caller) else { return };
+    let Some(state) = core.calls.get_mut(caller) else {
+        return;
+    };
     match (ttl_s, state.keep_alives.lease(number)) {
         (Some(ttl_s), _) => state.keep_alives.resolve(number, ttl_s),
         // This member is not the leader, or cannot confirm that it is.
         (None, Some(id)) => return forward_renewal(core, net, caller, id, number),
         (None, None) => return,
     }
-    while let Some((id, ttl)) = core.state(caller).and_then(|state| state.keep_alives.pop()) {
+    while let Some((id, ttl)) = core.calls.get_mut(caller).and_then(|state| state.keep_alives.pop()) {
         let response = LeaseKeepAliveResponse {
             header: Some(core.header()),
             id,
@@ -231,10 +239,12 @@ fn renewed(core: &mut ApiCore, net: &mut Net, caller: Caller, number: u64, ttl_s
         };
         let length = response.encoded_len();
         let _ = caller.send_message(net, length, |out| response.encode_raw(out));
-        core.count_streamed(Method::LeaseKeepAlive, length);
+        core.metrics.count_streamed(Method::LeaseKeepAlive, length);
     }
-    let Some(state) = core.state(caller) else { return };
-    if state.half_closed && state.keep_alives.count() == 0 {
+    let Some(state) = core.calls.get_mut(caller) else {
+        return;
+    };
+    if state.request == RequestState::HalfClosed && state.keep_alives.count() == 0 {
         return core.fail(net, caller, &Status::OK);
     }
     if state.paused {

@@ -73,7 +73,7 @@ pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmRe
     // Any user may list alarms; changing them requires root.
     if request.action != AlarmAction::Get as i32 {
         cx.connections
-            .with(|core, _| core.admits_asker(cx.caller, Permission::Root))?;
+            .with(|core, _| core.auth(cx.caller).authorize(Permission::Root))?;
     }
     let request = InternalRaftRequest {
         alarm: Some(request),
@@ -119,6 +119,6 @@ pub(super) fn health_watch(core: &mut ApiCore, net: &mut Net, caller: Caller, me
     };
     let length = response.encoded_len();
     let _ = caller.send_message(net, length, |out| response.encode_raw(out));
-    core.count_streamed(Method::HealthWatch, length);
+    core.metrics.count_streamed(Method::HealthWatch, length);
     Ok(())
 }

@@ -96,17 +96,17 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         core.resume_token_waits(net);
         return core.watches.published();
     }
-    let Some((waiting, reply)) = core.take_waiting(net, reply) else {
+    let Some((waiter, reply)) = core.take_waiter(net, reply) else {
         return;
     };
-    let outcome = match waiting {
+    let outcome = match waiter {
         Waiter::Write { caller, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
                 let Applied {
                     apply_time: applying, ..
                 } = applied;
                 let at = net.now();
-                core.decided(caller, CallProgress::Applied { at, applying });
+                core.calls.set_progress(caller, CallProgress::Applied { at, applying });
                 return kv::applied(core, net, caller, payload, applied);
             }
             Err(reason) => Err((Waiter::Write { caller, payload }, reason)),
@@ -121,8 +121,8 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         },
         Waiter::Task { .. } => Ok(()),
     };
-    if let Err((waiting, reason)) = outcome {
-        core.fail_waiter(net, waiting, &error::dropped(reason));
+    if let Err((waiter, reason)) = outcome {
+        core.fail_waiter(net, waiter, &error::dropped(reason));
     }
 }
 
@@ -133,7 +133,7 @@ fn read_index_completed(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRea
     for read in reads {
         match read {
             PendingRead::Range { caller, request } => {
-                core.decided(caller, CallProgress::Readable(net.now()));
+                core.calls.set_progress(caller, CallProgress::Readable(net.now()));
                 ranges.push((caller, request));
             }
             PendingRead::RangeStream { caller, request } => {
@@ -144,7 +144,7 @@ fn read_index_completed(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRea
                 let result = buffered::read_txn(core, net, caller, request);
                 core.fail_if(net, caller, result);
             }
-            PendingRead::Task { answer } => answer.complete(Ok(())),
+            PendingRead::Task { result } => result.complete(Ok(())),
         }
     }
     point::serve_ranges(core, net, &ranges);

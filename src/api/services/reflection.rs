@@ -36,7 +36,7 @@ fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, me
     };
     let length = response.encoded_len();
     let _ = caller.send_message(net, length, |out| response.encode_raw(out));
-    core.count_streamed(method, length);
+    core.metrics.count_streamed(method, length);
     keep_alive_flow(core, net, caller);
     Ok(())
 }

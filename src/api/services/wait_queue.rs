@@ -51,7 +51,7 @@ impl<'a> WaitQueue<'a> {
         WaitQueue {
             cx,
             client: cx.client(),
-            user: cx.connections.with(|core, _| core.asker_name(cx.caller)),
+            user: cx.connections.with(|core, _| core.auth(cx.caller).user_name()),
             name,
         }
     }

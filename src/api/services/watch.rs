@@ -5,7 +5,9 @@
 
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
 use crate::api::error;
+use crate::api::method::Method;
 use crate::api::read::records::{PageReader, RecordError};
+use crate::auth::{AuthError, Permissions};
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
 use crate::log_core::mailbox::messages::Request;
@@ -24,7 +26,7 @@ use std::sync::Arc;
 pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: WatchRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let refusal = match &request.request_union {
-        Some(RequestUnion::CreateRequest(create)) => core.refuses_watch(caller, &create.key, &create.range_end),
+        Some(RequestUnion::CreateRequest(create)) => authorize_create(core, caller, &create.key, &create.range_end),
         _ => None,
     };
     let request = match &request.request_union {
@@ -33,8 +35,8 @@ pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message
         Some(RequestUnion::ProgressRequest(_)) => WatchesRequest::Progress,
         None => return Ok(()),
     };
-    let metrics = core.settings.metrics.core(core.number);
-    let view = core.index.pin();
+    let metrics = &core.metrics;
+    let view = core.reads.index.pin();
     core.watches.request(net, caller, request, view.view(), metrics);
     if !caller.has_capacity(net) || core.watches.is_busy(caller) {
         // Responses are queued regardless of send capacity, so stop reading requests until they have drained.
@@ -55,20 +57,24 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
     if core.watches.take_due() {
         advance_hub(core, net);
     }
-    core.protect_streamed_revisions();
+    if core.watches.pin_streamed_revisions(&mut core.pins, &core.reads.index) {
+        core.start_read_deadline();
+    }
 }
 
 fn advance_hub(core: &mut ApiCore, net: &mut Net) {
-    let view = core.index.pin().view().clone();
-    core.end_forbidden_watches(net, &view);
-    core.watches.count_others(core.calls_of_turn());
-    let metrics = core.settings.metrics.core(core.number);
-    let advance = core.watches.advance(net, &view, &core.index, &core.pages, metrics);
+    let view = core.reads.index.pin().view().clone();
+    cancel_unauthorized(core, net, &view);
+    core.watches.count_others(core.calls.completed_count());
+    let metrics = &core.metrics;
+    let advance = core
+        .watches
+        .advance(net, &view, &core.reads.index, &core.reads.pages, metrics);
     for failure in &advance.failures {
         if let HistoryFailure::Read(ReadFailure::Corrupt(corrupt)) = failure
-            && let RecordError::Corrupt(description) = core.pages.corrupt(corrupt)
+            && let RecordError::Corrupt(description) = core.reads.pages.corrupt(corrupt)
         {
-            core.post(Request::Corrupt { description });
+            core.log.post(Request::Corrupt { description });
         }
     }
     for stream in &advance.aborted {
@@ -92,7 +98,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
     let Some(connections) = core.connections() else {
         return;
     };
-    let (store, pages): (_, PageReader) = (core.store.clone(), core.pages.clone());
+    let (store, pages): (_, PageReader) = (core.reads.store.clone(), core.reads.pages.clone());
     serve::spawn(async move {
         let corrupt_pages = match pages.load_all(&view, &missing).await {
             Ok(corrupt_pages) => corrupt_pages,
@@ -107,10 +113,67 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
         serve::next_turn().await;
         connections.with(|core, _| {
             // Page addresses are meaningless in the page file of a store that has replaced this one.
-            let is_same = Arc::ptr_eq(&store, &core.store);
+            let is_same = Arc::ptr_eq(&store, &core.reads.store);
             core.watches.loaded(if is_same { corrupt_pages } else { Vec::new() });
         });
     });
+}
+
+/// Checks that the caller may watch these keys. Returns the cancel reason if not.
+fn authorize_create(core: &mut ApiCore, caller: Caller, key: &[u8], range_end: &[u8]) -> Option<String> {
+    let pinned = core.reads.index.pin();
+    let permissions = pinned.view().permissions.as_ref()?;
+    // An empty key means the smallest key.
+    let key = if key.is_empty() { b"\0" } else { key };
+    let (watcher, permitted) = match core.auth(caller).principal(permissions) {
+        Ok(principal) => (
+            (principal.revision != 0).then(|| principal.name.into()),
+            principal.may_read(key, range_end),
+        ),
+        Err(error) => (None, Err(error)),
+    };
+    // An expired token rejects this watch only: the earlier ones on the stream keep their user.
+    if let Some(state) = core.calls.get_mut(caller).filter(|_| watcher.is_some()) {
+        state.watcher = watcher;
+    }
+    permitted.err().map(cancel_reason)
+}
+
+/// Finds the users of streams whose watches were created while authentication was disabled.
+fn identify_watchers(core: &mut ApiCore, permissions: &Permissions) {
+    let unidentified = core
+        .calls
+        .matching(|state| state.method == Method::Watch && state.watcher.is_none());
+    for caller in unidentified {
+        let principal = core.auth(caller).principal(permissions).ok();
+        let watcher = principal.filter(|user| user.revision != 0).map(|user| user.name.into());
+        if let Some(state) = core.calls.get_mut(caller) {
+            state.watcher = watcher;
+        }
+    }
+}
+
+/// Cancels the watches whose users have lost read permission. etcd checks only when a watch is created.
+fn cancel_unauthorized(core: &mut ApiCore, net: &mut Net, view: &View) {
+    let revision = view.permissions.as_ref().map(|permissions| permissions.revision());
+    if !core.watches.update_auth_revision(revision) {
+        return;
+    }
+    let Some(permissions) = &view.permissions else { return };
+    identify_watchers(core, permissions);
+    let calls = &core.calls;
+    core.watches
+        .cancel_if(net, view, &core.metrics, |stream, key, range_end| {
+            let watcher = calls.by_tag(stream).and_then(|state| state.watcher.as_deref());
+            let principal = watcher.map_or(permissions.anonymous(), |name| permissions.user(name));
+            principal.may_read(key, range_end).err().map(cancel_reason)
+        });
+}
+
+/// Formats an error as Go prints its gRPC status, which is the form that etcd's client library expects.
+fn cancel_reason(error: AuthError) -> String {
+    let Status { code, message } = error::access(error);
+    format!("rpc error: code = {code:?} desc = {message}")
 }
 
 fn create_request<'a>(create: &'a WatchCreateRequest, refusal: Option<&'a str>) -> CreateRequest<'a> {

@@ -213,7 +213,7 @@ fn put_cluster(text: &mut Text, status: &Status) {
 fn put_store(core: &ApiCore, text: &mut Text, status: &Status) {
     let counters = &status.counters;
     let (revision, compact_revision) = {
-        let pinned = core.index.pin();
+        let pinned = core.reads.index.pin();
         (pinned.view().revision, pinned.view().compact_revision)
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -280,7 +280,7 @@ fn put_store(core: &ApiCore, text: &mut Text, status: &Status) {
 fn live_keys(core: &ApiCore) -> u64 {
     let (mut start, mut total) = (Vec::new(), 0);
     loop {
-        let pinned = core.index.pin();
+        let pinned = core.reads.index.pin();
         let (count, resume) = pinned.count(&start, RangeEnd::Unbounded, pinned.view().revision);
         total += count;
         match resume {

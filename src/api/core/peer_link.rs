@@ -1,0 +1,56 @@
+//! A serve core's connection to the other members.
+
+use super::slots::{Slot, Slots};
+use crate::http::http1;
+use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
+use crate::peers::transport::identity::LocalMember;
+use crate::peers::transport::{PeerClient, Transport};
+use crate::reactor::serve::Stream;
+
+/// The HTTP client for peers, the limits on peer requests in flight, and the raft transport.
+pub(in crate::api) struct PeerLink {
+    pub client: PeerClient,
+    /// Set only on the core that serves peer connections.
+    transport: Option<Transport>,
+    /// Requests being forwarded to the leader.
+    forwards: Slots,
+    /// Hashes being computed for other members.
+    hashes: Slots,
+}
+
+impl PeerLink {
+    pub(super) fn new(local: LocalMember) -> PeerLink {
+        PeerLink {
+            client: PeerClient::new(local),
+            transport: None,
+            forwards: Slots::default(),
+            hashes: Slots::default(),
+        }
+    }
+
+    pub(super) fn set_transport(&mut self, transport: Transport) {
+        self.transport = Some(transport);
+    }
+
+    /// Whether the raft transport runs on this core and serves the request's path.
+    pub(super) fn transport_serves(&self, request: &http1::Request) -> bool {
+        self.transport.is_some() && Transport::serves(request.path())
+    }
+
+    /// Passes a connection to the raft transport.
+    pub(super) fn hand_over(&self, stream: Stream, connection: http1::Connection, request: http1::Request) {
+        if let Some(transport) = &self.transport {
+            transport.serve(stream, connection, request);
+        }
+    }
+
+    /// A permit to forward a request to the leader; `None` if too many are in flight.
+    pub fn forward_slot(&self) -> Option<Slot> {
+        self.forwards.take(API_FORWARDS)
+    }
+
+    /// A permit to compute a hash for a peer; `None` if too many are in flight.
+    pub fn hash_slot(&self) -> Option<Slot> {
+        self.hashes.take(PEER_HASHES_MAX)
+    }
+}

@@ -1,0 +1,59 @@
+//! What a serve core reads: the current store, with this core's page cache for it.
+
+use super::caller::Caller;
+use super::horizon::Horizon;
+use super::store::Store;
+use crate::api::read::records::PageReader;
+use crate::mvcc::index::Index;
+use crate::mvcc::view::View;
+use crate::proto::etcdserverpb::RangeRequest;
+use std::sync::Arc;
+
+/// The read state of one serve core.
+pub(in crate::api) struct ReadPath {
+    pub store: Arc<Store>,
+    /// The index of `store`, which also holds the published view.
+    pub index: Arc<Index<View>>,
+    /// Reads the page file of `store`.
+    pub pages: PageReader,
+    pub horizon: Horizon,
+    /// Gets that arrived in this loop iteration, to be served as a batch.
+    pub gets: Vec<(Caller, RangeRequest)>,
+}
+
+impl ReadPath {
+    pub(super) fn new(store: Arc<Store>, pages: PageReader) -> ReadPath {
+        ReadPath {
+            index: store.index().clone(),
+            store,
+            pages,
+            horizon: Horizon::default(),
+            gets: Vec::new(),
+        }
+    }
+
+    /// Switches to the store that has replaced the current one. Returns false if there is none.
+    pub(super) fn switch_store(&mut self) -> bool {
+        let Some(next) = self.store.successor().cloned() else {
+            return false;
+        };
+        self.index = next.index().clone();
+        self.pages = self.pages.of_file(next.file());
+        self.store = next;
+        true
+    }
+
+    /// Whether there are other voters, so that linearizable reads need ReadIndex.
+    pub fn is_multi_voter(&self) -> bool {
+        !self.index.pin().view().sole_voter
+    }
+
+    pub fn is_auth_enabled(&self) -> bool {
+        self.index.pin().view().permissions.is_some()
+    }
+
+    /// The compact revision of the newest view.
+    pub fn compact_revision(&self) -> i64 {
+        self.index.pin().view().compact_revision
+    }
+}

@@ -1,0 +1,187 @@
+//! Submits requests to the log core on behalf of calls and tasks, and fails them if they are rejected or time out.
+
+use super::ApiCore;
+use super::backpressure::WriteAdmission;
+use super::caller::Caller;
+use super::log_client::Proposal;
+use super::waiter::{Oneshot, PendingRead, Waiter, WriteRequest};
+use crate::api::error;
+use crate::grpc::Status;
+use crate::limits::overload::THROTTLE_POLL;
+use crate::log_core::mailbox::messages::{Dropped, Reply, Request};
+use crate::log_core::mailbox::rpc::{self, Applied, Propose, Rpc};
+use crate::net::{Connections, Net};
+use crate::reactor::serve;
+
+/// Sends a query to the log core and waits for the reply.
+pub async fn query<Q: Rpc>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
+    round_trip(connections, question, false).await
+}
+
+/// Proposes an entry and waits until it is applied.
+pub(super) async fn propose(connections: &Connections<ApiCore>, proposal: Propose) -> Result<Applied, Status> {
+    round_trip(connections, proposal, true).await
+}
+
+async fn round_trip<Q: Rpc>(
+    connections: &Connections<ApiCore>,
+    question: Q,
+    is_write: bool,
+) -> Result<Q::Response, Status> {
+    let result = Oneshot::new();
+    let waiter = Waiter::Task {
+        result: result.clone(),
+        is_write,
+    };
+    connections.with(|core, net| core.send_request(net, waiter, |token| question.request(token)));
+    rpc::response::<Q>(result.wait().await?).map_err(error::dropped)
+}
+
+/// Waits until the published view contains everything that was committed before this call.
+pub async fn read_index(connections: &Connections<ApiCore>) -> Result<(), Status> {
+    let result = Oneshot::new();
+    connections.with(|core, net| match core.reads.is_multi_voter() {
+        true => core.enqueue_read(net, PendingRead::Task { result: result.clone() }),
+        false => result.complete(Ok(())),
+    });
+    result.wait().await
+}
+
+impl ApiCore {
+    /// Sends a request whose reply goes to `waiter`, or fails the waiter if too many are in flight.
+    pub(in crate::api) fn send_request(&mut self, net: &mut Net, waiter: Waiter, request: impl FnOnce(u64) -> Request) {
+        self.send_sized(net, waiter, 0, request);
+    }
+
+    fn send_sized(&mut self, net: &mut Net, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
+        match self.log.has_capacity(bytes) {
+            true => self.log.send(net.now(), waiter, bytes, request),
+            false => self.fail_waiter(net, waiter, &error::dropped(Dropped::TooManyRequests)),
+        }
+    }
+
+    /// Proposes a client's write. `payload` is kept for encoding the response.
+    pub(in crate::api) fn propose(
+        &mut self,
+        net: &mut Net,
+        caller: Caller,
+        proposal: &Proposal<'_>,
+        payload: WriteRequest,
+    ) -> Result<(), Status> {
+        let connection = caller.call.connection;
+        match self.log.admit_write(connection.slot()) {
+            WriteAdmission::Accept => {}
+            WriteAdmission::AcceptAndPause => net.pause_reading(connection),
+            WriteAdmission::Reject => return Err(error::dropped(Dropped::TooManyRequests)),
+        }
+        let id = self.log.next_request_id();
+        let header = self.auth(caller).request_header(id)?;
+        let entry = self.log.encode_entry(&header, proposal)?;
+        let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
+        let request = |token| {
+            Propose {
+                id,
+                payload: entry,
+                quota_bytes,
+            }
+            .request(token)
+        };
+        self.send_sized(net, Waiter::Write { caller, payload }, length, request);
+        Ok(())
+    }
+
+    /// Sends the queued writes that may go, and ensures another loop iteration while the throttle delays some.
+    pub(super) fn release_writes(&mut self, net: &Net) {
+        if self.log.release_writes(net.now())
+            && !self.log.is_polled
+            && let Some(connections) = self.connections()
+        {
+            self.log.is_polled = true;
+            serve::spawn(async move {
+                serve::sleep(THROTTLE_POLL).await;
+                connections.with(|core, _| core.log.is_polled = false);
+            });
+        }
+    }
+
+    /// Queues a linearizable read for the next ReadIndex round.
+    pub(in crate::api) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
+        let bytes = read.bytes();
+        if !self.log.read_index.has_capacity(bytes) {
+            return self.fail_read(net, read, &error::dropped(Dropped::TooManyRequests));
+        }
+        self.log.read_index.push(read, bytes);
+        self.start_read_index(net);
+    }
+
+    fn start_read_index(&mut self, net: &mut Net) {
+        if let Some(reads) = self.log.read_index.start_round() {
+            self.send_request(net, Waiter::Reads { reads }, |token| Request::ReadIndex { token });
+        }
+    }
+
+    /// Ends the ReadIndex round in flight, and starts the next if reads are queued.
+    pub(in crate::api) fn read_index_completed(&mut self, net: &mut Net) {
+        self.log.read_index.finish_round();
+        self.start_read_index(net);
+    }
+
+    /// Matches a reply to its waiter. `None` if the request has timed out, or if the reply was delivered to a task.
+    pub(in crate::api) fn take_waiter(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
+        let waiter = self.log.take(reply.token()?, net.now())?;
+        if let Reply::Dropped { reason, .. } = reply
+            && !matches!(reason, Dropped::TooManyRequests | Dropped::NoSpace | Dropped::Stopping)
+        {
+            self.metrics.proposals_failed.add(u64::from(waiter.is_write()));
+        }
+        match waiter {
+            Waiter::Task { result, .. } => {
+                result.complete(Ok(reply));
+                None
+            }
+            waiter => Some((waiter, reply)),
+        }
+    }
+
+    /// Fails the calls or tasks behind a waiter.
+    pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
+        match waiter {
+            Waiter::Write { caller, .. } | Waiter::KeepAlive { caller, .. } => self.fail(net, caller, status),
+            Waiter::Reads { reads } => {
+                self.read_index_completed(net);
+                reads.into_iter().for_each(|read| self.fail_read(net, read, status));
+            }
+            Waiter::Task { result, .. } => result.complete(Err(status.clone())),
+        }
+    }
+
+    fn fail_read(&mut self, net: &mut Net, read: PendingRead, status: &Status) {
+        match read {
+            PendingRead::Range { caller, .. }
+            | PendingRead::RangeStream { caller, .. }
+            | PendingRead::Txn { caller, .. } => self.fail(net, caller, status),
+            PendingRead::Task { result } => result.complete(Err(status.clone())),
+        }
+    }
+
+    /// Fails all requests in flight after the log core has exited, so that their connections can close. Requests that
+    /// are sent as a consequence are left for the next call.
+    pub fn log_core_ended(&mut self, net: &mut Net) {
+        for key in self.log.keys() {
+            let waiter = self.log.remove(key, net.now());
+            self.fail_waiter(net, waiter, &error::stopped());
+        }
+    }
+
+    /// Fails the requests that have exceeded the request timeout. Called periodically.
+    pub fn expire_requests(&mut self, net: &mut Net) {
+        let now = net.now();
+        self.log.update_backpressure(now);
+        self.resume_token_waits(net);
+        for key in self.log.expired_keys(now) {
+            let waiter = self.log.remove(key, now);
+            self.metrics.proposals_failed.add(u64::from(waiter.is_write()));
+            self.fail_waiter(net, waiter, &error::timed_out());
+        }
+    }
+}

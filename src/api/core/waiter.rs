@@ -1,0 +1,98 @@
+//! What waits for a reply from the log core. Hot calls have their own variants and need no task.
+
+use super::caller::Caller;
+use crate::grpc::Status;
+use crate::log_core::mailbox::messages::Reply;
+use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
+use crate::reactor::serve::Notify;
+use prost::Message;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// The recipient of a reply.
+pub(in crate::api) enum Waiter {
+    /// A put, deletion or transaction.
+    Write { caller: Caller, payload: WriteRequest },
+    /// Keep-alive number `nth` of a stream, for the lease `id`.
+    KeepAlive { caller: Caller, nth: u64, id: i64 },
+    /// The reads of one ReadIndex round, in order of arrival.
+    Reads { reads: Vec<PendingRead> },
+    /// A task's query or proposal.
+    Task { result: Rc<Oneshot<Reply>>, is_write: bool },
+}
+
+impl Waiter {
+    pub(super) fn is_write(&self) -> bool {
+        matches!(self, Waiter::Write { .. } | Waiter::Task { is_write: true, .. })
+    }
+}
+
+/// A linearizable read that waits for ReadIndex.
+pub(in crate::api) enum PendingRead {
+    Range {
+        caller: Caller,
+        request: RangeRequest,
+    },
+    RangeStream {
+        caller: Caller,
+        request: RangeRequest,
+    },
+    /// A read-only transaction.
+    Txn {
+        caller: Caller,
+        request: TxnRequest,
+    },
+    /// A task that does its own reading afterwards.
+    Task {
+        result: Rc<Oneshot<()>>,
+    },
+}
+
+impl PendingRead {
+    /// Approximate memory use.
+    pub(super) fn bytes(&self) -> usize {
+        let request = match self {
+            PendingRead::Range { request, .. } | PendingRead::RangeStream { request, .. } => request.encoded_len(),
+            PendingRead::Txn { request, .. } => request.encoded_len(),
+            PendingRead::Task { .. } => 0,
+        };
+        request + size_of::<PendingRead>()
+    }
+}
+
+/// The part of a write's request that is needed to encode its response.
+pub(in crate::api) enum WriteRequest {
+    Put,
+    Delete,
+    Txn(Box<TxnRequest>),
+}
+
+/// A single-threaded channel for one result.
+pub(in crate::api) struct Oneshot<T> {
+    result: RefCell<Option<Result<T, Status>>>,
+    arrived: Notify,
+}
+
+impl<T> Oneshot<T> {
+    pub(super) fn new() -> Rc<Oneshot<T>> {
+        Rc::new(Oneshot {
+            result: RefCell::new(None),
+            arrived: Notify::new(),
+        })
+    }
+
+    /// Stores the result and wakes the task.
+    pub fn complete(&self, result: Result<T, Status>) {
+        self.result.replace(Some(result));
+        self.arrived.notify();
+    }
+
+    pub(super) async fn wait(&self) -> Result<T, Status> {
+        loop {
+            if let Some(result) = self.result.take() {
+                return result;
+            }
+            self.arrived.notified().await;
+        }
+    }
+}
