@@ -134,7 +134,7 @@ pub fn exceeds_read_memory(max: usize) -> Status {
         Code::ResourceExhausted,
         format!(
             "etcdserver: request is too large: it needs more than the {max} bytes that --memory-budget leaves for \
-             reads; ask for less at a time"
+             reads; request fewer keys at a time"
         ),
     )
 }

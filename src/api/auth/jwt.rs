@@ -122,7 +122,7 @@ impl Keys {
     /// Loads a private key, a public key, or both.
     fn new(method: &str, private: Option<&File>, public: Option<&File>) -> Result<Keys, TlsError> {
         // The configuration has validated the method.
-        let (algorithm, kind) = algorithm(method).expect("an algorithm that is known");
+        let (algorithm, kind) = algorithm(method).expect("the sign method was validated");
         let mut keys = Keys {
             algorithm,
             pair: SigningKey::None,
@@ -130,10 +130,10 @@ impl Keys {
         };
         if let Some(file) = private {
             keys.pair = match &kind {
-                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.error("it is empty, and no secret")),
+                Scheme::Secret(_) if file.bytes().is_empty() => return Err(file.error("the HMAC secret is empty")),
                 Scheme::Secret(algorithm) => SigningKey::Secret(hmac::Key::new(*algorithm, file.bytes())),
                 _ => pair(&kind, &file.key()?)
-                    .map_err(|problem| file.error(format!("it has no key for {algorithm}: {problem}")))?,
+                    .map_err(|problem| file.error(format!("not a valid private key for {algorithm}: {problem}")))?,
             };
         }
         let verifier: &'static dyn VerificationAlgorithm = match kind {
@@ -153,7 +153,7 @@ impl Keys {
             && !matches!(keys.pair, SigningKey::None)
             && !keys.verify(b"", &signature)
         {
-            return Err(file.error("it is not the public key of priv-key"));
+            return Err(file.error("the public key does not match priv-key"));
         }
         Ok(keys)
     }
@@ -305,7 +305,7 @@ impl JwtProvider {
                 username: &username,
             };
             let header = format!(r#"{{"alg":"{}","typ":"JWT"}}"#, keys.algorithm);
-            let claims = serde_json::to_vec(&claims).expect("claims are JSON");
+            let claims = serde_json::to_vec(&claims).expect("claims serialize to JSON");
             let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
             let signature = keys.sign(signed.as_bytes()).map_err(|_| VERIFY_ONLY.to_string())?;
             Ok(format!("{signed}.{}", BASE64.encode(signature)))
@@ -416,7 +416,7 @@ mod tests {
             };
             open(&TokenKind::Jwt(settings)).err().unwrap().to_string()
         };
-        assert!(refused("ES256", private.clone(), public).contains("is not the public key of priv-key"));
-        assert!(refused("RS256", private, None).contains("it has no key for RS256"));
+        assert!(refused("ES256", private.clone(), public).contains("does not match priv-key"));
+        assert!(refused("RS256", private, None).contains("not a valid private key for RS256"));
     }
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 pub struct Slots(Rc<()>);
 
 /// A permit, released on drop.
-pub struct Slot(#[expect(dead_code, reason = "its life is what counts")] Rc<()>);
+pub struct Slot(#[expect(dead_code, reason = "held only for its reference count")] Rc<()>);
 
 impl Slots {
     /// A slot, if fewer than `max` are taken.

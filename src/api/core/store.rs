@@ -37,7 +37,7 @@ impl Store {
     /// freeing the index takes too long for a serve core.
     pub fn replace(self: Arc<Store>, next: Arc<Store>) {
         let replaced = self.next.set((next, Instant::now()));
-        assert!(replaced.is_ok(), "a store is replaced once");
+        assert!(replaced.is_ok(), "the store was already replaced");
         let free = move || {
             while Arc::strong_count(&self) > 1 || Arc::strong_count(&self.index) > 1 {
                 std::thread::sleep(REPLACED_STORE_POLL_INTERVAL);

@@ -133,7 +133,7 @@ fn compaction_hashed(
                 hasher
             }
             Err(_) => {
-                tracing::warn!(revision, "a compaction could not be hashed");
+                tracing::warn!(revision, "failed to hash a compaction; corruption checks will skip it");
                 CompactionHasher::new(revision)
             }
         };

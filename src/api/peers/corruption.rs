@@ -81,7 +81,7 @@ pub(super) async fn request_hash(cx: &PeerTaskContext, member: &Member, revision
         last = match cx.ask(&question).await {
             Ok(answer) if answer.status == 200 => match serde_json::from_slice(&answer.body) {
                 Ok(peer_hash) => return Ok(peer_hash),
-                Err(error) => format!("{url}: not a hash: {error}"),
+                Err(error) => format!("{url}: invalid hash response: {error}"),
             },
             Ok(answer) => String::from_utf8_lossy(&answer.body).trim().to_string(),
             Err(problem) => problem,
@@ -116,13 +116,16 @@ async fn wait_interval(cx: &PeerTaskContext, interval: Duration) -> bool {
 async fn compare(cx: &PeerTaskContext) -> Result<(), String> {
     let describe = |describe: HashError| match describe {
         HashError::BadRevision(error) => format!("{error:?}"),
-        HashError::ReadFailed(_) => "the history could not be read".to_string(),
+        HashError::ReadFailed(_) => "failed to read the key-value history".to_string(),
     };
-    let status = cx.status().await.ok_or("the log core does not answer")?;
+    let status = cx
+        .status()
+        .await
+        .ok_or("failed to get the member status from the log core")?;
     let (first, _) = hash_kv::hash_at(&cx.connections, 0).await.map_err(describe)?;
     let answers = fetch_all(cx, &status.members, first.revision).await;
     if !cx.read_index_succeeds().await {
-        return Err("nobody confirmed that this member leads".to_string());
+        return Err("linearizable read failed; this member may no longer be the leader".to_string());
     }
     let (second, newest) = hash_kv::hash_at(&cx.connections, 0).await.map_err(describe)?;
     let peer_hash = answers
@@ -289,7 +292,7 @@ mod tests {
             |peer_hash: PeerHash| find_mismatch(1, &first, &second, 12, &[(7, &peer_hash)]).map(|(member, _)| member);
         assert_eq!(find_mismatch(peer_hash(5, 2, 9)), None);
         assert_eq!(find_mismatch(peer_hash(8, 2, 9)), Some(7));
-        assert_eq!(find_mismatch(peer_hash(8, 1, 9)), None, "behind another compaction");
+        assert_eq!(find_mismatch(peer_hash(8, 1, 9)), None, "different compact revision");
         assert_eq!(find_mismatch(peer_hash(5, 2, 13)), Some(7), "ahead of the leader");
         assert_eq!(
             find_mismatch(peer_hash(5, 3, 9)),

@@ -102,9 +102,9 @@ impl Forward {
                         if let Some(answer) = read(answer) {
                             return Ok(answer);
                         }
-                        tracing::debug!(url, status, line, "the leader could not answer");
+                        tracing::debug!(url, status, line, "the leader rejected a forwarded request; retrying");
                     }
-                    Err(problem) => tracing::debug!(line, "the leader was not asked: {problem}"),
+                    Err(problem) => tracing::debug!(line, "failed to forward a request to the leader: {problem}"),
                 }
             }
             if self.connections.with(|core, _| core.is_stopping()) {

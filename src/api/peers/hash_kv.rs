@@ -137,7 +137,7 @@ pub(in crate::api) fn handle(
     };
     let slot = core.peers.hash_slot();
     let (Some(connections), Some(slot)) = (core.connections(), slot) else {
-        return refuse(net, Response::error(503, "too many hashes are being made"));
+        return refuse(net, Response::error(503, "too many hash requests in flight"));
     };
     serve::spawn_background(async move {
         let response = match hash_at(&connections, revision).await {
@@ -145,7 +145,7 @@ pub(in crate::api) fn handle(
             Err(HashError::BadRevision(StateError::Compacted)) => Response::error(400, COMPACTED),
             Err(HashError::BadRevision(_)) => Response::error(400, FUTURE),
             Err(HashError::ReadFailed(TaskExit::Failed(status))) => Response::error(500, &status.message),
-            Err(HashError::ReadFailed(_)) => Response::error(500, "the history could not be read"),
+            Err(HashError::ReadFailed(_)) => Response::error(500, "failed to read the key-value history"),
         };
         drop(slot);
         connections.with(|_, net| respond(net, exchange, &None, &response));

@@ -198,7 +198,7 @@ fn not_found() -> LeaderResponse {
 
 /// The response to a request that failed with `status`.
 fn failure_response(parsed: LeaderRequest, cluster_id: u64, status: &Status) -> Response {
-    tracing::debug!(?parsed, "a member's question is not answered: {}", status.message);
+    tracing::debug!(?parsed, "failed to serve a forwarded request: {}", status.message);
     let text = "waiting for node to catch up its applied index has timed out";
     match parsed {
         LeaderRequest::Promotion(_) => with_cluster_id(internal_error(), cluster_id),

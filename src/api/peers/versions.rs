@@ -84,8 +84,8 @@ fn auth_incompatibilities(versions: &[Option<String>]) -> Vec<String> {
     };
     let problem = |version: &String| {
         format!(
-            "a member runs etcd {version}, whose data would differ from that of the others with authentication on: \
-             bring it to 3.5.30, 3.6.11 or later"
+            "a member runs etcd {version}, whose data would diverge from the others' with authentication enabled; \
+             upgrade it to 3.5.30, 3.6.11 or later"
         )
     };
     versions.iter().flatten().filter(is_unfit).map(problem).collect()

@@ -286,7 +286,7 @@ async fn encode_read_txn(
     cx.grow(grant, 2 * bytes).await?;
     let header = identity.header(decided.revision, view.term);
     let response = encode::read_txn_response(header, decided.succeeded, &found, &records);
-    Ok(encode(&response.expect("nothing is missing")))
+    Ok(encode(&response.expect("all records were fetched")))
 }
 
 /// Encodes the response to a small transaction, or returns the missing page. [`CacheLookup::SlowPath`] if it is large.
@@ -376,7 +376,7 @@ fn encode_write(
     records: &Records<'_>,
 ) -> Result<Bytes, EncodeFailure> {
     let header = |revision| Some(identity.header(revision, view.term));
-    let complete = "nothing is missing";
+    let complete = "all records were fetched";
     let check = |missing: Vec<Revision>, bytes: &dyn Fn() -> usize| match missing.is_empty() {
         false => Err(EncodeFailure::MissingRecords(missing)),
         true if bytes() > API_PART_BYTES => Err(EncodeFailure::TooLarge),
@@ -405,6 +405,6 @@ fn encode_write(
             let response = encode::txn_response(&resolved, header(txn.revision), records);
             Ok(encode(&response.expect(complete)))
         }
-        _ => unreachable!("only these show records"),
+        _ => unreachable!("only puts, deletions and transactions return records"),
     }
 }

@@ -124,9 +124,9 @@ mod tests {
             (first.grow(60), second.grow(40)),
             (GrowResult::Granted, GrowResult::Granted)
         );
-        assert_eq!(second.grow(60), GrowResult::Granted, "one may go beyond");
+        assert_eq!(second.grow(60), GrowResult::Granted, "one read may overdraw");
         assert_eq!((first.grow(1), third.grow(1)), (GrowResult::Busy, GrowResult::Busy));
-        assert_eq!(second.grow(1), GrowResult::TooLarge, "nobody may hold more than all");
+        assert_eq!(second.grow(1), GrowResult::TooLarge, "no read may exceed the budget");
         assert_eq!(memory.used(), 160);
         drop(second);
         assert_eq!(
@@ -147,12 +147,12 @@ mod tests {
             (GrowResult::Granted, GrowResult::Granted)
         );
         second.shrink(30);
-        assert_eq!(third.grow(30), GrowResult::Busy, "the second is beyond still");
+        assert_eq!(third.grow(30), GrowResult::Busy, "the second still overdraws");
         second.shrink(10);
         assert_eq!(
             (memory.used(), third.grow(30)),
             (90, GrowResult::Granted),
-            "now the third is"
+            "now the third overdraws"
         );
         second.shrink(50);
         assert_eq!(memory.used(), 120);

@@ -99,7 +99,7 @@ impl Output<'_> {
             if !fill(cx, walk).await? {
                 tracing::error!(
                     rows,
-                    "a range found fewer rows when it was walked again at the same revision"
+                    "range returned fewer rows on its second pass at the same revision; failing the request"
                 );
                 return Err(error::expired().into());
             }

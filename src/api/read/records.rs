@@ -217,7 +217,7 @@ pub(super) fn record_id(revision: Revision) -> RecordId {
 }
 
 fn missing(revision: Revision) -> String {
-    format!("the page store lacks record {revision:?}, which the index names")
+    format!("record {revision:?} is in the index but missing from the page store")
 }
 
 /// The encoded length of a record if its value had this length.
@@ -440,7 +440,7 @@ mod tests {
         let with_capacity = receiver.recv_timeout(BOUND).unwrap();
         let without = receiver.recv_timeout(BOUND).unwrap();
         assert!(core.join(BOUND));
-        assert!(without > 1, "those of the leaf");
+        assert!(without > 1, "one leaf holds several records");
         // The last leaf read may hold fewer.
         assert!(
             with_capacity > (API_READ_AHEAD_PAGES - 1) * without,
@@ -467,6 +467,6 @@ mod tests {
             description.starts_with(&begin) && description.contains(" at byte offset "),
             "{description}"
         );
-        assert_eq!(code, None, "the task's end raises the alarm");
+        assert_eq!(code, None, "the alarm is raised when the task exits");
     }
 }

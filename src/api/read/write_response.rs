@@ -68,7 +68,7 @@ impl WriteResponse {
             (ApplyResponse::Put(put), _) => response.put(&header(put.revision), put),
             (ApplyResponse::Delete(delete), _) => response.delete(&header(delete.revision), delete),
             (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => response.txn(&header(txn.revision), request, txn),
-            _ => unreachable!("only these return records"),
+            _ => unreachable!("only puts, deletions and transactions return records"),
         }
         response
     }

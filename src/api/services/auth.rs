@@ -12,6 +12,7 @@ use crate::reactor::serve;
 use crate::state::outcome::ApplyResponse;
 use std::sync::Arc;
 use std::time::Instant;
+use tracing::info;
 
 /// Length of the random part of a simple token.
 const TOKEN_LETTERS: usize = 16;
@@ -31,15 +32,19 @@ macro_rules! entry {
 async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
     match cx.propose(request, 0).await? {
         (header, ApplyResponse::Access(answer)) => Ok((Some(header), answer)),
-        (_, other) => unreachable!("{other:?} is no answer about users"),
+        (_, other) => unreachable!("expected an auth result, got {other:?}"),
     }
 }
 
 /// Proposes a change of users or roles. The member that received the request logs it with the user who made it.
-async fn change(cx: &Context, request: InternalRaftRequest, message: String) -> Result<Option<ResponseHeader>, Status> {
-    let asker = cx.connections.with(|core, _| core.auth(cx.caller).user_name());
+async fn change(
+    cx: &Context,
+    request: InternalRaftRequest,
+    log: impl FnOnce(&str),
+) -> Result<Option<ResponseHeader>, Status> {
+    let user = cx.connections.with(|core, _| core.auth(cx.caller).user_name());
     let (header, _) = propose(cx, request).await?;
-    tracing::info!(by = asker, "{message}");
+    log(&user);
     Ok(header)
 }
 
@@ -72,7 +77,7 @@ fn check_name(name: &str) -> Result<(), Status> {
     match name.len() <= KEY_MAX_BYTES {
         true => Ok(()),
         false => {
-            let text = format!("etcdserver: a name has more than {KEY_MAX_BYTES} bytes");
+            let text = format!("etcdserver: name exceeds the limit of {KEY_MAX_BYTES} bytes");
             Err(Status::new(Code::InvalidArgument, text))
         }
     }
@@ -83,13 +88,13 @@ pub(super) async fn enable(cx: &Context, request: AuthEnableRequest) -> Result<A
         return Err(Status::new(Code::FailedPrecondition, format!("etcdserver: {reason}")));
     }
     let request = entry!(auth_enable, request);
-    let header = change(cx, request, "enabled authentication".into()).await?;
+    let header = change(cx, request, |by| info!(by, "enabled authentication")).await?;
     Ok(AuthEnableResponse { header })
 }
 
 pub(super) async fn disable(cx: &Context, request: AuthDisableRequest) -> Result<AuthDisableResponse, Status> {
     let request = entry!(auth_disable, request);
-    let header = change(cx, request, "disabled authentication".into()).await?;
+    let header = change(cx, request, |by| info!(by, "disabled authentication")).await?;
     Ok(AuthDisableResponse { header })
 }
 
@@ -101,7 +106,7 @@ pub(super) async fn status(cx: &Context, request: AuthStatusRequest) -> Result<A
             enabled,
             auth_revision,
         }),
-        (_, other) => unreachable!("{other:?} is no status"),
+        (_, other) => unreachable!("expected the auth status, got {other:?}"),
     }
 }
 
@@ -122,7 +127,8 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             password.clone(),
         );
         if !run_password_job(cx, move || passwords.verify(&given, hash.as_deref())).await? {
-            tracing::warn!(user = name, "refused a log-in: wrong name or password");
+            let error = "invalid user ID or password";
+            tracing::warn!(user = name, error, "invalid authentication was requested");
             return Err(error::access(AuthError::AuthFailed));
         }
         let signed = cx.connections.with(|core, _| core.authenticator.jwt());
@@ -148,7 +154,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
                 token.map_err(|reason| Status::new(Code::Unknown, reason))?
             }
             (None, AuthResponse::Token(token)) => token,
-            (None, other) => unreachable!("{other:?} is no token"),
+            (None, other) => unreachable!("expected a token, got {other:?}"),
         };
         return Ok(AuthenticateResponse { header, token });
     }
@@ -159,9 +165,10 @@ pub(super) async fn user_add(cx: &Context, mut request: AuthUserAddRequest) -> R
     if !request.options.is_some_and(|options| options.no_password) {
         request.hashed_password = hash(cx, std::mem::take(&mut request.password)).await?;
     }
-    let message = format!("added user {:?}", request.name);
+    let name = request.name.clone();
+    let log = |by: &str| info!(by, "user-name" = name, "added a user");
     let request = entry!(auth_user_add, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthUserAddResponse { header })
 }
 
@@ -180,7 +187,7 @@ pub(super) async fn user_list(cx: &Context, request: AuthUserListRequest) -> Res
 async fn names(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, Vec<String>), Status> {
     match propose(cx, request).await? {
         (header, AuthResponse::Names(names)) => Ok((header, names)),
-        (_, other) => unreachable!("{other:?} has no names"),
+        (_, other) => unreachable!("expected a list of names, got {other:?}"),
     }
 }
 
@@ -188,9 +195,10 @@ pub(super) async fn user_delete(
     cx: &Context,
     request: AuthUserDeleteRequest,
 ) -> Result<AuthUserDeleteResponse, Status> {
-    let message = format!("deleted user {:?}", request.name);
+    let name = request.name.clone();
+    let log = |by: &str| info!(by, "user-name" = name, "deleted a user");
     let request = entry!(auth_user_delete, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthUserDeleteResponse { header })
 }
 
@@ -201,9 +209,10 @@ pub(super) async fn user_change_password(
     if !request.password.is_empty() {
         request.hashed_password = hash(cx, std::mem::take(&mut request.password)).await?;
     }
-    let message = format!("changed the password of user {:?}", request.name);
+    let name = request.name.clone();
+    let log = |by: &str| info!(by, "user-name" = name, "changed a password of a user");
     let request = entry!(auth_user_change_password, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthUserChangePasswordResponse { header })
 }
 
@@ -211,9 +220,17 @@ pub(super) async fn user_grant_role(
     cx: &Context,
     request: AuthUserGrantRoleRequest,
 ) -> Result<AuthUserGrantRoleResponse, Status> {
-    let message = format!("granted role {:?} to user {:?}", request.role, request.user);
+    let (user, role) = (request.user.clone(), request.role.clone());
+    let log = |by: &str| {
+        info!(
+            by,
+            "user-name" = user,
+            "added-role-name" = role,
+            "granted a role to a user"
+        )
+    };
     let request = entry!(auth_user_grant_role, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthUserGrantRoleResponse { header })
 }
 
@@ -221,17 +238,26 @@ pub(super) async fn user_revoke_role(
     cx: &Context,
     request: AuthUserRevokeRoleRequest,
 ) -> Result<AuthUserRevokeRoleResponse, Status> {
-    let message = format!("took role {:?} from user {:?}", request.role, request.name);
+    let (user, role) = (request.name.clone(), request.role.clone());
+    let log = |by: &str| {
+        info!(
+            by,
+            "user-name" = user,
+            "revoked-role-name" = role,
+            "revoked a role from a user"
+        )
+    };
     let request = entry!(auth_user_revoke_role, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthUserRevokeRoleResponse { header })
 }
 
 pub(super) async fn role_add(cx: &Context, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
     check_name(&request.name)?;
-    let message = format!("added role {:?}", request.name);
+    let name = request.name.clone();
+    let log = |by: &str| info!(by, "role-name" = name, "created a role");
     let request = entry!(auth_role_add, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthRoleAddResponse { header })
 }
 
@@ -239,7 +265,7 @@ pub(super) async fn role_get(cx: &Context, request: AuthRoleGetRequest) -> Resul
     let request = entry!(auth_role_get, request);
     match propose(cx, request).await? {
         (header, AuthResponse::Permissions(perm)) => Ok(AuthRoleGetResponse { header, perm }),
-        (_, other) => unreachable!("{other:?} has no permissions"),
+        (_, other) => unreachable!("expected permissions, got {other:?}"),
     }
 }
 
@@ -253,9 +279,10 @@ pub(super) async fn role_delete(
     cx: &Context,
     request: AuthRoleDeleteRequest,
 ) -> Result<AuthRoleDeleteResponse, Status> {
-    let message = format!("deleted role {:?}", request.role);
+    let name = request.role.clone();
+    let log = |by: &str| info!(by, "role-name" = name, "deleted a role");
     let request = entry!(auth_role_delete, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthRoleDeleteResponse { header })
 }
 
@@ -264,15 +291,20 @@ pub(super) async fn role_grant_permission(
     request: AuthRoleGrantPermissionRequest,
 ) -> Result<AuthRoleGrantPermissionResponse, Status> {
     let perm = request.perm.clone().unwrap_or_default();
-    let message = format!(
-        "granted role {:?} {} on \"{}\" to \"{}\"",
-        request.name,
-        perm.perm_type().as_str_name(),
-        perm.key.escape_ascii(),
-        perm.range_end.escape_ascii()
-    );
+    let name = request.name.clone();
+    // etcd's message and fields, although the name is a role's.
+    let log = |by: &str| {
+        info!(
+            by,
+            "user-name" = name,
+            "permission-name" = perm.perm_type().as_str_name(),
+            key = perm.key.escape_ascii().to_string(),
+            "range-end" = perm.range_end.escape_ascii().to_string(),
+            "granted/updated a permission to a user"
+        )
+    };
     let request = entry!(auth_role_grant_permission, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthRoleGrantPermissionResponse { header })
 }
 
@@ -280,13 +312,17 @@ pub(super) async fn role_revoke_permission(
     cx: &Context,
     request: AuthRoleRevokePermissionRequest,
 ) -> Result<AuthRoleRevokePermissionResponse, Status> {
-    let message = format!(
-        "took the permission on \"{}\" to \"{}\" from role {:?}",
-        request.key.escape_ascii(),
-        request.range_end.escape_ascii(),
-        request.role
-    );
+    let revoked = request.clone();
+    let log = |by: &str| {
+        info!(
+            by,
+            "role-name" = revoked.role,
+            key = revoked.key.escape_ascii().to_string(),
+            "range-end" = revoked.range_end.escape_ascii().to_string(),
+            "revoked a permission on range"
+        )
+    };
     let request = entry!(auth_role_revoke_permission, request);
-    let header = change(cx, request, message).await?;
+    let header = change(cx, request, log).await?;
     Ok(AuthRoleRevokePermissionResponse { header })
 }

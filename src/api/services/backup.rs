@@ -60,7 +60,7 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     }
     let hash = Bytes::copy_from_slice(hasher.finish().as_ref());
     send_part(&cx, &version, 0, hash).await?;
-    tracing::info!(bytes = sent, "sent a database snapshot to a client");
+    tracing::info!("total-bytes" = sent, "successfully sent database snapshot to client");
     cx.finish()
 }
 
@@ -82,7 +82,7 @@ async fn send_part(cx: &Context, version: &str, remaining_bytes: u64, part: Byte
 }
 
 fn failed(error: &std::io::Error) -> TaskExit {
-    tracing::error!("a database snapshot can't be sent: {error}");
+    tracing::error!("failed to send database snapshot to client: {error}");
     TaskExit::Failed(error::page_read_failed(&error.to_string()))
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Resul
             ttl: ttl_s,
             error: String::new(),
         }),
-        (_, other) => unreachable!("{other:?} answers no grant"),
+        (_, other) => unreachable!("expected a lease grant, got {other:?}"),
     }
 }
 

@@ -84,7 +84,7 @@ pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmRe
             header: Some(header),
             alarms: alarms.unwrap_or_default(),
         }),
-        (_, other) => unreachable!("{other:?} is no list of alarms"),
+        (_, other) => unreachable!("expected a list of alarms, got {other:?}"),
     }
 }
 

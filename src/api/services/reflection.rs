@@ -42,7 +42,7 @@ fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, me
 }
 
 fn answer(request: Option<&MessageRequest>) -> Result<MessageResponse, Status> {
-    let none = || Status::new(Code::InvalidArgument, "grpc: the request asks for nothing");
+    let none = || Status::new(Code::InvalidArgument, "grpc: reflection request is empty");
     let answer = match request.ok_or_else(none)? {
         MessageRequest::ListServices(_) => MessageResponse::ListServicesResponse(services()),
         MessageRequest::FileByFilename(name) => descriptors(files::by_name(name), name),
@@ -80,7 +80,7 @@ fn descriptors(file: Option<&'static File>, name_or_symbol: &str) -> MessageResp
 fn not_found(name_or_symbol: &str) -> MessageResponse {
     MessageResponse::ErrorResponse(ErrorResponse {
         error_code: Code::NotFound as i32,
-        error_message: format!("{name_or_symbol:?} is not known here"),
+        error_message: format!("{name_or_symbol:?} not found"),
     })
 }
 

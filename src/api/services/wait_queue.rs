@@ -187,7 +187,9 @@ impl<'a> WaitQueue<'a> {
             ..Default::default()
         };
         if let Err(status) = self.cx.propose_for(&self.user, request).await {
-            tracing::debug!("a key of somebody who has gone stays until its lease ends: {status}");
+            tracing::debug!(
+                "failed to delete the key of a canceled lock or campaign; it expires with its lease: {status}"
+            );
         }
     }
 

@@ -104,7 +104,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
             Ok(corrupt_pages) => corrupt_pages,
             Err(failure) => {
                 if let RecordError::Disk(description) = failure {
-                    tracing::error!("watches wait for a page that could not be read: {description}");
+                    tracing::error!("failed to read a page for unsynced watchers; retrying: {description}");
                     serve::sleep(WATCH_READ_RETRY).await;
                 }
                 Vec::new()

@@ -214,7 +214,7 @@ fn a_page_that_cannot_be_read_is_an_error_of_that_call_alone() {
             assert!(names.iter().all(|part| status.message.contains(part)), "{status:?}");
         }
         let began = Instant::now();
-        while !server.log().contains("a page could not be read: read ") {
+        while !server.log().contains("failed to read a page: read ") {
             assert!(began.elapsed() < SOON, "it is not logged: {}", server.log());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -157,7 +157,7 @@ fn what_once_told_too_much_is_silent() {
         let told = ["/metrics", "/debug/vars", "/debug/requests", "/health"];
         let told: String = told.iter().filter_map(|path| server.http_get(path).ok()).collect();
         assert!(!told.contains("secret-of-ann") && !server.log().contains("secret-of-ann"));
-        assert!(server.log().contains("added user"), "changes are not logged");
+        assert!(server.log().contains("added a user"), "changes are not logged");
     });
 }
 
@@ -186,7 +186,7 @@ fn who_can_not_log_in_learns_nothing() {
             let refused = Client::login(&channel, name, password).await.err().expect("a refusal");
             assert_eq!((refused.code, refused.message.as_str()), (3, text), "{name:?}");
         }
-        assert!(server.log().contains("refused a log-in") && !server.log().contains('\u{1b}'));
+        assert!(server.log().contains("invalid authentication was requested") && !server.log().contains('\u{1b}'));
         let long = "x".repeat(73);
         let refused = refusal(&root, &channel, etcd::USER_ADD, &users::user("long", &long)).await;
         assert_eq!(refused, "bcrypt: password length exceeds 72 bytes");

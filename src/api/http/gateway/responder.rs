@@ -294,5 +294,5 @@ pub(super) async fn drained(connections: &Connections<ApiCore>, exchange: Exchan
 }
 
 fn truncated() -> Status {
-    Status::new(Code::Internal, "an answer was cut off")
+    Status::new(Code::Internal, "response was truncated")
 }

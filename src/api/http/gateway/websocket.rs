@@ -45,10 +45,14 @@ pub(super) fn handle(
     let refused =
         |net: &mut Net, status, text: &str| respond(net, exchange, &allowed_origin, &Response::error(status, text));
     let Some(key) = request.get("sec-websocket-key").filter(|_| request.method == "GET") else {
-        return refused(net, 400, "a websocket begins with a GET that has a Sec-WebSocket-Key");
+        return refused(
+            net,
+            400,
+            "a WebSocket handshake requires GET and a Sec-WebSocket-Key header",
+        );
     };
     if request.get("sec-websocket-version") != Some(b"13") {
-        let refusal = Response::error(426, "Sec-WebSocket-Version has to be 13");
+        let refusal = Response::error(426, "Sec-WebSocket-Version must be 13");
         return respond(
             net,
             exchange,
@@ -58,7 +62,7 @@ pub(super) fn handle(
     }
     // A page of another origin could otherwise use the browser's credentials for this one, and read the responses.
     if request.get("origin").is_some() && allowed_origin.is_none() {
-        return refused(net, 403, "--cors does not name this origin");
+        return refused(net, 403, "origin is not allowed by --cors");
     }
     let Some(connections) = core.connections() else {
         return refused(net, 503, &error::stopped().message);

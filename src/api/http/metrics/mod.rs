@@ -80,16 +80,24 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
 }
 
 fn put_versions(core: &ApiCore, text: &mut Text) {
-    text.family("etcd_server_version", Gauge, "1 for the version that runs.");
+    text.family(
+        "etcd_server_version",
+        Gauge,
+        "Which version is running. 1 for 'server_version' label with current version.",
+    );
     text.series(&[("server_version", core.settings.version)], 1.0);
-    text.family("etcd_server_id", Gauge, "1 for this member's id in hexadecimal.");
+    text.family(
+        "etcd_server_id",
+        Gauge,
+        "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",
+    );
     let id = format!("{:x}", core.settings.identity.member_id);
     text.series(&[("server_id", &id)], 1.0);
     let quota = core.settings.quota_reported as f64;
     text.single(
         "etcd_server_quota_backend_bytes",
         Gauge,
-        "Bytes of data that are allowed.",
+        "Current backend storage quota size in bytes.",
         quota,
     );
 }
@@ -98,14 +106,14 @@ fn put_members(core: &ApiCore, text: &mut Text, status: &Status) {
     let own = core.settings.identity.member_id;
     if let Some(version) = &status.cluster_version {
         let minor = version.rsplit_once('.').map_or(version.as_str(), |(minor, _)| minor);
-        text.family("etcd_cluster_version", Gauge, "1 for the cluster's version.");
+        text.family(
+            "etcd_cluster_version",
+            Gauge,
+            "Which version is running. 1 for 'cluster_version' label with current cluster version",
+        );
         text.series(&[("cluster_version", minor)], 1.0);
     }
-    text.family(
-        "etcd_network_known_peers",
-        Gauge,
-        "1 for every member known to this one.",
-    );
+    text.family("etcd_network_known_peers", Gauge, "The current number of known peers.");
     let local = format!("{own:x}");
     for member in &status.members {
         text.series(&[("Local", &local), ("Remote", &format!("{:x}", member.id))], 1.0);
@@ -114,7 +122,7 @@ fn put_members(core: &ApiCore, text: &mut Text, status: &Status) {
         .members
         .iter()
         .any(|member| member.id == own && member.is_learner);
-    let help = "Whether this member is a learner.";
+    let help = "Whether or not this member is a learner. 1 if is, 0 otherwise.";
     text.single("etcd_server_is_learner", Gauge, help, flag(learner));
 }
 
@@ -122,7 +130,7 @@ fn put_gates(text: &mut Text, gates: &FeatureGates) {
     text.family(
         "etcd_server_feature_enabled",
         Gauge,
-        "1 for a feature gate that is open.",
+        "Whether or not a feature is enabled. 1 is enabled, 0 is not.",
     );
     for (name, stage, is_open) in gates.all() {
         text.series(&[("name", name), ("stage", stage.name())], flag(is_open));
@@ -135,37 +143,37 @@ fn put_raft(text: &mut Text, status: &Status) {
         (
             "etcd_server_has_leader",
             Gauge,
-            "Whether there is a leader.",
+            "Whether or not a leader exists. 1 is existence, 0 is not.",
             flag(status.leader != 0),
         ),
         (
             "etcd_server_is_leader",
             Gauge,
-            "Whether this member leads.",
+            "Whether or not this member is a leader. 1 if is, 0 otherwise.",
             flag(status.is_leader),
         ),
         (
             "etcd_server_leader_changes_seen_total",
             Counter,
-            "Leaders seen one after the other.",
+            "The number of leader changes seen.",
             counters.leader_changes as f64,
         ),
         (
             "etcd_server_proposals_committed_total",
             Gauge,
-            "The index of the last entry committed.",
+            "The total number of consensus proposals committed.",
             status.commit_index as f64,
         ),
         (
             "etcd_server_proposals_applied_total",
             Gauge,
-            "The index of the last entry applied.",
+            "The total number of consensus proposals applied.",
             status.applied_index as f64,
         ),
         (
             "etcd_server_proposals_pending",
             Gauge,
-            "Proposals not yet applied.",
+            "The current number of pending proposals to commit.",
             status.pending as f64,
         ),
     ];
@@ -178,31 +186,32 @@ fn put_cluster(text: &mut Text, status: &Status) {
         (
             "etcd_server_slow_read_indexes_total",
             Counter,
-            "Read index requests that were slow.",
+            "The total number of pending read indexes not in sync with leader's or timed out read index requests.",
             counters.reads_timed_out as f64,
         ),
         (
             "etcd_server_read_indexes_failed_total",
             Counter,
-            "Read index requests whose leader was gone.",
+            "The total number of failed read indexes seen.",
             counters.reads_failed as f64,
         ),
         (
             "etcd_server_heartbeat_send_failures_total",
             Counter,
-            "Heartbeats of this leader that left late.",
+            "The total number of leader heartbeat send failures (likely overloaded from slow disk).",
             counters.heartbeats_late as f64,
         ),
         (
             "etcd_server_learner_promote_successes",
             Counter,
-            "Learners promoted while this member led.",
+            "The total number of successful learner promotions while this member is leader.",
             counters.promotions as f64,
         ),
     ];
     put_numbers(text, &numbers);
     if !counters.promotions_refused.is_empty() {
-        let help = "Promotions of learners refused while this member led.";
+        let help = "The total number of failed learner promotions (likely learner not ready) while this member is \
+             leader.";
         text.family("etcd_server_learner_promote_failures", Counter, help);
     }
     for (reason, count) in &counters.promotions_refused {
@@ -220,57 +229,59 @@ fn put_store(core: &ApiCore, text: &mut Text, status: &Status) {
     let compacted_at = status.compaction_age.map_or(0, |age| now.saturating_sub(age).as_secs());
     let numbers = [
         (
+            // What the quota counts: the page file, records that are not checkpointed yet, and the index.
             "etcd_mvcc_db_total_size_in_bytes",
             Gauge,
-            "Bytes that the quota counts: the page file, what is not stored yet, the index.",
+            "Total size of the underlying database physically allocated in bytes.",
             status.size as f64,
         ),
         (
+            // The same without free pages.
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             Gauge,
-            "The same without free pages.",
+            "Total size of the underlying database logically in use in bytes.",
             status.size_in_use as f64,
         ),
         (
             "etcd_debugging_mvcc_keys_total",
             Gauge,
-            "Keys there are.",
+            "Total number of keys.",
             live_keys(core) as f64,
         ),
         (
             "etcd_debugging_auth_revision",
             Gauge,
-            "The revision of users and roles.",
+            "The current revision of auth store.",
             status.auth_revision as f64,
         ),
         (
             "etcd_debugging_mvcc_current_revision",
             Gauge,
-            "The store's revision.",
+            "The current revision of store.",
             revision as f64,
         ),
         (
             "etcd_debugging_mvcc_compact_revision",
             Gauge,
-            "The revision of the last compaction.",
+            "The revision of the last compaction in store.",
             compact_revision as f64,
         ),
         (
             "etcd_debugging_mvcc_db_compaction_last",
             Gauge,
-            "When the last compaction was done, in seconds since 1970.",
+            "The unix time of the last db compaction. Resets to 0 on start.",
             compacted_at as f64,
         ),
         (
             "etcd_debugging_mvcc_db_compaction_keys_total",
             Counter,
-            "Records removed by compactions.",
+            "Total number of db keys compacted.",
             counters.records_compacted as f64,
         ),
         (
             "etcd_debugging_mvcc_total_put_size_in_bytes",
             Gauge,
-            "Bytes of keys and values put.",
+            "The total size of put kv pairs seen by this member.",
             counters.put_bytes as f64,
         ),
     ];
@@ -296,10 +307,22 @@ fn put_operations(text: &mut Text, status: &Status, registry: &Registry) {
     let ranges = registry.sum(|core| &core.ranges) + counters.ranges;
     let txns = registry.sum(|core| &core.read_txns) + counters.txns;
     let numbers = [
-        ("etcd_mvcc_put_total", "Puts applied.", counters.puts),
-        ("etcd_mvcc_delete_total", "Deletions applied.", counters.deletes),
-        ("etcd_mvcc_range_total", "Ranges read.", ranges),
-        ("etcd_mvcc_txn_total", "Requests of more than one operation.", txns),
+        (
+            "etcd_mvcc_put_total",
+            "Total number of puts seen by this member.",
+            counters.puts,
+        ),
+        (
+            "etcd_mvcc_delete_total",
+            "Total number of deletes seen by this member.",
+            counters.deletes,
+        ),
+        (
+            "etcd_mvcc_range_total",
+            "Total number of ranges seen by this member.",
+            ranges,
+        ),
+        ("etcd_mvcc_txn_total", "Total number of txns seen by this member.", txns),
     ];
     for (name, help, value) in numbers {
         text.single(name, Counter, help, value as f64);
@@ -313,7 +336,7 @@ fn put_numbers(text: &mut Text, numbers: &[(&'static str, metrics::Kind, &str, f
 }
 
 fn put_compactions(text: &mut Text, status: &Status) {
-    let help = "Times from a compaction's first piece of work to its end.";
+    let help = "Bucketed histogram of db compaction total duration.";
     let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
     text.family(name, Histogram, help);
     text.histogram(&[], &status.counters.compactions_ms.buckets());
@@ -325,19 +348,21 @@ fn put_disk(text: &mut Text, status: &Status) {
     text.single(
         "etcd_disk_wal_write_bytes_total",
         Gauge,
-        "Bytes written to the log.",
+        "Total number of bytes written in WAL.",
         written,
     );
-    let help = "Times from writing a batch to the log until it is durable; both are one operation.";
+    let help = "The latency distributions of fsync called by WAL.";
+    // Write and sync are one operation here, so this covers both.
     text.family("etcd_disk_wal_fsync_duration_seconds", Histogram, help);
     text.histogram(&[], &counters.group_commits.syncs.buckets());
-    let help = "Times of the last write of a checkpoint, and what writes waited for it.";
+    let help = "The latency distributions of commit called by backend.";
+    // The last write of a checkpoint, and the time that writes waited for it.
     text.family("etcd_disk_backend_commit_duration_seconds", Histogram, help);
     text.histogram(&[], &counters.commits.buckets());
     text.single(
         "ringd_disk_full",
         Gauge,
-        "1 while writes are refused for want of room on a disk.",
+        "1 while writes are rejected because a disk is full.",
         flag(status.shortage.is_some()),
     );
 }
@@ -347,7 +372,12 @@ fn put_alarms(text: &mut Text, status: &Status) {
     if status.alarms.is_empty() {
         return;
     }
-    text.family("etcd_debugging_server_alarms", Gauge, "1 for an alarm that is raised.");
+    text.family(
+        "etcd_debugging_server_alarms",
+        Gauge,
+        "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for \
+             'alarm_type' label with type of this alarm",
+    );
     for alarm in &status.alarms {
         let member = format!("{:x}", alarm.member_id);
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
@@ -360,22 +390,22 @@ fn put_leases(text: &mut Text, status: &Status, registry: &Registry) {
     let numbers = [
         (
             "etcd_debugging_lease_granted_total",
-            "Leases granted.",
+            "The total number of granted leases.",
             counters.leases_granted,
         ),
         (
             "etcd_debugging_lease_revoked_total",
-            "Leases revoked.",
+            "The total number of revoked leases.",
             counters.leases_revoked,
         ),
         (
             "etcd_debugging_lease_renewed_total",
-            "Leases renewed by this leader.",
+            "The number of renewed leases seen by the leader.",
             counters.leases_renewed + registry.sum(|core| &core.leases_renewed),
         ),
         (
             "etcd_debugging_server_lease_expired_total",
-            "Leases whose time was up.",
+            "The total number of expired leases.",
             counters.leases_expired,
         ),
     ];
@@ -385,7 +415,7 @@ fn put_leases(text: &mut Text, status: &Status, registry: &Registry) {
     text.family(
         "etcd_debugging_lease_ttl_total",
         Histogram,
-        "What leases are granted for, in seconds.",
+        "Bucketed histogram of lease TTLs.",
     );
     text.histogram(&[], &counters.lease_ttls.buckets());
 }
@@ -395,13 +425,13 @@ fn put_health(text: &mut Text, registry: &Registry) {
     text.single(
         "etcd_server_health_success",
         Counter,
-        "Times that /health was true.",
+        "The total number of successful health checks",
         healthy as f64,
     );
     text.single(
         "etcd_server_health_failures",
         Counter,
-        "Times that /health was false.",
+        "The total number of failed health checks",
         unhealthy as f64,
     );
     let checks = || {
@@ -411,7 +441,7 @@ fn put_health(text: &mut Text, registry: &Registry) {
     text.family(
         "etcd_server_healthcheck",
         Gauge,
-        "Whether a check was passed when it was last made.",
+        "The result of each kind of healthcheck.",
     );
     for (kind, check) in checks() {
         let number = health::check_number(kind, check);
@@ -420,7 +450,11 @@ fn put_health(text: &mut Text, registry: &Registry) {
             text.series(&[("name", check.name()), ("type", kind.name())], flag(passed));
         }
     }
-    text.family("etcd_server_healthchecks_total", Counter, "Checks made.");
+    text.family(
+        "etcd_server_healthchecks_total",
+        Counter,
+        "The total number of each kind of healthcheck.",
+    );
     for (kind, check) in checks() {
         let number = health::check_number(kind, check);
         for (passed, result) in [(0, "error"), (1, "success")] {
@@ -448,12 +482,14 @@ fn put_requests(text: &mut Text, registry: &Registry) {
     }
     observed.retain(|(_, _, sum)| sum.count() > 0);
     let failed = registry.sum(|core| &core.proposals_failed) as f64;
-    let help = "Proposals that found no leader, lost theirs, or took too long.";
+    let help = "The total number of failed proposals seen.";
+    // Proposals that found no leader, lost their leader, or timed out.
     text.single("etcd_server_proposals_failed_total", Counter, help, failed);
     let slow = registry.sum(|core| &core.slow) as f64;
-    let help = "Requests that took longer than --warning-apply-duration.";
+    let help = "The total number of slow apply requests (likely overloaded from slow disk).";
+    // Requests that took longer than --warning-apply-duration.
     text.single("etcd_server_slow_apply_total", Counter, help, slow);
-    let help = "Times from a unary request's receipt to its answer.";
+    let help = "Response latency distribution in seconds for each type.";
     text.family("etcd_server_request_duration_seconds", Histogram, help);
     for (method, success, sum) in &observed {
         text.histogram(&[("success", success), ("type", request_type(*method))], &sum.coarse());
@@ -466,7 +502,7 @@ fn put_requests(text: &mut Text, registry: &Registry) {
 
 /// Read latencies, and the number of long reads in flight.
 fn put_reads(text: &mut Text, registry: &Registry) {
-    let help = "Times from the receipt of a range to its answer.";
+    let help = "The latency distributions of txn.Range";
     text.family("etcd_server_range_duration_seconds", Histogram, help);
     for (number, success) in [(0, "false"), (1, "true")] {
         let times = SharedHistogram::sum(registry.cores().map(|core| &core.range_times[number]));
@@ -475,20 +511,25 @@ fn put_reads(text: &mut Text, registry: &Registry) {
         }
     }
     let hashes: [(&str, &str, HistogramOf); 2] = [
-        ("etcd_mvcc_hash_duration_seconds", "Times of Hash.", |core| {
-            &core.hash_times
-        }),
-        ("etcd_mvcc_hash_rev_duration_seconds", "Times of HashKV.", |core| {
-            &core.hash_kv_times
-        }),
+        (
+            "etcd_mvcc_hash_duration_seconds",
+            "The latency distribution of storage hash operation.",
+            |core| &core.hash_times,
+        ),
+        (
+            "etcd_mvcc_hash_rev_duration_seconds",
+            "The latency distribution of storage hash by revision operation.",
+            |core| &core.hash_kv_times,
+        ),
     ];
     for (name, help, of) in hashes {
         put_times(text, registry, name, help, of);
     }
     text.single(
+        // Long reads that have a revision pinned.
         "etcd_mvcc_db_open_read_transactions",
         Gauge,
-        "Long reads under way, each on a state of its own.",
+        "The number of currently open read transactions",
         registry.sum(|core| &core.long_reads) as f64,
     );
 }
@@ -510,7 +551,7 @@ fn put_clients(text: &mut Text, registry: &Registry) {
         let sum = sums.entry(version).or_default();
         (sum[0], sum[1]) = (sum[0] + requests[0], sum[1] + requests[1]);
     }
-    let help = "Requests, by the API version of their client.";
+    let help = "The total number of client requests per client version.";
     text.family("etcd_server_client_requests_total", Counter, help);
     for (version, requests) in sums {
         for (kind, count) in ["unary", "stream"].into_iter().zip(requests) {
@@ -543,7 +584,8 @@ fn exported_methods(registry: &Registry) -> impl Iterator<Item = Method> {
 
 /// Handling times of all methods, exported only with `--metrics=extensive`.
 fn put_handling(text: &mut Text, registry: &Registry) {
-    let help = "Times from a unary request's receipt to its answer, and from the beginning of a stream to its end.";
+    let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by the \
+             server.";
     text.family("grpc_server_handling_seconds", Histogram, help);
     for method in exported_methods(registry) {
         let cores = registry.cores();
@@ -561,7 +603,11 @@ fn put_grpc(text: &mut Text, registry: &Registry) {
             .map(|core| cell(&core.methods[method as usize]))
             .sum::<u64>() as f64
     };
-    text.family("grpc_server_handled_total", Counter, "Calls ended, by status.");
+    text.family(
+        "grpc_server_handled_total",
+        Counter,
+        "Total number of RPCs completed on the server, regardless of success or failure.",
+    );
     for method in exported_methods(registry) {
         for (number, code) in CODES.iter().enumerate() {
             let [name, service, kind] = grpc_labels(method);
@@ -571,15 +617,21 @@ fn put_grpc(text: &mut Text, registry: &Registry) {
     }
     type Count = fn(&MethodMetrics) -> u64;
     let families: [(&'static str, &str, Count); 3] = [
-        ("grpc_server_msg_received_total", "Messages received.", |metrics| {
-            metrics.received.get()
-        }),
-        ("grpc_server_msg_sent_total", "Messages sent.", |metrics| {
-            metrics.sent.get()
-        }),
-        ("grpc_server_started_total", "Calls begun.", |metrics| {
-            metrics.started.get()
-        }),
+        (
+            "grpc_server_msg_received_total",
+            "Total number of RPC stream messages received on the server.",
+            |metrics| metrics.received.get(),
+        ),
+        (
+            "grpc_server_msg_sent_total",
+            "Total number of gRPC stream messages sent by the server.",
+            |metrics| metrics.sent.get(),
+        ),
+        (
+            "grpc_server_started_total",
+            "Total number of RPCs started on the server.",
+            |metrics| metrics.started.get(),
+        ),
     ];
     for (family, help, cell) in families {
         text.family(family, Counter, help);

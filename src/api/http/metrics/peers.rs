@@ -7,8 +7,8 @@ use crate::peers::transport::counters::{Counters, PeerCounters, SnapshotCounters
 /// Selects one counter of a peer.
 type Number = fn(&PeerCounters) -> &Cell;
 
-/// A snapshot metric: name, kind, help text and selector.
-type SnapshotNumber = (&'static str, Kind, &'static str, fn(&SnapshotCounters) -> &Cell);
+/// A snapshot metric: name and help text, kind, and selector.
+type SnapshotNumber = (Described, Kind, fn(&SnapshotCounters) -> &Cell);
 
 /// The labels that hold the peer's id.
 const TO: &str = "To";
@@ -19,54 +19,81 @@ const COUNTERS: [(&str, &str, Number, &str); 4] = [
         "etcd_network_peer_sent_bytes_total",
         TO,
         |peer| &peer.sent_bytes,
-        "Bytes sent to a member.",
+        "The total number of bytes sent to peers.",
     ),
     (
         "etcd_network_peer_received_bytes_total",
         FROM,
         |peer| &peer.received_bytes,
-        "Bytes received from a member.",
+        "The total number of bytes received from peers.",
     ),
     (
         "etcd_network_peer_sent_failures_total",
         TO,
         |peer| &peer.sent_failures,
-        "Messages to a member that got lost here.",
+        "The total number of send failures from peers.",
     ),
     (
         "etcd_network_peer_received_failures_total",
         FROM,
         |peer| &peer.received_failures,
-        "Messages of a member that were refused, or for which there was no room.",
+        "The total number of receive failures from peers.",
     ),
 ];
+
+/// A metric's name and help text.
+type Described = (&'static str, &'static str);
 
 /// Names, help and counters of snapshots in one direction.
 struct Direction {
     label: &'static str,
     of: fn(&PeerCounters) -> &SnapshotCounters,
-    succeeded: &'static str,
-    failed: &'static str,
-    in_flight: &'static str,
-    times: &'static str,
+    succeeded: Described,
+    failed: Described,
+    in_flight: Described,
+    times: Described,
 }
 
 const DIRECTIONS: [Direction; 2] = [
     Direction {
         label: TO,
         of: |peer| &peer.snapshots_sent,
-        succeeded: "etcd_network_snapshot_send_success",
-        failed: "etcd_network_snapshot_send_failures",
-        in_flight: "etcd_network_snapshot_send_inflights_total",
-        times: "etcd_network_snapshot_send_total_duration_seconds",
+        succeeded: (
+            "etcd_network_snapshot_send_success",
+            "Total number of successful snapshot sends",
+        ),
+        failed: (
+            "etcd_network_snapshot_send_failures",
+            "Total number of snapshot send failures",
+        ),
+        in_flight: (
+            "etcd_network_snapshot_send_inflights_total",
+            "Total number of inflight snapshot sends",
+        ),
+        times: (
+            "etcd_network_snapshot_send_total_duration_seconds",
+            "Total latency distributions of v3 snapshot sends",
+        ),
     },
     Direction {
         label: FROM,
         of: |peer| &peer.snapshots_received,
-        succeeded: "etcd_network_snapshot_receive_success",
-        failed: "etcd_network_snapshot_receive_failures",
-        in_flight: "etcd_network_snapshot_receive_inflights_total",
-        times: "etcd_network_snapshot_receive_total_duration_seconds",
+        succeeded: (
+            "etcd_network_snapshot_receive_success",
+            "Total number of successful snapshot receives",
+        ),
+        failed: (
+            "etcd_network_snapshot_receive_failures",
+            "Total number of snapshot receive failures",
+        ),
+        in_flight: (
+            "etcd_network_snapshot_receive_inflights_total",
+            "Total number of inflight snapshot receives",
+        ),
+        times: (
+            "etcd_network_snapshot_receive_total_duration_seconds",
+            "Total latency distributions of v3 snapshot receives",
+        ),
     },
 ];
 
@@ -74,11 +101,15 @@ const DIRECTIONS: [Direction; 2] = [
 pub(super) fn put(text: &mut Text, local: u64, counters: &Counters) {
     let local = format!("{local:x}");
     let peers: Vec<_> = counters.iter().map(|(id, peer)| (format!("{id:x}"), peer)).collect();
-    text.family("etcd_network_active_peers", Gauge, "1 for a member that is active.");
+    text.family(
+        "etcd_network_active_peers",
+        Gauge,
+        "The current number of active peer connections.",
+    );
     for (id, peer) in &peers {
         text.series(&[("Local", &local), ("Remote", id)], peer.active.get() as f64);
     }
-    let help = "Times that a member became inactive.";
+    let help = "The total number of disconnected peers.";
     text.family("etcd_network_disconnected_peers_total", Counter, help);
     for (id, peer) in &peers {
         text.series(&[("Local", &local), ("Remote", id)], peer.disconnected.get() as f64);
@@ -89,7 +120,7 @@ pub(super) fn put(text: &mut Text, local: u64, counters: &Counters) {
             text.series(&[(label, id)], number(peer).get() as f64);
         }
     }
-    let help = "Times that members take to answer.";
+    let help = "Round-Trip-Time histogram between peers";
     text.family("etcd_network_peer_round_trip_time_seconds", Histogram, help);
     for (id, peer) in &peers {
         put_times(text, &[(TO, id)], &peer.round_trips);
@@ -112,26 +143,18 @@ fn put_snapshots(text: &mut Text, direction: &Direction, peers: &[(String, &Peer
         all.filter(|(_, counters)| had_any(counters))
     };
     let numbers: [SnapshotNumber; 3] = [
-        (
-            direction.succeeded,
-            Counter,
-            "Snapshots that came through.",
-            |counters| &counters.succeeded,
-        ),
-        (direction.failed, Counter, "Snapshots that did not.", |counters| {
-            &counters.failed
-        }),
-        (direction.in_flight, Gauge, "Snapshots under way.", |counters| {
-            &counters.in_flight
-        }),
+        (direction.succeeded, Counter, |counters| &counters.succeeded),
+        (direction.failed, Counter, |counters| &counters.failed),
+        (direction.in_flight, Gauge, |counters| &counters.in_flight),
     ];
-    for (name, kind, help, number) in numbers {
+    for ((name, help), kind, number) in numbers {
         text.family(name, kind, help);
         for (id, counters) in with_any() {
             text.series(&[(*label, id)], number(counters).get() as f64);
         }
     }
-    text.family(direction.times, Histogram, "Times that snapshots take.");
+    let (name, help) = direction.times;
+    text.family(name, Histogram, help);
     for (id, counters) in with_any() {
         put_times(text, &[(*label, id)], &counters.times);
     }

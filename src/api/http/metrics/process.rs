@@ -13,46 +13,72 @@ pub(super) fn put(text: &mut Text, registry: &Registry) {
     put_numbers(
         text,
         &[
-            ("os_fd_limit", Gauge, "Most file descriptors.", limit),
-            ("os_fd_used", Gauge, "File descriptors open.", descriptors),
-            ("process_cpu_seconds_total", Counter, "CPU time used.", process.cpu_s),
-            ("process_max_fds", Gauge, "Most file descriptors.", limit),
+            ("os_fd_limit", Gauge, "The file descriptor limit.", limit),
+            ("os_fd_used", Gauge, "The number of used file descriptors.", descriptors),
             (
+                "process_cpu_seconds_total",
+                Counter,
+                "Total user and system CPU time spent in seconds.",
+                process.cpu_s,
+            ),
+            (
+                "process_max_fds",
+                Gauge,
+                "Maximum number of open file descriptors.",
+                limit,
+            ),
+            (
+                // Both directions count all IP traffic of the network namespace.
                 "process_network_receive_bytes_total",
                 Counter,
-                "Bytes that all in this network namespace received over IP.",
+                "Number of bytes received by the process over the network.",
                 received as f64,
             ),
             (
                 "process_network_transmit_bytes_total",
                 Counter,
-                "Bytes that all in this network namespace sent over IP.",
+                "Number of bytes sent by the process over the network.",
                 sent as f64,
             ),
-            ("process_open_fds", Gauge, "File descriptors open.", descriptors),
-            ("process_resident_memory_bytes", Gauge, "Resident memory.", resident),
+            (
+                "process_open_fds",
+                Gauge,
+                "Number of open file descriptors.",
+                descriptors,
+            ),
+            (
+                "process_resident_memory_bytes",
+                Gauge,
+                "Resident memory size in bytes.",
+                resident,
+            ),
             (
                 "process_start_time_seconds",
                 Gauge,
-                "When the process started, since 1970.",
+                "Start time of the process since unix epoch in seconds.",
                 process.started_s,
             ),
-            ("process_virtual_memory_bytes", Gauge, "Address space.", address_space),
+            (
+                "process_virtual_memory_bytes",
+                Gauge,
+                "Virtual memory size in bytes.",
+                address_space,
+            ),
             (
                 "process_virtual_memory_max_bytes",
                 Gauge,
-                "Most address space.",
+                "Maximum amount of virtual memory available in bytes.",
                 process.virtual_max_bytes,
             ),
             (
                 "promhttp_metric_handler_requests_in_flight",
                 Gauge,
-                "Scrapes being answered: this one.",
+                "Current number of scrapes being served.",
                 1.0,
             ),
         ],
     );
-    let help = "Scrapes answered, by HTTP status.";
+    let help = "Total number of scrapes by HTTP status code.";
     text.family("promhttp_metric_handler_requests_total", Counter, help);
     let scrapes = registry.sum(|core| &core.scrapes) as f64;
     for (code, count) in [("200", scrapes), ("500", 0.0), ("503", 0.0)] {

@@ -49,11 +49,15 @@ fn put_cores(text: &mut Text, activities: &ThreadStats) {
         .iter()
         .map(|(name, activity)| (name.as_str(), activity));
     let cores: Vec<_> = serve.chain([(LOG, &activities.log)]).collect();
-    text.family("ringd_core_cpu_seconds_total", Counter, "CPU time of a core's thread.");
+    text.family(
+        "ringd_core_cpu_seconds_total",
+        Counter,
+        "CPU time used by a core's thread, in seconds.",
+    );
     for (name, activity) in &cores {
         text.series(&[("core", name)], activity.clock.cpu_time().as_secs_f64());
     }
-    text.family("ringd_core_turns_total", Counter, "Turns of a core's loop.");
+    text.family("ringd_core_turns_total", Counter, "Iterations of a core's event loop.");
     for (name, activity) in &cores {
         text.series(&[("core", name)], activity.turns.get() as f64);
     }
@@ -67,13 +71,13 @@ fn put_mailboxes(text: &mut Text, mailboxes: &[MailboxGauge]) {
         (
             "ringd_mailbox_messages",
             Gauge,
-            "Messages in a mailbox between a serve core and another thread.",
+            "Messages queued in a mailbox between a serve core and another thread.",
             |mailbox| mailbox.gauge.messages() as u64,
         ),
         (
             "ringd_mailbox_refusals_total",
             Counter,
-            "Times that a mailbox had no room for a message, which waited or was dropped.",
+            "Number of messages that found a mailbox full and were delayed or dropped.",
             |mailbox| mailbox.gauge.refusals(),
         ),
     ];
@@ -91,19 +95,15 @@ fn put_group_commits(text: &mut Text, status: &Status) {
     let families = [
         (
             "ringd_wal_batch_duration_seconds",
-            "Times from writing a batch to the log until it is durable.",
+            "Latency of a WAL group commit, from the write until it is durable.",
             &commits.times,
         ),
         (
             "ringd_wal_batch_entries",
-            "Entries that were written to the log together.",
+            "Entries per WAL group commit.",
             &commits.entries,
         ),
-        (
-            "ringd_wal_batch_bytes",
-            "Bytes that were written to the log together.",
-            &commits.bytes,
-        ),
+        ("ringd_wal_batch_bytes", "Bytes per WAL group commit.", &commits.bytes),
     ];
     for (family, help, histogram) in families {
         text.family(family, Histogram, help);
@@ -116,12 +116,12 @@ fn put_page_caches(text: &mut Text, cores: &[(&str, &CoreMetrics)], memory: Opti
     let of_cores = of_cores.map(|(name, core)| (*name, core.page_hits.get(), core.page_misses.get()));
     let of_log = memory.map(|memory| (LOG, memory.cache.hits, memory.cache.misses));
     let numbers: Vec<_> = of_cores.chain(of_log).collect();
-    let help = "Pages that were found in a core's cache.";
+    let help = "Page lookups that hit a core's page cache.";
     text.family("ringd_page_cache_hits_total", Counter, help);
     for (name, hits, _) in &numbers {
         text.series(&[("core", name)], *hits as f64);
     }
-    let help = "Pages that were looked for and had to be read from the disk.";
+    let help = "Page lookups that missed a core's page cache.";
     text.family("ringd_page_cache_misses_total", Counter, help);
     for (name, _, misses) in &numbers {
         text.series(&[("core", name)], *misses as f64);
@@ -158,12 +158,12 @@ fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 6] {
 }
 
 fn put_memory(text: &mut Text, shares: &[Share]) {
-    let help = "What is used of a share of --memory-budget.";
+    let help = "Bytes in use of a share of --memory-budget.";
     text.family("ringd_memory_used_bytes", Gauge, help);
     for (core, share, used, _) in shares {
         text.series(&[("core", core), ("share", share)], *used as f64);
     }
-    let help = "A share of --memory-budget.";
+    let help = "Size in bytes of a share of --memory-budget.";
     text.family("ringd_memory_limit_bytes", Gauge, help);
     for (core, share, _, limit) in shares {
         text.series(&[("core", core), ("share", share)], *limit as f64);

@@ -10,43 +10,44 @@ pub(super) fn put(text: &mut Text, registry: &Registry) {
         (
             "etcd_debugging_mvcc_watch_stream_total",
             Gauge,
-            "Watch streams open.",
+            "Total number of watch streams.",
             registry.sum(|core| &core.watch_streams),
         ),
         (
             "etcd_debugging_mvcc_watcher_total",
             Gauge,
-            "Watches there are.",
+            "Total number of watchers.",
             registry.sum(|core| &core.watches),
         ),
         (
             "etcd_debugging_mvcc_slow_watcher_total",
             Gauge,
-            "Watches that lag behind.",
+            "Total number of unsynced slow watchers.",
             registry.sum(|core| &core.slow_watches),
         ),
         (
             "etcd_debugging_mvcc_events_total",
             Counter,
-            "Events sent, counted per watch.",
+            "Total number of events sent by this member.",
             registry.sum(|core| &core.events),
         ),
         (
+            // Excludes events that unsynced watches have not reached yet.
             "etcd_debugging_mvcc_pending_events_total",
             Gauge,
-            "Events found for watches and not sent yet; those that slow watches have not come to are not among them.",
+            "Total number of pending events to be sent.",
             registry.sum(|core| &core.pending_events),
         ),
         (
             "etcd_network_client_grpc_received_bytes_total",
             Counter,
-            "Bytes of gRPC messages received.",
+            "The total number of bytes received from grpc clients.",
             registry.sum(|core| &core.received_bytes),
         ),
         (
             "etcd_network_client_grpc_sent_bytes_total",
             Counter,
-            "Bytes of gRPC messages sent.",
+            "The total number of bytes sent to grpc clients.",
             registry.sum(|core| &core.sent_bytes),
         ),
     ];
@@ -60,22 +61,22 @@ fn put_sends(text: &mut Text, registry: &Registry) {
     let families: [(&str, &str, HistogramOf); 4] = [
         (
             "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-            "Times of answers to requests about watches, and of cancellations.",
+            "The total duration in seconds of running through the send loop control stream response.",
             |core| &core.watch_sends.control,
         ),
         (
             "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
-            "Times of progress notifications.",
+            "The total duration in seconds of running through the progress loop control stream response.",
             |core| &core.watch_sends.progress,
         ),
         (
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-            "Times of messages with events, divided by their events.",
+            "The average duration in seconds of running through the send loop watch stream response, per event.",
             |core| &core.watch_sends.per_event,
         ),
         (
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-            "Times of messages with events.",
+            "The total duration in seconds of running through the send loop watch stream response all events.",
             |core| &core.watch_sends.events,
         ),
     ];
