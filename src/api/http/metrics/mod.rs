@@ -7,6 +7,7 @@
 mod peers;
 mod placeholders;
 mod process;
+mod requests;
 mod ringd;
 mod watches;
 
@@ -16,28 +17,11 @@ use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
 use crate::log_core::mailbox::messages::Status;
 use crate::metrics::Kind::{Counter, Gauge, Histogram};
-use crate::metrics::{self, CODES, CoreMetrics, LatencySum, MethodMetrics, Registry, SharedHistogram, Text};
+use crate::metrics::{self, CoreMetrics, Registry, SharedHistogram, Text};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
-use std::collections::BTreeMap;
+use requests::{put_clients, put_grpc, put_handling, put_requests};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-/// The type of a method as `grpc_prometheus` names it.
-fn grpc_type(method: Method) -> &'static str {
-    match (method.streams_requests(), method.streams_responses()) {
-        (true, _) => "bidi_stream",
-        (false, true) => "server_stream",
-        (false, false) => "unary",
-    }
-}
-
-/// The name of a method among etcd's request types.
-fn request_type(method: Method) -> &'static str {
-    match method {
-        Method::Compact => "Compaction",
-        method => method.path().1,
-    }
-}
 
 /// Creates the metrics of `cores` serve cores; `extensive` is `--metrics=extensive`.
 pub fn registry(cores: usize, extensive: bool) -> Registry {
@@ -467,39 +451,6 @@ fn put_health(text: &mut Text, registry: &Registry) {
     }
 }
 
-/// Latencies of the unary methods that have been called: with etcd's buckets, then with finer ones.
-fn put_requests(text: &mut Text, registry: &Registry) {
-    let summed = |method: Method, of: fn(&MethodMetrics) -> &metrics::Latency| {
-        let mut sum = LatencySum::default();
-        let cores = registry.cores();
-        cores.for_each(|core| sum.add(of(&core.methods[method as usize])));
-        sum
-    };
-    let mut observed = Vec::new();
-    for method in Method::ALL.iter().copied().filter(|method| !method.streams_responses()) {
-        observed.push((method, "false", summed(method, |metrics| &metrics.failed)));
-        observed.push((method, "true", summed(method, |metrics| &metrics.succeeded)));
-    }
-    observed.retain(|(_, _, sum)| sum.count() > 0);
-    let failed = registry.sum(|core| &core.proposals_failed) as f64;
-    let help = "The total number of failed proposals seen.";
-    // Proposals that found no leader, lost their leader, or timed out.
-    text.single("etcd_server_proposals_failed_total", Counter, help, failed);
-    let slow = registry.sum(|core| &core.slow) as f64;
-    let help = "The total number of slow apply requests (likely overloaded from slow disk).";
-    // Requests that took longer than --warning-apply-duration.
-    text.single("etcd_server_slow_apply_total", Counter, help, slow);
-    let help = "Response latency distribution in seconds for each type.";
-    text.family("etcd_server_request_duration_seconds", Histogram, help);
-    for (method, success, sum) in &observed {
-        text.histogram(&[("success", success), ("type", request_type(*method))], &sum.coarse());
-    }
-    text.family("ringd_request_duration_seconds", Histogram, help);
-    for (method, success, sum) in &observed {
-        text.histogram(&[("success", success), ("type", request_type(*method))], &sum.fine());
-    }
-}
-
 /// Read latencies, and the number of long reads in flight.
 fn put_reads(text: &mut Text, registry: &Registry) {
     let help = "The latency distributions of txn.Range";
@@ -542,102 +493,6 @@ fn put_times(text: &mut Text, registry: &Registry, name: &'static str, help: &st
     text.family(name, Histogram, help);
     if let Some(times) = SharedHistogram::sum(registry.cores().map(of)) {
         text.histogram(&[], &times);
-    }
-}
-
-fn put_clients(text: &mut Text, registry: &Registry) {
-    let mut sums: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
-    for (version, requests) in registry.cores().flat_map(|core| core.clients.iter()) {
-        let sum = sums.entry(version).or_default();
-        (sum[0], sum[1]) = (sum[0] + requests[0], sum[1] + requests[1]);
-    }
-    let help = "The total number of client requests per client version.";
-    text.family("etcd_server_client_requests_total", Counter, help);
-    for (version, requests) in sums {
-        for (kind, count) in ["unary", "stream"].into_iter().zip(requests) {
-            if count > 0 {
-                text.series(&[("client_api_version", version), ("type", kind)], count as f64);
-            }
-        }
-    }
-}
-
-/// A method as `grpc_prometheus` labels it.
-fn grpc_labels(method: Method) -> [(&'static str, &'static str); 3] {
-    let (service, name) = method.path();
-    [
-        ("grpc_method", name),
-        ("grpc_service", service),
-        ("grpc_type", grpc_type(method)),
-    ]
-}
-
-/// The methods to export. As in etcd, most have series from startup. Lock, Election and reflection methods get theirs
-/// with the first call.
-fn exported_methods(registry: &Registry) -> impl Iterator<Item = Method> {
-    Method::ALL.iter().copied().filter(|method| {
-        let service = method.path().0;
-        let is_late = service.starts_with("v3") || service.starts_with("grpc.reflection");
-        !is_late || registry.sum(|core| &core.methods[*method as usize].started) > 0
-    })
-}
-
-/// Handling times of all methods, exported only with `--metrics=extensive`.
-fn put_handling(text: &mut Text, registry: &Registry) {
-    let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by the \
-             server.";
-    text.family("grpc_server_handling_seconds", Histogram, help);
-    for method in exported_methods(registry) {
-        let cores = registry.cores();
-        let times = cores.filter_map(|core| core.methods[method as usize].handling.as_ref());
-        if let Some(times) = SharedHistogram::sum(times) {
-            text.histogram(&grpc_labels(method), &times);
-        }
-    }
-}
-
-fn put_grpc(text: &mut Text, registry: &Registry) {
-    let sum = |method: Method, cell: &dyn Fn(&MethodMetrics) -> u64| {
-        registry
-            .cores()
-            .map(|core| cell(&core.methods[method as usize]))
-            .sum::<u64>() as f64
-    };
-    text.family(
-        "grpc_server_handled_total",
-        Counter,
-        "Total number of RPCs completed on the server, regardless of success or failure.",
-    );
-    for method in exported_methods(registry) {
-        for (number, code) in CODES.iter().enumerate() {
-            let [name, service, kind] = grpc_labels(method);
-            let count = sum(method, &|metrics| metrics.handled[number].get());
-            text.series(&[("grpc_code", code), name, service, kind], count);
-        }
-    }
-    type Count = fn(&MethodMetrics) -> u64;
-    let families: [(&'static str, &str, Count); 3] = [
-        (
-            "grpc_server_msg_received_total",
-            "Total number of RPC stream messages received on the server.",
-            |metrics| metrics.received.get(),
-        ),
-        (
-            "grpc_server_msg_sent_total",
-            "Total number of gRPC stream messages sent by the server.",
-            |metrics| metrics.sent.get(),
-        ),
-        (
-            "grpc_server_started_total",
-            "Total number of RPCs started on the server.",
-            |metrics| metrics.started.get(),
-        ),
-    ];
-    for (family, help, cell) in families {
-        text.family(family, Counter, help);
-        for method in exported_methods(registry) {
-            text.series(&grpc_labels(method), sum(method, &cell));
-        }
     }
 }
 

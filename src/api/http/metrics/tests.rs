@@ -1,5 +1,6 @@
 //! Tests of metric labels and of summing over cores.
 
+use super::requests::{grpc_type, request_type};
 use super::*;
 
 #[test]
