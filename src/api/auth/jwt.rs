@@ -1,4 +1,4 @@
-//! JWT authentication (`--auth-token=jwt,…`). ringd and etcd accept each other's tokens, and any others signed with the
+//! JWT authentication (`--auth-token=jwt`). ringd and etcd accept each other's tokens, and any others signed with the
 //! same key.
 //!
 //! The algorithm comes from the configuration, never from the token. The `jsonwebtoken` crate is not used because it
@@ -407,7 +407,7 @@ mod tests {
         let [private, _] = write(directory.path(), "ES256");
         let other = tempfile::tempdir().unwrap();
         let [_, public] = write(other.path(), "ES256");
-        let refused = |method: &str, private_key, public_key| {
+        let load_error = |method: &str, private_key, public_key| {
             let settings = JwtConfig {
                 method: method.into(),
                 private_key,
@@ -416,7 +416,7 @@ mod tests {
             };
             open(&TokenKind::Jwt(settings)).err().unwrap().to_string()
         };
-        assert!(refused("ES256", private.clone(), public).contains("does not match priv-key"));
-        assert!(refused("RS256", private, None).contains("not a valid private key for RS256"));
+        assert!(load_error("ES256", private.clone(), public).contains("does not match priv-key"));
+        assert!(load_error("RS256", private, None).contains("not a valid private key for RS256"));
     }
 }

@@ -327,13 +327,13 @@ impl Context {
         let Applied {
             outcome,
             view,
-            apply_time: applying,
+            apply_time,
             ..
         } = propose(&self.connections, proposal).await?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
             core.calls
-                .set_progress(self.caller, CallProgress::Applied { at, applying });
+                .set_progress(self.caller, CallProgress::Applied { at, apply_time });
             core.settings.identity.header(outcome.revision, view.term)
         });
         Ok((header, outcome.result.map_err(|error| error::status(&error))?))

@@ -130,7 +130,7 @@ impl Handler for ApiCore {
     }
 
     fn started(&mut self, net: &mut Net, call: Call, head: Head, timeout: Option<Duration>) -> u64 {
-        let refusal = match head {
+        let status = match head {
             Head::Known(AdmittedHead {
                 method,
                 has_version,
@@ -158,7 +158,7 @@ impl Handler for ApiCore {
             Head::Known(_) => error::stopped(),
             Head::Refused(status) => status,
         };
-        let _ = net.finish(call, &refusal);
+        let _ = net.finish(call, &status);
         REFUSED
     }
 

@@ -24,7 +24,7 @@ pub enum CallProgress {
         /// When the serve core received the result.
         at: Duration,
         /// Time spent in the apply stage.
-        applying: Duration,
+        apply_time: Duration,
     },
 }
 
@@ -57,40 +57,40 @@ impl SlowLogLimiter {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Phases {
     /// Waiting for ReadIndex.
-    confirming: Option<Duration>,
+    read_index: Option<Duration>,
     /// Until the write was committed and durable in the local WAL.
-    logging: Option<Duration>,
+    commit: Option<Duration>,
     /// Until it was applied, including any wait for a checkpoint.
-    applying: Option<Duration>,
+    apply: Option<Duration>,
     /// Until the response was encoded.
-    answering: Option<Duration>,
+    respond: Option<Duration>,
 }
 
 impl Phases {
     fn of(is_read: bool, received: Duration, took: Duration, progress: CallProgress) -> Phases {
-        let answering = |at: Duration| Some((received + took).saturating_sub(at));
+        let respond = |at: Duration| Some((received + took).saturating_sub(at));
         match progress {
             CallProgress::Readable(at) => Phases {
-                confirming: Some(at.saturating_sub(received)),
-                answering: answering(at),
+                read_index: Some(at.saturating_sub(received)),
+                respond: respond(at),
                 ..Phases::default()
             },
-            CallProgress::Applied { at, applying } => {
+            CallProgress::Applied { at, apply_time } => {
                 let waited = at.saturating_sub(received);
-                let applying = applying.min(waited);
+                let apply = apply_time.min(waited);
                 Phases {
-                    logging: Some(waited - applying),
-                    applying: Some(applying),
-                    answering: answering(at),
+                    commit: Some(waited - apply),
+                    apply: Some(apply),
+                    respond: respond(at),
                     ..Phases::default()
                 }
             }
             CallProgress::Pending if is_read => Phases {
-                answering: Some(took),
+                respond: Some(took),
                 ..Phases::default()
             },
             CallProgress::Pending => Phases {
-                logging: Some(took),
+                commit: Some(took),
                 ..Phases::default()
             },
         }
@@ -166,10 +166,10 @@ impl SlowLog {
             request = self.prefixes.text(tag, method),
             response = result.map(|length| format!("size:{length}")).unwrap_or_default(),
             error = result.err().map(|status| &*status.message),
-            confirming = phases.confirming.map(field::debug),
-            logging = phases.logging.map(field::debug),
-            applying = phases.applying.map(field::debug),
-            answering = phases.answering.map(field::debug),
+            "read-index" = phases.read_index.map(field::debug),
+            commit = phases.commit.map(field::debug),
+            apply = phases.apply.map(field::debug),
+            respond = phases.respond.map(field::debug),
             "not-logged" = (suppressed > 0).then_some(suppressed),
             "apply request took too long"
         );
@@ -193,9 +193,9 @@ mod tests {
 
     #[test]
     fn phases_add_up_to_the_total() {
-        let applied = |applying| CallProgress::Applied {
+        let applied = |apply_time| CallProgress::Applied {
             at: 4 * SECOND,
-            applying,
+            apply_time,
         };
         let table = [
             (true, CallProgress::Pending, [None, None, None, Some(5)]),
@@ -206,7 +206,7 @@ mod tests {
         ];
         for (is_read, progress, expected) in table {
             let phases = Phases::of(is_read, SECOND, 5 * SECOND, progress);
-            let found = [phases.confirming, phases.logging, phases.applying, phases.answering];
+            let found = [phases.read_index, phases.commit, phases.apply, phases.respond];
             assert_eq!(
                 found,
                 expected.map(|seconds| seconds.map(|seconds| seconds * SECOND)),

@@ -69,9 +69,9 @@ mod tests {
     #[test]
     fn discovery_credentials_are_redacted_in_both_spellings() {
         let given = "ringd --discovery-user=a:b -discovery-password c --name=d";
-        let shown = without_passwords(given.split(' ').map(String::from)).join(" ");
+        let redacted = without_passwords(given.split(' ').map(String::from)).join(" ");
         assert_eq!(
-            shown,
+            redacted,
             "ringd --discovery-user=REDACTED -discovery-password REDACTED --name=d"
         );
     }

@@ -196,11 +196,11 @@ impl EndpointRequest {
                 };
                 let metrics = &core.metrics;
                 metrics.ranges.add(HEALTH_RANGES);
-                let answered = match problem {
+                let counter = match problem {
                     Some(_) => &metrics.unhealthy,
                     None => &metrics.healthy,
                 };
-                answered.add(1);
+                counter.add(1);
                 health::response(problem)
             }
             (Endpoint::Checks { kind, checks, verbose }, status) => {
@@ -310,9 +310,9 @@ fn redirect(method: &str, clean: &str, query: &str) -> Response {
     }
     let mut response = Response::empty(307);
     if matches!(method, "GET" | "HEAD") {
-        let shown = location.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-        let shown = shown.replace('"', "&#34;").replace('\'', "&#39;");
-        response.body = format!("<a href=\"{shown}\">Temporary Redirect</a>.\n\n");
+        let escaped = location.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        let escaped = escaped.replace('"', "&#34;").replace('\'', "&#39;");
+        response.body = format!("<a href=\"{escaped}\">Temporary Redirect</a>.\n\n");
         response = response.with("Content-Type", "text/html; charset=utf-8");
     }
     response.with("Location", location)

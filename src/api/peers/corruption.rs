@@ -71,19 +71,19 @@ pub(super) async fn request_hash(cx: &PeerTaskContext, member: &Member, revision
     let body = format!(r#"{{"revision":{revision}}}"#);
     let mut last = String::new();
     for url in &member.peer_urls {
-        let question = PeerRequest {
+        let request = PeerRequest {
             url,
             line: "GET /members/hashkv",
             content_type: "application/json",
             body: body.as_bytes(),
             token: None,
         };
-        last = match cx.ask(&question).await {
-            Ok(answer) if answer.status == 200 => match serde_json::from_slice(&answer.body) {
+        last = match cx.send(&request).await {
+            Ok(result) if result.status == 200 => match serde_json::from_slice(&result.body) {
                 Ok(peer_hash) => return Ok(peer_hash),
                 Err(error) => format!("{url}: invalid hash response: {error}"),
             },
-            Ok(answer) => String::from_utf8_lossy(&answer.body).trim().to_string(),
+            Ok(result) => String::from_utf8_lossy(&result.body).trim().to_string(),
             Err(problem) => problem,
         };
         if [FUTURE, COMPACTED].contains(&last.as_str()) {
@@ -123,14 +123,14 @@ async fn compare(cx: &PeerTaskContext) -> Result<(), String> {
         .await
         .ok_or("failed to get the member status from the log core")?;
     let (first, _) = hash_kv::hash_at(&cx.connections, 0).await.map_err(describe)?;
-    let answers = fetch_all(cx, &status.members, first.revision).await;
+    let results = fetch_all(cx, &status.members, first.revision).await;
     if !cx.read_index_succeeds().await {
         return Err("linearizable read failed; this member may no longer be the leader".to_string());
     }
     let (second, newest) = hash_kv::hash_at(&cx.connections, 0).await.map_err(describe)?;
-    let peer_hash = answers
+    let peer_hash = results
         .iter()
-        .filter_map(|(id, answer)| Some((*id, answer.as_ref().ok()?)));
+        .filter_map(|(id, result)| Some((*id, result.as_ref().ok()?)));
     let peer_hash: Vec<_> = peer_hash.collect();
     if let Some((member, reason)) = find_mismatch(cx.member_id, &first, &second, newest, &peer_hash) {
         tracing::warn!("member-id" = format!("{member:x}"), "{reason}");
@@ -196,11 +196,11 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
     let mut count = 0;
     for own in unchecked {
         count += 1;
-        let answers = fetch_all(cx, &status.members, own.revision).await;
-        if answers.is_empty() {
+        let results = fetch_all(cx, &status.members, own.revision).await;
+        if results.is_empty() {
             continue;
         }
-        match compare_compaction_hashes(cx.member_id, &own, &answers) {
+        match compare_compaction_hashes(cx.member_id, &own, &results) {
             Comparison::Skipped => continue,
             Comparison::Equal => *checked = own.revision.max(*checked),
             Comparison::Differs(members) => {
@@ -229,11 +229,11 @@ enum Comparison {
     Differs(Vec<u64>),
 }
 
-fn compare_compaction_hashes(own: u64, hash: &KvHash, answers: &[PeerResult]) -> Comparison {
+fn compare_compaction_hashes(own: u64, hash: &KvHash, results: &[PeerResult]) -> Comparison {
     let mut by_hash: BTreeMap<u32, Vec<u64>> = BTreeMap::from([(hash.hash, vec![own])]);
     let mut compared = 0;
-    for (id, answer) in answers {
-        let peer_hash = answer
+    for (id, result) in results {
+        let peer_hash = result
             .as_ref()
             .ok()
             .filter(|peer_hash| peer_hash.compact_revision == hash.compact_revision);
@@ -246,13 +246,13 @@ fn compare_compaction_hashes(own: u64, hash: &KvHash, answers: &[PeerResult]) ->
         }
     }
     if by_hash.len() == 1 {
-        return if compared == answers.len() {
+        return if compared == results.len() {
             Comparison::Equal
         } else {
             Comparison::Skipped
         };
     }
-    let members = answers.len() + 1;
+    let members = results.len() + 1;
     let quorum = members / 2 + 1;
     let Some(majority) = by_hash
         .iter()
@@ -307,10 +307,10 @@ mod tests {
     #[test]
     fn quorum_decides_which_compaction_hash_is_correct() {
         let own = hash(5, 2, 9);
-        let find_mismatch = |answers: &[(u64, Option<PeerHash>)]| {
-            let answer = |peer_hash: &Option<PeerHash>| peer_hash.clone().ok_or_else(String::new);
-            let answers: Vec<PeerResult> = answers.iter().map(|(id, peer_hash)| (*id, answer(peer_hash))).collect();
-            compare_compaction_hashes(1, &own, &answers)
+        let find_mismatch = |results: &[(u64, Option<PeerHash>)]| {
+            let result = |peer_hash: &Option<PeerHash>| peer_hash.clone().ok_or_else(String::new);
+            let results: Vec<PeerResult> = results.iter().map(|(id, peer_hash)| (*id, result(peer_hash))).collect();
+            compare_compaction_hashes(1, &own, &results)
         };
         let (same, other) = (Some(peer_hash(5, 2, 9)), Some(peer_hash(6, 2, 9)));
         assert_eq!(

@@ -19,14 +19,14 @@ pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
 
 /// The response of `/downgrade/enabled`: whether a downgrade is in progress, or why the linearizable read failed.
 pub(in crate::api) fn downgrade(cluster_id: u64, status: Result<&MemberStatus, &Status>) -> Response {
-    let answer = match status {
+    let response = match status {
         Ok(status) => {
             let is_enabled = status.downgrade.as_ref().is_some_and(|downgrade| downgrade.enabled);
             Response::new(200, "text/plain", is_enabled.to_string())
         }
         Err(failure) => Response::error(500, &format!("failed linearized read: {}", failure.message)),
     };
-    answer.with("X-Etcd-Cluster-Id", format!("{cluster_id:x}"))
+    response.with("X-Etcd-Cluster-Id", format!("{cluster_id:x}"))
 }
 
 #[cfg(test)]

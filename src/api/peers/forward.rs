@@ -23,7 +23,7 @@ type Promoted = Result<Vec<Member>, MemberError>;
 /// A request that is being forwarded to the leader.
 pub(in crate::api) struct Forward {
     connections: Connections<ApiCore>,
-    asker: PeerClient,
+    client: PeerClient,
     deadline: Instant,
     /// The client's token, where the leader checks it.
     token: Option<String>,
@@ -39,7 +39,7 @@ impl Forward {
         let slot = core.peers.forward_slot();
         Ok(Forward {
             connections: connections.clone(),
-            asker: core.peers.client.clone(),
+            client: core.peers.client.clone(),
             deadline: Instant::now() + core.settings.request_timeout,
             token: None,
             _slot: slot.ok_or_else(|| error::dropped(Dropped::TooManyRequests))?,
@@ -83,24 +83,24 @@ impl Forward {
         loop {
             let leader = self.leader().await?;
             if leader.is_self
-                && let Some(answer) = locally().await
+                && let Some(response) = locally().await
             {
-                return Ok(answer);
+                return Ok(response);
             }
             let urls = leader.peer_urls.iter().filter(|_| !leader.is_self);
             for url in urls {
-                let question = PeerRequest {
+                let request = PeerRequest {
                     url,
                     line,
                     content_type: "application/protobuf",
                     body,
                     token: self.token.as_deref(),
                 };
-                match self.asker.send(&question, self.remaining()).await {
-                    Ok(answer) => {
-                        let status = answer.status;
-                        if let Some(answer) = read(answer) {
-                            return Ok(answer);
+                match self.client.send(&request, self.remaining()).await {
+                    Ok(response) => {
+                        let status = response.status;
+                        if let Some(response) = read(response) {
+                            return Ok(response);
                         }
                         tracing::debug!(url, status, line, "the leader rejected a forwarded request; retrying");
                     }
@@ -120,12 +120,12 @@ impl Forward {
     /// Renews a lease and returns its TTL, or 0 if it does not exist.
     pub async fn renew(&self, id: i64) -> Result<i64, Status> {
         let body = LeaseKeepAliveRequest { id }.encode_to_vec();
-        let read = |answer: PeerResponse| match answer.status {
+        let read = |response: PeerResponse| match response.status {
             404 => Some(0),
-            200 => LeaseKeepAliveResponse::decode(&answer.body[..])
+            200 => LeaseKeepAliveResponse::decode(&response.body[..])
                 .ok()
-                .filter(|answer| answer.id == id)
-                .map(|answer| answer.ttl),
+                .filter(|response| response.id == id)
+                .map(|response| response.ttl),
             _ => None,
         };
         let locally = async || {
@@ -140,11 +140,11 @@ impl Forward {
         let request = LeaseInternalRequest {
             lease_time_to_live_request: Some(LeaseTimeToLiveRequest { id, keys }),
         };
-        let read = |answer: PeerResponse| match answer.status {
+        let read = |response: PeerResponse| match response.status {
             404 => Some(None),
             200 => {
-                let answer = LeaseInternalResponse::decode(&answer.body[..]).ok()?;
-                let lease = answer.lease_time_to_live_response.filter(|lease| lease.id == id)?;
+                let response = LeaseInternalResponse::decode(&response.body[..]).ok()?;
+                let lease = response.lease_time_to_live_response.filter(|lease| lease.id == id)?;
                 Some(Some(TimeToLive {
                     granted_ttl_s: lease.granted_ttl,
                     remaining_s: Some(lease.ttl),
@@ -169,10 +169,10 @@ impl Forward {
         token: Option<String>,
     ) -> Result<Promoted, Status> {
         self.token = token;
-        let read = |answer: PeerResponse| {
-            let text = String::from_utf8_lossy(&answer.body);
-            match answer.status {
-                200 => Some(Ok(serde_json::from_slice(&answer.body).ok()?)),
+        let read = |response: PeerResponse| {
+            let text = String::from_utf8_lossy(&response.body);
+            match response.status {
+                200 => Some(Ok(serde_json::from_slice(&response.body).ok()?)),
                 404 => Some(Err(MemberError::NotFound)),
                 412 if text.contains("in sync with leader") => Some(Err(MemberError::LearnerNotReady)),
                 412 if text.contains("can only promote a learner") => Some(Err(MemberError::NotLearner)),

@@ -123,21 +123,21 @@ pub(in crate::api) fn handle(
     request: &http1::Request,
     body: &[u8],
 ) {
-    let refuse = |net: &mut Net, response| respond(net, exchange, &None, &response);
+    let reject = |net: &mut Net, response| respond(net, exchange, &None, &response);
     if request.method != "GET" {
-        return refuse(net, Response::error(405, "Method Not Allowed").with("Allow", "GET"));
+        return reject(net, Response::error(405, "Method Not Allowed").with("Allow", "GET"));
     }
     let cluster_id = core.settings.identity.cluster_id;
     let their_cluster_id = request.get(&field::CLUSTER_ID.to_ascii_lowercase()).unwrap_or_default();
     if !their_cluster_id.is_empty() && their_cluster_id != format!("{cluster_id:x}").as_bytes() {
-        return refuse(net, Response::error(412, CLUSTER_ID_MISMATCH));
+        return reject(net, Response::error(412, CLUSTER_ID_MISMATCH));
     }
     let Some(revision) = revision_of(body) else {
-        return refuse(net, Response::error(400, "error unmarshalling request"));
+        return reject(net, Response::error(400, "error unmarshalling request"));
     };
     let slot = core.peers.hash_slot();
     let (Some(connections), Some(slot)) = (core.connections(), slot) else {
-        return refuse(net, Response::error(503, "too many hash requests in flight"));
+        return reject(net, Response::error(503, "too many hash requests in flight"));
     };
     serve::spawn_background(async move {
         let response = match hash_at(&connections, revision).await {

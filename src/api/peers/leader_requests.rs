@@ -53,12 +53,12 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
         return None;
     }
     if request.method != "POST" {
-        let answer = if is_promotion {
+        let response = if is_promotion {
             Response::error(405, "Method Not Allowed").with("Allow", "POST")
         } else {
             Response::error(405, "Method Not Allowed")
         };
-        return Some(Err(answer));
+        return Some(Err(response));
     }
     if is_promotion {
         let id = &path[PROMOTION.len()..];
@@ -124,14 +124,14 @@ pub(in crate::api) fn try_handle(
     let token = request.get("authorization").filter(|token| !token.is_empty());
     let token = token.map(|token| String::from_utf8_lossy(token).into_owned());
     serve::spawn(async move {
-        let answer = match parsed {
+        let response = match parsed {
             LeaderRequest::Renewal(id) => renew(&connections, id).await,
             LeaderRequest::TimeToLive(id, keys) => time_to_live(&connections, id, keys).await,
             LeaderRequest::Promotion(id) => promote(&connections, cluster_id, id, token).await,
         };
-        let answer =
-            answer.unwrap_or_else(|status| LeaderResponse::Text(failure_response(parsed, cluster_id, &status)));
-        connections.with(|_, net| match answer {
+        let response =
+            response.unwrap_or_else(|status| LeaderResponse::Text(failure_response(parsed, cluster_id, &status)));
+        connections.with(|_, net| match response {
             LeaderResponse::Text(response) => respond_text(net, response),
             LeaderResponse::Message(bytes) => respond_protobuf(net, exchange, &bytes),
         });
@@ -170,8 +170,8 @@ async fn promote(
         let token = token.as_deref().map(str::as_bytes);
         core.authenticator.require_root(core.reads.index.pin().view(), token)
     });
-    permitted.inspect_err(|refusal| {
-        let error = &*refusal.message;
+    permitted.inspect_err(|status| {
+        let error = &*status.message;
         tracing::warn!("member-id" = format!("{member:x}"), error, "failed to promote a member");
     })?;
     let change = rpc::ChangeMembers {

@@ -17,7 +17,7 @@ pub(in crate::api) struct PeerTaskContext {
     pub member_id: u64,
     /// The timeout of a request to another member.
     pub timeout: Duration,
-    asker: PeerClient,
+    client: PeerClient,
     standing: Arc<SharedRaftStatus>,
 }
 
@@ -28,7 +28,7 @@ impl PeerTaskContext {
             connections: connections.clone(),
             member_id: core.settings.identity.member_id,
             timeout: core.settings.request_timeout,
-            asker: core.peers.client.clone(),
+            client: core.peers.client.clone(),
             standing: core.settings.standing.clone(),
         })
     }
@@ -67,7 +67,7 @@ impl PeerTaskContext {
     }
 
     /// Sends an HTTP request to another member.
-    pub async fn ask(&self, question: &PeerRequest<'_>) -> Result<PeerResponse, String> {
-        self.asker.send(question, self.timeout).await
+    pub async fn send(&self, request: &PeerRequest<'_>) -> Result<PeerResponse, String> {
+        self.client.send(request, self.timeout).await
     }
 }

@@ -93,8 +93,8 @@ fn auth_incompatibilities(versions: &[Option<String>]) -> Vec<String> {
 
 /// The version of each member; `None` for one that does not respond.
 async fn fetch_all(cx: &PeerTaskContext, status: &MemberStatus) -> Vec<Option<String>> {
-    let asked = status.members.iter().map(|member| fetch(cx, member));
-    serve::join(asked).await
+    let requests = status.members.iter().map(|member| fetch(cx, member));
+    serve::join(requests).await
 }
 
 async fn fetch(cx: &PeerTaskContext, member: &Member) -> Option<String> {
@@ -102,15 +102,15 @@ async fn fetch(cx: &PeerTaskContext, member: &Member) -> Option<String> {
         return Some(ETCD_VERSION.to_string());
     }
     for url in &member.peer_urls {
-        let question = PeerRequest {
+        let request = PeerRequest {
             url,
             line: "GET /version",
             content_type: "application/json",
             body: &[],
             token: None,
         };
-        let answer = cx.ask(&question).await.ok().filter(|answer| answer.status == 200);
-        let versions = answer.and_then(|answer| serde_json::from_slice::<VersionResponse>(&answer.body).ok());
+        let response = cx.send(&request).await.ok().filter(|response| response.status == 200);
+        let versions = response.and_then(|response| serde_json::from_slice::<VersionResponse>(&response.body).ok());
         let versions = versions.map(|versions| versions.etcdserver);
         if let Some(version) = versions.as_ref().and_then(|versions| MinorVersion::parse(versions)) {
             if version > MinorVersion::ours() {

@@ -1,4 +1,4 @@
-//! Sends a message of known length in parts, each encoded only when the caller can take it and its memory is reserved.
+//! Sends a message of known length in parts, each encoded only when there is send capacity and memory for it.
 //!
 //! Once the read has delayed a compaction for too long, the rest of the message is read at once and buffered. If there
 //! is no memory for that, the read fails as if it had arrived after the compaction.

@@ -31,7 +31,7 @@ macro_rules! entry {
 /// Proposes an auth request and waits for its result.
 async fn propose(cx: &Context, request: InternalRaftRequest) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
     match cx.propose(request, 0).await? {
-        (header, ApplyResponse::Access(answer)) => Ok((Some(header), answer)),
+        (header, ApplyResponse::Access(result)) => Ok((Some(header), result)),
         (_, other) => unreachable!("expected an auth result, got {other:?}"),
     }
 }
@@ -143,12 +143,12 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             },
             ..Default::default()
         };
-        let (header, answer) = propose(cx, entry!(authenticate, request)).await?;
+        let (header, result) = propose(cx, entry!(authenticate, request)).await?;
         let revision = cx.permissions().map(|permissions| permissions.revision());
         if revision != Some(permissions.revision()) {
             continue;
         }
-        let token = match (signed, answer) {
+        let token = match (signed, result) {
             (Some(signed), _) => {
                 let token = run_password_job(cx, signed.signer(name, permissions.revision())).await?;
                 token.map_err(|reason| Status::new(Code::Unknown, reason))?

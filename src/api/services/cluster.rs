@@ -27,14 +27,14 @@ async fn reachable_members(cx: &PeerTaskContext) -> Vec<u64> {
     let others = members.iter().filter(|member| member.id != cx.member_id);
     let probes = serve::join(others.map(async |member| {
         let probes = member.peer_urls.iter().map(async |url| {
-            let question = PeerRequest {
+            let request = PeerRequest {
                 url,
                 line: "GET /version",
                 content_type: "",
                 body: &[],
                 token: None,
             };
-            cx.ask(&question).await.is_ok()
+            cx.send(&request).await.is_ok()
         });
         serve::join(probes).await.contains(&true).then_some(member.id)
     }));
@@ -79,7 +79,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     let (id, is_multi_voter) = cx
         .connections
         .with(|core, _| (core.log.next_request_id(), core.reads.is_multi_voter()));
-    let answering = match counts_members && is_multi_voter {
+    let reachable = match counts_members && is_multi_voter {
         true => Some(reachable_members(&PeerTaskContext::with_timeout(&cx.connections, MEMBER_PROBE_TIMEOUT)).await),
         false => None,
     };
@@ -87,15 +87,11 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         MemberChange::Promote(id) => Some(id),
         _ => None,
     };
-    let question = rpc::ChangeMembers {
-        id,
-        change,
-        reachable: answering,
-    };
-    let mut result = cx.query(question.clone()).await?;
+    let request = rpc::ChangeMembers { id, change, reachable };
+    let mut result = cx.query(request.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
-        result = Forward::begin(&cx.connections)?.promote(&question, id, token).await?;
+        result = Forward::begin(&cx.connections)?.promote(&request, id, token).await?;
     }
     result.map(|members| messages_of(&members)).map_err(member_error_status)
 }

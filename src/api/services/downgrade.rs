@@ -109,11 +109,8 @@ mod tests {
         );
         assert_eq!(validate("3.6.0").validate_against(&status), Ok(None));
         for wrong in ["3.5.0", "3.7.0", "3.8", "4.6"] {
-            let refused = validate(wrong).validate_against(&status).unwrap_err();
-            assert_eq!(
-                refused.message, "etcdserver: invalid downgrade target version",
-                "{wrong}"
-            );
+            let error = validate(wrong).validate_against(&status).unwrap_err();
+            assert_eq!(error.message, "etcdserver: invalid downgrade target version", "{wrong}");
         }
         assert_eq!(cancel.validate_against(&status), Ok(None));
         let set = enable.validate_against(&status).unwrap().unwrap();
@@ -122,14 +119,11 @@ mod tests {
             target_version: "3.6.0".into(),
             enabled: true,
         });
-        let refused = enable.validate_against(&status).unwrap_err();
-        assert_eq!(refused.message, "etcdserver: cluster has a downgrade job in progress");
+        let error = enable.validate_against(&status).unwrap_err();
+        assert_eq!(error.message, "etcdserver: cluster has a downgrade job in progress");
         assert!(!cancel.validate_against(&status).unwrap().unwrap().enabled);
         status.cluster_version = None;
-        let refused = enable.validate_against(&status).unwrap_err();
-        assert_eq!(
-            refused.message,
-            "etcdserver: cluster version not found during downgrade"
-        );
+        let error = enable.validate_against(&status).unwrap_err();
+        assert_eq!(error.message, "etcdserver: cluster version not found during downgrade");
     }
 }

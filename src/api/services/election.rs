@@ -127,9 +127,9 @@ async fn next_leader(queue: &WaitQueue<'_>) -> Result<(Option<ResponseHeader>, K
 
 /// Proclaims a value. Fails if the leader's key no longer exists.
 async fn put(queue: &WaitQueue<'_>, entry: &QueueEntry, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
-    let answer: TxnResponse = queue.call(Method::Txn, &entry.put(value)).await?;
-    match answer.succeeded {
-        true => Ok(answer.header),
+    let response: TxnResponse = queue.call(Method::Txn, &entry.put(value)).await?;
+    match response.succeeded {
+        true => Ok(response.header),
         false => Err(unknown_error("election: not leader")),
     }
 }

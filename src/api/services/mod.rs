@@ -102,11 +102,10 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     let outcome = match waiter {
         Waiter::Write { caller, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
-                let Applied {
-                    apply_time: applying, ..
-                } = applied;
+                let Applied { apply_time, .. } = applied;
                 let at = net.now();
-                core.calls.set_progress(caller, CallProgress::Applied { at, applying });
+                core.calls
+                    .set_progress(caller, CallProgress::Applied { at, apply_time });
                 return kv::applied(core, net, caller, payload, applied);
             }
             Err(reason) => Err((Waiter::Write { caller, payload }, reason)),

@@ -31,7 +31,7 @@ fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, me
     let request: ServerReflectionRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let response = ServerReflectionResponse {
         valid_host: request.host.clone(),
-        message_response: Some(answer(request.message_request.as_ref())?),
+        message_response: Some(lookup(request.message_request.as_ref())?),
         original_request: Some(request),
     };
     let length = response.encoded_len();
@@ -41,9 +41,9 @@ fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, me
     Ok(())
 }
 
-fn answer(request: Option<&MessageRequest>) -> Result<MessageResponse, Status> {
+fn lookup(request: Option<&MessageRequest>) -> Result<MessageResponse, Status> {
     let none = || Status::new(Code::InvalidArgument, "grpc: reflection request is empty");
-    let answer = match request.ok_or_else(none)? {
+    let response = match request.ok_or_else(none)? {
         MessageRequest::ListServices(_) => MessageResponse::ListServicesResponse(services()),
         MessageRequest::FileByFilename(name) => descriptors(files::by_name(name), name),
         MessageRequest::FileContainingSymbol(symbol) => descriptors(files::declaring(symbol), symbol),
@@ -56,7 +56,7 @@ fn answer(request: Option<&MessageRequest>) -> Result<MessageResponse, Status> {
             None => not_found(name),
         },
     };
-    Ok(answer)
+    Ok(response)
 }
 
 fn services() -> ListServiceResponse {
@@ -90,7 +90,7 @@ mod tests {
     use prost_types::FileDescriptorProto;
 
     fn described(request: MessageRequest) -> Vec<String> {
-        let Ok(MessageResponse::FileDescriptorResponse(response)) = answer(Some(&request)) else {
+        let Ok(MessageResponse::FileDescriptorResponse(response)) = lookup(Some(&request)) else {
             panic!("{request:?} has no file")
         };
         let files = response.file_descriptor_proto.into_iter();
@@ -123,12 +123,12 @@ mod tests {
             MessageRequest::AllExtensionNumbersOfType("etcdserverpb.None".into()),
         ];
         for request in requests {
-            let response = answer(Some(&request));
+            let response = lookup(Some(&request));
             assert!(
                 matches!(&response, Ok(MessageResponse::ErrorResponse(error)) if error.error_code == 5),
                 "{response:?}"
             );
         }
-        assert_eq!(answer(None).unwrap_err().code, Code::InvalidArgument);
+        assert_eq!(lookup(None).unwrap_err().code, Code::InvalidArgument);
     }
 }

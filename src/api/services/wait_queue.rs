@@ -132,12 +132,12 @@ impl<'a> WaitQueue<'a> {
             success: operations([Request::RequestPut(put), first()]),
             failure: operations([Request::RequestRange(get), first()]),
         };
-        let answer: TxnResponse = self.call(Method::Txn, &txn).await?;
-        let revision = match first_kv(&answer, 0) {
+        let response: TxnResponse = self.call(Method::Txn, &txn).await?;
+        let revision = match first_kv(&response, 0) {
             Some(own) => own.create_revision,
-            None => revision(&answer.header),
+            None => revision(&response.header),
         };
-        Ok((QueueEntry { key, revision, lease }, answer))
+        Ok((QueueEntry { key, revision, lease }, response))
     }
 
     /// Waits until `entry` is at the front. On failure, including cancellation, the entry is removed.
@@ -312,8 +312,8 @@ pub fn revision(header: &Option<ResponseHeader>) -> i64 {
 }
 
 /// The first key returned by an operation of a transaction, if that operation is a range.
-pub fn first_kv(answer: &TxnResponse, operation: usize) -> Option<&KeyValue> {
-    match answer.responses.get(operation)?.response.as_ref()? {
+pub fn first_kv(response: &TxnResponse, operation: usize) -> Option<&KeyValue> {
+    match response.responses.get(operation)?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }

@@ -177,7 +177,7 @@ fn assert_told(log: &str) {
     assert!(text("request").starts_with("put:<key:\"key/"), "{event}");
     assert!(text("request").contains("value_size:200000"), "{event}");
     assert!(text("response").starts_with("size:"), "{event}");
-    for part in ["took", "logging", "applying", "answering"] {
+    for part in ["took", "commit", "apply", "respond"] {
         assert!(text(part).ends_with('s'), "{part} in {event}");
     }
     assert!(!log.contains("vvvv"), "a value is in the log");

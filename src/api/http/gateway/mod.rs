@@ -83,7 +83,7 @@ fn messages(core: &ApiCore, method: Method, schema: &'static Schema, text: &[u8]
         true => json::all_to_protobuf(schema, text),
         false => json::to_protobuf(schema, text).map(|message| vec![message]),
     };
-    let messages = messages.map_err(|refused| invalid(refused.to_string()))?;
+    let messages = messages.map_err(|error| invalid(error.to_string()))?;
     let max = core.settings.max_request_bytes + GRPC_OVERHEAD_BYTES;
     match messages.iter().find(|message| message.len() > max) {
         Some(long) => Err(Status::message_too_long(long.len(), max)),
@@ -97,8 +97,8 @@ fn parse(core: &ApiCore, request: &Request, path: &str, body: &[u8]) -> Result<G
         return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let timeout = request.get("grpc-timeout").map(|text| {
-        let refused = |_| format!("invalid grpc-timeout: {}", String::from_utf8_lossy(text));
-        parse_timeout(text).map_err(refused)
+        let describe = |_| format!("invalid grpc-timeout: {}", String::from_utf8_lossy(text));
+        parse_timeout(text).map_err(describe)
     });
     let timeout = timeout.transpose().map_err(invalid)?;
     let (schema, response) = schemas(method)?;

@@ -138,11 +138,11 @@ impl Responder {
             if messages.peek().is_none() && std::mem::take(&mut is_sending) {
                 call.half_close();
             }
-            let Some(answer) = call.try_next() else {
+            let Some(event) = call.try_next() else {
                 call.changed().await;
                 continue;
             };
-            match answer {
+            match event {
                 LocalEvent::Message(length) if self.is_stream => self.send_line(&mut call, schema, length).await?,
                 LocalEvent::Message(length) => self.write(&mut call, schema, length).await?,
                 LocalEvent::Part(_) => return Err(truncated().into()),

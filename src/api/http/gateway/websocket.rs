@@ -42,30 +42,30 @@ pub(super) fn handle(
     request: &Request,
     path: &str,
 ) {
-    let refused =
+    let reject =
         |net: &mut Net, status, text: &str| respond(net, exchange, &allowed_origin, &Response::error(status, text));
     let Some(key) = request.get("sec-websocket-key").filter(|_| request.method == "GET") else {
-        return refused(
+        return reject(
             net,
             400,
             "a WebSocket handshake requires GET and a Sec-WebSocket-Key header",
         );
     };
     if request.get("sec-websocket-version") != Some(b"13") {
-        let refusal = Response::error(426, "Sec-WebSocket-Version must be 13");
+        let response = Response::error(426, "Sec-WebSocket-Version must be 13");
         return respond(
             net,
             exchange,
             &allowed_origin,
-            &refusal.with("Sec-WebSocket-Version", "13"),
+            &response.with("Sec-WebSocket-Version", "13"),
         );
     }
     // A page of another origin could otherwise use the browser's credentials for this one, and read the responses.
     if request.get("origin").is_some() && allowed_origin.is_none() {
-        return refused(net, 403, "origin is not allowed by --cors");
+        return reject(net, 403, "origin is not allowed by --cors");
     }
     let Some(connections) = core.connections() else {
-        return refused(net, 503, &error::stopped().message);
+        return reject(net, 503, &error::stopped().message);
     };
     let accepted = BASE64_STANDARD.encode(Sha1::new().chain_update(key).chain_update(KEY_END).finalize());
     let mut fields = vec![
@@ -191,9 +191,9 @@ impl Socket {
         let mut accepts_more = true;
         loop {
             // One response at a time, so that the client's messages are processed in between.
-            let answer = call.try_next();
-            let is_idle = answer.is_none();
-            match answer {
+            let event = call.try_next();
+            let is_idle = event.is_none();
+            match event {
                 Some(LocalEvent::Message(length)) => self.send_message(&mut call, response, length).await?,
                 Some(LocalEvent::End(status)) if status == Status::OK => return Ok(()),
                 Some(LocalEvent::End(status)) => return Err(status.into()),
