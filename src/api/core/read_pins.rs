@@ -2,8 +2,8 @@
 //!
 //! A compaction waits for reads but never for their clients, so that a stalled client cannot block a member's
 //! maintenance. A read therefore unpins as soon as it has read everything, and between the chunks of a stream. A read
-//! that is in the middle of a message when a compaction passes it gets [`crate::limits::COMPACTION_READER_GRACE`]. After
-//! that it reads and buffers the rest at once, or fails if there is no memory for that.
+//! that is in the middle of a message when a compaction passes it gets [`crate::limits::COMPACTION_READER_GRACE`].
+//! After that it reads and buffers the rest at once, or fails if there is no memory for that.
 
 use super::call_metrics::LocalMetrics;
 use crate::mvcc::readers::Readers;
