@@ -1,4 +1,4 @@
-//! The queue in front of the log core, which orders writes by size and applies backpressure from watches and checkpoints.
+//! The queue in front of the log core: orders writes by size, and applies backpressure from watches and checkpoints.
 //!
 //! A large write waits while enough large writes are in flight to keep the WAL busy, so a small write never queues
 //! behind more than that. While any core's watches are overloaded, all writes wait, which slows their clients down

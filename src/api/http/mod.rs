@@ -25,7 +25,7 @@ use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 
 /// An endpoint whose response depends on the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Endpoint {
+enum Endpoint {
     /// `/metrics`, with any HTTP method.
     Metrics,
     /// `/version`.
