@@ -1,4 +1,4 @@
-//! Replays the fuzzers' corpus, with what they have found, without libFuzzer: every input through its entry.
+//! Replays the fuzz corpus, including past findings, through each fuzz target without libFuzzer.
 
 #[path = "../fuzz/src/entries.rs"]
 mod entries;
@@ -12,7 +12,7 @@ fn corpus() -> std::path::PathBuf {
 }
 
 #[test]
-fn every_input_is_taken() {
+fn corpus_replays_without_panics() {
     for entry in ENTRIES {
         let folder = corpus().join(entry.name);
         let files = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
@@ -22,10 +22,10 @@ fn every_input_is_taken() {
             let input = std::fs::read(&path).expect("a readable input");
             assert!(
                 input.len() <= entry.length_max,
-                "{}: the fuzzer would cut it",
+                "{}: the fuzzer would truncate this input",
                 path.display()
             );
-            // Shown if the entry panics.
+            // Identifies the input if the target panics.
             println!("{}", path.display());
             (entry.run)(&input);
             count += 1;

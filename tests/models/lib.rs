@@ -1,10 +1,10 @@
 //! The lock-free parts of ringd under loom's model checker: `scripts/loom`.
 //!
-//! A crate of its own, made of the server's files, because under `--cfg loom` everything that it depends on is compiled
-//! anew: this needs loom alone. Without that flag, and but for its tests, it is empty.
+//! This is a separate crate that includes the server's files by path, because `--cfg loom` rebuilds every dependency
+//! and this crate depends only on loom. It is empty except in test builds with that flag.
 
 #![cfg(all(loom, test))]
-// The tree uses what the models do not.
+// Parts of the included files are used only by the index tree, which is not modelled.
 #![allow(dead_code)]
 
 #[path = "../../src/mvcc/revision.rs"]

@@ -1,4 +1,4 @@
-//! Backups of a member that is written to, by etcd's own tools, and etcd on what they restore. And `Defragment`.
+//! Backs up a member under writes with etcd's tools and starts etcd on the restored data. Also tests `Defragment`.
 
 use std::process::Command;
 
@@ -20,7 +20,7 @@ async fn channel(server: &Server) -> Channel {
     Channel::connect(&server.address()).await.expect("a connection")
 }
 
-/// A history with a lease, deletions, values of all lengths and a compaction.
+/// Writes a history with a lease, deletions, values of many lengths and a compaction. Returns the compact revision.
 async fn fill(channel: &Channel) -> i64 {
     let lease = pb::LeaseGrantRequest { ttl: 3600, id: 7 };
     let _: pb::LeaseGrantResponse = channel.call(LEASE_GRANT, &lease).await.expect("a lease");
@@ -47,14 +47,17 @@ async fn fill(channel: &Channel) -> i64 {
 }
 
 fn run(program: &str, arguments: &[&str]) -> String {
-    let output = Command::new(tool(program)).args(arguments).output().expect("it runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {arguments:?}: {said}");
+    let output = Command::new(tool(program))
+        .args(arguments)
+        .output()
+        .expect("the tool runs");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {arguments:?}: {stderr}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// What a member says of its data: everything that is the same on a restored one.
-async fn told(channel: &Channel, revisions: &[i64]) -> (pb::RangeResponse, Vec<(u32, i64)>, Vec<i64>) {
+/// Reads the state that a restore must preserve: keys, hashes and lease ids.
+async fn read_state(channel: &Channel, revisions: &[i64]) -> (pb::RangeResponse, Vec<(u32, i64)>, Vec<i64>) {
     let mut all: pb::RangeResponse = channel.call(RANGE, &get_prefix("key/")).await.expect("a range");
     all.header = None;
     let mut hashes = Vec::new();
@@ -70,7 +73,7 @@ async fn told(channel: &Channel, revisions: &[i64]) -> (pb::RangeResponse, Vec<(
 }
 
 #[test]
-fn etcd_goes_on_from_a_backup() {
+fn etcd_restores_from_a_ringd_backup() {
     let server = Server::subject(&["--unsafe-no-fsync"]);
     let directory = tempfile::tempdir().expect("a directory");
     let backup = directory.path().join("backup.db").display().to_string();
@@ -79,8 +82,8 @@ fn etcd_goes_on_from_a_backup() {
         let compacted = fill(&channel).await;
         let newest = KEYS as i64 + 2;
         let revisions = [compacted + 1, newest - 20, newest];
-        let expected = told(&channel, &revisions).await;
-        // What is written while the backup is made is in it or not, and harms nobody.
+        let expected = read_state(&channel, &revisions).await;
+        // Concurrent writes may or may not be in the backup, but must not corrupt it.
         let writing = async {
             for number in 0..200 {
                 let request = put(format!("later/{number}"), vec![b'l'; 5000]);
@@ -124,22 +127,22 @@ fn etcd_goes_on_from_a_backup() {
             );
             restored.restart();
             let channel = self::channel(&restored).await;
-            // How 3.5.1 hashes a compacted history differs.
+            // etcd 3.5.1 hashes a compacted history differently.
             let revisions = if program == Program::Reference {
                 &revisions[..]
             } else {
                 &[]
             };
-            let found = told(&channel, revisions).await;
-            assert_eq!(found.0, expected.0);
-            assert_eq!(found.1, expected.1[..revisions.len()]);
-            assert_eq!(found.2, expected.2);
+            let actual = read_state(&channel, revisions).await;
+            assert_eq!(actual.0, expected.0);
+            assert_eq!(actual.1, expected.1[..revisions.len()]);
+            assert_eq!(actual.2, expected.2);
         }
     });
 }
 
 #[test]
-fn a_defragmented_file_is_as_long_as_what_is_in_it() {
+fn defragment_releases_free_space() {
     let server = Server::subject(&["--unsafe-no-fsync"]);
     block_on(async {
         let channel = channel(&server).await;
@@ -158,7 +161,10 @@ fn a_defragmented_file_is_as_long_as_what_is_in_it() {
             physical: true,
         };
         let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
-        let _: pb::DefragmentResponse = channel.call(DEFRAGMENT, &pb::DefragmentRequest {}).await.expect("room");
+        let _: pb::DefragmentResponse = channel
+            .call(DEFRAGMENT, &pb::DefragmentRequest {})
+            .await
+            .expect("defragmentation");
         let status: pb::StatusResponse = channel.call(STATUS, &pb::StatusRequest {}).await.expect("a status");
         let free = status.db_size - status.db_size_in_use;
         assert!(free < 1 << 20 && status.db_size_in_use < 1 << 20, "{status:?}");

@@ -1,5 +1,5 @@
-//! Database files against etcd's own bbolt: it reads and goes on in what ringd wrote, ringd reads what it wrote.
-//! `tests/bbolt-tool` is the Go program on bbolt; `go` builds it when the tests start.
+//! Interoperability with bbolt: it reads and modifies files that ringd wrote, and ringd reads files that it wrote.
+//! `tests/blackbox/bbolt-tool` is the Go helper that wraps bbolt; it is built on first use.
 
 use crate::support::go;
 use ringd::bbolt::{Bucket, Content, File, Measure, Writer};
@@ -25,7 +25,7 @@ fn bbolt(command: &str, file: &Path, seed: Option<u64>) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// What a file holds, read by ringd, in the words of the Go program.
+/// Reads a file with ringd and describes it in the Go helper's output format.
 fn describe(path: &Path) -> String {
     let mut source = std::fs::File::open(path).unwrap();
     let file = File::open(&mut source, &path.display().to_string()).unwrap();
@@ -64,10 +64,10 @@ fn describe_bucket(file: &File, path: &[u8], bucket: &Bucket, source: &mut std::
     writeln!(text, " {} {count} {sum:08x}", bucket.sequence).unwrap();
 }
 
-/// A bucket: its name, number of keys, their length, and lengths of values.
+/// A bucket: name, key count, key length, and range of value lengths.
 type Shape<'a> = (&'a str, u32, usize, Range<usize>);
 
-/// Makes a file of ringd's.
+/// Writes a database file with ringd's writer.
 fn write_file(path: &Path, buckets: &[Shape]) {
     let key = |at: u32, length: usize| [&at.to_be_bytes()[..], &vec![b'k'; length - 4]].concat();
     let value = |at: u32, lengths: &Range<usize>| vec![at as u8; lengths.start + at as usize * 7919 % lengths.len()];
@@ -92,7 +92,7 @@ fn write_file(path: &Path, buckets: &[Shape]) {
 }
 
 #[test]
-fn bbolt_reads_what_ringd_wrote_and_goes_on_in_it() {
+fn bbolt_reads_and_modifies_files_written_by_ringd() {
     let directory = tempfile::tempdir().unwrap();
     let shapes: &[&[Shape]] = &[
         &[],
@@ -131,15 +131,15 @@ fn ringd_reads_what_bbolt_wrote() {
     for seed in 0..8 {
         let path = directory.path().join(format!("{seed}.db"));
         bbolt("write", &path, Some(seed));
-        let wanted = bbolt("describe", &path, None);
-        assert!(wanted.lines().count() > 4, "{wanted}");
-        assert_eq!(describe(&path), wanted, "seed {seed}");
+        let expected = bbolt("describe", &path, None);
+        assert!(expected.lines().count() > 4, "{expected}");
+        assert_eq!(describe(&path), expected, "seed {seed}");
     }
 }
 
-/// Every number of leaves around what fills a branch: none is left with one child.
+/// Tries each leaf count around the capacity of a branch page: no branch may be left with a single child.
 #[test]
-fn branches_of_every_size_are_sound() {
+fn branch_pages_are_valid_at_split_boundaries() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("x.db");
     for leaves in (120..128).chain(243..250) {

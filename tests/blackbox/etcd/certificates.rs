@@ -1,6 +1,8 @@
-//! Whose certificates are taken: ringd judges a generated set of chains, good and bad ones, as etcd does.
-//! `tests/blackbox/certificates` is the Go program that makes them, shows them to a server, and says what Go, and so a
-//! member of etcd's, makes of a server that shows them. `RINGD_CHAINS=n` makes n chains of each random family.
+//! Certificate verification: ringd accepts and rejects the same generated chains as etcd.
+//!
+//! The Go helper `tests/blackbox/certificates` generates the chains, presents them to a server as a client, and reports
+//! whether Go (and thus an etcd member) accepts them from a server. `RINGD_CHAINS=n` generates n chains of each random
+//! family.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +28,7 @@ use crate::support::{
     server::{Program, Server},
 };
 
-/// What ringd judges otherwise than etcd, by the beginning of the case's name, and why.
+/// Cases in which ringd's result differs from etcd's: the prefix of the case name, and the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("key-rsa-1024", "too short to be safe"),
     ("signature-sha256-rsa-of-rsa-1024", "too short to be safe"),
@@ -39,11 +41,11 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("time-with-offset", "an offset of zero is read as one"),
 ];
 
-/// What was made of each case, and why, by case and what it was shown with.
-type Verdicts = BTreeMap<String, (bool, String)>;
+/// Maps "case with TLS version or host" to whether the chain was accepted, and the reason.
+type Outcomes = BTreeMap<String, (bool, String)>;
 
-/// The generated certificates.
-fn set() -> &'static (PathBuf, TempDir) {
+/// The Go helper, and the directory of certificates that it generated.
+fn generated_certificates() -> &'static (PathBuf, TempDir) {
     static SET: OnceLock<(PathBuf, TempDir)> = OnceLock::new();
     SET.get_or_init(|| {
         let program = go::build("certificates");
@@ -54,9 +56,9 @@ fn set() -> &'static (PathBuf, TempDir) {
     })
 }
 
-/// The verdicts that the Go program prints.
-fn verdicts(command: &str, url: Option<String>) -> Verdicts {
-    let (program, directory) = set();
+/// Runs a command of the Go helper and parses the outcomes that it prints.
+fn go_outcomes(command: &str, url: Option<String>) -> Outcomes {
+    let (program, directory) = generated_certificates();
     let output = Command::new(program)
         .arg(command)
         .arg(directory.path())
@@ -67,9 +69,9 @@ fn verdicts(command: &str, url: Option<String>) -> Verdicts {
     assert!(output.status.success(), "{command}: {}", output.status);
     let lines = String::from_utf8(output.stdout).expect("JSON");
     let read = |line: &str| {
-        let verdict: serde_json::Value = serde_json::from_str(line).expect("JSON");
-        let text = |name: &str| verdict[name].as_str().unwrap_or_default().to_string();
-        let accepted = verdict["accepted"].as_bool().expect("a verdict");
+        let outcome: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        let text = |name: &str| outcome[name].as_str().unwrap_or_default().to_string();
+        let accepted = outcome["accepted"].as_bool().expect("an `accepted` field");
         (
             format!("{} with {}", text("name"), text("with")),
             (accepted, text("why")),
@@ -78,31 +80,31 @@ fn verdicts(command: &str, url: Option<String>) -> Verdicts {
     lines.lines().map(read).collect()
 }
 
-/// Panics unless both judge alike, but for the exceptions, each of which is still one.
-fn compare(etcd: &Verdicts, ringd: &Verdicts) {
+/// Asserts that the outcomes are equal except for `EXCEPTIONS`, and that every exception still differs.
+fn compare(etcd: &Outcomes, ringd: &Outcomes) {
     assert_eq!(etcd.len(), ringd.len());
     let is_exception = |case: &String| EXCEPTIONS.iter().any(|(name, _)| case.starts_with(name));
-    let mut wrong = Vec::new();
-    for (case, (accepted, why)) in etcd {
-        let (by_ringd, ringds_why) = &ringd[case];
+    let mut mismatches = Vec::new();
+    for (case, (accepted, reason)) in etcd {
+        let (by_ringd, ringd_reason) = &ringd[case];
         if (accepted == by_ringd) == is_exception(case) {
-            wrong.push(format!(
-                "{case}: etcd {accepted} {why:?}, ringd {by_ringd} {ringds_why:?}"
+            mismatches.push(format!(
+                "{case}: etcd {accepted} {reason:?}, ringd {by_ringd} {ringd_reason:?}"
             ));
         }
     }
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{} of {}:\n{}",
-        wrong.len(),
+        mismatches.len(),
         etcd.len(),
-        wrong.join("\n")
+        mismatches.join("\n")
     );
 }
 
-/// The verdicts of etcd and ringd on the clients of a command.
-fn served(command: &str, scheme: &str) -> [Verdicts; 2] {
-    let (_, directory) = set();
+/// Runs the clients of a helper command against etcd and ringd, and returns the outcomes in that order.
+fn client_outcomes(command: &str, scheme: &str) -> [Outcomes; 2] {
+    let (_, directory) = generated_certificates();
     let file = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
     let flags = [
         file("cert-file", "server.pem"),
@@ -113,13 +115,13 @@ fn served(command: &str, scheme: &str) -> [Verdicts; 2] {
     let flags = flags.each_ref().map(String::as_str);
     [Program::Reference, Program::subject()].map(|program| {
         let server = Server::start(program, &flags);
-        verdicts(command, Some(format!("{scheme}{}", server.address())))
+        go_outcomes(command, Some(format!("{scheme}{}", server.address())))
     })
 }
 
 #[test]
-fn server_name_that_is_no_host_name_is_served_as_by_etcd() {
-    let [etcd, ringd] = served("greet", "");
+fn invalid_sni_host_name_is_accepted_as_in_etcd() {
+    let [etcd, ringd] = client_outcomes("greet", "");
     assert!(
         !etcd.is_empty() && etcd.values().all(|(accepted, _)| *accepted),
         "{etcd:?}"
@@ -134,15 +136,15 @@ fn server_name_that_is_no_host_name_is_served_as_by_etcd() {
 }
 
 #[test]
-fn clients_are_judged_as_by_etcd() {
-    let [etcd, ringd] = served("try", "https://");
+fn client_certificate_verification_matches_etcd() {
+    let [etcd, ringd] = client_outcomes("try", "https://");
     for (case, accepted) in [("chain-of-1-whole", true), ("chain-of-a-stranger", false)] {
         assert_eq!(etcd[&format!("{case} with TLS 1.3")].0, accepted, "{case}");
     }
     compare(&etcd, &ringd);
 }
 
-/// What secures what a member of ringd's asks others.
+/// The TLS configuration that a ringd member uses to connect to its peers.
 fn security(directory: &Path) -> Arc<Security> {
     let file = |flag: &str, name: &str| format!("--peer-{flag}={}", directory.join(name).display());
     let flags = [
@@ -159,33 +161,33 @@ fn security(directory: &Path) -> Arc<Security> {
     Security::open(&Config::from_raw(raw).expect("settings").peer_tls).expect("files")
 }
 
-/// A server that shows a case, if rustls can be one with such a key.
+/// A server connection that presents the case's chain. Fails if rustls does not support the key.
 fn server(case: &Path) -> Result<ServerConnection, String> {
     let text = std::fs::read(case).expect("a case");
     let chain: Result<Vec<CertificateDer<'_>>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let key = PrivateKeyDer::from_pem_slice(&text).expect("a key");
     let key = any_supported_type(&key).map_err(|error| error.to_string())?;
-    let shown = CertifiedKey::new(chain.expect("certificates"), key);
+    let certified_key = CertifiedKey::new(chain.expect("certificates"), key);
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions of TLS")
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
     ServerConnection::new(Arc::new(config)).map_err(|error| error.to_string())
 }
 
-/// Shakes hands in memory. What the client says against it, if anything.
-fn shake_hands(client: ClientConnection, server: ServerConnection) -> Result<(), String> {
+/// Runs a TLS handshake in memory and returns the first error.
+fn handshake(client: ClientConnection, server: ServerConnection) -> Result<(), String> {
     let mut sides: [Connection; 2] = [client.into(), server.into()];
     while sides[0].is_handshaking() {
         for from in 0..2 {
             let mut sent = Vec::new();
             while sides[from].wants_write() {
-                sides[from].write_tls(&mut sent).expect("memory takes it");
+                sides[from].write_tls(&mut sent).expect("a write to memory");
             }
             let mut sent = &sent[..];
             while !sent.is_empty() {
-                sides[1 - from].read_tls(&mut sent).expect("memory gives it");
+                sides[1 - from].read_tls(&mut sent).expect("a read from memory");
                 sides[1 - from]
                     .process_new_packets()
                     .map_err(|error| error.to_string())?;
@@ -196,18 +198,18 @@ fn shake_hands(client: ClientConnection, server: ServerConnection) -> Result<(),
 }
 
 #[test]
-fn servers_are_judged_as_by_etcd() {
-    let etcd = verdicts("judge", None);
-    let (_, directory) = set();
+fn server_certificate_verification_matches_etcd() {
+    let etcd = go_outcomes("judge", None);
+    let (_, directory) = generated_certificates();
     let security = security(directory.path());
-    let judge = |case: &String| {
+    let verify = |case: &String| {
         let (name, host) = case.split_once(" with ").expect("a host");
         let client = security.connect(host, &[]).map_err(|error| error.to_string())?;
-        shake_hands(client, server(&directory.path().join(format!("cases/{name}.pem")))?)
+        handshake(client, server(&directory.path().join(format!("cases/{name}.pem")))?)
     };
     let ringd = etcd.keys().map(|case| {
-        let verdict = judge(case);
-        (case.clone(), (verdict.is_ok(), verdict.err().unwrap_or_default()))
+        let outcome = verify(case);
+        (case.clone(), (outcome.is_ok(), outcome.err().unwrap_or_default()))
     });
     compare(&etcd, &ringd.collect());
 }

@@ -1,29 +1,28 @@
-//! The same requests to the program under test and to etcd 3.7.4: the answers have to be the same, byte for byte.
+//! Sends the same requests to the program under test and to etcd 3.7.4. The responses must match byte for byte.
 //!
-//! Each run has one seed that is always the same and one that never is. `RINGD_DIFFERENTIAL=seed:count` repeats a
-//! random run, or makes it longer, and takes several of them behind commas; a failure prints the line to use.
+//! Each test uses one fixed and one random seed. `RINGD_DIFFERENTIAL=seed:count[,seed:count...]` repeats or lengthens
+//! runs; a failure prints the value to use.
 
 mod alarms;
-pub mod answers;
 mod backend;
 mod canaries;
-mod damage;
-mod doubled;
+mod delete_and_put;
+mod edge_cases;
 mod exceptions;
-mod named;
+mod malformed;
 mod pair;
 mod requests;
-mod watching;
+pub mod responses;
+mod watch_stream;
 
 use self::pair::{Difference, Pair};
 use crate::support::{block_on, four_serve_cores, server::Program};
 
-/// How many requests a random run sends when nothing else is asked.
+/// Default number of requests in a random run.
 const QUICK_COUNT: u64 = 3000;
-/// What 3.5.1 is sent: a seed and a count that meet every exception.
+/// Seed and request count for etcd 3.5.1, chosen to trigger every exception.
 const VERSION_SEED: u64 = 6;
 const VERSION_COUNT: u64 = 1500;
-/// The seed of the run that is always the same.
 const FIXED_SEED: u64 = 1;
 
 fn expect_same<T>(result: Result<T, Difference>) {
@@ -32,12 +31,12 @@ fn expect_same<T>(result: Result<T, Difference>) {
     }
 }
 
-/// The seeds and the counts to run: the asked one, or the fixed seed and a new one.
+/// The (seed, count) pairs to run: from `RINGD_DIFFERENTIAL`, or else the fixed seed and a random one.
 fn runs() -> Vec<(u64, u64)> {
-    let Ok(asked) = std::env::var("RINGD_DIFFERENTIAL") else {
+    let Ok(spec) = std::env::var("RINGD_DIFFERENTIAL") else {
         return vec![(FIXED_SEED, QUICK_COUNT), (rand::random_range(0..1 << 32), QUICK_COUNT)];
     };
-    let runs = asked.split(',').map(|run| {
+    let runs = spec.split(',').map(|run| {
         let (seed, count) = run.split_once(':').expect("RINGD_DIFFERENTIAL is seed:count");
         (seed.parse().expect("a seed"), count.parse().expect("a count"))
     });
@@ -62,7 +61,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
             println!("RINGD_DIFFERENTIAL={seed}:{count}");
             let mut pair = Pair::start_with(Program::subject(), flags, connections).await;
             expect_same(pair.run_random(seed, count).await);
-            println!("seed {seed}: {count} requests, all answers the same");
+            println!("seed {seed}: {count} requests, all responses match");
             pair.tally()
                 .iter()
                 .for_each(|(outcome, times)| println!("{times:6} {outcome}"));
@@ -70,7 +69,7 @@ fn compare_random(runs: &[(u64, u64)], flags: &[&str], connections: usize) {
     });
 }
 
-/// The list of exceptions is the difference between the two versions: 3.5.1 passes with it.
+/// The exceptions describe exactly how the two etcd versions differ: 3.5.1 passes with them, and needs each one.
 #[test]
 fn version_3_5_1_differs_as_listed() {
     block_on(async {
@@ -84,7 +83,7 @@ fn version_3_5_1_differs_as_listed() {
         assert_eq!(
             used,
             pair.exceptions(),
-            "an exception that explains nothing: {:#?}",
+            "an exception was never used: {:#?}",
             pair.tally()
         );
     });

@@ -1,5 +1,4 @@
-//! The real etcdctl, 3.5.1 and 3.7.4, against the program under test and against the reference: what it prints, and
-//! how it ends, has to be the same.
+//! Runs etcdctl 3.5.1 and 3.7.4 against the program under test and against etcd. Output and exit codes must match.
 //!
 //! Masked: the endpoint, times, lease ids that the server chose, raft's term and index, sizes.
 
@@ -14,12 +13,12 @@ use std::{
 
 use crate::support::server::{Program, Server, tool};
 
-/// How long a watch may take to print what it is expected to print, on a loaded machine.
+/// Timeout for a watch to print the expected output on a loaded machine.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// etcdctl's own time-outs: by itself it gives up after 2 and 5 seconds, which a loaded machine may take.
-const PATIENT: [&str; 3] = ["--dial-timeout=60s", "--command-timeout=60s", "--keepalive-timeout=60s"];
+/// Overrides etcdctl's default timeouts of 2 and 5 seconds, which a loaded machine can exceed.
+const TIMEOUT_FLAGS: [&str; 3] = ["--dial-timeout=60s", "--command-timeout=60s", "--keepalive-timeout=60s"];
 /// Numbers in JSON or in the `fields` format that differ from member to member.
-const MEMBERS_OWN: [&str; 12] = [
+const MEMBER_SPECIFIC_FIELDS: [&str; 12] = [
     "\"raft_term\":",
     "\"raftTerm\":",
     "\"raftIndex\":",
@@ -34,9 +33,9 @@ const MEMBERS_OWN: [&str; 12] = [
     "remaining(",
 ];
 
-/// What a command printed and how it ended.
+/// The output and exit code of a command.
 #[derive(Debug, PartialEq)]
-struct Printed {
+struct CommandOutput {
     out: String,
     error: String,
     code: Option<i32>,
@@ -76,13 +75,13 @@ impl Ctl {
             .env_clear()
             .env("ETCDCTL_API", "3")
             .arg(format!("--endpoints={}", self.server.address()))
-            .args(PATIENT);
+            .args(TIMEOUT_FLAGS);
         command.args(arguments.iter().map(|argument| argument.replace("LEASE", &self.lease)));
         command
     }
 
-    /// Runs a command to its end. Its argument `LEASE` is the lease granted last.
-    fn run(&mut self, arguments: &[&str], input: &str) -> Printed {
+    /// Runs a command to completion. `LEASE` in an argument is replaced by the most recently granted lease.
+    fn run(&mut self, arguments: &[&str], input: &str) -> CommandOutput {
         let mut command = self.command(arguments);
         command
             .stdin(Stdio::piped())
@@ -95,7 +94,7 @@ impl Ctl {
             .expect("a pipe")
             .write_all(input.as_bytes())
             .expect("etcdctl reads its input");
-        let output = child.wait_with_output().expect("etcdctl ends");
+        let output = child.wait_with_output().expect("etcdctl exits");
         let out = String::from_utf8_lossy(&output.stdout).into_owned();
         if let Some(granted) = out.strip_prefix("lease ").and_then(|rest| rest.split(' ').next())
             && arguments.starts_with(&["lease", "grant"])
@@ -103,7 +102,7 @@ impl Ctl {
             self.lease = granted.to_string();
         }
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        Printed {
+        CommandOutput {
             out: self.mask(&out),
             error: self.mask(&without_log(&error)),
             code: output.status.code(),
@@ -113,24 +112,24 @@ impl Ctl {
     /// Runs a watch until it has printed enough, and returns what it printed.
     fn watch(&self, arguments: &[&str], enough: impl Fn(&str) -> bool) -> String {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let [path, complaints] = ["out", "error"].map(|name| directory.path().join(name));
+        let [path, stderr_path] = ["out", "error"].map(|name| directory.path().join(name));
         let read = |path: &Path| std::fs::read_to_string(path).expect("the output");
         let mut command = self.command(arguments);
         command
             .stdin(Stdio::null())
             .stdout(File::create(&path).expect("a file"))
-            .stderr(File::create(&complaints).expect("a file"));
+            .stderr(File::create(&stderr_path).expect("a file"));
         let mut child = command.spawn().expect("etcdctl starts");
         let deadline = Instant::now() + WATCH_TIMEOUT;
         let printed = loop {
-            // Before what it printed is read, so that nothing can come behind.
+            // Check for exit before reading, so that no final output is missed.
             let ended = child.try_wait().expect("wait for a child");
             let printed = read(&path);
             if enough(&printed) {
                 break printed;
             }
             let problem = match ended {
-                Some(status) => format!("ended with {status}"),
+                Some(status) => format!("exited with {status}"),
                 None if Instant::now() > deadline => format!("printed too little in {WATCH_TIMEOUT:?}"),
                 None => {
                     thread::sleep(Duration::from_millis(10));
@@ -141,11 +140,11 @@ impl Ctl {
             let program = self.server.program();
             panic!(
                 "{arguments:?} on {program:?} {problem}:\n{printed}\n{}",
-                read(&complaints)
+                read(&stderr_path)
             );
         };
         child.kill().expect("etcdctl is killed");
-        child.wait().expect("etcdctl ends");
+        child.wait().expect("etcdctl exits");
         self.mask(&printed)
     }
 
@@ -156,14 +155,14 @@ impl Ctl {
                 .replace(&self.lease, "LEASE")
                 .replace(&lease.to_string(), "LEASE");
         }
-        for name in MEMBERS_OWN {
+        for name in MEMBER_SPECIFIC_FIELDS {
             masked = mask_after(&masked, name, |character| character.is_ascii_digit());
         }
         mask_after(&masked, "took = ", |character| !character.is_whitespace())
     }
 }
 
-/// Replaces the characters that follow each `name`, as long as they are of a kind.
+/// Replaces the run of characters matching `of_kind` after each occurrence of `name` by `0`.
 fn mask_after(text: &str, name: &str, of_kind: impl Fn(char) -> bool + Copy) -> String {
     let mut pieces = text.split(name);
     let mut masked = pieces.next().unwrap_or_default().to_string();
@@ -173,7 +172,7 @@ fn mask_after(text: &str, name: &str, of_kind: impl Fn(char) -> bool + Copy) -> 
     masked
 }
 
-/// etcdctl's own log on stderr names addresses and times; what it says in words is what counts.
+/// Drops etcdctl's JSON log lines from stderr, since they contain addresses and timestamps.
 fn without_log(text: &str) -> String {
     text.lines()
         .filter(|line| !line.starts_with('{'))
@@ -234,7 +233,7 @@ const WRITES: &[&[&str]] = &[
     &["get", "--prefix", "", "-w", "json"],
 ];
 
-/// Last: a lease id that the server chose, once attached to a key, makes the hashes differ.
+/// Run last: once a server-chosen lease id is attached to a key, the hashes differ.
 const LEASES: &[&[&str]] = &[
     &["lease", "list"],
     &["lease", "grant", "500"],
@@ -274,7 +273,7 @@ const CLUSTER: &[&[&str]] = &[
     &["endpoint", "hashkv"],
 ];
 
-/// Transactions as typed: compares, an empty line, operations if they hold, an empty line, operations if not.
+/// Interactive txn input: compares, success operations and failure operations, separated by empty lines.
 const TRANSACTIONS: &[&str] = &[
     "value(\"a\") = \"4\"\n\nput t yes\nget t\n\nput t no\n\n",
     "mod(\"a\") > \"100\"\n\nput t yes\n\nput t no\nget a\ndel b\n\n",
@@ -309,16 +308,16 @@ fn compare_version(version: &str) {
 }
 
 #[test]
-fn version_3_7_prints_the_same() {
+fn etcdctl_3_7_output_matches() {
     compare_version("3.7.4");
 }
 
 #[test]
-fn version_3_5_1_prints_the_same() {
+fn etcdctl_3_5_1_output_matches() {
     compare_version("3.5.1");
 }
 
-/// Watches of the past, of a prefix, with previous values; what is put while they run arrives as well.
+/// Compares watches from past revisions, of prefixes, with previous values and with progress notifications.
 fn compare_watches(version: &str) {
     let mut subject = Ctl::new(version, Program::subject());
     let mut reference = Ctl::new(version, Program::Reference);
@@ -337,11 +336,11 @@ fn compare_watches(version: &str) {
         assert_eq!(
             theirs.lines().count(),
             *lines,
-            "{arguments:?} printed another number of lines: {theirs}"
+            "{arguments:?} printed an unexpected number of lines: {theirs}"
         );
         assert_eq!(ours, theirs, "etcdctl {version} {arguments:?}");
     }
-    // How the past is cut into responses is a matter of time, and shows in JSON: the events are compared.
+    // JSON output shows the timing-dependent batching of events, so only the events are compared.
     let json = ["watch", "--rev=5", "--prefix", "", "--prev-kv", "-w", "json"];
     let enough = |printed: &str| events_of(printed).len() >= 5;
     let (ours, theirs) = (
@@ -369,12 +368,12 @@ fn events_of(printed: &str) -> Vec<serde_json::Value> {
 }
 
 #[test]
-fn watches_of_3_7_print_the_same() {
+fn etcdctl_3_7_watch_output_matches() {
     compare_watches("3.7.4");
 }
 
 #[test]
-fn watches_of_3_5_1_print_the_same() {
+fn etcdctl_3_5_1_watch_output_matches() {
     compare_watches("3.5.1");
 }
 
@@ -414,7 +413,7 @@ const MAKE_USERS: &[&[&str]] = &[
     &["put", "own/key", "v"],
 ];
 
-/// With authentication on.
+/// Run with authentication enabled.
 const USE_USERS: &[&[&str]] = &[
     &["auth", "status"],
     &["auth", "disable"],
@@ -459,7 +458,7 @@ const REMOVE_USERS: &[&[&str]] = &[
     &["user", "list"],
 ];
 
-/// Commands about users and roles, and what users may do, locks and elections among it.
+/// Compares user and role commands and permission checks, including locks and elections.
 fn compare_users(version: &str) {
     let mut sides = [Program::subject(), Program::Reference].map(|program| Ctl::new(version, program));
     let run = |sides: &mut [Ctl; 2], arguments: &[&str]| {
@@ -476,7 +475,7 @@ fn compare_users(version: &str) {
     for arguments in USE_USERS {
         run(&mut sides, arguments);
     }
-    // They hold what they have got until they are ended. Their keys end with the lease.
+    // These commands hold the lock or leadership until they are killed. Their keys end with the lease id.
     for arguments in [&[ANN, "lock", "own/lock"][..], &[ANN, "elect", "own/office", "ann"]] {
         let [ours, theirs] = sides.each_ref().map(|side| {
             let printed = side.watch(arguments, |printed| printed.lines().count() == 2);
@@ -492,11 +491,11 @@ fn compare_users(version: &str) {
 }
 
 #[test]
-fn users_of_3_7_see_the_same() {
+fn etcdctl_3_7_auth_output_matches() {
     compare_users("3.7.4");
 }
 
 #[test]
-fn users_of_3_5_1_see_the_same() {
+fn etcdctl_3_5_1_auth_output_matches() {
     compare_users("3.5.1");
 }

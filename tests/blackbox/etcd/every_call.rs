@@ -1,8 +1,7 @@
-//! Every unary call that ringd offers, the rare ones and their refusals too, at a member alone, at a leader and at a
-//! follower: all that comes back has to be what etcd sends. Ids, addresses and what each member has of its own are
-//! compared by what they stand for.
+//! Sends every unary RPC, including its error cases, to a single node, a leader and a follower. All responses must
+//! match etcd's. Ids, addresses and other member-specific values are replaced by placeholders first.
 
-mod turns;
+mod concurrency;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -14,7 +13,7 @@ use ringd::api::method::Method;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, downgrade_request::DowngradeAction};
 
-use super::differential::answers;
+use super::differential::responses;
 use crate::support::{
     block_on,
     cluster::{Cluster, PATIENCE},
@@ -27,8 +26,8 @@ use crate::support::{
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const HEALTH_LIST: &str = "/grpc.health.v1.Health/List";
 
-/// Fields whose numbers are each member's own: whether there is one is all that is compared.
-const OWN: [&str; 5] = [
+/// Member-specific numeric fields; only whether they are zero is compared.
+const MEMBER_SPECIFIC_FIELDS: [&str; 5] = [
     "raft_term",
     "raft_index",
     "raft_applied_index",
@@ -36,68 +35,68 @@ const OWN: [&str; 5] = [
     "db_size_in_use",
 ];
 
-/// Between changes of the membership.
+/// Delay before each call of the Cluster service.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// A method, the request, and what that says in words.
+/// A method, the encoded request, and its description.
 type Call = (&'static str, Bytes, String);
 
 fn call(method: &'static str, request: &(impl Message + Debug)) -> Call {
     (method, request.encode_to_vec().into(), format!("{request:?}"))
 }
 
-/// A cluster, and what it said.
-struct Asked {
+/// A cluster and the transcript of its responses.
+struct Recorder {
     cluster: Cluster,
     channels: Vec<Channel>,
-    /// What stands for what: ids and addresses with their names.
+    /// Ids and addresses, each with its placeholder.
     names: Vec<(String, String)>,
-    told: Vec<String>,
-    /// In whose name it is asked.
+    transcript: Vec<String>,
+    /// The credentials that requests are sent with.
     client: Client,
     /// The methods that succeeded.
-    answered: BTreeSet<&'static str>,
+    succeeded: BTreeSet<&'static str>,
 }
 
-impl Asked {
-    /// Members of one program, of which the first leads.
+impl Recorder {
+    /// Starts a cluster of one program, with member 0 as the leader.
     async fn start(program: Program, members: usize) -> Self {
-        // Else a change has to wait until members have been connected for five seconds.
+        // Otherwise a membership change must wait until the members have been connected for five seconds.
         let loose = "--strict-reconfig-check=false";
         let mut cluster = Cluster::unfounded(&vec![program; members], &[loose]);
         cluster.found();
         cluster.wait();
         cluster.lead(0).await;
-        let mut asked = Self {
+        let mut recorder = Self {
             channels: Vec::new(),
             names: Vec::new(),
-            told: Vec::new(),
+            transcript: Vec::new(),
             client: Client::default(),
-            answered: BTreeSet::new(),
+            succeeded: BTreeSet::new(),
             cluster,
         };
         for member in 0..members {
-            let server = &asked.cluster.members[member];
+            let server = &recorder.cluster.members[member];
             let name = server.name().to_string();
-            asked.names.push((server.address(), format!("clients of {name}")));
-            asked.names.push((server.peer_address(), format!("peers of {name}")));
-            asked
+            recorder.names.push((server.address(), format!("clients of {name}")));
+            recorder.names.push((server.peer_address(), format!("peers of {name}")));
+            recorder
                 .channels
                 .push(Channel::connect(&server.address()).await.expect("a connection"));
-            let status = asked.settled_status(member).await;
+            let status = recorder.wait_until_ready(member).await;
             let header = status.header.expect("a header");
-            asked
+            recorder
                 .names
                 .push((header.member_id.to_string(), format!("id of {name}")));
-            asked
+            recorder
                 .names
                 .push((header.cluster_id.to_string(), "id of the cluster".to_string()));
         }
-        asked
+        recorder
     }
 
-    /// A member's status once the cluster has its version and everybody has published itself.
-    async fn settled_status(&self, member: usize) -> pb::StatusResponse {
+    /// Waits until the cluster version is set and all members have published their client URLs. Returns the status.
+    async fn wait_until_ready(&self, member: usize) -> pb::StatusResponse {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let version = self.cluster.members[member].http_body("/version").unwrap_or_default();
@@ -116,16 +115,16 @@ impl Asked {
         }
     }
 
-    /// Asks a member, and notes what it says.
-    async fn ask(&mut self, member: usize, call: Call) -> Reply {
-        let reply = self.answer(member, &call).await;
-        self.note(member, &call, reply)
+    /// Sends a call to a member and records the response.
+    async fn send(&mut self, member: usize, call: Call) -> Reply {
+        let reply = self.send_with_retry(member, &call).await;
+        self.record(member, &call, reply)
     }
 
-    /// An etcd that leads loses a change of the membership that a follower hands on while it is still busy with the one
-    /// before: nobody answers, and nothing was changed. So it gets a pause, and may be asked again. So may who did not
-    /// hand its lead over within an election's time, which a busy machine needs for itself.
-    async fn answer(&self, member: usize, (method, request, _): &Call) -> Reply {
+    /// An etcd leader silently drops a membership change that a follower forwards while the previous one is still
+    /// pending, so such calls are delayed and retried. A leadership transfer is retried too, because on a loaded
+    /// machine it can exceed the election timeout.
+    async fn send_with_retry(&self, member: usize, (method, request, _): &Call) -> Reply {
         if method.starts_with("/etcdserverpb.Cluster/") {
             tokio::time::sleep(PAUSE).await;
         }
@@ -137,47 +136,47 @@ impl Asked {
                 Err(_) => {}
             }
         }
-        panic!("member {member} does not answer to {method}");
+        panic!("member {member} did not respond to {method}");
     }
 
-    fn note(&mut self, member: usize, (method, _, words): &Call, mut reply: Reply) -> Reply {
+    fn record(&mut self, member: usize, (method, _, description): &Call, mut reply: Reply) -> Reply {
         if reply.status.code == 0 {
-            self.answered.insert(method);
+            self.succeeded.insert(method);
         }
-        in_order_of_names(method, &mut reply);
-        settle_version(method, &mut reply);
-        answers::settle_go_text(&mut reply.status);
-        let answer = answers::describe(method, &reply);
-        let told = self.named(format!("member {member}, {method} {words}:\n    {answer}"));
-        self.told.push(told);
+        sort_members_by_name(method, &mut reply);
+        normalize_version(method, &mut reply);
+        responses::normalize_go_text(&mut reply.status);
+        let response = responses::describe(method, &reply);
+        let transcript = self.named(format!("member {member}, {method} {description}:\n    {response}"));
+        self.transcript.push(transcript);
         reply
     }
 
-    async fn all(&mut self, member: usize, calls: impl IntoIterator<Item = Call>) {
+    async fn send_all(&mut self, member: usize, calls: impl IntoIterator<Item = Call>) {
         for call in calls {
-            self.ask(member, call).await;
+            self.send(member, call).await;
         }
     }
 
-    /// Puts names into the last answer that were not known before, and `name` in the place of `found`.
-    fn settle_last(&mut self, found: &str, name: &str) {
-        let last = self.told.pop().expect("an answer");
-        let last = if found.is_empty() {
+    /// In the last transcript entry, replaces `value` by `name` and applies newly added placeholders.
+    fn normalize_last(&mut self, value: &str, name: &str) {
+        let last = self.transcript.pop().expect("a response");
+        let last = if value.is_empty() {
             last
         } else {
-            last.replace(found, name)
+            last.replace(value, name)
         };
         let last = self.named(last);
-        self.told.push(last);
+        self.transcript.push(last);
     }
 
-    /// The text with names in the place of what is another one in each cluster.
+    /// Replaces cluster-specific values by their placeholders.
     fn named(&self, mut text: String) -> String {
-        for (found, name) in &self.names {
-            text = text.replace(found, name);
+        for (value, name) in &self.names {
+            text = text.replace(value, name);
         }
-        for field in OWN {
-            text = vague(&text, field);
+        for field in MEMBER_SPECIFIC_FIELDS {
+            text = mask_number(&text, field);
         }
         text
     }
@@ -189,56 +188,55 @@ impl Asked {
     }
 }
 
-/// Replaces the number behind `field: ` by whether it is one.
-fn vague(text: &str, field: &str) -> String {
+/// Replaces the number after `field: ` by `none` if it is zero, and by `some` otherwise.
+fn mask_number(text: &str, field: &str) -> String {
     let mark = format!(" {field}: ");
     let mut parts = text.split(&mark);
-    let mut vague = parts.next().unwrap_or_default().to_string();
+    let mut mask_number = parts.next().unwrap_or_default().to_string();
     for part in parts {
         let rest = part.trim_start_matches(|digit: char| digit.is_ascii_digit());
         let number = &part[..part.len() - rest.len()];
-        vague += &format!("{mark}{}{rest}", if number == "0" { "none" } else { "some" });
+        mask_number += &format!("{mark}{}{rest}", if number == "0" { "none" } else { "some" });
     }
-    vague
+    mask_number
 }
 
-/// Members are told in the order of their ids, which is another one in each cluster. That order is looked at here, and
-/// then they are put into that of their names.
-fn in_order_of_names(method: &str, reply: &mut Reply) {
-    fn settle<R: Message + Default>(reply: &mut Reply, members: fn(&mut R) -> &mut Vec<pb::Member>) {
-        let Ok(mut answer) = reply.message::<R>() else { return };
-        assert_eq!(answer.encode_to_vec(), reply.messages[0], "not canonical");
-        let listed = members(&mut answer);
+/// Members are listed by id, and ids differ between clusters. Checks that order, then sorts by name.
+fn sort_members_by_name(method: &str, reply: &mut Reply) {
+    fn normalize<R: Message + Default>(reply: &mut Reply, members: fn(&mut R) -> &mut Vec<pb::Member>) {
+        let Ok(mut response) = reply.message::<R>() else { return };
+        assert_eq!(response.encode_to_vec(), reply.messages[0], "not canonical");
+        let listed = members(&mut response);
         assert!(listed.is_sorted_by_key(|member| member.id), "not in order: {listed:?}");
         listed.sort_by(|one, other| one.name.cmp(&other.name));
-        reply.messages[0] = answer.encode_to_vec().into();
+        reply.messages[0] = response.encode_to_vec().into();
     }
     match method {
-        etcd::MEMBER_LIST => settle::<pb::MemberListResponse>(reply, |answer| &mut answer.members),
-        etcd::MEMBER_ADD => settle::<pb::MemberAddResponse>(reply, |answer| &mut answer.members),
-        etcd::MEMBER_REMOVE => settle::<pb::MemberRemoveResponse>(reply, |answer| &mut answer.members),
-        etcd::MEMBER_UPDATE => settle::<pb::MemberUpdateResponse>(reply, |answer| &mut answer.members),
-        etcd::MEMBER_PROMOTE => settle::<pb::MemberPromoteResponse>(reply, |answer| &mut answer.members),
+        etcd::MEMBER_LIST => normalize::<pb::MemberListResponse>(reply, |response| &mut response.members),
+        etcd::MEMBER_ADD => normalize::<pb::MemberAddResponse>(reply, |response| &mut response.members),
+        etcd::MEMBER_REMOVE => normalize::<pb::MemberRemoveResponse>(reply, |response| &mut response.members),
+        etcd::MEMBER_UPDATE => normalize::<pb::MemberUpdateResponse>(reply, |response| &mut response.members),
+        etcd::MEMBER_PROMOTE => normalize::<pb::MemberPromoteResponse>(reply, |response| &mut response.members),
         _ => {}
     }
 }
 
-/// A downgrade that was asked for has the leader lower the cluster's version within a few seconds. Whether it did
-/// before the next call is chance, in each cluster.
-fn settle_version(method: &str, reply: &mut Reply) {
+/// After a downgrade is enabled, the leader lowers the cluster version within a few seconds. Whether that happens
+/// before the next call is timing-dependent.
+fn normalize_version(method: &str, reply: &mut Reply) {
     if method != etcd::DOWNGRADE {
         return;
     }
-    if let Ok(mut answer) = reply.message::<pb::DowngradeResponse>()
-        && answer.version == "3.6"
+    if let Ok(mut response) = reply.message::<pb::DowngradeResponse>()
+        && response.version == "3.6"
     {
-        answer.version = "3.7".to_string();
-        reply.messages[0] = answer.encode_to_vec().into();
+        response.version = "3.7".to_string();
+        reply.messages[0] = response.encode_to_vec().into();
     }
 }
 
-/// The store and its leases: each call as it is meant, and refused.
-async fn store(asked: &mut Asked, member: usize) {
+/// KV and lease calls, both valid and rejected.
+async fn store(recorder: &mut Recorder, member: usize) {
     let lease = 100 + member as i64;
     let grant = pb::LeaseGrantRequest { id: lease, ttl: 9000 };
     let revoke = pb::LeaseRevokeRequest { id: lease };
@@ -265,8 +263,10 @@ async fn store(asked: &mut Asked, member: usize) {
         call(etcd::LEASE_REVOKE, &revoke),
         call(etcd::DELETE_RANGE, &etcd::delete("")),
     ];
-    asked.all(member, calls).await;
-    let deleted = asked.ask(member, call(etcd::DELETE_RANGE, &etcd::delete("k"))).await;
+    recorder.send_all(member, calls).await;
+    let deleted = recorder
+        .send(member, call(etcd::DELETE_RANGE, &etcd::delete("k")))
+        .await;
     let deleted: pb::DeleteRangeResponse = deleted.message().expect("a deletion");
     let newest = deleted.header.expect("a header").revision;
     let compact = |revision| {
@@ -274,13 +274,13 @@ async fn store(asked: &mut Asked, member: usize) {
         call(etcd::COMPACT, &pb::CompactionRequest { revision, physical })
     };
     let compactions = [newest - 1, newest - 1, newest + 9].map(compact);
-    asked.all(member, compactions).await;
+    recorder.send_all(member, compactions).await;
     let hash = |revision| call(etcd::HASH_KV, &pb::HashKvRequest { revision });
-    asked.all(member, [0, newest, 1, newest + 9].map(hash)).await;
+    recorder.send_all(member, [0, newest, 1, newest + 9].map(hash)).await;
 }
 
-/// What the member says of itself and of the cluster.
-async fn maintenance(asked: &mut Asked, member: usize) {
+/// Status, member list, alarm, hash, defragment and health calls.
+async fn maintenance(recorder: &mut Recorder, member: usize) {
     use AlarmAction::{Activate, Deactivate, Get};
     let alarm = |action: AlarmAction| {
         let alarm = pb::AlarmRequest {
@@ -291,29 +291,29 @@ async fn maintenance(asked: &mut Asked, member: usize) {
         call(etcd::ALARM, &alarm)
     };
     let list = |linearizable| call(etcd::MEMBER_LIST, &pb::MemberListRequest { linearizable });
-    asked.ask(member, call(etcd::STATUS, &pb::StatusRequest {})).await;
-    asked.all(member, [false, true].map(list)).await;
-    asked
-        .all(member, [Activate, Get, Deactivate, Deactivate].map(alarm))
+    recorder.send(member, call(etcd::STATUS, &pb::StatusRequest {})).await;
+    recorder.send_all(member, [false, true].map(list)).await;
+    recorder
+        .send_all(member, [Activate, Get, Deactivate, Deactivate].map(alarm))
         .await;
-    let hash = asked.ask(member, call(etcd::HASH, &pb::HashRequest {})).await;
+    let hash = recorder.send(member, call(etcd::HASH, &pb::HashRequest {})).await;
     let hash: pb::HashResponse = hash.message().expect("a hash");
-    // Of the whole file, which is each member's own.
-    asked.settle_last(&format!(" hash: {}", hash.hash), " hash: some");
-    asked
-        .ask(member, call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}))
+    // The hash covers the whole database file, which is member-specific.
+    recorder.normalize_last(&format!(" hash: {}", hash.hash), " hash: some");
+    recorder
+        .send(member, call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}))
         .await;
     for service in ["", "etcdserverpb.KV", "none"] {
         let check = [&[0x0a, service.len() as u8], service.as_bytes()].concat();
-        asked
-            .ask(member, (HEALTH_CHECK, check.into(), service.to_string()))
+        recorder
+            .send(member, (HEALTH_CHECK, check.into(), service.to_string()))
             .await;
     }
-    asked.ask(member, (HEALTH_LIST, Bytes::new(), String::new())).await;
+    recorder.send(member, (HEALTH_LIST, Bytes::new(), String::new())).await;
 }
 
-/// To the version before and not: asked in every order.
-async fn downgrades(asked: &mut Asked, member: usize) {
+/// Validates, enables and cancels downgrades in various orders, with valid and invalid versions.
+async fn downgrades(recorder: &mut Recorder, member: usize) {
     const VALIDATE: i32 = DowngradeAction::Validate as i32;
     const ENABLE: i32 = DowngradeAction::Enable as i32;
     const CANCEL: i32 = DowngradeAction::Cancel as i32;
@@ -338,20 +338,20 @@ async fn downgrades(asked: &mut Asked, member: usize) {
         let version = version.to_string();
         call(etcd::DOWNGRADE, &pb::DowngradeRequest { action, version })
     };
-    asked.all(member, calls.map(downgrade)).await;
+    recorder.send_all(member, calls.map(downgrade)).await;
 }
 
-/// A learner that is never started comes, is changed, and goes. What panics etcd's other members is not sent: an update
-/// with URLs that are none.
-async fn members(asked: &mut Asked, member: usize) {
-    // Ids are made of the URLs and the second: each round has URLs of its own.
-    let nobody = |place: usize| format!("http://127.0.0.1:{}", 1 + 10 * member + place);
-    let own = format!("http://{}", asked.cluster.members[0].peer_address());
+/// Adds, updates and removes a learner that is never started. An update with invalid URLs is not sent, because it makes
+/// etcd's other members panic.
+async fn members(recorder: &mut Recorder, member: usize) {
+    // Member ids are derived from the URLs and the current second, so each round uses different URLs.
+    let unused_url = |index: usize| format!("http://127.0.0.1:{}", 1 + 10 * member + index);
+    let own = format!("http://{}", recorder.cluster.members[0].peer_address());
     let add = |urls: &[&str], is_learner| {
         let peer_ur_ls = urls.iter().map(|url| url.to_string()).collect();
         call(etcd::MEMBER_ADD, &pb::MemberAddRequest { peer_ur_ls, is_learner })
     };
-    let (first, second) = (nobody(0), nobody(1));
+    let (first, second) = (unused_url(0), unused_url(1));
     let refused: [&[&str]; 7] = [
         &[],
         &[""],
@@ -361,54 +361,64 @@ async fn members(asked: &mut Asked, member: usize) {
         &[&first, "y"],
         &[&own],
     ];
-    asked.all(member, refused.map(|urls| add(urls, true))).await;
-    let added = asked.ask(member, add(&[&second, &first], true)).await;
+    recorder.send_all(member, refused.map(|urls| add(urls, true))).await;
+    let added = recorder.send(member, add(&[&second, &first], true)).await;
     let added: pb::MemberAddResponse = added.message().expect("a member");
     let learner = added.member.expect("a member").id;
-    asked.names.push((learner.to_string(), "id of the learner".to_string()));
-    asked.settle_last("", "");
-    asked
-        .all(member, [add(&[&nobody(2)], true), add(&[&first], true)])
+    recorder
+        .names
+        .push((learner.to_string(), "id of the learner".to_string()));
+    recorder.normalize_last("", "");
+    recorder
+        .send_all(member, [add(&[&unused_url(2)], true), add(&[&first], true)])
         .await;
     let promote = |id| call(etcd::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id });
-    asked.all(member, [7, asked.id(0), learner].map(promote)).await;
+    recorder
+        .send_all(member, [7, recorder.id(0), learner].map(promote))
+        .await;
     let update = |(id, urls): (u64, &[&str])| {
         let peer_ur_ls = urls.iter().map(|url| url.to_string()).collect();
         call(etcd::MEMBER_UPDATE, &pb::MemberUpdateRequest { id, peer_ur_ls })
     };
-    let updates: [(u64, &[&str]); 3] = [(7, &[&first]), (learner, &[&own]), (learner, &[&nobody(4), &nobody(3)])];
-    asked.all(member, updates.map(update)).await;
+    let updates: [(u64, &[&str]); 3] = [
+        (7, &[&first]),
+        (learner, &[&own]),
+        (learner, &[&unused_url(4), &unused_url(3)]),
+    ];
+    recorder.send_all(member, updates.map(update)).await;
     let list = pb::MemberListRequest { linearizable: true };
-    asked.ask(member, call(etcd::MEMBER_LIST, &list)).await;
+    recorder.send(member, call(etcd::MEMBER_LIST, &list)).await;
     let remove = |id| call(etcd::MEMBER_REMOVE, &pb::MemberRemoveRequest { id });
-    asked.all(member, [7, learner, learner].map(remove)).await;
-    asked.ask(member, update((learner, &[&first]))).await;
+    recorder.send_all(member, [7, learner, learner].map(remove)).await;
+    recorder.send(member, update((learner, &[&first]))).await;
 }
 
-/// A learner that comes to vote, by what a follower is asked.
-async fn promotion(program: Program, asked: &mut Asked) {
-    let new = asked.cluster.prepare(program, "four");
-    let server = &asked.cluster.members[new];
+/// Adds a learner and promotes it through a follower.
+async fn promotion(program: Program, recorder: &mut Recorder) {
+    let new = recorder.cluster.prepare(program, "four");
+    let server = &recorder.cluster.members[new];
     let (url, clients) = (format!("http://{}", server.peer_address()), server.address());
-    asked.names.push((server.peer_address(), "peers of four".to_string()));
-    asked.names.push((clients, "clients of four".to_string()));
+    recorder
+        .names
+        .push((server.peer_address(), "peers of four".to_string()));
+    recorder.names.push((clients, "clients of four".to_string()));
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![url],
         is_learner: true,
     };
-    let added = asked.ask(0, call(etcd::MEMBER_ADD, &add)).await;
+    let added = recorder.send(0, call(etcd::MEMBER_ADD, &add)).await;
     let added: pb::MemberAddResponse = added.message().expect("a member");
     let id = added.member.expect("a member").id;
-    asked.names.push((id.to_string(), "id of four".to_string()));
-    asked.settle_last("", "");
-    asked.cluster.members[new].spawn().expect("it starts");
-    asked.cluster.wait();
+    recorder.names.push((id.to_string(), "id of four".to_string()));
+    recorder.normalize_last("", "");
+    recorder.cluster.members[new].spawn().expect("the member starts");
+    recorder.cluster.wait();
     let promote = call(etcd::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id });
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let reply = asked.answer(1, &promote).await;
+        let reply = recorder.send_with_retry(1, &promote).await;
         if reply.status.code == 0 {
-            asked.note(1, &promote, reply);
+            recorder.record(1, &promote, reply);
             return;
         }
         assert!(Instant::now() < deadline, "{reply:?}");
@@ -421,8 +431,8 @@ fn login(password: &str) -> Call {
     call(etcd::AUTHENTICATE, &pb::AuthenticateRequest { name, password })
 }
 
-/// Each request about a user `ann` and a role `reader`, as it is meant and refused.
-fn about_users() -> Vec<Call> {
+/// Valid and rejected requests for a user `ann` and a role `reader`.
+fn auth_calls() -> Vec<Call> {
     let (name, role) = (|| "ann".to_string(), || "reader".to_string());
     let add = call(etcd::USER_ADD, &users::user("ann", "secret"));
     let grant = call(etcd::USER_GRANT_ROLE, &users::grant("ann", "reader"));
@@ -466,12 +476,14 @@ fn about_users() -> Vec<Call> {
     ]
 }
 
-/// Users and roles, with authentication on at the end, and off again.
-async fn users(asked: &mut Asked, member: usize) {
+/// User and role calls, followed by enabling and disabling authentication.
+async fn users(recorder: &mut Recorder, member: usize) {
     let status = call(etcd::AUTH_STATUS, &pb::AuthStatusRequest {});
     let enable = call(etcd::AUTH_ENABLE, &pb::AuthEnableRequest {});
-    asked.all(member, [status.clone(), enable.clone(), login("root")]).await;
-    asked.all(member, about_users()).await;
+    recorder
+        .send_all(member, [status.clone(), enable.clone(), login("root")])
+        .await;
+    recorder.send_all(member, auth_calls()).await;
     let calls = [
         call(etcd::USER_ADD, &users::user("root", "root")),
         call(etcd::USER_GRANT_ROLE, &users::grant("root", "root")),
@@ -479,55 +491,55 @@ async fn users(asked: &mut Asked, member: usize) {
         login("wrong"),
         status.clone(),
     ];
-    asked.all(member, calls).await;
-    let token = asked.ask(member, login("root")).await;
+    recorder.send_all(member, calls).await;
+    let token = recorder.send(member, login("root")).await;
     let token: pb::AuthenticateResponse = token.message().expect("a token");
-    asked.settle_last(&token.token, "a token");
-    asked.client = Client::with(&token.token);
+    recorder.normalize_last(&token.token, "a token");
+    recorder.client = Client::with(&token.token);
     let disable = call(etcd::AUTH_DISABLE, &pb::AuthDisableRequest {});
     let delete = call(etcd::USER_DELETE, &pb::AuthUserDeleteRequest { name: "root".into() });
-    asked.all(member, [enable, delete.clone(), disable]).await;
-    asked.client = Client::default();
-    asked.all(member, [delete, status]).await;
+    recorder.send_all(member, [enable, delete.clone(), disable]).await;
+    recorder.client = Client::default();
+    recorder.send_all(member, [delete, status]).await;
 }
 
-/// Who is to lead: nobody there, the one who leads, and from a leader to another.
-async fn leaders(asked: &mut Asked) {
+/// MoveLeader on a follower, then on the leader: to unknown members, to itself, and to another member.
+async fn leaders(recorder: &mut Recorder) {
     let to = |target_id| call(etcd::MOVE_LEADER, &pb::MoveLeaderRequest { target_id });
-    let last = asked.channels.len() - 1;
-    let (leader, follower) = (asked.id(0), asked.id(last));
+    let last = recorder.channels.len() - 1;
+    let (leader, follower) = (recorder.id(0), recorder.id(last));
     if last > 0 {
-        asked.ask(last, to(leader)).await;
+        recorder.send(last, to(leader)).await;
     }
-    asked.all(0, [0, 7, leader, follower].map(to)).await;
+    recorder.send_all(0, [0, 7, leader, follower].map(to)).await;
 }
 
-/// What members of a program say.
-async fn everything(program: Program, count: usize) -> (Vec<String>, BTreeSet<&'static str>) {
-    let mut asked = Asked::start(program, count).await;
-    // A follower is asked before and after the leader.
+/// Runs all calls on a new cluster. Returns the transcript and the methods that succeeded.
+async fn run_all_calls(program: Program, count: usize) -> (Vec<String>, BTreeSet<&'static str>) {
+    let mut recorder = Recorder::start(program, count).await;
+    // Followers first, then the leader.
     for member in (0..count).rev() {
-        // The downgrade that the one before asked for and took back may have lowered the version for some seconds.
-        asked.settled_status(member).await;
-        store(&mut asked, member).await;
-        turns::ask(&mut asked, member).await;
-        maintenance(&mut asked, member).await;
-        members(&mut asked, member).await;
-        downgrades(&mut asked, member).await;
-        users(&mut asked, member).await;
+        // The previous round's canceled downgrade may have lowered the cluster version for a few seconds.
+        recorder.wait_until_ready(member).await;
+        store(&mut recorder, member).await;
+        concurrency::locks_and_elections(&mut recorder, member).await;
+        maintenance(&mut recorder, member).await;
+        members(&mut recorder, member).await;
+        downgrades(&mut recorder, member).await;
+        users(&mut recorder, member).await;
     }
     if count > 1 {
-        promotion(program, &mut asked).await;
+        promotion(program, &mut recorder).await;
     }
-    leaders(&mut asked).await;
-    (asked.told, asked.answered)
+    leaders(&mut recorder).await;
+    (recorder.transcript, recorder.succeeded)
 }
 
-/// Compares what both say, and returns the methods that succeeded.
-fn same_answers(count: usize) -> BTreeSet<&'static str> {
-    let theirs = std::thread::spawn(move || block_on(everything(Program::Reference, count)));
-    let (ours, answered) = block_on(everything(Program::subject(), count));
-    let (theirs, _) = theirs.join().expect("etcd's answers");
+/// Compares both programs' transcripts, and returns the methods that succeeded.
+fn assert_same_responses(count: usize) -> BTreeSet<&'static str> {
+    let theirs = std::thread::spawn(move || block_on(run_all_calls(Program::Reference, count)));
+    let (ours, succeeded) = block_on(run_all_calls(Program::subject(), count));
+    let (theirs, _) = theirs.join().expect("etcd's transcript");
     let differ = |(ours, theirs): &(&String, &String)| ours != theirs;
     let pairs = ours.iter().zip(&theirs).filter(differ);
     let differences: Vec<String> = pairs
@@ -538,19 +550,19 @@ fn same_answers(count: usize) -> BTreeSet<&'static str> {
         "{}",
         differences.join("\n\n")
     );
-    answered
+    succeeded
 }
 
 #[test]
-fn a_member_alone_answers_as_etcds() {
-    same_answers(1);
+fn single_node_responses_match_etcd() {
+    assert_same_responses(1);
 }
 
 #[test]
-fn leader_and_follower_answer_as_etcds() {
-    let answered = same_answers(3);
+fn leader_and_follower_responses_match_etcd() {
+    let succeeded = assert_same_responses(3);
     let unary = Method::ALL.iter().filter(|method| method.is_unary());
     let paths = unary.map(|method| format!("/{}/{}", method.path().0, method.path().1));
-    let missing: Vec<String> = paths.filter(|path| !answered.contains(&**path)).collect();
-    assert!(missing.is_empty(), "not asked, or never answered: {missing:?}");
+    let missing: Vec<String> = paths.filter(|path| !succeeded.contains(&**path)).collect();
+    assert!(missing.is_empty(), "never called, or never successful: {missing:?}");
 }

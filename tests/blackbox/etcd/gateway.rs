@@ -1,5 +1,5 @@
-//! JSON over HTTP to the program under test and to etcd 3.7.4: status, fields and body have to be the same, but for
-//! ids, sizes and places in the log, which each member has of its own.
+//! Compares the JSON gateway with etcd 3.7.4. Status, headers and body must match, except for member-specific ids,
+//! sizes and log positions.
 
 use crate::support::{
     certificates::{Authority, Files, words},
@@ -9,8 +9,7 @@ use crate::support::{
 use base64::prelude::{BASE64_STANDARD, Engine};
 use std::process::Command;
 
-/// Fields whose values are a member's own.
-const OWN: [&str; 9] = [
+const MEMBER_SPECIFIC_FIELDS: [&str; 9] = [
     "cluster_id",
     "member_id",
     "leader",
@@ -22,7 +21,7 @@ const OWN: [&str; 9] = [
     "dbSizeInUse",
 ];
 
-/// Both programs, which are asked the same.
+/// The program under test and etcd, which receive the same requests.
 struct Pair {
     subject: Server,
     reference: Server,
@@ -36,37 +35,37 @@ impl Pair {
         }
     }
 
-    /// The answer that both give to a request whose head ends with these fields.
-    fn ask(&self, method: &str, path: &str, fields: &str, body: &str) -> Answer {
+    /// Sends a request with the extra header lines `fields` to both servers, and asserts that the responses match.
+    fn send(&self, method: &str, path: &str, fields: &str, body: &str) -> Answer {
         let [ours, theirs] = [&self.subject, &self.reference].map(|server| {
             let head = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{fields}");
             let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-            neutral(answer_to(&server.address(), method, request.as_bytes()), server)
+            normalize(answer_to(&server.address(), method, request.as_bytes()), server)
         });
         assert_eq!(ours, theirs, "{method} {path} {fields:?} {body:.300}");
         ours
     }
 
     fn post(&self, path: &str, body: &str) -> Answer {
-        self.ask("POST", path, "", body)
+        self.send("POST", path, "", body)
     }
 }
 
-fn neutral(answer: Answer, server: &Server) -> Answer {
-    let mut answer = answer.comparable();
-    answer.body = neutral_text(&answer.body, server);
-    answer
+fn normalize(response: Answer, server: &Server) -> Answer {
+    let mut response = response.comparable();
+    response.body = normalize_text(&response.body, server);
+    response
 }
 
-/// A body without what is its member's own, and without the blanks that Go puts in so that nobody counts on them: in
-/// texts, and after commas, by the checksum of the program.
-pub(super) fn neutral_text(body: &str, server: &Server) -> String {
+/// Masks member-specific values, and removes the whitespace variations that Go's protobuf adds to error texts and after
+/// commas, based on the binary's hash, to discourage exact comparisons.
+pub(super) fn normalize_text(body: &str, server: &Server) -> String {
     let body = body.replace('\u{a0}', " ").replace(", \"", ",\"").replace(", {", ",{");
     let mut body = body
         .replace(&server.address(), "CLIENTS")
         .replace(&server.peer_address(), "PEERS")
         .replace(server.name(), "NAME");
-    for name in OWN {
+    for name in MEMBER_SPECIFIC_FIELDS {
         let mut rest = std::mem::take(&mut body);
         let key = format!("\"{name}\":\"");
         while let Some((before, value)) = rest.split_once(&key) {
@@ -80,7 +79,7 @@ pub(super) fn neutral_text(body: &str, server: &Server) -> String {
 }
 
 #[test]
-fn calls_are_answered_as_by_etcd() {
+fn json_responses_match_etcd() {
     let pair = Pair::start(&[]);
     let txn = r#"{"compare":[{"key":"Zm9v","target":"VERSION","version":"0"}],
         "success":[{"request_put":{"key":"Zm9v","value":"YQ=="}}],
@@ -145,15 +144,15 @@ fn calls_are_answered_as_by_etcd() {
         ("election/proclaim", "{}"),
         ("election/resign", "{}"),
     ];
-    let answered = calls.map(|(path, body)| pair.post(&format!("/v3/{path}"), body).status);
+    let statuses = calls.map(|(path, body)| pair.post(&format!("/v3/{path}"), body).status);
     assert!(
-        answered.iter().filter(|status| **status == 200).count() > 20,
-        "{answered:?}"
+        statuses.iter().filter(|status| **status == 200).count() > 20,
+        "{statuses:?}"
     );
 }
 
-/// Texts in which something may be wrong, from the outside in.
-const TEXTS: &[&str] = &[
+/// Valid and invalid request bodies, from errors in the outer syntax to errors in field values.
+const JSON_BODIES: &[&str] = &[
     "",
     " \n",
     "null",
@@ -223,10 +222,10 @@ const TEXTS: &[&str] = &[
 ];
 
 #[test]
-fn texts_are_read_as_by_etcd() {
+fn json_parsing_matches_etcd() {
     let pair = Pair::start(&[]);
     pair.post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
-    for text in TEXTS {
+    for text in JSON_BODIES {
         pair.post("/v3/kv/range", text);
     }
     for text in [
@@ -239,11 +238,11 @@ fn texts_are_read_as_by_etcd() {
 }
 
 #[test]
-fn requests_are_taken_as_by_etcd() {
+fn methods_paths_and_headers_match_etcd() {
     let pair = Pair::start(&[]);
     for method in ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"] {
-        pair.ask(method, "/v3/kv/range", "", "");
-        pair.ask(method, "/v3/kv/nothing", "", "");
+        pair.send(method, "/v3/kv/range", "", "");
+        pair.send(method, "/v3/kv/nothing", "", "");
     }
     let paths = [
         "/v3",
@@ -274,21 +273,21 @@ fn requests_are_taken_as_by_etcd() {
         "Grpc-Metadata-HasLeader: true\r\n",
     ];
     for field in fields {
-        pair.ask("POST", "/v3/kv/range", field, r#"{"key":"YQ=="}"#);
+        pair.send("POST", "/v3/kv/range", field, r#"{"key":"YQ=="}"#);
     }
 }
 
 #[test]
-fn a_gateway_that_is_not_wanted_is_not_there() {
+fn disabled_gateway_returns_404() {
     let pair = Pair::start(&["--enable-grpc-gateway=false"]);
     for path in ["/v3", "/v3/", "/v3/kv/range", "/v3beta/kv/range"] {
         assert_eq!(pair.post(path, "{}").status, 404);
     }
 }
 
-/// Longer than what is sent at once, with a record longer than any part.
+/// The response needs several writes, and one record is larger than any chunk.
 #[test]
-fn long_answers_are_etcds() {
+fn large_responses_match_etcd() {
     let pair = Pair::start(&[]);
     let value = |length: usize| "QUJD".repeat(length / 3);
     for key in 0..20 {
@@ -307,18 +306,18 @@ fn long_answers_are_etcds() {
     assert_eq!(request(&pair.subject.address(), "GET", "/health").status, 200);
 }
 
-/// CVE-2018-1098 and -1099 among it: who asks for a host that is not named.
+/// Includes CVE-2018-1098 and CVE-2018-1099: requests for a host that is not whitelisted.
 #[test]
-fn web_pages_are_told_apart_as_by_etcd() {
+fn cors_and_host_whitelist_match_etcd() {
     let pair = Pair::start(&["--cors=http://a:1,https://b:2", "--host-whitelist=x,::1,127.0.0.1"]);
     let mut allowed = Vec::new();
     for origin in ["http://a:1", "https://b:2", "http://a", "http://a:12", "*", "null", ""] {
         let field = format!("Origin: {origin}\r\n");
         for method in ["OPTIONS", "GET"] {
-            let answer = pair.ask(method, "/version", &field, "");
-            allowed.extend(answer.field("access-control-allow-origin").map(String::from));
+            let response = pair.send(method, "/version", &field, "");
+            allowed.extend(response.field("access-control-allow-origin").map(String::from));
         }
-        pair.ask("POST", "/v3/kv/range", &field, r#"{"key":"YQ=="}"#);
+        pair.send("POST", "/v3/kv/range", &field, r#"{"key":"YQ=="}"#);
     }
     assert_eq!(allowed, ["http://a:1", "http://a:1", "https://b:2", "https://b:2"]);
     let hosts = [
@@ -344,7 +343,7 @@ fn web_pages_are_told_apart_as_by_etcd() {
             let [ours, theirs] = [&pair.subject, &pair.reference].map(|server| {
                 let request =
                     format!("{line} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://a:1\r\nConnection: close\r\n\r\n");
-                neutral(answer_to(&server.address(), "GET", request.as_bytes()), server)
+                normalize(answer_to(&server.address(), "GET", request.as_bytes()), server)
             });
             assert_eq!(ours, theirs, "{line} of {host:?}");
             if line == "GET /version" {
@@ -354,39 +353,39 @@ fn web_pages_are_told_apart_as_by_etcd() {
     }
 }
 
-/// No page can have had the DNS lead its name here: the certificate would be for another one.
+/// DNS rebinding is not possible over TLS: the certificate would not match the host name.
 #[test]
-fn any_host_may_be_asked_for_with_tls() {
+fn host_whitelist_does_not_apply_over_tls() {
     let authority = Authority::new("authority");
-    let friend = authority.certify("friend");
-    let files = Files::of(&authority, &friend);
+    let certificate = authority.certify("friend");
+    let files = Files::of(&authority, &certificate);
     let hosts = vec!["--host-whitelist=x".to_string()];
     let server = Server::start(Program::subject(), &words(&[files.for_clients(), hosts].concat()));
-    let status = status_with_tls(&server.address(), &authority.client(Some(&friend)), "/version");
-    assert!(status.expect("an answer").contains("200"));
+    let status = status_with_tls(&server.address(), &authority.client(Some(&certificate)), "/version");
+    assert!(status.expect("a response").contains("200"));
 }
 
-/// The lines of a stream's answer up to the last that is waited for; the client leaves then.
+/// Reads the first `count` lines of a streaming response, then disconnects.
 fn lines(server: &Server, path: &str, body: &str, count: usize) -> Vec<String> {
     let length = body.len();
     let request = format!("POST /v3/{path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}");
-    let text = exchange_until(&server.address(), request.as_bytes(), |answer| {
-        answer
+    let text = exchange_until(&server.address(), request.as_bytes(), |response| {
+        response
             .split(|byte| *byte == b'\n')
             .filter(|line| line.starts_with(b"{"))
             .count()
             >= count
-            && answer.ends_with(b"}\n\r\n")
+            && response.ends_with(b"}\n\r\n")
     });
-    let text = String::from_utf8(text).expect("an answer in UTF-8");
+    let text = String::from_utf8(text).expect("a UTF-8 response");
     assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
     let lines = text.lines().filter(|line| line.starts_with('{'));
-    lines.map(|line| neutral_text(line, server)).collect()
+    lines.map(|line| normalize_text(line, server)).collect()
 }
 
-/// Every message of a stream is a line, sent when it comes.
+/// Each message of a stream is one line, sent as soon as it is available.
 #[test]
-fn streams_are_answered_as_by_etcd() {
+fn streaming_responses_match_etcd() {
     let pair = Pair::start(&[]);
     for (key, value) in [("YQ==", "MQ=="), ("YQ==", "Mg=="), ("Yg==", "Mw==")] {
         pair.post("/v3/kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#));
@@ -403,12 +402,12 @@ fn streams_are_answered_as_by_etcd() {
     };
     let events = both("watch", r#"{"create_request":{"key":"YQ==","start_revision":"2"}}"#, 2);
     assert!(events[1].contains(r#""value":"Mg==""#), "{events:?}");
-    // Several requests, of which one is a mistake.
+    // Several requests in one body.
     let requests = r#"{"createRequest":{"key":"Yg==","startRevision":1,"prev_kv":true}}
         {"create_request":{"key":"Yg==","watch_id":"7","start_revision":100}}{"cancel_request":{"watch_id":7}}"#;
     both("watch", requests, 4);
     both("election/observe", r#"{"name":"bg=="}"#, 1);
-    // Those that end by themselves, whole.
+    // Streams that end on their own are compared in full.
     for (path, body) in [
         ("lease/keepalive", r#"{"ID":"77"}"#),
         ("lease/keepalive", r#"{"ID":"77"}{"ID":78} {"ID":"77"}"#),
@@ -416,7 +415,7 @@ fn streams_are_answered_as_by_etcd() {
     ] {
         pair.post(&format!("/v3/{path}"), body);
     }
-    // Those that nobody may have without a token.
+    // Streams that require a token once authentication is enabled.
     for (path, body) in [
         ("user/add", r#"{"name":"root","password":"x"}"#),
         ("role/add", r#"{"name":"root"}"#),
@@ -431,18 +430,18 @@ fn streams_are_answered_as_by_etcd() {
     both("watch", r#"{"create_request":{"key":"YQ=="}}"#, 1);
 }
 
-/// The blobs of a snapshot make a file that etcdutl finds whole.
+/// The concatenated blobs form a snapshot file that etcdutl accepts.
 #[test]
-fn a_snapshot_comes_in_lines() {
+fn snapshot_streams_as_json_lines() {
     let server = Server::start(Program::subject(), &[]);
-    let answer = answer_to(
+    let response = answer_to(
         &server.address(),
         "POST",
         b"POST /v3/maintenance/snapshot HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}",
     );
-    assert_eq!(answer.status, 200);
+    assert_eq!(response.status, 200);
     let mut file = Vec::new();
-    for line in answer.body.lines() {
+    for line in response.body.lines() {
         let line: serde_json::Value = serde_json::from_str(line).expect("JSON");
         let blob = line["result"]["blob"].as_str().expect("a blob");
         file.extend(BASE64_STANDARD.decode(blob).expect("base64"));

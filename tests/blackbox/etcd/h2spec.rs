@@ -1,5 +1,5 @@
-//! RFC 9113 conformance, as judged by h2spec: the Go program is built from its module and run, strict cases included,
-//! against a plain blocking server around `http::Connection`.
+//! RFC 9113 conformance: builds h2spec from its Go module and runs it, including the strict cases, against a simple
+//! blocking server around `http::Connection`.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -14,11 +14,11 @@ use ringd::http::{Config, Connection, Event, Field};
 /// Cases that may fail, each with the reason.
 const EXCEPTIONS: [(&str, &str); 0] = [];
 
-/// How long h2spec waits for an answer, on a loaded machine; by itself it gives up after 2 seconds.
-const PATIENCE_SECONDS: &str = "30";
+/// Overrides h2spec's default timeout of 2 seconds, which a loaded machine can exceed.
+const TIMEOUT_SECONDS: &str = "30";
 
 #[test]
-fn h2spec_finds_no_fault() {
+fn h2spec_passes() {
     let program = build();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("an address").port();
@@ -32,7 +32,7 @@ fn h2spec_finds_no_fault() {
         .args([
             "--strict",
             "--timeout",
-            PATIENCE_SECONDS,
+            TIMEOUT_SECONDS,
             "--port",
             &port.to_string(),
             "--junit-report",
@@ -51,7 +51,7 @@ fn h2spec_finds_no_fault() {
     assert!(passed > 140, "h2spec ran {passed} cases only:\n{text}");
 }
 
-/// Builds h2spec, or finds it built.
+/// Builds h2spec and returns its path.
 fn build() -> PathBuf {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("h2spec");
     let status = Command::new("go")
@@ -65,7 +65,7 @@ fn build() -> PathBuf {
     program
 }
 
-/// Counts what passed and names what failed or was skipped in a JUnit report.
+/// Parses a JUnit report into the number of passed cases and the list of failed or skipped ones.
 fn outcome(report: &str) -> (usize, Vec<String>) {
     let mut passed = 0;
     let mut failed = Vec::new();
@@ -86,7 +86,7 @@ fn outcome(report: &str) -> (usize, Vec<String>) {
 /// Serves one connection: every request is answered with a few bytes.
 fn serve(mut socket: TcpStream) {
     let start = Instant::now();
-    // A limit on streams, so that the case about it is run.
+    // Set a stream limit so that h2spec runs the case for it.
     let config = Config {
         max_concurrent_streams: 100,
         ..Config::default()
@@ -95,7 +95,7 @@ fn serve(mut socket: TcpStream) {
     let mut buffer = [0; 65_536];
     loop {
         while let Some(event) = connection.next_event() {
-            answer(&mut connection, event);
+            respond(&mut connection, event);
         }
         let output = connection.take_output(Vec::new(), start.elapsed());
         if socket.write_all(&output).is_err() || connection.closed().is_some() {
@@ -106,13 +106,13 @@ fn serve(mut socket: TcpStream) {
             _ => break,
         }
     }
-    // What the peer still sends is read, or the close would be a reset that overtakes the GOAWAY.
+    // Drain the socket: closing with unread data sends a reset that can overtake the GOAWAY.
     let _ = socket.shutdown(std::net::Shutdown::Write);
     let _ = socket.set_read_timeout(Some(Duration::from_millis(500)));
     while matches!(socket.read(&mut buffer), Ok(1..)) {}
 }
 
-fn answer(connection: &mut Connection, event: Event) {
+fn respond(connection: &mut Connection, event: Event) {
     let stream = match event {
         Event::Request { stream, end: true } | Event::Trailers { stream } => stream,
         Event::Data { stream, data, end } => {

@@ -1,5 +1,5 @@
-//! What kube-apiserver's storage layer asks of etcd, replayed call by call: its transactions, its compactor, its lists,
-//! watches and progress requests, its leases and its checks of version and errors.
+//! Replays the calls of kube-apiserver's storage layer: transactions, the compactor, lists, watches, progress requests,
+//! leases, and its checks of the version and of errors.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,10 @@ use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tokio::time::timeout;
 
-/// The metadata of a watch that must not go on without a leader.
+/// Metadata of a watch that must be canceled when the member has no leader.
 const REQUIRE_LEADER: &[(&str, &str)] = &[("hasleader", "true"), ("client-api-version", "3.7.0")];
-/// How long a watch may take to deliver.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The oldest version whose progress answers kube-apiserver trusts.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The oldest version whose progress responses kube-apiserver trusts.
 const PROGRESS_SINCE: [u64; 3] = [3, 5, 13];
 const PREFIX: &str = "/registry/pods/";
 
@@ -58,9 +57,9 @@ impl Storage {
     }
 
     async fn create(&self, key: &str, value: &str) -> i64 {
-        let answer = self.optimistic_put(key, value, 0, 0).await;
-        assert!(answer.succeeded, "{key} exists already");
-        revision(&answer.header)
+        let response = self.optimistic_put(key, value, 0, 0).await;
+        assert!(response.succeeded, "{key} exists already");
+        revision(&response.header)
     }
 
     async fn compact(&self, revision: i64) {
@@ -110,8 +109,10 @@ struct Watch {
 
 impl Watch {
     async fn next(&mut self) -> pb::WatchResponse {
-        let response = timeout(PATIENCE, self.stream.next()).await.expect("a response in time");
-        response.expect("the watch goes on").expect("the watch goes on")
+        let response = timeout(WATCH_TIMEOUT, self.stream.next())
+            .await
+            .expect("a response in time");
+        response.expect("an open watch stream").expect("an open watch stream")
     }
 
     /// Reads events until there are `count`.
@@ -128,9 +129,9 @@ fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("a header").revision
 }
 
-/// The one response of a txn's branch as the range that it is.
-fn read_of(answer: &pb::TxnResponse) -> &pb::RangeResponse {
-    match answer.responses.as_slice() {
+/// Returns the single range response of a txn.
+fn read_of(response: &pb::TxnResponse) -> &pb::RangeResponse {
+    match response.responses.as_slice() {
         [
             pb::ResponseOp {
                 response: Some(Response::ResponseRange(range)),
@@ -234,12 +235,12 @@ fn errors_have_the_exact_codes_and_texts() {
             storage.create(&format!("{PREFIX}{number}"), "value").await;
         }
         storage.compact(4).await;
-        for (asked, text) in [
+        for (requested, text) in [
             (3, "etcdserver: mvcc: required revision has been compacted"),
             (100, "etcdserver: mvcc: required revision is a future revision"),
         ] {
             let request = pb::RangeRequest {
-                revision: asked,
+                revision: requested,
                 limit: 500,
                 ..etcd::get_prefix(PREFIX)
             };
@@ -255,7 +256,7 @@ fn errors_have_the_exact_codes_and_texts() {
 }
 
 #[test]
-fn lists_come_in_pages_with_the_count_of_what_remains() {
+fn paginated_lists_report_the_remaining_count() {
     block_on(async {
         let storage = Storage::start(&[]).await;
         const KEYS: i64 = 23;
@@ -305,7 +306,7 @@ fn lists_come_in_pages_with_the_count_of_what_remains() {
 }
 
 #[test]
-fn a_stream_of_chunks_merges_into_the_unary_answer() {
+fn range_stream_chunks_merge_into_the_unary_response() {
     block_on(async {
         let storage = Storage::start(&[]).await;
         for number in 0..300 {
@@ -337,14 +338,14 @@ fn a_stream_of_chunks_merges_into_the_unary_answer() {
                 .await;
             assert_eq!(reply.status, Status::ok());
             let mut merged = pb::RangeResponse::default();
-            for (place, message) in reply.messages.iter().enumerate() {
+            for (index, message) in reply.messages.iter().enumerate() {
                 let chunk = pb::RangeStreamResponse::decode(message.clone())
                     .expect("a chunk")
                     .range_response;
                 let chunk = chunk.expect("a range response");
                 assert_eq!(
                     chunk.header.is_some(),
-                    place + 1 == reply.messages.len(),
+                    index + 1 == reply.messages.len(),
                     "the last chunk has the header"
                 );
                 merged.merge(chunk.encode_to_vec().as_slice()).expect("chunks merge");
@@ -393,7 +394,7 @@ fn a_watch_delivers_events_with_previous_values() {
 }
 
 #[test]
-fn a_watch_of_compacted_history_says_so() {
+fn watch_of_compacted_history_is_canceled() {
     block_on(async {
         let storage = Storage::start(&[]).await;
         for number in 0..5 {
@@ -408,19 +409,19 @@ fn a_watch_of_compacted_history_says_so() {
 }
 
 #[test]
-fn progress_is_answered_and_never_ahead() {
+fn progress_responses_never_overtake_events() {
     block_on(async {
         let storage = Storage::start(&[]).await;
         let mut watch = storage.watch(0).await;
         let mut slowest = Duration::ZERO;
         for number in 0..50 {
             let written = storage.create(&format!("{PREFIX}{number}"), "value").await;
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             watch
                 .stream
                 .send(&etcd::request_progress())
                 .expect("a progress request");
-            // etcd does not answer while a watch lags; kube-apiserver asks again every 100 ms.
+            // etcd does not respond while a watch is unsynced; kube-apiserver retries every 100 ms.
             let mut received = 0;
             loop {
                 let response = match timeout(Duration::from_millis(100), watch.stream.next::<pb::WatchResponse>()).await
@@ -432,9 +433,9 @@ fn progress_is_answered_and_never_ahead() {
                             .expect("a progress request");
                         continue;
                     }
-                    Ok(response) => response.expect("the watch goes on").expect("the watch goes on"),
+                    Ok(response) => response.expect("an open watch stream").expect("an open watch stream"),
                 };
-                assert!(asked.elapsed() < PATIENCE, "no progress to {written}");
+                assert!(requested_at.elapsed() < WATCH_TIMEOUT, "no progress to {written}");
                 if let Some(event) = response.events.last() {
                     received = event.kv.as_ref().expect("a key").mod_revision;
                 } else if revision(&response.header) >= written {
@@ -443,14 +444,14 @@ fn progress_is_answered_and_never_ahead() {
                     break;
                 }
             }
-            slowest = slowest.max(asked.elapsed());
+            slowest = slowest.max(requested_at.elapsed());
         }
-        println!("the slowest of 50 progress answers took {slowest:?}");
+        println!("the slowest of 50 progress responses took {slowest:?}");
     });
 }
 
 #[test]
-fn progress_is_notified_without_being_asked() {
+fn progress_is_notified_periodically() {
     block_on(async {
         let storage = Storage::start(&["--watch-progress-notify-interval=200ms"]).await;
         let mut watch = storage.watch(0).await;
@@ -528,7 +529,7 @@ fn leases_are_granted_with_ids_and_reused() {
 }
 
 #[test]
-fn the_version_turns_features_on() {
+fn status_version_enables_progress_requests() {
     block_on(async {
         let storage = Storage::start(&[]).await;
         let status: pb::StatusResponse = storage

@@ -1,4 +1,4 @@
-//! ringd beside etcd and what belongs to it: the same requests, the same tools, the same files.
+//! Compatibility tests against etcd: the same requests, tools and file formats.
 
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,6 +1,5 @@
-//! What peers send each other against etcd's own code: it reads what ringd writes and writes the same again; ringd
-//! reads what it writes. `tests/peer-codec` is the Go program on etcd's `rafthttp`, which `go` builds when the tests
-//! start.
+//! Checks the peer wire format against etcd's code: etcd decodes ringd's messages and re-encodes them identically, and
+//! ringd decodes etcd's. `tests/blackbox/peer-codec` is the Go helper that wraps `rafthttp`; it is built on first use.
 
 use crate::support::go;
 use bytes::Bytes;
@@ -29,12 +28,12 @@ fn etcd(command: &str, input: &[u8]) -> Vec<u8> {
     let mut stdin = child.stdin.take().expect("a pipe");
     stdin.write_all(input).expect("the program reads all of it first");
     drop(stdin);
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("the helper exits");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }
 
-/// A message in the words of the Go program.
+/// Describes a message in the Go helper's output format.
 fn describe(message: &Message) -> String {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let Message {
@@ -145,7 +144,7 @@ fn etcd_reads_our_messages_and_writes_the_same() {
     heartbeat.set_msg_type(MessageType::MsgHeartbeat);
     texts += &(describe(&heartbeat) + "\n");
     assert_eq!(String::from_utf8(etcd("describe", &stream)).unwrap(), texts);
-    assert!(etcd("message", &stream) == stream, "etcd encodes something else");
+    assert!(etcd("message", &stream) == stream, "etcd's encoding differs");
 }
 
 #[test]
@@ -159,7 +158,7 @@ fn we_read_etcds_messages_as_etcd_does() {
         match item {
             Item::Message(message) => {
                 let mut line = line.to_string();
-                // What only appends, heartbeats and snapshots have a use for is not read elsewhere.
+                // ringd decodes `commit` only for the message types that use it.
                 if !["MsgApp ", "MsgHeartbeat ", "MsgSnap "]
                     .iter()
                     .any(|kind| line.starts_with(kind))
@@ -170,7 +169,7 @@ fn we_read_etcds_messages_as_etcd_does() {
                 assert_eq!(describe(message), line);
                 known += 1;
             }
-            Item::Heartbeat => panic!("everything there has a sender"),
+            Item::Heartbeat => panic!("unexpected link heartbeat: every generated message has a sender"),
             Item::Unknown(_) => assert!(
                 [
                     "MsgHup",
@@ -190,7 +189,7 @@ fn we_read_etcds_messages_as_etcd_does() {
     assert_eq!(known, 14 * 4);
 }
 
-/// A leader's appends: going on, going back, in a new term, with an entry that does not fit etcd's buffer.
+/// A leader's appends: consecutive, rewound, in a new term, and with an entry larger than etcd's buffer.
 fn appends() -> Vec<Message> {
     let append = |term: u64, log_term: u64, index: u64, terms: &[u64]| {
         let mut message = Message {
@@ -240,10 +239,10 @@ fn etcd_reads_our_appends_and_writes_the_same() {
         .collect();
     assert!(
         theirs == texts.lines().collect::<Vec<_>>(),
-        "etcd understands something else"
+        "etcd decoded different messages"
     );
     let again = etcd("msgapp", &stream);
-    assert!(again == stream, "etcd encodes something else");
+    assert!(again == stream, "etcd's encoding differs");
     let mut decoder = AppendDecoder::new(1, 2);
     decoder.receive(Bytes::from(again));
     let items = std::iter::from_fn(|| decoder.next_item().expect("a stream of appends"));
@@ -253,11 +252,11 @@ fn etcd_reads_our_appends_and_writes_the_same() {
             _ => None,
         })
         .collect();
-    assert!(read == appends(), "we read something else than we wrote");
+    assert!(read == appends(), "the appends changed in a round trip");
 }
 
 #[test]
-fn changes_mean_the_same_to_etcd() {
+fn conf_change_encoding_matches_etcd() {
     for (change, name) in [
         (Change::AddNode, "ConfChangeAddNode"),
         (Change::RemoveNode, "ConfChangeRemoveNode"),

@@ -1,5 +1,5 @@
-//! Random users, roles, permissions and requests at ringd and at etcd 3.7.4, with authentication on: all answers are
-//! the same. `RINGD_USERS=seed:count` repeats a run, or makes it longer.
+//! Sends random user, role, permission and data requests to ringd and etcd 3.7.4 with authentication enabled. All
+//! responses must match. `RINGD_USERS=seed:count` repeats or lengthens a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use ringd::proto::authpb::{Permission, UserAddOptions, permission::Type};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
-use super::differential::answers;
+use super::differential::responses;
 use crate::support::{
     block_on, etcd,
     grpc::{Channel, Reply},
@@ -25,7 +25,7 @@ const KEYS: [&str; 6] = ["a", "a1", "b", "b\0", "c", "d"];
 const ENDS: [&str; 8] = ["", "", "\0", "b", "c", "d", "a", "e"];
 const UNAUTHENTICATED: i32 = 16;
 
-/// A server, and the tokens that users have there.
+/// A server, and a logged-in client for each user.
 struct Side {
     _server: Server,
     channel: Channel,
@@ -44,11 +44,11 @@ impl Side {
         }
     }
 
-    async fn ask(&self, user: &str, method: &str, request: Bytes) -> Reply {
-        let nobody = Client::default();
-        let client = self.clients.get(user).unwrap_or(&nobody);
+    async fn send(&self, user: &str, method: &str, request: Bytes) -> Reply {
+        let anonymous = Client::default();
+        let client = self.clients.get(user).unwrap_or(&anonymous);
         let mut reply = client.ask(&self.channel, method, request).await;
-        answers::settle_go_text(&mut reply.status);
+        responses::normalize_go_text(&mut reply.status);
         reply
     }
 }
@@ -129,8 +129,8 @@ impl Generator {
         }
     }
 
-    /// A request about keys, leases or the member.
-    fn use_of_keys(&mut self) -> (&'static str, Vec<u8>) {
+    /// A KV, lease or maintenance request.
+    fn data_request(&mut self) -> (&'static str, Vec<u8>) {
         let id = self.pick(&[1, 2, 3]);
         match self.0.random_range(0..20) {
             0..6 => (etcd::RANGE, self.range().encode_to_vec()),
@@ -155,14 +155,14 @@ impl Generator {
             }
             17 => (etcd::LEASE_LEASES, vec![]),
             18 => {
-                let of_member = [
+                let maintenance = [
                     etcd::STATUS,
                     etcd::HASH_KV,
                     etcd::MEMBER_LIST,
                     etcd::DEFRAGMENT,
                     etcd::COMPACT,
                 ];
-                (self.pick(&of_member), vec![])
+                (self.pick(&maintenance), vec![])
             }
             _ => {
                 let action = self.pick(&[0, 2]);
@@ -175,8 +175,8 @@ impl Generator {
         }
     }
 
-    /// A request about users and roles.
-    fn management(&mut self) -> (&'static str, Vec<u8>) {
+    /// A user or role management request.
+    fn auth_request(&mut self) -> (&'static str, Vec<u8>) {
         let (user, role) = (self.text(&USERS), self.text(&ROLES));
         match self.0.random_range(0..16) {
             0 => {
@@ -227,7 +227,7 @@ impl Generator {
     }
 }
 
-/// Logs a user in at both, or at neither: its password is its name.
+/// Logs a user in on both servers, which must both succeed or both fail. The password is the user name.
 async fn login(sides: &mut [Side; 2], name: &'static str) {
     let mut tokens = Vec::new();
     for side in &*sides {
@@ -237,7 +237,7 @@ async fn login(sides: &mut [Side; 2], name: &'static str) {
         .iter()
         .map(|token| token.as_ref().map_or_else(|status| status.code, |_| 0))
         .collect();
-    // Of who has no password etcd says so, and ringd that the password is wrong.
+    // For a user without a password, etcd reports that fact, while ringd reports a wrong password.
     assert!(codes[0] == codes[1] || codes == [3, 2], "{name} logs in with {codes:?}");
     for (side, token) in sides.iter_mut().zip(tokens) {
         match token {
@@ -258,28 +258,28 @@ async fn run(seed: u64, count: u64) -> BTreeMap<String, u64> {
     for number in 0..count {
         let manages = generator.0.random_ratio(1, 4);
         let (method, request) = if manages {
-            generator.management()
+            generator.auth_request()
         } else {
-            generator.use_of_keys()
+            generator.data_request()
         };
-        let asker = match manages {
+        let caller = match manages {
             true if generator.0.random_ratio(9, 10) => "root",
             _ => generator.pick(&USERS),
         };
         let request: Bytes = request.into();
-        let ours = sides[0].ask(asker, method, request.clone()).await;
-        let theirs = sides[1].ask(asker, method, request.clone()).await;
-        if let Err(problem) = answers::compare(method, &request, &ours, &theirs) {
+        let ours = sides[0].send(caller, method, request.clone()).await;
+        let theirs = sides[1].send(caller, method, request.clone()).await;
+        if let Err(problem) = responses::compare(method, &request, &ours, &theirs) {
             panic!(
-                "{problem}: request {number} of {seed}:{count}, {method} {request:?} by {asker:?}\n{}\n{}",
-                answers::describe(method, &ours),
-                answers::describe(method, &theirs)
+                "{problem}: request {number} of {seed}:{count}, {method} {request:?} by {caller:?}\n{}\n{}",
+                responses::describe(method, &ours),
+                responses::describe(method, &theirs)
             );
         }
         *tally.entry(format!("{method}: {}", theirs.status.message)).or_default() += 1;
         let is_unknown = theirs.status.message.ends_with("user name is empty") && generator.0.random_ratio(1, 3);
         if theirs.status.code == UNAUTHENTICATED || is_unknown {
-            login(&mut sides, asker).await;
+            login(&mut sides, caller).await;
         }
     }
     tally
@@ -288,8 +288,8 @@ async fn run(seed: u64, count: u64) -> BTreeMap<String, u64> {
 #[test]
 fn random_users_and_their_requests() {
     let runs = match std::env::var("RINGD_USERS") {
-        Ok(asked) => {
-            let (seed, count) = asked.split_once(':').expect("RINGD_USERS is seed:count");
+        Ok(spec) => {
+            let (seed, count) = spec.split_once(':').expect("RINGD_USERS is seed:count");
             vec![(seed.parse().expect("a seed"), count.parse().expect("a count"))]
         }
         Err(_) => vec![(1, COUNT), (rand::random_range(0..1 << 32), COUNT)],
@@ -302,7 +302,7 @@ fn random_users_and_their_requests() {
             .for_each(|(outcome, times)| println!("{times:6} {outcome}"));
         seen.extend(tally.into_keys());
     }
-    // The first run is the same each time, and has all of them often; another may lack some.
+    // The fixed-seed run produces each of these outcomes often; a random run may miss some.
     for outcome in [
         "Range: ",
         "Txn: ",

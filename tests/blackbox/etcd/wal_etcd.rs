@@ -1,5 +1,5 @@
-//! The log against etcd's own code: it reads what ringd wrote, ringd reads what it wrote, and each goes on in the
-//! other's log. `tests/wal-reader` is the Go program on etcd's `wal` package; `go` builds it when the tests start.
+//! WAL interoperability: etcd and ringd each read and append to the other's WAL. `tests/blackbox/wal-reader` is the Go
+//! helper that wraps etcd's `wal` package; it is built on first use.
 
 use crate::support::go;
 use bytes::Bytes;
@@ -44,7 +44,7 @@ fn etcd(arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-/// Copies the log out of a disk in memory.
+/// Copies the WAL from an in-memory disk to a directory.
 fn export(disk: &MemoryDisk, to: &Path) {
     let volume = disk.volume();
     let directory = volume.resolve(Path::new(WAL)).unwrap();
@@ -54,15 +54,15 @@ fn export(disk: &MemoryDisk, to: &Path) {
     }
 }
 
-/// Copies a log into a disk in memory.
+/// Copies a WAL directory to an in-memory disk.
 fn import(from: &Path) -> MemoryDisk {
     let mut disk = MemoryDisk::new();
     disk.call(Operation::CreateDirectory { path: WAL.into() }).unwrap();
-    for found in std::fs::read_dir(from).unwrap() {
-        let found = found.unwrap();
-        let bytes = std::fs::read(found.path()).unwrap();
+    for file_entry in std::fs::read_dir(from).unwrap() {
+        let file_entry = file_entry.unwrap();
+        let bytes = std::fs::read(file_entry.path()).unwrap();
         let (file, _) = disk
-            .open(&Path::new(WAL).join(found.file_name()), OpenMode::CreateNew)
+            .open(&Path::new(WAL).join(file_entry.file_name()), OpenMode::CreateNew)
             .unwrap();
         let mut buffer = AlignedBuffer::zeroed(bytes.len().max(1));
         buffer[..bytes.len()].copy_from_slice(&bytes);
@@ -83,7 +83,7 @@ fn import(from: &Path) -> MemoryDisk {
     disk
 }
 
-/// Everything recovered, in the words of the Go program.
+/// Describes the recovered state in the Go helper's output format.
 fn describe(recovered: &Recovered) -> String {
     let mut text = String::new();
     let Metadata { node_id, cluster_id } = recovered.metadata;
@@ -135,7 +135,9 @@ fn flush<D: Disk>(disk: &mut D, writer: &mut Writer) {
 }
 
 fn entry(term: u64, index: u64) -> Entry {
-    let data: Vec<u8> = (0..index * 89 % 3000).map(|place| (index * 3 + place) as u8).collect();
+    let data: Vec<u8> = (0..index * 89 % 3000)
+        .map(|offset| (index * 3 + offset) as u8)
+        .collect();
     Entry {
         kind: index % 3,
         term,
@@ -144,7 +146,7 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-/// Appends one entry at a time, now and then two, with hard states and snapshots between; rotates several times.
+/// Appends entries in batches of one or two, with hard states and snapshots, across several segments.
 fn write_some<D: Disk>(disk: &mut D, writer: &mut Writer, term: u64, first: u64, count: u64) {
     for index in first..first + count {
         let state = HardState {
@@ -176,7 +178,7 @@ fn path(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn ours() -> (MemoryDisk, Writer) {
+fn ringd_wal() -> (MemoryDisk, Writer) {
     let mut disk = MemoryDisk::new();
     let mut writer = wal::create(&mut disk, Path::new(WAL), METADATA, options()).unwrap();
     write_some(&mut disk, &mut writer, 1, 1, 130);
@@ -188,7 +190,7 @@ fn ours() -> (MemoryDisk, Writer) {
 #[test]
 fn etcd_reads_what_ringd_wrote() {
     let temporary = tempfile::tempdir().unwrap();
-    let (mut disk, _) = ours();
+    let (mut disk, _) = ringd_wal();
     export(&disk, temporary.path());
     assert_eq!(
         etcd(&["read", path(temporary.path()), "0", "0"]).unwrap(),
@@ -222,7 +224,7 @@ fn etcd_reads_padded_batches() {
 }
 
 #[test]
-fn ringd_reads_what_etcd_wrote_and_goes_on() {
+fn ringd_reads_and_appends_to_an_etcd_wal() {
     let temporary = tempfile::tempdir().unwrap();
     let theirs = temporary.path().join("theirs");
     etcd(&["write", path(&theirs), &SEGMENT.to_string(), "150"]).unwrap();
@@ -242,9 +244,9 @@ fn ringd_reads_what_etcd_wrote_and_goes_on() {
 }
 
 #[test]
-fn etcd_goes_on_in_a_log_of_ringds_and_ringd_again() {
+fn etcd_and_ringd_append_alternately_to_one_wal() {
     let temporary = tempfile::tempdir().unwrap();
-    let (disk, _) = ours();
+    let (disk, _) = ringd_wal();
     export(&disk, temporary.path());
     etcd(&["append", path(temporary.path()), &SEGMENT.to_string(), "2", "0", "0"]).unwrap();
     for count in ["3", "90"] {
@@ -270,7 +272,7 @@ fn etcd_goes_on_in_a_log_of_ringds_and_ringd_again() {
 }
 
 #[test]
-fn a_tail_that_etcd_would_repair_is_repaired() {
+fn torn_tail_of_an_etcd_wal_is_repaired() {
     let temporary = tempfile::tempdir().unwrap();
     let theirs = temporary.path().join("theirs");
     etcd(&["write", path(&theirs), "1000000", "60"]).unwrap();
@@ -295,7 +297,7 @@ fn a_tail_that_etcd_would_repair_is_repaired() {
     assert_eq!(read, describe(&repaired));
 }
 
-/// The log through a real disk: made, written over several segments, recovered, continued, and read by etcd.
+/// Creates a WAL on a real disk, writes several segments, recovers it, appends to it, and has etcd read it.
 fn on_a_real_disk<D: Disk>(mut disk: impl FnMut() -> D) {
     let temporary = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let directory = temporary.path().join("wal");
@@ -326,13 +328,13 @@ fn on_a_real_disk<D: Disk>(mut disk: impl FnMut() -> D) {
 }
 
 #[test]
-fn the_log_works_on_the_blocking_disk() {
+fn wal_round_trips_on_the_thread_disk() {
     let bell = Doorbell::new("test").unwrap();
     on_a_real_disk(|| ThreadDisk::new(DiskOptions::default(), &bell).unwrap());
 }
 
 #[test]
-fn the_log_works_on_the_ring() {
+fn wal_round_trips_on_io_uring() {
     let bell = Doorbell::new("test").unwrap();
     on_a_real_disk(|| RingDisk::new(DiskOptions::default(), WriteMethod::Dsync, &bell).unwrap());
 }

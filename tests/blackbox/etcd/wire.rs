@@ -1,24 +1,26 @@
-//! Frames by hand to the program under test and to etcd 3.7.4: what comes back has to be the same, frame for frame.
+//! Sends raw HTTP/2 frames to the program under test and to etcd 3.7.4. The responses must match frame for frame.
 //!
-//! Compared is what a client can tell apart: header fields, whether a status came in trailers or alone, messages,
-//! resets, the end of the connection. Settings, window updates and acknowledgements are each server's own.
+//! Only what a client can observe is compared: header fields, trailers versus trailers-only responses, messages,
+//! resets, and connection close. Settings, window updates and acknowledgements are ignored.
 //!
-//! Compressed messages are compared by what they hold. What is left out because the two differ for a reason: header
-//! lists that RFC 9113 calls malformed and grpc-go takes, calls without any DATA frame (etcd never answers those).
+//! Compressed messages are compared after decompression. Deliberate differences are not tested: header lists that RFC
+//! 9113 calls malformed but grpc-go accepts, and calls without any DATA frame, which etcd never answers.
 
 mod bodies;
 mod client;
-use self::client::{Act, case, data, expect_same, open, open_on, plus, proper, read, read_with, silent, with, without};
+use self::client::{
+    Action, case, data, expect_same, open, open_on, plus, read, read_with, silent, valid, with, without,
+};
 use crate::support::{etcd, frames, grpc};
 
 #[test]
 fn header_lists() {
-    let range = || proper(etcd::RANGE);
+    let range = || valid(etcd::RANGE);
     let wrong_type_first = plus(without(range(), "content-type"), "content-type", "text/plain");
     let unknown_fields = plus(plus(range(), "grpc-foo", "x"), "grpc-status", "5");
     let host_alone = plus(without(range(), ":authority"), "host", "x");
     let mut cases = vec![
-        read_with("a proper call", range()),
+        read_with("a valid call", range()),
         read_with("no te", without(range(), "te")),
         read_with("no content type", without(range(), "content-type")),
         read_with("host alone", host_alone),
@@ -51,31 +53,31 @@ fn header_lists() {
         cases.push(read_with(format!("{name} {value:.20}"), plus(range(), name, value)));
     }
     for path in [etcd::RANGE, etcd::RANGE_STREAM, etcd::WATCH] {
-        let fields = plus(proper(path), "client-api-version", b"\xff\xfe".to_vec());
-        cases.push(read_with(format!("an api version that is no text to {path}"), fields));
+        let fields = plus(valid(path), "client-api-version", b"\xff\xfe".to_vec());
+        cases.push(read_with(format!("a non-UTF-8 API version to {path}"), fields));
     }
     expect_same(&[], cases);
 }
 
-/// RFC 9113 lets a caller name no host. etcd refuses such a call since 3.7.4, and answered it before.
+/// RFC 9113 allows a request without a host. etcd rejects such a call since 3.7.4, and served it before.
 #[test]
-fn a_call_to_no_host_is_answered() {
+fn call_without_authority_is_served() {
     let cases = vec![
-        read_with("a proper call", proper(etcd::RANGE)),
-        read_with("no host", without(proper(etcd::RANGE), ":authority")),
+        read_with("a valid call", valid(etcd::RANGE)),
+        read_with("no host", without(valid(etcd::RANGE), ":authority")),
     ];
-    let told = client::perform_on_both(&[], cases);
-    let [(_, proper, _), (_, ours, theirs)] = &told[..] else {
-        panic!("two cases: {told:?}");
+    let results = client::perform_on_both(&[], cases);
+    let [(_, valid, _), (_, ours, theirs)] = &results[..] else {
+        panic!("two cases: {results:?}");
     };
     assert!(ours.iter().any(|line| line.contains("data")), "{ours:?}");
-    assert_eq!(ours, proper);
+    assert_eq!(ours, valid);
     assert!(theirs[0].contains("no host or :authority header present"), "{theirs:?}");
 }
 
 #[test]
 fn content_types_methods_and_paths() {
-    let range = || proper(etcd::RANGE);
+    let range = || valid(etcd::RANGE);
     let mut cases = Vec::new();
     for content_type in [
         "application/grpc+proto",
@@ -120,7 +122,7 @@ fn content_types_methods_and_paths() {
         "/a%20b/c d",
         "/a\x01/b",
     ] {
-        cases.push(read_with(format!("path {path:?}"), proper(path)));
+        cases.push(read_with(format!("path {path:?}"), valid(path)));
     }
     expect_same(&[], cases);
 }
@@ -146,11 +148,11 @@ fn timeouts() {
         "1.5S",
         "\u{661}S",
     ] {
-        let fields = plus(proper(etcd::RANGE), "grpc-timeout", timeout);
+        let fields = plus(valid(etcd::RANGE), "grpc-timeout", timeout);
         cases.push(read_with(format!("timeout {timeout:?}"), fields));
     }
     for first in ["0S", "x"] {
-        let twice = plus(plus(proper(etcd::RANGE), "grpc-timeout", first), "grpc-timeout", "9S");
+        let twice = plus(plus(valid(etcd::RANGE), "grpc-timeout", first), "grpc-timeout", "9S");
         cases.push(read_with(format!("two timeouts, first {first}"), twice));
     }
     expect_same(&[], cases);
@@ -179,11 +181,11 @@ fn metadata() {
         "Zg=x",
         "Zg==Zm9v",
     ] {
-        let fields = plus(proper(etcd::RANGE), "x-bin", value);
+        let fields = plus(valid(etcd::RANGE), "x-bin", value);
         cases.push(read_with(format!("binary metadata {value:?}"), fields));
     }
     for name in ["-bin", "grpc-x-bin", "grpc-trace-bin", "grpc-tags-bin"] {
-        let fields = plus(proper(etcd::RANGE), name, "!");
+        let fields = plus(valid(etcd::RANGE), name, "!");
         cases.push(read_with(format!("binary metadata in {name}"), fields));
     }
     for faults in [
@@ -192,7 +194,7 @@ fn metadata() {
     ] {
         let fields = faults
             .into_iter()
-            .fold(proper(etcd::RANGE), |fields, (name, value)| plus(fields, name, value));
+            .fold(valid(etcd::RANGE), |fields, (name, value)| plus(fields, name, value));
         cases.push(read_with(format!("two faults {faults:?}"), fields));
     }
     expect_same(&[], cases);
@@ -203,16 +205,16 @@ fn encodings() {
     let mut cases = Vec::new();
     for encoding in ["identity", "", "gzip", "snappy", "\"x\""] {
         for path in [etcd::RANGE, etcd::WATCH, "/etcdserverpb.KV/Nothing", "/nothing"] {
-            let fields = plus(proper(path), "grpc-encoding", encoding);
+            let fields = plus(valid(path), "grpc-encoding", encoding);
             cases.push(read_with(format!("encoding {encoding:?} to {path}"), fields));
         }
         let mut compressed = read();
         compressed[0] = 1;
-        let fields = plus(proper(etcd::RANGE), "grpc-encoding", encoding);
-        let acts = vec![open(fields), data(compressed, true)];
-        cases.push(case(format!("compressed flag with {encoding:?}"), acts));
+        let fields = plus(valid(etcd::RANGE), "grpc-encoding", encoding);
+        let actions = vec![open(fields), data(compressed, true)];
+        cases.push(case(format!("compressed flag with {encoding:?}"), actions));
     }
-    let gzip = |path| plus(proper(path), "grpc-encoding", "gzip");
+    let gzip = |path| plus(valid(path), "grpc-encoding", "gzip");
     let request = grpc::compressed_frame(&read()[grpc::PREFIX_LENGTH..]);
     for (name, message) in [
         ("a compressed read", request),
@@ -237,27 +239,27 @@ fn encodings() {
 /// Pings more often than `--grpc-keepalive-min-time` allows.
 #[test]
 fn too_many_pings() {
-    let ping = || Act::Bytes(frames::frame(frames::PING, 0, 0, &[7; 8]));
+    let ping = || Action::Bytes(frames::frame(frames::PING, 0, 0, &[7; 8]));
     let mut cases = Vec::new();
     for count in 1..6 {
         let pings = (0..count).map(|_| ping());
-        let with_call = [open(proper(etcd::WATCH))].into_iter().chain(pings.clone()).collect();
+        let with_call = [open(valid(etcd::WATCH))].into_iter().chain(pings.clone()).collect();
         cases.push(silent(format!("{count} pings with a call"), with_call));
         cases.push(silent(format!("{count} pings without a call"), pings.collect()));
     }
     expect_same(&[], cases);
 }
 
-/// More calls at a time than `--max-concurrent-streams` allows.
+/// More concurrent calls than `--max-concurrent-streams` allows.
 #[test]
 fn max_concurrent_streams() {
-    let watches = |count: u32| (0..count).map(|number| open_on(number * 2 + 1, proper(etcd::WATCH), false));
+    let watches = |count: u32| (0..count).map(|number| open_on(number * 2 + 1, valid(etcd::WATCH), false));
     let refusals = [
-        open_on(5, with(proper(etcd::RANGE), ":method", "GET"), true),
-        open_on(7, proper("/nothing"), true),
+        open_on(5, with(valid(etcd::RANGE), ":method", "GET"), true),
+        open_on(7, valid("/nothing"), true),
     ];
     let cases = vec![
-        silent("four watches of two", watches(4).collect()),
+        silent("four watches with a limit of two", watches(4).collect()),
         silent("refusals beyond the limit", watches(2).chain(refusals).collect()),
     ];
     expect_same(&["--max-concurrent-streams=2"], cases);

@@ -1,5 +1,5 @@
-//! Stands in for protoc where tests/clients is built, as prost-build calls it: `protoc [--include_imports]
-//! [--include_source_info] -o DESCRIPTORS [-I DIRECTORY]... FILE...`.
+//! A protoc substitute for building tests/clients. Supports the arguments that prost-build passes: `protoc
+//! [--include_imports] [--include_source_info] -o DESCRIPTORS [-I DIRECTORY]... FILE...`.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut imports, mut source_info) = (false, false);
     let mut arguments = std::env::args_os().skip(1);
     while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().map(PathBuf::from).ok_or("a flag without its value");
+        let mut value = || arguments.next().map(PathBuf::from).ok_or("a flag is missing its value");
         match argument.to_str() {
             Some("--include_imports") => imports = true,
             Some("--include_source_info") => source_info = true,
             Some("-o") => output = Some(value()?),
             Some("-I") => directories.push(value()?),
-            Some(flag) if flag.starts_with('-') => return Err(format!("{flag} is not known here").into()),
+            Some(flag) if flag.starts_with('-') => return Err(format!("unsupported flag {flag}").into()),
             _ => files.push(PathBuf::from(argument)),
         }
     }

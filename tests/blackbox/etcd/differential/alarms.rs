@@ -1,4 +1,4 @@
-//! Alarms that are raised by hand, and what etcd's state may not be left in: those cases ringd is asked about alone.
+//! Manually raised alarms, and requests that crash etcd and are therefore sent to ringd only.
 
 use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
@@ -30,8 +30,7 @@ fn txn(success: Vec<Request>) -> pb::TxnRequest {
     }
 }
 
-/// One request of every kind.
-async fn everything(pair: &mut Pair) {
+async fn send_each_request_kind(pair: &mut Pair) {
     expect_same(pair.check(etcd::PUT, &etcd::put("k", "v")).await);
     expect_same(pair.check(etcd::PUT, &etcd::put("", "v")).await);
     expect_same(pair.check(etcd::RANGE, &etcd::get("k")).await);
@@ -82,9 +81,9 @@ async fn everything(pair: &mut Pair) {
     );
 }
 
-/// Alarms raised and taken back, with every kind of request under each.
+/// Activates and deactivates alarms, and sends every kind of request in each state.
 #[test]
-fn alarms_by_hand() {
+fn manually_raised_alarms_match_etcd() {
     block_on(async {
         let mut pair = Pair::start(Program::subject()).await;
         for (member_id, kind) in [
@@ -98,14 +97,14 @@ fn alarms_by_hand() {
             alarm(&mut pair, AlarmAction::Deactivate, member_id, kind).await;
             alarm(&mut pair, AlarmAction::Activate, member_id, kind).await;
             alarm(&mut pair, AlarmAction::Activate, member_id, kind).await;
-            for asked in [NO_ALARM, NO_SPACE, CORRUPT, 5, -1] {
-                alarm(&mut pair, AlarmAction::Get, 3, asked).await;
+            for filter in [NO_ALARM, NO_SPACE, CORRUPT, 5, -1] {
+                alarm(&mut pair, AlarmAction::Get, 3, filter).await;
             }
-            everything(&mut pair).await;
+            send_each_request_kind(&mut pair).await;
             alarm(&mut pair, AlarmAction::Deactivate, 99, kind).await;
             alarm(&mut pair, AlarmAction::Deactivate, member_id, kind).await;
             alarm(&mut pair, AlarmAction::Deactivate, member_id, kind).await;
-            everything(&mut pair).await;
+            send_each_request_kind(&mut pair).await;
         }
         // Several at a time.
         for (member_id, kind) in [(2, CORRUPT), (1, NO_SPACE), (3, NO_SPACE)] {
@@ -113,18 +112,18 @@ fn alarms_by_hand() {
         }
         alarm(&mut pair, AlarmAction::Get, 0, NO_ALARM).await;
         alarm(&mut pair, AlarmAction::Deactivate, 2, CORRUPT).await;
-        everything(&mut pair).await;
+        send_each_request_kind(&mut pair).await;
         alarm(&mut pair, AlarmAction::Deactivate, 1, NO_SPACE).await;
-        everything(&mut pair).await;
+        send_each_request_kind(&mut pair).await;
         alarm(&mut pair, AlarmAction::Deactivate, 3, NO_SPACE).await;
-        everything(&mut pair).await;
+        send_each_request_kind(&mut pair).await;
     });
 }
 
-/// An action that does not exist stops etcd 3.7.4 by a nil pointer, after the entry is in its log. ringd goes on, and
-/// after a restart as well.
+/// An unknown action crashes etcd 3.7.4 with a nil dereference after the entry is in its WAL. ringd keeps serving, also
+/// after a restart.
 #[test]
-fn an_unknown_alarm_action() {
+fn unknown_alarm_action_does_not_crash() {
     if Program::subject() != Program::Ringd {
         return;
     }
@@ -138,8 +137,8 @@ fn an_unknown_alarm_action() {
                     member_id: 1,
                     alarm: NO_SPACE,
                 };
-                let answer = channel.unary(etcd::ALARM, request.encode_to_vec().into(), &[]).await;
-                println!("{answer:?}");
+                let response = channel.unary(etcd::ALARM, request.encode_to_vec().into(), &[]).await;
+                println!("{response:?}");
                 let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("k", "v")).await.expect("a put");
             }
         });
@@ -148,10 +147,10 @@ fn an_unknown_alarm_action() {
     }
 }
 
-/// A key that one revision deletes and puts again, and a compaction at that revision: etcd 3.7.4 removes the record
-/// that its index keeps, and stops when the key is read. Only ringd is asked.
+/// One revision deletes and re-creates a key, and is then compacted. etcd 3.7.4 removes the record that its index still
+/// refers to, and crashes when the key is read, so this runs on ringd only.
 #[test]
-fn a_compaction_at_a_revision_that_changed_a_key_twice() {
+fn compaction_keeps_a_key_changed_twice_in_its_revision() {
     if Program::subject() != Program::Ringd {
         return;
     }
@@ -174,9 +173,9 @@ fn a_compaction_at_a_revision_that_changed_a_key_twice() {
                 for value in ["old", "older"] {
                     let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("k", value)).await.expect("a put");
                 }
-                let answer: pb::TxnResponse = channel.call(etcd::TXN, &change()).await.expect("the txn");
+                let response: pb::TxnResponse = channel.call(etcd::TXN, &change()).await.expect("the txn");
                 let compaction = pb::CompactionRequest {
-                    revision: answer.header.expect("a header").revision,
+                    revision: response.header.expect("a header").revision,
                     physical: true,
                 };
                 let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
@@ -194,5 +193,5 @@ fn a_compaction_at_a_revision_that_changed_a_key_twice() {
         (&kv.value[..], kv.create_revision, kv.mod_revision, kv.version),
         (&b"new"[..], 4, 4, 1)
     );
-    assert_eq!(seen[0], seen[1], "another state after a restart");
+    assert_eq!(seen[0], seen[1], "the state changed across a restart");
 }

@@ -1,6 +1,6 @@
-//! The stores behind the same answers: ringd's exported as etcd's database holds what etcd's own holds, etcd serves
-//! from it, and etcd's own is imported and exported again without a change. What etcd stores of users, roles, alarms
-//! and leases is understood.
+//! Compares the backends after identical requests. ringd's store, exported to bbolt, equals etcd's database, and etcd
+//! can serve from it. etcd's database survives import and export unchanged, and its rows for users, roles, alarms and
+//! leases are decoded.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +35,7 @@ fn options() -> pages::Options {
     pages::Options::new(0..64)
 }
 
-/// Exports what a page file holds, with a small cache and in small steps.
+/// Exports a page file to a bbolt database, with a small cache and in small steps.
 fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
     let store = PageStore::open(disk, pages, options()).expect("a page file");
     let mut cache = PageCache::new(1 << 20);
@@ -55,7 +55,7 @@ fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
                     store
                         .root()
                         .insert(&mut cache, &address, &buffer[..length])
-                        .expect("a sound page");
+                        .expect("a valid page");
                 }
             }
             Err(error) => panic!("{error}"),
@@ -65,7 +65,7 @@ fn export(disk: &mut ThreadDisk, pages: &Path, to: &Path) {
     fs::write(to, file).expect("a database file");
 }
 
-/// Imports a database of etcd's into a page file.
+/// Imports an etcd database into a page file.
 fn import(disk: &mut ThreadDisk, database: &Path, pages: &Path) -> Imported {
     let mut import = Import::new(disk, database, pages, options()).unwrap_or_else(|error| panic!("{error}"));
     loop {
@@ -81,7 +81,7 @@ fn contents(path: &Path) -> Contents {
     let file = File::open(&mut source, &path.display().to_string()).unwrap_or_else(|error| panic!("{error}"));
     let mut contents = Contents::new();
     let mut buckets = file.cursor(&file.root());
-    while let Some(element) = buckets.next(&mut source).expect("a sound file") {
+    while let Some(element) = buckets.next(&mut source).expect("a valid file") {
         let Content::Bucket(bucket) = element.content else {
             panic!("a value outside of a bucket")
         };
@@ -89,7 +89,7 @@ fn contents(path: &Path) -> Contents {
             .entry(String::from_utf8_lossy(element.key).into_owned())
             .or_default();
         let mut cursor = file.cursor(&bucket);
-        while let Some(element) = cursor.next(&mut source).expect("a sound file") {
+        while let Some(element) = cursor.next(&mut source).expect("a valid file") {
             let Content::Value(value) = element.content else {
                 panic!("a bucket inside of a bucket")
             };
@@ -99,7 +99,7 @@ fn contents(path: &Path) -> Contents {
     contents
 }
 
-/// Says where two databases differ.
+/// Asserts that two databases are equal, listing every differing key.
 fn expect_same_contents(ours: &Contents, theirs: &Contents) {
     let of = |contents: &Contents, bucket: &str| contents.get(bucket).cloned().unwrap_or_default();
     let buckets = ours
@@ -134,8 +134,8 @@ fn etcdutl(arguments: &[&str]) -> String {
         .args(arguments)
         .output()
         .expect("etcdutl");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "etcdutl {arguments:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "etcdutl {arguments:?}: {stderr}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -148,31 +148,31 @@ fn page_file(server: &Server) -> PathBuf {
 }
 
 #[test]
-fn exported_and_imported_stores_are_etcds() {
+fn exported_and_imported_stores_match_etcd() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| directory.path().join(name);
-    let bell = Doorbell::new("test").expect("a bell");
+    let bell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
-    let (mut pair, revisions, wanted) = block_on(async {
+    let (mut pair, revisions, expected) = block_on(async {
         let mut pair = Pair::start(Program::Ringd).await;
         expect_same(pair.run_random(11, 2_000).await);
         let newest = expect_revision(&pair).await;
         let revisions = [newest, newest - 1, newest - 20, newest / 2, 2];
         let [subject, _] = pair.servers();
-        let wanted = etcd::all_at(subject, &revisions).await;
-        (pair, revisions, wanted)
+        let expected = etcd::all_at(subject, &revisions).await;
+        (pair, revisions, expected)
     });
     let [ours, theirs] = pair.stop();
-    // With records in it that a compaction has removed and the next checkpoint would delete.
+    // This export still contains compacted records that the next checkpoint would delete.
     let exported = at("exported.db");
     export(&mut disk, &page_file(ours), &exported);
 
-    // etcd's tools read it.
+    // etcdutl can read the export.
     let status = etcdutl(&["snapshot", "status", "-w", "json", exported.to_str().expect("text")]);
     let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
     assert_eq!(status["revision"], revisions[0], "{status}");
 
-    // etcd serves from it.
+    // etcd can serve from the export.
     let mut restored = Server::reference(&[]);
     restored.kill();
     fs::remove_dir_all(restored.data_directory()).expect("the directory of a server that was killed");
@@ -187,26 +187,26 @@ fn exported_and_imported_stores_are_etcds() {
         "--initial-advertise-peer-urls=http://127.0.0.1:2380",
     ]);
     restored.restart();
-    let answered = block_on(etcd::all_at(&restored, &revisions));
-    assert_eq!(answered.len(), wanted.len());
-    answered
+    let actual = block_on(etcd::all_at(&restored, &revisions));
+    assert_eq!(actual.len(), expected.len());
+    actual
         .iter()
-        .zip(&wanted)
-        .for_each(|(answer, wanted)| assert_eq!(answer, wanted));
+        .zip(&expected)
+        .for_each(|(response, expected)| assert_eq!(response, expected));
 
-    // It is what etcd holds.
+    // The export equals etcd's own database.
     ours.restart();
     ours.stop();
     export(&mut disk, &page_file(ours), &at("later.db"));
     let mut both = [contents(&at("later.db")), contents(&database(theirs))];
     for contents in &mut both {
-        // Starting once more took an entry and a term.
+        // The extra restart added an entry and a term.
         let meta = contents.get_mut("meta").expect("a bucket");
         meta.retain(|key, _| key != names::CONSISTENT_INDEX && key != names::TERM);
     }
     expect_same_contents(&both[0], &both[1]);
 
-    // Theirs comes back as it was.
+    // etcd's database survives import and export unchanged.
     let imported = import(&mut disk, &database(theirs), &at("imported.ringd"));
     assert_eq!((imported.fields.revision, imported.skipped), (revisions[0], vec![]));
     export(&mut disk, &at("imported.ringd"), &at("again.db"));
@@ -229,11 +229,11 @@ fn etcdctl(server: &Server, arguments: &[&str]) {
         .args(arguments)
         .output();
     let output = output.expect("etcdctl");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "etcdctl {arguments:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "etcdctl {arguments:?}: {stderr}");
 }
 
-/// A long history: many keys and revisions, deletions, a compaction, leases. Returns the revision.
+/// Writes a long history with many keys, deletions, a compaction and a lease. Returns the last revision.
 fn fill(server: &Server) -> i64 {
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -275,13 +275,13 @@ fn raise_alarm(server: &Server) {
     });
 }
 
-/// How many rows there are of each kind. All have to be understood, and to come back from what was understood.
+/// Counts the rows of each kind. Every row must decode, and re-encode to the same bytes.
 fn kinds(contents: &Contents) -> Vec<String> {
     let mut kinds = BTreeMap::<String, usize>::new();
     for (bucket, pairs) in contents.iter().filter(|(bucket, _)| *bucket != "key") {
         for (key, value) in pairs {
             let row = Row::decode(bucket.as_bytes(), key, value).unwrap_or_else(|reason| panic!("{reason}"));
-            let row = row.unwrap_or_else(|| panic!("{bucket} {} means nothing", key.escape_ascii()));
+            let row = row.unwrap_or_else(|| panic!("unknown row {} in bucket {bucket}", key.escape_ascii()));
             assert_eq!(row.encode(), (bucket.as_bytes(), key.clone(), value.clone()), "{row:?}");
             let kind = format!("{row:?}");
             *kinds
@@ -293,9 +293,9 @@ fn kinds(contents: &Contents) -> Vec<String> {
 }
 
 #[test]
-fn databases_of_etcd_are_understood() {
+fn etcd_databases_decode_and_round_trip() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let bell = Doorbell::new("test").expect("a bell");
+    let bell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
     for program in [Program::Etcd351, Program::Reference] {
         let at = |name: &str| directory.path().join(format!("{program:?}.{name}"));
@@ -331,9 +331,9 @@ fn databases_of_etcd_are_understood() {
         let known = one_each
             .split(' ')
             .filter(|kind| program == Program::Reference || *kind != "StorageVersion");
-        let wanted: Vec<_> = known.map(|kind| format!("{kind} 1")).chain(["User 2".into()]).collect();
-        assert_eq!(kinds(&contents(&database(&server))), wanted);
-        // Users, roles and alarms come back as they were.
+        let expected: Vec<_> = known.map(|kind| format!("{kind} 1")).chain(["User 2".into()]).collect();
+        assert_eq!(kinds(&contents(&database(&server))), expected);
+        // Users, roles and alarms survive import and export unchanged.
         import(&mut disk, &database(&server), &at("users"));
         export(&mut disk, &at("users"), &at("users.db"));
         expect_same_contents(&contents(&at("users.db")), &contents(&database(&server)));

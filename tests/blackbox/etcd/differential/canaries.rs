@@ -1,42 +1,40 @@
-//! The comparison itself under test: a changed answer, a missing event and a wrong order have to be noticed.
+//! Tests the comparison itself: it must detect altered responses and missing events.
 
 use bytes::Bytes;
 
 use super::pair::{Pair, Tampering};
 use crate::support::{block_on, etcd, grpc::Reply, server::Program};
 
-/// How many requests a canary run sends; the change is made to a request before the last.
+/// Number of requests in a canary run; the response to one of them is altered.
 const COUNT: u64 = 400;
 const SEED: u64 = 5;
 
-fn must_be_noticed(name: &str, change: Tampering) {
+fn assert_detected(name: &str, change: Tampering) {
     block_on(async {
         let mut pair = Pair::start(Program::Reference).await;
         pair.tamper(change);
         let difference = pair.run_random(SEED, COUNT).await.err();
-        let text = difference
-            .unwrap_or_else(|| panic!("{name}: nobody noticed"))
-            .to_string();
+        let text = difference.unwrap_or_else(|| panic!("{name}: not detected")).to_string();
         assert!(
             text.contains(&format!("RINGD_DIFFERENTIAL={SEED}:{COUNT}")),
-            "no way to repeat it in: {text}"
+            "no reproduction command in: {text}"
         );
         println!("{name}: {text}");
     });
 }
 
-/// True for a put that succeeded; such an answer is a header, and the previous value if that was asked for.
+/// True for a successful reply with a non-empty message.
 fn is_message(reply: &Reply) -> bool {
     reply.status.code == 0 && reply.messages.first().is_some_and(|message| message.len() > 2)
 }
 
 #[test]
-fn a_changed_byte_is_noticed() {
-    must_be_noticed("a changed byte", |_, reply| {
+fn changed_byte_is_detected() {
+    assert_detected("a changed byte", |_, reply| {
         let changes = is_message(reply);
         if changes {
             let mut bytes = reply.messages[0].to_vec();
-            // Of the cluster's id, which begins after the header's tag and length and its own tag.
+            // The first byte of the cluster id: it follows the header's tag and length and its own tag.
             bytes[3] ^= 1;
             reply.messages[0] = Bytes::from(bytes);
         }
@@ -45,8 +43,8 @@ fn a_changed_byte_is_noticed() {
 }
 
 #[test]
-fn an_encoding_that_is_not_canonical_is_noticed() {
-    must_be_noticed("an unknown field", |_, reply| {
+fn non_canonical_encoding_is_detected() {
+    assert_detected("an unknown field", |_, reply| {
         let changes = is_message(reply);
         if changes {
             let mut bytes = reply.messages[0].to_vec();
@@ -58,8 +56,8 @@ fn an_encoding_that_is_not_canonical_is_noticed() {
 }
 
 #[test]
-fn another_error_text_is_noticed() {
-    must_be_noticed("another error text", |_, reply| {
+fn changed_error_text_is_detected() {
+    assert_detected("another error text", |_, reply| {
         let changes = reply.status.code > 0;
         if changes {
             reply.status.message.push('.');
@@ -69,13 +67,13 @@ fn another_error_text_is_noticed() {
 }
 
 #[test]
-fn another_hash_is_noticed() {
-    must_be_noticed("another hash", |method, reply| {
+fn changed_hash_is_detected() {
+    assert_detected("another hash", |method, reply| {
         let changes = method == etcd::HASH_KV && is_message(reply);
         if changes {
             let mut bytes = reply.messages[0].to_vec();
-            let place = bytes.iter().position(|byte| *byte == 0x10).expect("the hash's tag");
-            bytes[place + 1] ^= 1;
+            let index = bytes.iter().position(|byte| *byte == 0x10).expect("the hash's tag");
+            bytes[index + 1] ^= 1;
             reply.messages[0] = Bytes::from(bytes);
         }
         changes
@@ -83,15 +81,15 @@ fn another_hash_is_noticed() {
 }
 
 #[test]
-fn a_lost_event_is_noticed() {
+fn lost_event_is_detected() {
     block_on(async {
         let mut pair = Pair::start(Program::Reference).await;
         pair.lose_an_event();
         let difference = pair
             .run_random(SEED, COUNT)
             .await
-            .expect_err("a lost event is noticed")
+            .expect_err("a lost event is detected")
             .to_string();
-        assert!(difference.contains("received different things"), "{difference}");
+        assert!(difference.contains("received different events"), "{difference}");
     });
 }

@@ -1,33 +1,33 @@
-//! What etcd 3.5.1 answers differently from 3.7.4, and the little that ringd does.
+//! Known differences from etcd 3.7.4, for etcd 3.5.1 and for ringd.
 //!
-//! A difference that an exception explains is passed over. A request that would leave the two versions in different
-//! states is not sent to them at all.
+//! A difference that an exception explains is ignored. A request that would make the two etcd versions' states diverge
+//! is not sent.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 
-use super::answers::{each_range, settle_all_ties};
 use super::requests::Step;
+use super::responses::{each_range, normalize_all_ties};
 use crate::support::{etcd, grpc::Reply, server::Program};
 
-/// A difference between the two versions.
+/// One known difference.
 struct Exception {
-    /// The change in etcd that explains it.
+    /// The change in behaviour that explains it.
     change: &'static str,
-    /// Rewrites the 3.5.1 answer (third) as 3.7.4 would have given it, knowing its answer (fourth).
+    /// Takes the method, the request and both replies, and rewrites the subject's reply to what 3.7.4 would return.
     explain: fn(&str, &[u8], &mut Reply, &Reply),
 }
 
-/// The list, found by running 3.5.1 against 3.7.4.
+/// Found by running 3.5.1 against 3.7.4.
 const SINCE_3_5_1: &[Exception] = &[
     Exception {
         change: "3.7 adds KV.RangeStream",
         explain: range_stream,
     },
     Exception {
-        change: "3.6 adds hash_revision to HashKV's answer",
+        change: "3.6 adds hash_revision to the HashKV response",
         explain: hash_revision,
     },
     Exception {
@@ -51,44 +51,44 @@ const SINCE_3_5_1: &[Exception] = &[
         explain: keys_only_lease,
     },
     Exception {
-        change: "the Go of 3.7 leaves a few rows that are equal in what is sorted by in the order of their keys",
-        explain: order_of_equals,
+        change: "3.7's Go version keeps ties in key order when it sorts few rows",
+        explain: tie_order,
     },
 ];
 
-/// What ringd answers differently.
+/// ringd's deliberate differences.
 ///
-/// A RangeStream with a target to sort by and no order is one that etcd sorts page by page, going on behind the key
-/// that a page ends with after the sort: rows between are lost or come twice. ringd sorts the whole range.
-const OF_RINGD: &[Exception] = &[Exception {
+/// For a RangeStream with a sort target but no sort order, etcd sorts each page separately and continues after the
+/// page's last key in sorted order, so it skips or repeats rows. ringd sorts the whole range.
+const RINGD_EXCEPTIONS: &[Exception] = &[Exception {
     change: "RangeStream with a sort target loses no rows between pages",
     explain: sorted_stream,
 }];
 
-/// The exceptions that hold for the subject.
+/// The exceptions that apply to the program under test.
 pub struct Exceptions {
     subject: Program,
     list: &'static [Exception],
 }
 
 impl Exceptions {
-    /// Those of the subject; the reference has none.
+    /// Returns the exceptions for `subject`; the reference has none.
     pub fn of(subject: Program) -> Self {
         let list = match subject {
             Program::Etcd351 => SINCE_3_5_1,
-            Program::Ringd => OF_RINGD,
-            // 3.6 is compared with in clusters alone.
+            Program::Ringd => RINGD_EXCEPTIONS,
+            // etcd 3.6 is only used in cluster tests.
             Program::Reference | Program::Etcd36 => &[],
         };
         Self { subject, list }
     }
 
-    /// How many there are.
+    /// The number of exceptions.
     pub fn count(&self) -> usize {
         self.list.len()
     }
 
-    /// Rewrites the subject's answer as 3.7.4 would have given it, and counts the exceptions that did something.
+    /// Rewrites the subject's reply to what 3.7.4 would return, and tallies the exceptions that changed it.
     pub fn apply(
         &self,
         method: &str,
@@ -106,17 +106,17 @@ impl Exceptions {
         }
     }
 
-    /// True for a step that would leave the two versions in different states, `newest` being the revision.
+    /// True for a step that would make the two etcd versions' states diverge. `newest` is the current revision.
     pub fn avoids(&self, step: &Step, newest: i64) -> bool {
-        let alike = match step {
-            Step::Call { method, request } => is_understood_alike(method, request),
-            // An older grpc-go has another word for a prefix cut off, and the body may ask for any sort.
+        let compatible = match step {
+            Step::Call { method, request } => is_decoded_identically(method, request),
+            // Older grpc-go words the error for a truncated prefix differently, and the body may request any sort.
             Step::Framed { method, .. } => {
                 let known = [etcd::RANGE, etcd::RANGE_STREAM, etcd::LEASE_LEASES, etcd::STATUS];
                 !known.contains(&method.as_str())
             }
-            // 3.6.6 refuses a negative start; 3.6.2 no longer sends old events to a watch that starts in the future; a
-            // watch that is named -1 gets no events before.
+            // Since 3.6.6 etcd rejects a negative start revision. Since 3.6.2 it no longer sends old events to a watch
+            // that starts in the future. In older versions a watch with id -1 gets no events.
             Step::Watch {
                 request:
                     pb::WatchRequest {
@@ -126,13 +126,13 @@ impl Exceptions {
             } => (0..=newest).contains(&watch.start_revision) && watch.watch_id != -1,
             _ => true,
         };
-        self.subject == Program::Etcd351 && !alike
+        self.subject == Program::Etcd351 && !compatible
     }
 }
 
-/// False for bytes that only one of the two protobuf decoders takes, and for sort options that do not exist: 3.5.1
-/// panics on some of them, later versions refuse them.
-fn is_understood_alike(method: &str, request: &[u8]) -> bool {
+/// False for bytes that only one of the two protobuf decoders accepts, and for unknown sort options: 3.5.1 panics on
+/// some of those, and later versions reject them.
+fn is_decoded_identically(method: &str, request: &[u8]) -> bool {
     match method {
         etcd::PUT => pb::PutRequest::decode(request).is_ok(),
         etcd::DELETE_RANGE => pb::DeleteRangeRequest::decode(request).is_ok(),
@@ -182,8 +182,8 @@ fn sorted_stream(method: &str, request: &[u8], subject: &mut Reply, reference: &
     let (Some(ours), Some(theirs)) = (pages(subject), pages(reference)) else {
         return;
     };
-    let asked = pb::RangeRequest::decode(request).unwrap_or_default();
-    let is_sorted = asked.sort_target != pb::range_request::SortTarget::Key as i32;
+    let request = pb::RangeRequest::decode(request).unwrap_or_default();
+    let is_sorted = request.sort_target != pb::range_request::SortTarget::Key as i32;
     let is_paged = theirs.len() > 1 || theirs.last().is_some_and(|page| page.more);
     let is_successful = subject.status.code == 0 && reference.status.code == 0;
     let revision = |pages: &[pb::RangeResponse]| Some(pages.last()?.header.as_ref()?.revision);
@@ -192,7 +192,7 @@ fn sorted_stream(method: &str, request: &[u8], subject: &mut Reply, reference: &
     }
 }
 
-/// Rewrites a message of the subject's answer.
+/// Rewrites each message of the subject's reply.
 fn rewrite<R: Message + Default>(subject: &mut Reply, reference: &Reply, change: impl Fn(&mut R, &R)) {
     for (ours, theirs) in subject.messages.iter_mut().zip(&reference.messages) {
         if let (Ok(mut message), Ok(theirs)) = (R::decode(ours.clone()), R::decode(theirs.clone())) {
@@ -210,20 +210,20 @@ fn hash_revision(method: &str, _request: &[u8], subject: &mut Reply, reference: 
     }
 }
 
-/// The reference has the hash of a compaction when its answer names a compaction before the revision that was asked for
-/// and is already compacted on the subject.
+/// Applies when the requested revision is compacted on the subject, while the reference returned a retained compaction
+/// hash, recognizable by a compact revision below the requested one.
 fn compaction_hash(method: &str, request: &[u8], subject: &mut Reply, reference: &Reply) {
-    let (Ok(theirs), Ok(asked)) = (
+    let (Ok(theirs), Ok(request)) = (
         reference.message::<pb::HashKvResponse>(),
         pb::HashKvRequest::decode(request),
     ) else {
         return;
     };
     let is_compacted = match subject.message::<pb::HashKvResponse>() {
-        Ok(ours) => ours.compact_revision >= asked.revision,
+        Ok(ours) => ours.compact_revision >= request.revision,
         Err(status) => status.message.ends_with("required revision has been compacted"),
     };
-    if method == etcd::HASH_KV && is_compacted && theirs.compact_revision < asked.revision {
+    if method == etcd::HASH_KV && is_compacted && theirs.compact_revision < request.revision {
         *subject = reference.clone();
     }
 }
@@ -251,27 +251,29 @@ fn status_fields(method: &str, _request: &[u8], subject: &mut Reply, reference: 
     }
 }
 
-fn order_of_equals(method: &str, request: &[u8], subject: &mut Reply, reference: &Reply) {
-    fn is_same_but_for_order<R: Message + Default + PartialEq>(
+fn tie_order(method: &str, request: &[u8], subject: &mut Reply, reference: &Reply) {
+    fn equal_ignoring_tie_order<R: Message + Default + PartialEq>(
         subject: &Reply,
         reference: &Reply,
-        settle: impl Fn(&mut R),
+        normalize: impl Fn(&mut R),
     ) -> bool {
-        let settled = |reply: &Reply| {
-            let mut answer = R::decode(reply.messages.first()?.clone()).ok()?;
-            settle(&mut answer);
-            Some(answer)
+        let normalized = |reply: &Reply| {
+            let mut response = R::decode(reply.messages.first()?.clone()).ok()?;
+            normalize(&mut response);
+            Some(response)
         };
-        settled(subject).is_some() && settled(subject) == settled(reference)
+        normalized(subject).is_some() && normalized(subject) == normalized(reference)
     }
     let explained = match method {
         etcd::RANGE => {
-            let asked = pb::RangeRequest::decode(request).unwrap_or_default();
-            is_same_but_for_order(subject, reference, |answer| settle_all_ties(&asked, answer))
+            let request = pb::RangeRequest::decode(request).unwrap_or_default();
+            equal_ignoring_tie_order(subject, reference, |response| normalize_all_ties(&request, response))
         }
         etcd::TXN => {
-            let asked = pb::TxnRequest::decode(request).unwrap_or_default();
-            is_same_but_for_order(subject, reference, |answer| each_range(&asked, answer, settle_all_ties))
+            let request = pb::TxnRequest::decode(request).unwrap_or_default();
+            equal_ignoring_tie_order(subject, reference, |response| {
+                each_range(&request, response, normalize_all_ties)
+            })
         }
         _ => false,
     };
@@ -283,19 +285,19 @@ fn order_of_equals(method: &str, request: &[u8], subject: &mut Reply, reference:
 fn keys_only_lease(method: &str, request: &[u8], subject: &mut Reply, reference: &Reply) {
     match method {
         etcd::RANGE => {
-            let asked = pb::RangeRequest::decode(request).unwrap_or_default();
-            rewrite::<pb::RangeResponse>(subject, reference, |ours, _| forget_leases(&asked, ours));
+            let request = pb::RangeRequest::decode(request).unwrap_or_default();
+            rewrite::<pb::RangeResponse>(subject, reference, |ours, _| clear_leases(&request, ours));
         }
         etcd::TXN => {
-            let asked = pb::TxnRequest::decode(request).unwrap_or_default();
-            rewrite::<pb::TxnResponse>(subject, reference, |ours, _| each_range(&asked, ours, forget_leases));
+            let request = pb::TxnRequest::decode(request).unwrap_or_default();
+            rewrite::<pb::TxnResponse>(subject, reference, |ours, _| each_range(&request, ours, clear_leases));
         }
         _ => {}
     }
 }
 
-fn forget_leases(asked: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
-    if asked.keys_only && asked.sort_target != pb::range_request::SortTarget::Value as i32 {
-        answer.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+fn clear_leases(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
+    if request.keys_only && request.sort_target != pb::range_request::SortTarget::Value as i32 {
+        response.kvs.iter_mut().for_each(|kv| kv.lease = 0);
     }
 }

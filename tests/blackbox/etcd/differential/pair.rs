@@ -1,4 +1,4 @@
-//! Two servers that are given the same requests, one after the other, and whose answers are compared at once.
+//! Two servers that receive the same requests in lockstep, with each pair of responses compared immediately.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,10 +13,11 @@ use rand_chacha::ChaCha8Rng;
 use ringd::proto::etcdserverpb as pb;
 
 use super::{
-    answers, damage,
     exceptions::Exceptions,
+    malformed,
     requests::{self, Generator, STREAMS, Step},
-    watching::Watching,
+    responses,
+    watch_stream::WatchStream,
 };
 use crate::support::{
     etcd,
@@ -24,25 +25,25 @@ use crate::support::{
     server::{Program, Server},
 };
 
-/// The key whose watch makes every stream answer progress requests, even without another watch.
+/// Every stream watches this key, so that progress requests get a response even if it has no other watch.
 const SENTINEL: &str = "sentinel";
 /// The watch id of the sentinel.
 const SENTINEL_ID: i64 = 1_000_000;
-/// The puts after which every watch that starts a little in the future has started.
+/// Number of sentinel puts needed to reach the start revision of every watch from the near future.
 const SENTINEL_PUTS: usize = 6;
-/// How often a compaction in the background is asked whether it is done, and how long apart.
+/// Maximum number of polls for a background compaction, and their interval.
 const COMPACTION_POLLS: u32 = 12_000;
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long events that progress answers have overtaken may take, and how long apart they are looked for.
+/// Timeout and poll interval for events that a progress response has overtaken.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(60);
 const OVERTAKEN_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a lease may take to end after its time, and how often it is asked.
-const LEASE_END_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout and poll interval for a lease to expire.
+const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest text of a request or an answer in a report.
+/// Maximum length of a request or response in a failure report.
 const REPORT_LENGTH: usize = 6000;
 
-/// Two answers that are not the same, in words: what was asked, both answers, and how to see it again.
+/// A failure report: the request, both responses, and the command to reproduce it.
 pub struct Difference(String);
 
 impl fmt::Display for Difference {
@@ -51,14 +52,14 @@ impl fmt::Display for Difference {
     }
 }
 
-/// One server with the streams that stay open.
+/// One server and its long-lived streams.
 struct Side {
     server: Server,
     channel: Channel,
-    /// All connections; they take turns as `channel`.
+    /// All connections; `channel` rotates through them.
     channels: VecDeque<Channel>,
     keep_alive: Stream,
-    watching: Vec<Watching>,
+    watch_streams: Vec<WatchStream>,
 }
 
 impl Side {
@@ -73,21 +74,21 @@ impl Side {
             .stream(etcd::LEASE_KEEP_ALIVE, &[])
             .await
             .map_err(|status| format!("{status:?}"))?;
-        let mut watching = Vec::new();
+        let mut watch_streams = Vec::new();
         for channel in channels.iter().cycle().skip(1).take(STREAMS) {
-            let mut stream = Watching::open(channel).await?;
+            let mut stream = WatchStream::open(channel).await?;
             if program == Program::Etcd351 {
                 stream.let_progress_overtake();
             }
             stream.create(&sentinel_watch()).await?;
-            watching.push(stream);
+            watch_streams.push(stream);
         }
         Ok(Self {
             server,
             channel,
             channels,
             keep_alive,
-            watching,
+            watch_streams,
         })
     }
 
@@ -98,11 +99,11 @@ impl Side {
 
     async fn keep_alive(&mut self, request: &pb::LeaseKeepAliveRequest) -> Reply {
         let mut messages = Vec::new();
-        let answer = match self.keep_alive.send(request) {
+        let response = match self.keep_alive.send(request) {
             Ok(()) => self.keep_alive.next_raw().await,
             Err(status) => Err(status),
         };
-        let status = match answer {
+        let status = match response {
             Ok(message) => {
                 messages.extend(message);
                 Status::ok()
@@ -117,8 +118,8 @@ impl Side {
         }
     }
 
-    /// Waits, a bounded time, until a compaction is done in the background. etcd 3.6 and later then answer HashKV of
-    /// the compacted revision with the hash that the compaction computed, over what it was about to remove too.
+    /// Waits, for a bounded time, until a background compaction completes. From then on etcd 3.6 and later answer
+    /// HashKV at the compact revision with the hash that the compaction computed, which includes the removed records.
     async fn wait_for_compaction(&self, revision: i64) {
         if self.server.program() == Program::Etcd351 {
             return;
@@ -132,31 +133,31 @@ impl Side {
     }
 
     async fn wait_for_watches(&mut self, revision: i64) -> Result<(), String> {
-        for stream in &mut self.watching {
+        for stream in &mut self.watch_streams {
             stream.wait_for_progress(revision).await?;
         }
         Ok(())
     }
 
-    /// Waits for events that progress answers have overtaken, until there are as many as another side has seen.
+    /// Waits for events that progress responses have overtaken, until this side has as many as `other`.
     async fn wait_for_overtaken(&mut self, other: &Self) -> Result<(), String> {
         let deadline = Instant::now() + OVERTAKEN_TIMEOUT;
-        for (stream, other) in self.watching.iter_mut().zip(&other.watching) {
-            stream.settle(OVERTAKEN_INTERVAL).await?;
+        for (stream, other) in self.watch_streams.iter_mut().zip(&other.watch_streams) {
+            stream.receive_for(OVERTAKEN_INTERVAL).await?;
             while stream.seen_count() < other.seen_count() && Instant::now() < deadline {
-                stream.settle(OVERTAKEN_INTERVAL).await?;
+                stream.receive_for(OVERTAKEN_INTERVAL).await?;
             }
         }
         Ok(())
     }
 
-    async fn wait_for_lease_end(&self, id: i64) -> Result<(), String> {
-        let deadline = Instant::now() + LEASE_END_TIMEOUT;
-        let asked = pb::LeaseTimeToLiveRequest { id, keys: false };
+    async fn wait_for_lease_expiry(&self, id: i64) -> Result<(), String> {
+        let deadline = Instant::now() + LEASE_EXPIRY_TIMEOUT;
+        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
         loop {
             let lease: pb::LeaseTimeToLiveResponse = self
                 .channel
-                .call(etcd::LEASE_TIME_TO_LIVE, &asked)
+                .call(etcd::LEASE_TIME_TO_LIVE, &request)
                 .await
                 .map_err(|status| format!("{status:?}"))?;
             if lease.ttl < 0 {
@@ -164,7 +165,7 @@ impl Side {
             }
             if Instant::now() > deadline {
                 return Err(format!(
-                    "lease {id} does not end on {:?}: {lease:?}",
+                    "lease {id} did not expire on {:?}: {lease:?}",
                     self.server.program()
                 ));
             }
@@ -181,21 +182,21 @@ fn sentinel_watch() -> pb::WatchRequest {
     })
 }
 
-/// A change made to one of the subject's answers on the way, to see that the comparison notices. It is offered each
-/// answer, with the method, until it says that it has changed one.
+/// Alters one of the subject's replies to prove that the comparison detects it. Called with each method and reply until
+/// it returns true.
 pub type Tampering = fn(&str, &mut Reply) -> bool;
 
-/// The two servers.
+/// The program under test (the subject) and etcd 3.7.4 (the reference).
 pub struct Pair {
     subject: Side,
     reference: Side,
     exceptions: Exceptions,
-    /// How many requests were sent.
+    /// Number of requests sent.
     number: u64,
     seed: Option<(u64, u64)>,
     tampering: Option<Tampering>,
     loses_event: bool,
-    /// How often each method answered in each way, to see what a run covered.
+    /// Count per method and outcome, to show what a run covered.
     tally: BTreeMap<String, u64>,
 }
 
@@ -209,7 +210,7 @@ impl Pair {
     pub async fn start_with(subject: Program, flags: &[&str], connections: usize) -> Self {
         Self::try_start(subject, flags, connections)
             .await
-            .unwrap_or_else(|problem| panic!("the servers do not start: {problem}"))
+            .unwrap_or_else(|problem| panic!("failed to start the servers: {problem}"))
     }
 
     async fn try_start(subject: Program, flags: &[&str], connections: usize) -> Result<Self, String> {
@@ -225,27 +226,27 @@ impl Pair {
         })
     }
 
-    /// Takes one event of the subject's watches away before they are compared.
+    /// Drops one of the subject's watch events before the comparison.
     pub fn lose_an_event(&mut self) {
         self.loses_event = true;
     }
 
-    /// Changes one answer of the subject on its way to the comparison.
+    /// Alters one of the subject's replies before the comparison.
     pub fn tamper(&mut self, tampering: Tampering) {
         self.tampering = Some(tampering);
     }
 
-    /// How often each method answered in each way.
+    /// Count per method and outcome.
     pub fn tally(&self) -> &BTreeMap<String, u64> {
         &self.tally
     }
 
-    /// How many exceptions the subject has.
+    /// Number of exceptions that apply to the subject.
     pub fn exceptions(&self) -> usize {
         self.exceptions.count()
     }
 
-    /// Sends `count` random requests; the first difference ends it.
+    /// Sends `count` random requests, stopping at the first difference.
     pub async fn run_random(&mut self, seed: u64, count: u64) -> Result<(), Difference> {
         self.seed = Some((seed, count));
         let mut generator = Generator::new(ChaCha8Rng::seed_from_u64(seed));
@@ -265,7 +266,7 @@ impl Pair {
             .await
     }
 
-    /// Sends a body that is not framed by us.
+    /// Sends `body` as is, without adding gRPC framing.
     pub async fn check_framed(&mut self, method: &str, body: Bytes) -> Result<Reply, Difference> {
         self.number += 1;
         let (subject, reference) = tokio::join!(
@@ -298,7 +299,7 @@ impl Pair {
         [&self.subject.server, &self.reference.server]
     }
 
-    /// Ends both servers, for looking at what they leave.
+    /// Stops both servers so that their data directories can be inspected.
     pub fn stop(&mut self) -> [&mut Server; 2] {
         [&mut self.subject, &mut self.reference].map(|side| {
             side.server.stop();
@@ -307,15 +308,15 @@ impl Pair {
     }
 
     /// The first watch stream of both servers: of the subject, then of the reference.
-    pub fn streams(&mut self) -> [&mut Watching; 2] {
-        [&mut self.subject.watching[0], &mut self.reference.watching[0]]
+    pub fn streams(&mut self) -> [&mut WatchStream; 2] {
+        [&mut self.subject.watch_streams[0], &mut self.reference.watch_streams[0]]
     }
 
-    /// Waits until a lease has ended on both servers.
-    pub async fn wait_for_lease_end(&self, id: i64) {
+    /// Waits until a lease has expired on both servers.
+    pub async fn wait_for_lease_expiry(&self, id: i64) {
         let both = tokio::join!(
-            self.subject.wait_for_lease_end(id),
-            self.reference.wait_for_lease_end(id)
+            self.subject.wait_for_lease_expiry(id),
+            self.reference.wait_for_lease_expiry(id)
         );
         both.0.and(both.1).unwrap_or_else(|problem| panic!("{problem}"));
     }
@@ -325,12 +326,12 @@ impl Pair {
         match step {
             Step::Call { method, request } => {
                 if *method == etcd::COMPACT {
-                    // A watch that still catches up when its past goes would make the outcome a matter of time.
+                    // Compacting while a watch is still unsynced would make the outcome timing-dependent.
                     self.compare_watches(generator).await?;
                 }
-                let answer = self.call(step, method, request.clone()).await?;
-                note_revision(generator, method, request, &answer);
-                if *method == etcd::COMPACT && answer.status.code == 0 {
+                let response = self.call(step, method, request.clone()).await?;
+                track_revision(generator, method, request, &response);
+                if *method == etcd::COMPACT && response.status.code == 0 {
                     tokio::join!(
                         self.subject.wait_for_compaction(generator.compacted),
                         self.reference.wait_for_compaction(generator.compacted)
@@ -355,13 +356,13 @@ impl Pair {
             Step::Watch { stream, request } => self.create_watch(step, *stream, request, generator).await?,
             Step::CancelWatch { stream, watch_id } => {
                 self.compare_watches(generator).await?;
-                let ours = self.subject.watching[*stream].cancel(*watch_id).await;
-                let theirs = self.reference.watching[*stream].cancel(*watch_id).await;
+                let ours = self.subject.watch_streams[*stream].cancel(*watch_id).await;
+                let theirs = self.reference.watch_streams[*stream].cancel(*watch_id).await;
                 ours.and(theirs).map_err(|problem| self.difference(problem, step))?;
             }
-            Step::Unanswered { stream, request } => {
-                let ours = self.subject.watching[*stream].send(request);
-                let theirs = self.reference.watching[*stream].send(request);
+            Step::NoResponse { stream, request } => {
+                let ours = self.subject.watch_streams[*stream].send(request);
+                let theirs = self.reference.watch_streams[*stream].send(request);
                 ours.and(theirs).map_err(|problem| self.difference(problem, step))?;
             }
             Step::CompareWatches => self.compare_watches(generator).await?,
@@ -378,7 +379,7 @@ impl Pair {
         self.compare(step, method, &request, subject, reference)
     }
 
-    /// Compares and returns the reference's answer.
+    /// Compares both replies and returns the reference's.
     fn compare(
         &mut self,
         step: &Step,
@@ -388,7 +389,7 @@ impl Pair {
         mut reference: Reply,
     ) -> Result<Reply, Difference> {
         for reply in [&mut subject, &mut reference] {
-            answers::settle_go_text(&mut reply.status);
+            responses::normalize_go_text(&mut reply.status);
         }
         if self.tampering.is_some_and(|change| change(method, &mut subject)) {
             self.tampering = None;
@@ -401,11 +402,11 @@ impl Pair {
         *self.tally.entry(format!("{method}: {outcome}")).or_default() += 1;
         self.exceptions
             .apply(method, request, &mut subject, &reference, &mut self.tally);
-        match answers::compare(method, request, &subject, &reference) {
+        match responses::compare(method, request, &subject, &reference) {
             Ok(()) => Ok(reference),
             Err(problem) => {
-                let answers = [&subject, &reference].map(|answer| answers::describe(method, answer));
-                Err(self.difference(with_answers(&problem, &answers[0], &answers[1]), step))
+                let responses = [&subject, &reference].map(|response| responses::describe(method, response));
+                Err(self.difference(with_responses(&problem, &responses[0], &responses[1]), step))
             }
         }
     }
@@ -418,8 +419,8 @@ impl Pair {
         generator: &mut Generator,
     ) -> Result<(), Difference> {
         self.number += 1;
-        let ours = self.subject.watching[stream].create(request).await;
-        let theirs = self.reference.watching[stream].create(request).await;
+        let ours = self.subject.watch_streams[stream].create(request).await;
+        let theirs = self.reference.watch_streams[stream].create(request).await;
         let (ours, theirs) = match (ours, theirs) {
             (Ok(ours), Ok(theirs)) => (ours, theirs),
             (Err(problem), _) | (_, Err(problem)) => return Err(self.difference(problem, step)),
@@ -443,21 +444,21 @@ impl Pair {
             generator.watches[stream].push(theirs.watch_id);
             return Ok(());
         }
-        // It ends by itself, sooner or later; until then its id is taken.
+        // The server will cancel this watch asynchronously; its id stays in use until then.
         let (ours, theirs) = tokio::join!(
-            self.subject.watching[stream].wait_for_end(theirs.watch_id),
-            self.reference.watching[stream].wait_for_end(theirs.watch_id)
+            self.subject.watch_streams[stream].wait_for_end(theirs.watch_id),
+            self.reference.watch_streams[stream].wait_for_end(theirs.watch_id)
         );
         ours.and(theirs).map_err(|problem| self.difference(problem, step))
     }
 
-    /// Puts the sentinel on both servers until every watch has started, waits until all were sent everything, and
-    /// compares what they received.
+    /// Puts the sentinel key until every watch has started, waits until all watches are synced, and compares what they
+    /// received.
     async fn compare_watches(&mut self, generator: &mut Generator) -> Result<(), Difference> {
         for _ in 0..SENTINEL_PUTS {
             let request = etcd::put(SENTINEL, "x");
-            let answer = self.check(etcd::PUT, &request).await?;
-            note_revision(generator, etcd::PUT, b"", &answer);
+            let response = self.check(etcd::PUT, &request).await?;
+            track_revision(generator, etcd::PUT, b"", &response);
         }
         let revision = generator.revision;
         let step = Step::CompareWatches;
@@ -472,24 +473,24 @@ impl Pair {
             overtaken.map_err(|problem| self.difference(problem, &step))?;
         }
         for stream in 0..STREAMS {
-            let mut subject = self.subject.watching[stream].take_seen();
-            let reference = self.reference.watching[stream].take_seen();
+            let mut subject = self.subject.watch_streams[stream].take_seen();
+            let reference = self.reference.watch_streams[stream].take_seen();
             if let Some(seen) = subject.values_mut().find(|seen| self.loses_event && seen.len() > 1) {
                 seen.remove(0);
                 self.loses_event = false;
             }
             if subject != reference {
-                let problem = format!("the watches of stream {stream} received different things");
+                let problem = format!("the watches of stream {stream} received different events");
                 let [subject, reference] = [format!("{subject:?}"), format!("{reference:?}")];
-                return Err(self.difference(with_answers(&problem, &subject, &reference), &step));
+                return Err(self.difference(with_responses(&problem, &subject, &reference), &step));
             }
             let received = reference.values().map(|seen| seen.len() as u64).sum::<u64>();
-            *self.tally.entry("watched events and endings".into()).or_default() += received;
-            // A watch that ended by compaction was canceled by us as well; its id is free again.
+            *self.tally.entry("watch events and cancellations".into()).or_default() += received;
+            // The client also cancels a watch that compaction ended, so its id is free again.
             for (id, seen) in &reference {
                 if seen
                     .iter()
-                    .any(|seen| matches!(seen, super::watching::Seen::Canceled(..)))
+                    .any(|seen| matches!(seen, super::watch_stream::WatchItem::Canceled(..)))
                 {
                     generator.watches[stream].retain(|watch| watch != id);
                 }
@@ -502,7 +503,7 @@ impl Pair {
         let step = shortened(&requests::describe(step));
         let again = self.seed.map_or_else(String::new, |(seed, count)| {
             format!(
-                "\n  again: RINGD_DIFFERENTIAL={seed}:{count} \
+                "\n  reproduce: RINGD_DIFFERENTIAL={seed}:{count} \
                  cargo test --package ringd-blackbox --test etcd random"
             )
         });
@@ -510,8 +511,8 @@ impl Pair {
     }
 }
 
-/// A problem together with the two answers.
-fn with_answers(problem: &str, subject: &str, reference: &str) -> String {
+/// Appends both responses to a problem description.
+fn with_responses(problem: &str, subject: &str, reference: &str) -> String {
     format!(
         "{problem}\n  subject: {}\n  reference: {}",
         shortened(subject),
@@ -523,21 +524,23 @@ fn shortened(text: &str) -> String {
     text.chars().take(REPORT_LENGTH).collect()
 }
 
-/// Takes over what an answer says about the state.
-fn note_revision(generator: &mut Generator, method: &str, request: &[u8], answer: &Reply) {
-    let Some(message) = answer.messages.last() else { return };
-    // All these answers begin with the header; a put's answer stands for them.
+/// Updates the generator's view of the store from a response.
+fn track_revision(generator: &mut Generator, method: &str, request: &[u8], response: &Reply) {
+    let Some(message) = response.messages.last() else {
+        return;
+    };
+    // All these responses begin with the header, so it can be decoded as a `PutResponse`.
     if let Ok(pb::PutResponse {
         header: Some(header), ..
     }) = pb::PutResponse::decode(header_of(message))
     {
         generator.revision = generator.revision.max(header.revision);
     }
-    if method == etcd::TXN && damage::decode(request).is_some_and(|txn| damage::deletes(&txn)) {
-        generator.doubled.insert(generator.revision);
+    if method == etcd::TXN && malformed::decode(request).is_some_and(|txn| malformed::deletes(&txn)) {
+        generator.double_write_revisions.insert(generator.revision);
     }
-    if method == etcd::COMPACT && answer.status.code == 0 {
-        let compaction: pb::CompactionRequest = damage::decode(request).unwrap_or_default();
+    if method == etcd::COMPACT && response.status.code == 0 {
+        let compaction: pb::CompactionRequest = malformed::decode(request).unwrap_or_default();
         generator.compacted = generator.compacted.max(compaction.revision);
     }
 }
@@ -550,7 +553,7 @@ fn starts_at(request: &pb::WatchRequest) -> Option<i64> {
     }
 }
 
-/// The first field of a message when it is a nested message, with its tag: the common header.
+/// Returns the common response header, with its tag, if the message begins with one.
 fn header_of(message: &Bytes) -> Bytes {
     match message.first() {
         Some(0x0a) if message.len() >= 2 => {

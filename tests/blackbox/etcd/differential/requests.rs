@@ -1,4 +1,4 @@
-//! Seeded random requests: every option, odd keys and ranges, wrong values, deep transactions.
+//! Seeded random requests: every option, unusual keys and ranges, invalid values, deep transactions.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,13 @@ use rand::{Rng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use ringd::proto::etcdserverpb as pb;
 
-use super::damage::avoid_panics;
+use super::malformed::avoid_panics;
 use crate::support::etcd;
 
-/// A longer txn is reported by its bytes: it may be nested too deeply for a decoder that recurses.
+/// A longer txn is reported as raw bytes, since it may be nested too deeply for a recursive decoder.
 const LONGEST_DECODED: usize = 4000;
 
-/// What is done to both servers next.
+/// One action to perform on both servers.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A call with one request message, compared by its method.
@@ -25,37 +25,37 @@ pub enum Step {
     KeepAlive(pb::LeaseKeepAliveRequest),
     /// A new watch on one of the watch streams.
     Watch { stream: usize, request: pb::WatchRequest },
-    /// The end of a watch.
+    /// Cancellation of a watch.
     CancelWatch { stream: usize, watch_id: i64 },
-    /// A request on a watch stream that is never answered.
-    Unanswered { stream: usize, request: pb::WatchRequest },
-    /// Waits until every watch has everything, and compares what they received.
+    /// A request on a watch stream that gets no response.
+    NoResponse { stream: usize, request: pb::WatchRequest },
+    /// Waits until every watch is synced, and compares what they received.
     CompareWatches,
 }
 
 /// The number of watch streams.
 pub const STREAMS: usize = 2;
-/// The most watches on a stream.
+/// Maximum number of watches on a stream.
 const WATCHES_PER_STREAM: usize = 12;
-/// The most operations that etcd takes in one txn, nested ones included along the depth.
+/// etcd's limit on operations in one txn, summed along each path of nested txns.
 const MAX_OPERATIONS: usize = 128;
-/// The longest request that etcd takes, as it goes to the log.
+/// etcd's limit on the size of a request, as encoded in the raft entry.
 pub const REQUEST_LIMIT: usize = 3 << 19;
 /// Depths of nested transactions around the limits of decoders and of etcd.
 const DEPTHS: [usize; 11] = [1, 2, 3, 48, 49, 50, 51, 52, 127, 128, 129];
-/// Lease ids that requests name.
+/// Lease ids used in requests.
 const LEASES: [i64; 8] = [1, 2, 3, 77, 0x7fff_ffff_ffff_ffff, -5, 1_000_000_007, 4];
 
-/// What the requests know of the state that the earlier ones left.
+/// Generates requests, tracking the state that earlier ones produced.
 pub struct Generator {
     pub(super) random: ChaCha8Rng,
     /// The store's revision, from the last header.
     pub revision: i64,
-    /// The last compaction.
+    /// The last compact revision.
     pub compacted: i64,
-    /// Revisions in which one key may have changed twice. A compaction at such a revision makes etcd 3.7.4 remove the
-    /// record that its index keeps: it removes by the generation that ended, and stops when the key is read.
-    pub doubled: BTreeSet<i64>,
+    /// Revisions in which one key may have changed twice. Compacting at such a revision makes etcd 3.7.4 remove a
+    /// record that its index still refers to (it removes by the ended generation), and crash when the key is read.
+    pub double_write_revisions: BTreeSet<i64>,
     /// Ids of the watches of each stream.
     pub watches: [Vec<i64>; STREAMS],
 }
@@ -67,7 +67,7 @@ impl Generator {
             random,
             revision: 1,
             compacted: 0,
-            doubled: BTreeSet::new(),
+            double_write_revisions: BTreeSet::new(),
             watches: Default::default(),
         }
     }
@@ -103,16 +103,16 @@ impl Generator {
                 },
             ),
             920..925 => self.unknown(),
-            925..930 => Step::Unanswered {
+            925..930 => Step::NoResponse {
                 stream: self.below(STREAMS),
                 request: pb::WatchRequest { request_union: None },
             },
             930 => call(etcd::PUT, &self.large_put()),
-            _ => self.damaged(),
+            _ => self.malformed(),
         }
     }
 
-    /// Around the bound of a request, and beyond that of a message.
+    /// A put around the request size limit, or above the gRPC message limit.
     fn large_put(&mut self) -> pb::PutRequest {
         let length = self.pick(&[REQUEST_LIMIT - 200, REQUEST_LIMIT, REQUEST_LIMIT + 1, REQUEST_LIMIT * 2]);
         etcd::put(self.key(), vec![b'l'; length])
@@ -173,7 +173,7 @@ impl Generator {
         }
     }
 
-    /// A revision: mostly one that is there, sometimes compacted, negative or in the future.
+    /// A revision: usually a readable one, sometimes compacted, negative or in the future.
     fn past(&mut self) -> i64 {
         match self.below(10) {
             0..3 => 0,
@@ -242,7 +242,7 @@ impl Generator {
         }
     }
 
-    /// Mostly without sort and filters, which a stream refuses.
+    /// Usually without sorting and filters, which RangeStream rejects.
     pub(super) fn range_for_stream(&mut self) -> pb::RangeRequest {
         let range = self.range();
         if self.one_in(4) {
@@ -286,7 +286,11 @@ impl Generator {
             _ => between,
         };
         pb::CompactionRequest {
-            revision: if self.doubled.contains(&revision) { 0 } else { revision },
+            revision: if self.double_write_revisions.contains(&revision) {
+                0
+            } else {
+                revision
+            },
             physical: self.coin(),
         }
     }
@@ -374,7 +378,7 @@ impl Generator {
                 let innermost = self.small_txn(0);
                 nested_txn(depth, innermost)
             }
-            // Everything at every level, still within the budget of operations.
+            // Compares and operations at every level, within the operation limit.
             40 => self.deep_txn(),
             2..8 => self.small_txn(3),
             8..14 => self.kubernetes_txn(),
@@ -388,15 +392,15 @@ impl Generator {
         let mut txn = self.small_txn(0);
         for _ in 1..depth {
             let inner = etcd::operation(pb::request_op::Request::RequestTxn(txn));
-            let beside = if self.one_in(8) {
+            let siblings = if self.one_in(8) {
                 vec![self.operation(0)]
             } else {
                 Vec::new()
             };
             let compare = if self.coin() { vec![self.compare()] } else { Vec::new() };
-            let place = self.below(beside.len() + 1);
-            let mut branch = beside;
-            branch.insert(place, inner);
+            let index = self.below(siblings.len() + 1);
+            let mut branch = siblings;
+            branch.insert(index, inner);
             let other = if self.one_in(6) {
                 vec![self.operation(0)]
             } else {
@@ -412,7 +416,7 @@ impl Generator {
         txn
     }
 
-    /// As many operations or compares as allowed, or one more.
+    /// The maximum number of operations or compares, or one more.
     fn wide_txn(&mut self) -> pb::TxnRequest {
         let many = MAX_OPERATIONS + self.below(2);
         let puts = |prefix: &'static str| {
@@ -445,7 +449,7 @@ impl Generator {
         }
     }
 
-    /// What kube-apiserver sends: one compare of a revision, one write, one read in case it fails.
+    /// kube-apiserver's txn: a revision compare, one write on success, one read on failure.
     fn kubernetes_txn(&mut self) -> pb::TxnRequest {
         use pb::request_op::Request;
         let key = self.key();
@@ -469,7 +473,7 @@ impl Generator {
         let id = self.pick(&LEASES);
         match self.below(12) {
             0..4 => {
-                // Long enough not to end during a run; shorter ones have a test of their own.
+                // Long enough not to expire during a run; short leases have their own test.
                 let ttl = self.pick(&[100_000, 1_000_000, 9_000_000_000, 9_000_000_001, i64::MAX]);
                 call(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id })
             }
@@ -527,15 +531,15 @@ impl Generator {
     fn cancel_watch(&mut self) -> Step {
         let stream = self.below(STREAMS);
         if self.watches[stream].is_empty() || self.one_in(4) {
-            return Step::Unanswered {
+            return Step::NoResponse {
                 stream,
                 request: etcd::cancel_watch(999),
             };
         }
-        let place = self.below(self.watches[stream].len());
+        let index = self.below(self.watches[stream].len());
         Step::CancelWatch {
             stream,
-            watch_id: self.watches[stream].remove(place),
+            watch_id: self.watches[stream].remove(index),
         }
     }
 }
@@ -556,25 +560,25 @@ pub fn nested_txn(depth: usize, innermost: pb::TxnRequest) -> pb::TxnRequest {
     })
 }
 
-/// A request in words, for a failure's report.
+/// Formats a step for a failure report.
 pub fn describe(step: &Step) -> String {
-    fn words<R: Message + Default + std::fmt::Debug>(request: &Bytes) -> String {
+    fn decode_to_string<R: Message + Default + std::fmt::Debug>(request: &Bytes) -> String {
         R::decode(request.clone()).map_or_else(|error| format!("{error}: {request:02x?}"), |it| format!("{it:?}"))
     }
     let Step::Call { method, request } = step else {
         return format!("{step:?}");
     };
     let text = match *method {
-        etcd::RANGE | etcd::RANGE_STREAM => words::<pb::RangeRequest>(request),
-        etcd::PUT => words::<pb::PutRequest>(request),
-        etcd::DELETE_RANGE => words::<pb::DeleteRangeRequest>(request),
-        etcd::TXN if request.len() < LONGEST_DECODED => words::<pb::TxnRequest>(request),
-        etcd::COMPACT => words::<pb::CompactionRequest>(request),
-        etcd::LEASE_GRANT => words::<pb::LeaseGrantRequest>(request),
-        etcd::LEASE_REVOKE => words::<pb::LeaseRevokeRequest>(request),
-        etcd::LEASE_TIME_TO_LIVE => words::<pb::LeaseTimeToLiveRequest>(request),
-        etcd::HASH_KV => words::<pb::HashKvRequest>(request),
-        etcd::ALARM => words::<pb::AlarmRequest>(request),
+        etcd::RANGE | etcd::RANGE_STREAM => decode_to_string::<pb::RangeRequest>(request),
+        etcd::PUT => decode_to_string::<pb::PutRequest>(request),
+        etcd::DELETE_RANGE => decode_to_string::<pb::DeleteRangeRequest>(request),
+        etcd::TXN if request.len() < LONGEST_DECODED => decode_to_string::<pb::TxnRequest>(request),
+        etcd::COMPACT => decode_to_string::<pb::CompactionRequest>(request),
+        etcd::LEASE_GRANT => decode_to_string::<pb::LeaseGrantRequest>(request),
+        etcd::LEASE_REVOKE => decode_to_string::<pb::LeaseRevokeRequest>(request),
+        etcd::LEASE_TIME_TO_LIVE => decode_to_string::<pb::LeaseTimeToLiveRequest>(request),
+        etcd::HASH_KV => decode_to_string::<pb::HashKvRequest>(request),
+        etcd::ALARM => decode_to_string::<pb::AlarmRequest>(request),
         _ => format!("{request:02x?}"),
     };
     format!("{method} {text}\n    bytes {request:02x?}")

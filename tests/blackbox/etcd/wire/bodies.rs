@@ -1,10 +1,10 @@
-//! What callers send behind their headers: wrong, cut off, too much, in odd pieces and orders, or not at all.
+//! Request bodies that are malformed, truncated, oversized, oddly split or ordered, or missing.
 
 use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 
 use super::client::{
-    Act, Case, case, data, expect_same, open, open_on, perform_on_both, plus, proper, read, silent, silent_after_end,
+    Action, Case, case, data, expect_same, open, open_on, perform_on_both, plus, read, silent, silent_after_end, valid,
     with,
 };
 use crate::support::{etcd, frames, grpc};
@@ -13,42 +13,42 @@ const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 const HEALTH_LIST: &str = "/grpc.health.v1.Health/List";
 
-/// The prefix of a message of 3 MiB, more than etcd takes.
+/// The prefix of a 3 MiB message, which exceeds etcd's limit.
 const TOO_LARGE: [u8; 5] = [0, 0, 0x30, 0, 0];
-/// A message that no protobuf decoder takes.
-const UNREADABLE: [u8; 6] = [0, 0, 0, 0, 1, 0x0a];
+/// A framed message that is not valid protobuf.
+const UNDECODABLE: [u8; 6] = [0, 0, 0, 0, 1, 0x0a];
 
-/// Bodies that are wrong from the first message on.
-const WRONG: [(&str, &[u8]); 11] = [
+/// Bodies whose first message is malformed or missing.
+const MALFORMED: [(&str, &[u8]); 11] = [
     ("nothing", &[]),
-    ("a prefix cut off", &[0, 0, 0]),
-    ("a message cut off", &[0, 0, 0, 0, 9, 8]),
+    ("a truncated prefix", &[0, 0, 0]),
+    ("a truncated message", &[0, 0, 0, 0, 9, 8]),
     ("a prefix alone", &[0, 0, 0, 0, 9]),
     ("a message too large", &TOO_LARGE),
     ("the largest message", &[0, 255, 255, 255, 255]),
     ("a compressed message", &[1, 0, 0, 0, 0]),
     ("an unknown flag", &[2, 0, 0, 0, 0]),
-    ("an unknown flag on a message cut off", &[2, 0, 0, 0, 4, 1]),
-    ("a message that can't be read", &UNREADABLE),
-    ("a wire type that is none", &[0, 0, 0, 0, 1, 0x0f]),
+    ("an unknown flag on a truncated message", &[2, 0, 0, 0, 4, 1]),
+    ("an undecodable message", &UNDECODABLE),
+    ("an invalid wire type", &[0, 0, 0, 0, 1, 0x0f]),
 ];
 
-/// What may come behind a right message.
-const BEHIND: [(&str, &[u8]); 6] = [
-    ("a message that can't be read", &UNREADABLE),
+/// Data that follows a valid message.
+const TRAILING: [(&str, &[u8]); 6] = [
+    ("an undecodable message", &UNDECODABLE),
     ("an unknown flag", &[3, 0, 0, 0, 1, 0x0a]),
     ("a message too large", &TOO_LARGE),
-    ("a message cut off", &[0, 0, 0, 0, 9, 8]),
-    ("a prefix cut off", &[0, 0]),
+    ("a truncated message", &[0, 0, 0, 0, 9, 8]),
+    ("a truncated prefix", &[0, 0]),
     ("an empty message", &[0, 0, 0, 0, 0]),
 ];
 
 fn sent(name: String, path: &str, body: Vec<u8>, end: bool) -> Case {
-    let acts = vec![open(proper(path)), data(body, end)];
+    let actions = vec![open(valid(path)), data(body, end)];
     if end && path != etcd::WATCH {
-        case(name, acts)
+        case(name, actions)
     } else {
-        silent(name, acts)
+        silent(name, actions)
     }
 }
 
@@ -65,22 +65,22 @@ fn bodies() {
         HEALTH_CHECK,
         HEALTH_WATCH,
     ] {
-        for (name, body) in WRONG {
+        for (name, body) in MALFORMED {
             cases.push(sent(format!("{name} to {path}"), path, body.to_vec(), true));
         }
     }
     for path in [etcd::RANGE, etcd::PUT, etcd::RANGE_STREAM] {
-        for (name, behind) in BEHIND {
-            let body = [&read()[..], behind].concat();
+        for (name, trailing) in TRAILING {
+            let body = [&read()[..], trailing].concat();
             cases.push(sent(
-                format!("{name} behind a right message to {path}"),
+                format!("{name} after a valid message to {path}"),
                 path,
                 body,
                 true,
             ));
         }
     }
-    for (name, body) in WRONG {
+    for (name, body) in MALFORMED {
         let text = format!("{name} and no half-close");
         cases.push(sent(text.clone() + " to a put", etcd::PUT, body.to_vec(), false));
         cases.push(sent(text + " to a stream", etcd::RANGE_STREAM, body.to_vec(), false));
@@ -91,7 +91,7 @@ fn bodies() {
 #[test]
 fn health() {
     let of_unknown = || [&[0, 0, 0, 0, 3][..], b"\x0a\x01x"].concat();
-    let whole = |name: &str, path, body| silent(name, vec![open(proper(path)), data(body, true)]);
+    let whole = |name: &str, path, body| silent(name, vec![open(valid(path)), data(body, true)]);
     let cases = vec![
         whole("a check", HEALTH_CHECK, vec![0; 5]),
         whole("a check of an unknown service", HEALTH_CHECK, of_unknown()),
@@ -100,7 +100,7 @@ fn health() {
         whole("a list", HEALTH_LIST, vec![0; 5]),
         silent(
             "a watch without half-close",
-            vec![open(proper(HEALTH_WATCH)), data(vec![0; 5], false)],
+            vec![open(valid(HEALTH_WATCH)), data(vec![0; 5], false)],
         ),
     ];
     expect_same(&[], cases);
@@ -108,27 +108,27 @@ fn health() {
 
 /// Calls that are sent slowly, in odd pieces and orders, or left open.
 #[test]
-fn orders() {
+fn unusual_frame_orders() {
     let put = grpc::frame(&etcd::put("k", "v").encode_to_vec()).to_vec();
     let unread = |name: &str, path, body: &[u8]| {
         let body = body.to_vec();
-        silent(name, vec![open(proper(path)), data(body, false)])
+        silent(name, vec![open(valid(path)), data(body, false)])
     };
-    let mut bytewise = vec![open(proper(etcd::RANGE))];
+    let mut bytewise = vec![open(valid(etcd::RANGE))];
     bytewise.extend(read().into_iter().map(|byte| data(vec![byte], false)));
     let mut ended = bytewise.clone();
     ended.push(data(vec![], true));
     let late = vec![
-        open(proper(etcd::PUT)),
+        open(valid(etcd::PUT)),
         data(put.clone(), false),
-        Act::AwaitAnswer(1),
+        Action::AwaitResponse(1),
         data(put.clone(), false),
     ];
-    let not_grpc = with(proper(etcd::RANGE), "content-type", "x/y");
+    let not_grpc = with(valid(etcd::RANGE), "content-type", "x/y");
     let mut cases = vec![
         case("byte by byte", ended),
         case("byte by byte without half-close", bytewise),
-        unread("a stream of answers without half-close", etcd::RANGE_STREAM, &read()),
+        unread("a response stream without half-close", etcd::RANGE_STREAM, &read()),
         unread(
             "a bad range for a stream without half-close",
             etcd::RANGE_STREAM,
@@ -136,61 +136,61 @@ fn orders() {
         ),
         case(
             "a bad range for a stream",
-            vec![open(proper(etcd::RANGE_STREAM)), data([0; 5], true)],
+            vec![open(valid(etcd::RANGE_STREAM)), data([0; 5], true)],
         ),
-        silent("a watch that asks nothing", vec![open(proper(etcd::WATCH))]),
+        silent("a watch without requests", vec![open(valid(etcd::WATCH))]),
         silent(
-            "keep-alives that ask nothing",
-            vec![open(proper(etcd::LEASE_KEEP_ALIVE))],
+            "a keep-alive stream without requests",
+            vec![open(valid(etcd::LEASE_KEEP_ALIVE))],
         ),
         case(
             "keep-alives that end",
-            vec![open(proper(etcd::LEASE_KEEP_ALIVE)), data([], true)],
+            vec![open(valid(etcd::LEASE_KEEP_ALIVE)), data([], true)],
         ),
-        silent("a unary call without its message", vec![open(proper(etcd::RANGE))]),
+        silent("a unary call without its message", vec![open(valid(etcd::RANGE))]),
         silent(
             "an unknown method without a message",
-            vec![open(proper("/etcdserverpb.KV/Nothing"))],
+            vec![open(valid("/etcdserverpb.KV/Nothing"))],
         ),
         silent("a refused content type without an end", vec![open(not_grpc)]),
         unread("a put without a half-close", etcd::PUT, &put),
         unread("a refused put without a half-close", etcd::PUT, &[0; 5]),
-        silent("data after the answer", late),
+        silent("data after the response", late),
     ];
     cases.extend(resets());
     expect_same(&[], cases);
 }
 
-/// Calls that are reset, and others behind them.
+/// Calls that are reset, each followed by another call on the same connection.
 fn resets() -> Vec<Case> {
     let mut cases = Vec::new();
     for path in [etcd::RANGE, etcd::RANGE_STREAM, etcd::WATCH, etcd::LEASE_KEEP_ALIVE] {
-        let cancel = || Act::Bytes(frames::frame(frames::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
+        let cancel = || Action::Bytes(frames::frame(frames::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
         let another = || {
             [
-                open_on(3, proper(etcd::RANGE), false),
-                Act::Data {
+                open_on(3, valid(etcd::RANGE), false),
+                Action::Data {
                     stream: 3,
                     bytes: read(),
                     end: true,
                 },
             ]
         };
-        let within = vec![open(proper(path)), data(&read()[..4], false), cancel()];
-        let twice = vec![open(proper(path)), cancel(), cancel()];
-        for (name, acts) in [("a reset within a message", within), ("two resets", twice)] {
-            let acts = acts.into_iter().chain(another()).collect();
-            cases.push(case(format!("{name} to {path}, and another call"), acts));
+        let within = vec![open(valid(path)), data(&read()[..4], false), cancel()];
+        let twice = vec![open(valid(path)), cancel(), cancel()];
+        for (name, actions) in [("a reset within a message", within), ("two resets", twice)] {
+            let actions = actions.into_iter().chain(another()).collect();
+            cases.push(case(format!("{name} to {path}, and another call"), actions));
         }
     }
     cases
 }
 
-/// Calls whose time is over while they wait. In grpc-go the handler's answer races with a reset, and the deadline with
-/// the end of the call that it brings; ringd always answers, with the deadline.
+/// In grpc-go the handler's response races with a reset, and the deadline error races with the cancellation that it
+/// causes. ringd always responds with the deadline error.
 #[test]
-fn expiries() {
-    let open_for = |path| open(plus(proper(path), "grpc-timeout", "150m"));
+fn deadline_expires_while_call_waits() {
+    let open_for = |path| open(plus(valid(path), "grpc-timeout", "150m"));
     let create = etcd::create_watch(pb::WatchCreateRequest {
         key: "k".into(),
         ..Default::default()
@@ -214,14 +214,14 @@ fn expiries() {
     }
     for (name, ours, theirs) in perform_on_both(&[], cases) {
         let status = "(\"grpc-message\", \"context deadline exceeded\"), (\"grpc-status\", \"4\")]";
-        let answer = ours
+        let response = ours
             .iter()
             .position(|line| line.ends_with(status))
             .unwrap_or_else(|| panic!("{name}: {ours:#?}"));
-        assert_eq!(&ours[answer + 1..], ["1: end", "1: reset [0, 0, 0, 0]"], "{name}");
-        let reset = [&ours[..answer], &["1: reset [0, 0, 0, 8]".to_string()]].concat();
+        assert_eq!(&ours[response + 1..], ["1: end", "1: reset [0, 0, 0, 0]"], "{name}");
+        let reset = [&ours[..response], &["1: reset [0, 0, 0, 8]".to_string()]].concat();
         let mut cancelled = ours.clone();
-        cancelled[answer] = ours[answer]
+        cancelled[response] = ours[response]
             .replace("context deadline exceeded", "context canceled")
             .replace("(\"grpc-status\", \"4\")", "(\"grpc-status\", \"1\")");
         assert!(

@@ -1,4 +1,4 @@
-//! A client that sends a script of frames and writes down what comes back, and the comparison of two servers.
+//! A client that sends scripted frames and records the responses, and the comparison of two servers.
 
 use std::io::Read;
 use std::time::{Duration, Instant};
@@ -13,16 +13,16 @@ use crate::support::{
     server::Server,
 };
 
-/// How long an answer may take, on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long is waited for what should not come, and how long when the two servers were not at one about it: one of
-/// them may just have been slow.
+/// Long enough for a loaded machine.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait to confirm that no more frames arrive. If the servers disagree, the case is repeated with
+/// `LONG_SILENCE`, since one of them may just have been slow.
 const SILENCE: Duration = Duration::from_millis(200);
 const LONG_SILENCE: Duration = Duration::from_secs(10);
 
-/// What a client does.
+/// One step of a client's script.
 #[derive(Clone)]
-pub enum Act {
+pub enum Action {
     Headers {
         stream: u32,
         fields: Vec<(Vec<u8>, Vec<u8>)>,
@@ -34,51 +34,51 @@ pub enum Act {
         end: bool,
     },
     Bytes(Vec<u8>),
-    /// Reads until a stream has been answered to its end, and goes on after a pause.
-    AwaitAnswer(u32),
+    /// Reads until the stream's response has ended, then pauses.
+    AwaitResponse(u32),
 }
 
-/// How long a client listens.
+/// When the client stops reading.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Until {
-    /// Until the last stream it opened has ended.
+    /// When the last opened stream ends.
     End,
-    /// For a while: nothing more is to come.
+    /// After the silence period.
     Silence,
-    /// Until the last stream it opened has ended, and then for a while: nothing more is to come.
+    /// When the last opened stream has ended and the silence period has passed.
     SilenceAfterEnd,
 }
 
-/// What a client does, and how long it listens.
+/// A named script, and when to stop reading.
 pub struct Case {
     name: String,
-    acts: Vec<Act>,
+    actions: Vec<Action>,
     until: Until,
 }
 
 /// A case that ends with its last call.
-pub fn case(name: impl Into<String>, acts: Vec<Act>) -> Case {
+pub fn case(name: impl Into<String>, actions: Vec<Action>) -> Case {
     Case {
         name: name.into(),
-        acts,
+        actions,
         until: Until::End,
     }
 }
 
-/// A case after which nothing more is to come.
-pub fn silent(name: impl Into<String>, acts: Vec<Act>) -> Case {
+/// A case that reads for the silence period.
+pub fn silent(name: impl Into<String>, actions: Vec<Action>) -> Case {
     Case {
         name: name.into(),
-        acts,
+        actions,
         until: Until::Silence,
     }
 }
 
-/// A case that ends by itself at some time, after which nothing more is to come.
-pub fn silent_after_end(name: impl Into<String>, acts: Vec<Act>) -> Case {
+/// A case that reads until its last call ends, and then for the silence period.
+pub fn silent_after_end(name: impl Into<String>, actions: Vec<Action>) -> Case {
     Case {
         name: name.into(),
-        acts,
+        actions,
         until: Until::SilenceAfterEnd,
     }
 }
@@ -86,8 +86,8 @@ pub fn silent_after_end(name: impl Into<String>, acts: Vec<Act>) -> Case {
 /// A header list.
 pub type Fields = Vec<(&'static str, Vec<u8>)>;
 
-/// The header list of a proper call.
-pub fn proper(path: &str) -> Fields {
+/// The header list of a valid call.
+pub fn valid(path: &str) -> Fields {
     vec![
         (":method", b"POST".to_vec()),
         (":scheme", b"http".to_vec()),
@@ -108,48 +108,48 @@ pub fn with(mut fields: Fields, name: &'static str, value: impl Into<Vec<u8>>) -
     fields
 }
 
-/// A header list that lacks a field.
+/// Removes a field from a header list.
 pub fn without(mut fields: Fields, name: &str) -> Fields {
     fields.retain(|(found, _)| *found != name);
     fields
 }
 
-/// A header list with a field at its end, a second time if it is there.
+/// Appends a field to a header list, even if it is already present.
 pub fn plus(mut fields: Fields, name: &'static str, value: impl Into<Vec<u8>>) -> Fields {
     fields.push((name, value.into()));
     fields
 }
 
-/// Begins a call.
-pub fn open_on(stream: u32, fields: Fields, end: bool) -> Act {
+/// Starts a call on `stream`.
+pub fn open_on(stream: u32, fields: Fields, end: bool) -> Action {
     let fields = fields
         .into_iter()
         .map(|(name, value)| (name.as_bytes().to_vec(), value))
         .collect();
-    Act::Headers { stream, fields, end }
+    Action::Headers { stream, fields, end }
 }
 
-/// Begins the first call.
-pub fn open(fields: Fields) -> Act {
+/// Starts a call on stream 1.
+pub fn open(fields: Fields) -> Action {
     open_on(1, fields, false)
 }
 
-/// Data of the first call.
-pub fn data(bytes: impl Into<Vec<u8>>, end: bool) -> Act {
-    Act::Data {
+/// A DATA frame on stream 1.
+pub fn data(bytes: impl Into<Vec<u8>>, end: bool) -> Action {
+    Action::Data {
         stream: 1,
         bytes: bytes.into(),
         end,
     }
 }
 
-/// A read of a key that is not there, framed.
+/// A framed Range request for a missing key.
 pub fn read() -> Vec<u8> {
     grpc::frame(&etcd::get("none").encode_to_vec()).to_vec()
 }
 
-/// What a DATA frame holds, compressed messages as what they were: how they are compressed is each server's own.
-fn shown(payload: &[u8]) -> String {
+/// Formats a DATA payload, decompressing it first: the compressed bytes differ between servers.
+fn describe_data(payload: &[u8]) -> String {
     let mut message = Vec::new();
     match payload.split_at_checked(grpc::PREFIX_LENGTH) {
         Some(([1, ..], packed)) if GzDecoder::new(packed).read_to_end(&mut message).is_ok() => {
@@ -159,30 +159,30 @@ fn shown(payload: &[u8]) -> String {
     }
 }
 
-/// A proper read with another header list.
+/// A valid Range request with the given header list.
 pub fn read_with(name: impl Into<String>, fields: Fields) -> Case {
     case(name, vec![open(fields), data(read(), true)])
 }
 
-/// What came back, a line for each thing.
+/// Runs a case and returns one line per observed event.
 fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
     let mut listener = Listener {
         raw: Raw::connect(&server.address()).expect("a connection"),
         seen: Vec::new(),
     };
     let mut last_stream = 0;
-    for act in &case.acts {
+    for action in &case.actions {
         let raw = &mut listener.raw;
-        // A server that has ended the connection shows that below.
-        let _ = match act {
-            Act::Headers { stream, fields, end } => {
+        // A write error means that the server closed the connection, which the reads below record.
+        let _ = match action {
+            Action::Headers { stream, fields, end } => {
                 last_stream = *stream;
                 let fields: Vec<(&[u8], &[u8])> = fields.iter().map(|(name, value)| (&name[..], &value[..])).collect();
                 raw.headers(*stream, &fields, *end)
             }
-            Act::Data { stream, bytes, end } => raw.data(*stream, bytes, *end),
-            Act::Bytes(bytes) => raw.send(bytes),
-            Act::AwaitAnswer(stream) => {
+            Action::Data { stream, bytes, end } => raw.data(*stream, bytes, *end),
+            Action::Bytes(bytes) => raw.send(bytes),
+            Action::AwaitResponse(stream) => {
                 listener.listen(Until::SilenceAfterEnd, silence, *stream);
                 Ok(())
             }
@@ -192,7 +192,7 @@ fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
     listener.seen
 }
 
-/// A connection, and what came back on it.
+/// A connection, and the events observed on it.
 struct Listener {
     raw: Raw,
     seen: Vec<String>,
@@ -203,23 +203,25 @@ impl Listener {
         let in_silence = |listener: &mut Self| listener.until_end(Instant::now() + silence, None);
         match until {
             Until::Silence => drop(in_silence(self)),
-            Until::End | Until::SilenceAfterEnd => match self.until_end(Instant::now() + PATIENCE, Some(stream)) {
-                Heard::Nothing => self.seen.push("nothing more, though the call has not ended".into()),
-                Heard::End if until == Until::SilenceAfterEnd => drop(in_silence(self)),
-                Heard::End | Heard::Over => {}
-            },
+            Until::End | Until::SilenceAfterEnd => {
+                match self.until_end(Instant::now() + RESPONSE_TIMEOUT, Some(stream)) {
+                    ListenResult::TimedOut => self.seen.push("timed out before the call ended".into()),
+                    ListenResult::StreamEnded if until == Until::SilenceAfterEnd => drop(in_silence(self)),
+                    ListenResult::StreamEnded | ListenResult::ConnectionClosed => {}
+                }
+            }
         }
     }
 
-    /// Notes frames until `deadline`, until the connection is over, or until this stream has ended.
-    fn until_end(&mut self, deadline: Instant, stream: Option<u32>) -> Heard {
+    /// Records frames until `deadline`, until the connection closes, or until `stream` ends.
+    fn until_end(&mut self, deadline: Instant, stream: Option<u32>) -> ListenResult {
         loop {
             let frame = match self.raw.next(deadline) {
                 Ok(Some(frame)) => frame,
-                Ok(None) => return Heard::Nothing,
+                Ok(None) => return ListenResult::TimedOut,
                 Err(_) => {
-                    self.seen.push("the connection ended".into());
-                    return Heard::Over;
+                    self.seen.push("the connection closed".into());
+                    return ListenResult::ConnectionClosed;
                 }
             };
             let is_message = frame.kind <= frames::HEADERS;
@@ -227,14 +229,14 @@ impl Listener {
             let (of, kind) = (frame.stream, frame.kind);
             self.note(frame);
             if kind == frames::GOAWAY {
-                // How soon the connection ends after this is each server's own.
-                return Heard::Over;
+                // How soon the connection closes after GOAWAY differs between servers.
+                return ListenResult::ConnectionClosed;
             }
             if is_message && ends {
                 self.seen.push(format!("{of}: end"));
             }
             if ends && stream == Some(of) {
-                return Heard::End;
+                return ListenResult::StreamEnded;
             }
         }
     }
@@ -244,13 +246,15 @@ impl Listener {
         match frame.kind {
             frames::HEADERS => {
                 let mut fields = self.raw.fields(&frame);
-                fields.iter_mut().for_each(settle);
-                // Without a message and with an empty one is the same to every client.
+                fields.iter_mut().for_each(normalize_spaces);
+                // Clients treat a missing and an empty grpc-message alike.
                 fields.retain(|(name, value)| !(name == "grpc-message" && value.is_empty()));
                 fields.sort();
                 self.seen.push(format!("{stream}: fields {fields:?}"));
             }
-            frames::DATA => self.seen.push(format!("{stream}: data {}", shown(&frame.payload))),
+            frames::DATA => self
+                .seen
+                .push(format!("{stream}: data {}", describe_data(&frame.payload))),
             frames::RST_STREAM => {
                 let reset = format!("{stream}: reset");
                 if !self.seen.iter().any(|line| line.starts_with(&reset)) {
@@ -272,22 +276,19 @@ impl Listener {
     }
 }
 
-/// How listening ended.
-enum Heard {
-    /// At its deadline.
-    Nothing,
-    /// With the stream that was listened for.
-    End,
-    /// With the connection.
-    Over,
+/// Why reading stopped.
+enum ListenResult {
+    TimedOut,
+    StreamEnded,
+    ConnectionClosed,
 }
 
-/// Go's protobuf separates words by one of two kinds of space, by chance of the build.
-fn settle((_, value): &mut (String, String)) {
+/// Go's protobuf uses either spaces or no-break spaces in errors, depending on the build.
+fn normalize_spaces((_, value): &mut (String, String)) {
     *value = value.replace("%C2%A0", " ");
 }
 
-/// Performs every case on both servers: name, what the subject sent, what the reference did.
+/// Runs every case on both servers. Returns its name, the subject's events and the reference's events.
 pub fn perform_on_both(arguments: &[&str], cases: Vec<Case>) -> Vec<(String, Vec<String>, Vec<String>)> {
     let subject = Server::subject(arguments);
     let reference = Server::reference(arguments);
@@ -302,7 +303,7 @@ pub fn perform_on_both(arguments: &[&str], cases: Vec<Case>) -> Vec<(String, Vec
     cases.into_iter().map(both).collect()
 }
 
-/// Performs every case on both servers and reports all differences at once.
+/// Runs every case on both servers and reports all differences at once.
 pub fn expect_same(arguments: &[&str], cases: Vec<Case>) {
     let mut differences = String::new();
     for (name, ours, theirs) in perform_on_both(arguments, cases) {

@@ -1,4 +1,4 @@
-//! Requests that a random run meets too rarely, each under its own name.
+//! Edge cases that random runs hit too rarely.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{
     expect_same,
     pair::Pair,
     requests::{REQUEST_LIMIT, nested_txn},
-    watching::{Seen, Watching},
+    watch_stream::{WatchItem, WatchStream},
 };
 use crate::support::{
     block_on, etcd,
@@ -18,16 +18,16 @@ use crate::support::{
     server::{Program, Server},
 };
 
-/// What gRPC takes in beyond that.
+/// The largest message that gRPC accepts: the request limit plus etcd's overhead allowance.
 const FRAME_LIMIT: usize = REQUEST_LIMIT + (512 << 10);
-/// A request may carry a request id of up to ten bytes and a few more around it in the log.
+/// Margin for what the raft entry adds to a request: an id of up to ten bytes, and some framing.
 const ENVELOPE: usize = 64;
 
 fn put_operation(key: String) -> pb::RequestOp {
     etcd::operation(Request::RequestPut(etcd::put(key, "value")))
 }
 
-/// A txn nested so deeply that no recursive encoder should be asked for it.
+/// Encodes a txn that is nested too deeply for a recursive encoder.
 fn nested_bytes(depth: usize) -> Bytes {
     // Written from the end, so that each length is known: tag and length of `success`, then of `request_txn`.
     let mut reversed: Vec<u8> = Vec::new();
@@ -59,7 +59,7 @@ fn nested_transactions() {
                     .await,
             );
         }
-        // So deep that a server that recurses without a bound runs out of stack.
+        // Deep enough to overflow the stack of a server with unbounded recursion.
         for depth in [1000, 5000, 20_000, 100_000] {
             expect_same(pair.check_bytes(etcd::TXN, nested_bytes(depth)).await);
         }
@@ -68,7 +68,7 @@ fn nested_transactions() {
     });
 }
 
-/// As many operations as allowed and more, flat and shared between a txn and those inside it.
+/// Operation counts at and above the limit, flat or split between a txn and a nested one.
 #[test]
 fn wide_transactions() {
     block_on(async {
@@ -122,10 +122,10 @@ fn wide_transactions() {
     });
 }
 
-/// etcd's check for duplicate keys takes the end `\0` of a delete as that byte, not as "from the key on": a txn may
-/// delete from a key on and put one of the keys again.
+/// etcd's duplicate-key check treats a delete's range end `\0` as a literal byte instead of "from key", so a txn may
+/// both put a key and delete it with a from-key range.
 #[test]
-fn a_txn_deletes_from_a_key_on_and_puts() {
+fn txn_may_put_a_key_inside_its_from_key_delete() {
     block_on(async {
         let mut pair = Pair::start(Program::subject()).await;
         for key in ["a", "b", "c"] {
@@ -144,11 +144,11 @@ fn a_txn_deletes_from_a_key_on_and_puts() {
                 success,
                 ..Default::default()
             };
-            let answer = pair
+            let response = pair
                 .check(etcd::TXN, &txn)
                 .await
                 .unwrap_or_else(|difference| panic!("{difference}"));
-            assert_eq!(answer.status.code == 0, accepted, "end {end:?}: {answer:?}");
+            assert_eq!(response.status.code == 0, accepted, "end {end:?}: {response:?}");
         }
         expect_same(
             pair.check(
@@ -164,8 +164,8 @@ fn a_txn_deletes_from_a_key_on_and_puts() {
     });
 }
 
-/// What makes etcd 3.7.4 panic must not stop ringd: a put with `ignore_value` or `ignore_lease` of a key that its own
-/// txn deleted before. It keeps what was there before the txn, and so it is after a restart. Only ringd is asked.
+/// etcd 3.7.4 panics on a put with `ignore_value` or `ignore_lease` of a key that the same txn deleted earlier, so this
+/// runs on ringd only. ringd uses the value or lease from before the txn, and has the same state after a restart.
 #[test]
 fn ignore_value_of_a_key_deleted_in_the_same_txn() {
     if Program::subject() != Program::Ringd {
@@ -201,9 +201,9 @@ fn ignore_value_of_a_key_deleted_in_the_same_txn() {
         let before = block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             let _: pb::PutResponse = channel.call(etcd::PUT, &old).await.expect("a put");
-            let answer: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("the txn");
-            let seen = look_at_key(&channel).await;
-            let revision = answer.header.expect("a header").revision;
+            let response: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("the txn");
+            let seen = read_key_state(&channel).await;
+            let revision = response.header.expect("a header").revision;
             let kv = &seen.0.kvs[0];
             assert_eq!(
                 (kv.create_revision, kv.mod_revision, kv.version),
@@ -218,24 +218,24 @@ fn ignore_value_of_a_key_deleted_in_the_same_txn() {
         server.restart();
         let after = block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
-            look_at_key(&channel).await
+            read_key_state(&channel).await
         });
-        assert_eq!(before, after, "another state after a restart");
+        assert_eq!(before, after, "the state changed across a restart");
     }
 }
 
-/// The key `key`, what is attached to lease 7, and the hash of everything; no header, whose term changes.
-async fn look_at_key(channel: &Channel) -> (pb::RangeResponse, Vec<Bytes>, u32) {
+/// Returns `key`, the keys attached to lease 7, and the KV hash. Headers are omitted because the term changes.
+async fn read_key_state(channel: &Channel) -> (pb::RangeResponse, Vec<Bytes>, u32) {
     let mut range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("key")).await.expect("a read");
     range.header = None;
-    let asked = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
-    let lease: pb::LeaseTimeToLiveResponse = channel.call(etcd::LEASE_TIME_TO_LIVE, &asked).await.expect("a lease");
-    let asked = pb::HashKvRequest { revision: 0 };
-    let hash: pb::HashKvResponse = channel.call(etcd::HASH_KV, &asked).await.expect("a hash");
+    let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
+    let lease: pb::LeaseTimeToLiveResponse = channel.call(etcd::LEASE_TIME_TO_LIVE, &request).await.expect("a lease");
+    let request = pb::HashKvRequest { revision: 0 };
+    let hash: pb::HashKvResponse = channel.call(etcd::HASH_KV, &request).await.expect("a hash");
     (range, lease.keys, hash.hash)
 }
 
-/// Values around etcd's limit of a request, and messages around gRPC's.
+/// Sizes around etcd's request limit and gRPC's message limit.
 #[test]
 fn oversized_requests() {
     block_on(async {
@@ -248,7 +248,7 @@ fn oversized_requests() {
         ] {
             expect_same(pair.check(etcd::PUT, &etcd::put("large", vec![7; size])).await);
         }
-        // The key, the value and their tags take eleven bytes beside the value.
+        // The key, the tags and the lengths add eleven bytes to the value.
         for size in [
             FRAME_LIMIT - 12,
             FRAME_LIMIT - 11,
@@ -260,11 +260,13 @@ fn oversized_requests() {
                 value: vec![7; size].into(),
                 ..etcd::put("large", "")
             };
-            let answer = pair.check(etcd::PUT, &request).await;
+            let response = pair.check(etcd::PUT, &request).await;
             let length = request.encoded_len();
-            match answer {
-                Ok(answer) if length > FRAME_LIMIT => assert_eq!(answer.status.code, 8, "{length} bytes: {answer:?}"),
-                Ok(answer) => assert_eq!(answer.status.code, 3, "{length} bytes: {answer:?}"),
+            match response {
+                Ok(response) if length > FRAME_LIMIT => {
+                    assert_eq!(response.status.code, 8, "{length} bytes: {response:?}")
+                }
+                Ok(response) => assert_eq!(response.status.code, 3, "{length} bytes: {response:?}"),
                 different => expect_same(different),
             }
         }
@@ -289,11 +291,11 @@ fn oversized_requests() {
     });
 }
 
-/// Bytes that are no protobuf message, wrong wire types, and frames that are wrong.
+/// Invalid protobuf, wrong wire types, and unknown or repeated fields.
 #[test]
 fn malformed_requests() {
     let messages: &[(&str, &[u8])] = &[
-        ("a tag cut off", b"\x80"),
+        ("a truncated tag", b"\x80"),
         ("field number zero", b"\x02\x00"),
         ("a group that does not end", b"\x0b"),
         ("a group that ends but did not begin", b"\x0c"),
@@ -336,7 +338,7 @@ fn malformed_requests() {
     });
 }
 
-/// Frames whose prefix is wrong: compressed, cut off, too many, none.
+/// Invalid gRPC framing: a bad compression flag, truncation, and too many or no messages.
 #[test]
 fn malformed_frames() {
     let message = etcd::put("key", "value").encode_to_vec();
@@ -351,8 +353,8 @@ fn malformed_frames() {
         ("compressed without an encoding", compressed.freeze()),
         ("a flag that does not exist", unknown_flag.freeze()),
         ("no message", Bytes::new()),
-        ("a prefix cut off", whole.slice(..3)),
-        ("a message cut off", whole.slice(..8)),
+        ("a truncated prefix", whole.slice(..3)),
+        ("a truncated message", whole.slice(..8)),
         ("two messages", two.freeze()),
     ];
     block_on(async {
@@ -365,19 +367,19 @@ fn malformed_frames() {
     });
 }
 
-/// Leases that end: their time to live is raised to the minimum, their keys go in one revision, in order.
+/// Short TTLs are raised to the minimum. On expiry a lease's keys are deleted in one revision, in order.
 #[test]
-fn leases_end() {
+fn lease_expiry_matches_etcd() {
     block_on(async {
         let mut pair = Pair::start(Program::subject()).await;
         for (id, ttl) in [(12, 0), (13, -1), (14, i64::MIN), (15, 200), (0, 500)] {
             expect_same(pair.check(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { id, ttl }).await);
         }
         expect_same(pair.check(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: 15 }).await);
-        // The shortest that there is: it may have ended before another request, which is not asked.
+        // The shortest possible lease could expire before the next request, so none is sent until it has.
         let shortest = pb::LeaseGrantRequest { id: 10, ttl: 1 };
         expect_same(pair.check(etcd::LEASE_GRANT, &shortest).await);
-        pair.wait_for_lease_end(10).await;
+        pair.wait_for_lease_expiry(10).await;
         // Long enough for a few requests on a loaded machine.
         expect_same(
             pair.check(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { id: 11, ttl: 6 })
@@ -397,7 +399,7 @@ fn leases_end() {
             )
             .await,
         );
-        pair.wait_for_lease_end(11).await;
+        pair.wait_for_lease_expiry(11).await;
         expect_same(
             pair.check(
                 etcd::LEASE_TIME_TO_LIVE,
@@ -410,9 +412,9 @@ fn leases_end() {
             .await
             .unwrap_or_else(|difference| panic!("{difference}"));
         assert_eq!(
-            gone.message::<pb::RangeResponse>().expect("an answer").count,
+            gone.message::<pb::RangeResponse>().expect("a response").count,
             0,
-            "the lease did not end"
+            "the lease did not expire"
         );
         expect_same(pair.check(etcd::HASH_KV, &pb::HashKvRequest { revision: 0 }).await);
     });
@@ -458,7 +460,7 @@ fn hashes_after_compaction() {
     });
 }
 
-/// Watches of large transactions, whole and in fragments: the same events, and no response is split without leave.
+/// Watches of large transactions receive the same events with and without fragmentation.
 #[test]
 fn fragmented_watches() {
     block_on(async {
@@ -487,13 +489,13 @@ fn fragmented_watches() {
                 success: operations.collect(),
                 ..Default::default()
             };
-            let answer = pair
+            let response = pair
                 .check(etcd::TXN, &txn)
                 .await
                 .unwrap_or_else(|difference| panic!("{difference}"));
-            last = answer
+            last = response
                 .message::<pb::TxnResponse>()
-                .expect("an answer")
+                .expect("a response")
                 .header
                 .expect("a header")
                 .revision;
@@ -509,7 +511,7 @@ fn fragmented_watches() {
     });
 }
 
-/// While a watch of a stream waits for a revision to come, no progress request of the stream is answered.
+/// Progress requests get no response while a watch on the stream waits for a future revision.
 #[test]
 fn progress_waits_for_a_watch_from_the_future() {
     block_on(async {
@@ -527,22 +529,22 @@ fn progress_waits_for_a_watch_from_the_future() {
         }
         expect_same(pair.check(etcd::PUT, &etcd::put("k", "3")).await);
         for stream in pair.streams() {
-            let told = stream.ask_progress(Duration::from_millis(300)).await;
-            assert_eq!(told, Ok(2), "the watch has not begun");
+            let progress = stream.request_progress(Duration::from_millis(300)).await;
+            assert_eq!(progress, Ok(2), "the watch has not begun");
         }
         expect_same(pair.check(etcd::PUT, &etcd::put("k", "4")).await);
         for stream in pair.streams() {
             stream.wait_for_progress(4).await.expect("progress");
             let seen = stream.take_seen();
-            assert!(matches!(&seen[&1][..], [Seen::Event(event)] if event.kv.as_ref().unwrap().mod_revision == 4));
+            assert!(matches!(&seen[&1][..], [WatchItem::Event(event)] if event.kv.as_ref().unwrap().mod_revision == 4));
         }
     });
 }
 
-/// A watch whose past was compacted away ends with the compaction's revision; one that starts far ahead waits.
+/// A watch from a compacted revision is canceled with the compact revision; one from the far future waits.
 #[test]
-fn watches_from_odd_revisions() {
-    async fn odd(stream: &mut Watching, newest: i64) -> Result<Vec<Seen>, String> {
+fn watches_from_compacted_and_future_revisions() {
+    async fn odd(stream: &mut WatchStream, newest: i64) -> Result<Vec<WatchItem>, String> {
         let watch = |watch_id, start_revision| {
             etcd::create_watch(pb::WatchCreateRequest {
                 key: "k".into(),
@@ -558,9 +560,9 @@ fn watches_from_odd_revisions() {
             stream.wait_for_end(ended).await?;
         }
         stream.wait_for_progress(newest).await?;
-        // Last, because etcd tells no progress of a stream with such a watch.
+        // Created last, because etcd reports no progress on a stream with such a watch.
         stream.create(&watch(4, i64::MAX)).await?;
-        stream.settle(Duration::from_millis(300)).await?;
+        stream.receive_for(Duration::from_millis(300)).await?;
         Ok(stream.take_seen().into_values().flatten().collect())
     }
     /// After five puts and a delete.
@@ -588,7 +590,7 @@ fn watches_from_odd_revisions() {
         );
         assert_eq!(ours, theirs);
         assert!(
-            ours.contains(&Seen::Canceled(5, String::new())),
+            ours.contains(&WatchItem::Canceled(5, String::new())),
             "no watch ended by compaction: {ours:?}"
         );
     });

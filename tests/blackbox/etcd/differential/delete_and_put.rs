@@ -1,14 +1,14 @@
-//! Revisions that delete a key and put it again, which a txn may do by a delete "from the key on".
+//! Revisions that delete and re-create a key, which etcd allows in a txn with a from-key delete.
 
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
 use super::{expect_same, pair::Pair};
 use crate::support::{block_on, etcd, server::Program};
 
-/// HashKV at a revision that deletes all keys: etcd takes everything then that the last compaction has left. It does
-/// so, too, if all that the revision puts was there before, and not if it puts anything else.
+/// For HashKV at a revision that deletes all keys, etcd hashes every record that the last compaction left. It does the
+/// same if the revision only re-creates existing keys, but not if it puts a new key.
 #[test]
-fn hashes_where_all_keys_go_and_some_come_again() {
+fn hashes_match_etcd_when_a_txn_deletes_all_keys_and_recreates_some() {
     for put in [&[][..], &["a"], &["c"], &["a", "c"]] {
         block_on(async {
             let mut pair = Pair::start(Program::subject()).await;

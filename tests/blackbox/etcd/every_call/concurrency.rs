@@ -1,4 +1,4 @@
-//! The calls about whose turn it is: locks and elections.
+//! Calls of the Lock and Election services.
 
 use bytes::Bytes;
 use ringd::proto::etcdserverpb as pb;
@@ -7,11 +7,11 @@ use ringd::proto::v3electionpb::{
 };
 use ringd::proto::v3lockpb::{LockRequest, UnlockRequest};
 
-use super::{Asked, call};
+use super::{Recorder, call};
 use crate::support::etcd;
 
-/// Locks and elections, by who has a lease and who has none.
-pub async fn ask(asked: &mut Asked, member: usize) {
+/// Sends lock and election calls, with and without a valid lease.
+pub async fn locks_and_elections(recorder: &mut Recorder, member: usize) {
     let lease = 200 + member as i64;
     let name = Bytes::from("name");
     let lock = |lease| {
@@ -48,24 +48,24 @@ pub async fn ask(asked: &mut Asked, member: usize) {
         resign(None),
         campaign("a"),
     ];
-    asked.all(member, calls).await;
-    let elected = asked.ask(member, campaign("b")).await;
+    recorder.send_all(member, calls).await;
+    let elected = recorder.send(member, campaign("b")).await;
     let elected: CampaignResponse = elected.message().expect("a leader");
-    let place = elected.leader;
-    let nobody = LeaderKey {
+    let leader_key = elected.leader;
+    let unknown_leader = LeaderKey {
         lease,
         ..Default::default()
     };
     let calls = [
         leader.clone(),
-        proclaim(place.clone()),
+        proclaim(leader_key.clone()),
         leader.clone(),
-        proclaim(Some(nobody)),
-        resign(place.clone()),
-        proclaim(place.clone()),
-        resign(place),
+        proclaim(Some(unknown_leader)),
+        resign(leader_key.clone()),
+        proclaim(leader_key.clone()),
+        resign(leader_key),
         leader,
         call(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: lease }),
     ];
-    asked.all(member, calls).await;
+    recorder.send_all(member, calls).await;
 }

@@ -1,7 +1,7 @@
-//! One watch stream of one server: what it sent for each watch, and whether that keeps the promises of a watch.
+//! One watch stream of one server: records what each watch received, and checks the watch guarantees.
 //!
-//! How events are spread over responses is a matter of time and not compared. Checked of every server on its own:
-//! revisions never go back, one revision's events come together, nothing comes that a progress answer said was sent.
+//! The batching of events into responses is timing-dependent and not compared. Checked per server: revisions never
+//! decrease, the events of one revision arrive together, and no event arrives after a progress response covered it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -12,42 +12,41 @@ use bytes::Bytes;
 use ringd::proto::{etcdserverpb as pb, mvccpb};
 use tokio::time::{Instant, timeout_at};
 
-use super::answers;
+use super::responses;
 use crate::support::{
     etcd,
     grpc::{Channel, Status, Stream},
 };
 
-/// How long a stream may take to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a progress request may stay without an answer before the next one: etcd is silent while a watch lags.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between repeated progress requests: etcd does not respond while a watch is unsynced.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Something that a watch received and that the other server's watch has to receive too.
+/// An item that a watch received, and that the same watch on the other server must receive too.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Seen {
+pub enum WatchItem {
     /// An event.
     Event(mvccpb::Event),
-    /// The end of the watch, with the compaction revision and the reason.
+    /// Cancellation of the watch, with the compact revision and the reason.
     Canceled(i64, String),
 }
 
 /// A watch stream.
-pub struct Watching {
+pub struct WatchStream {
     stream: Stream,
     created: VecDeque<pb::WatchResponse>,
-    seen: BTreeMap<i64, Vec<Seen>>,
+    seen: BTreeMap<i64, Vec<WatchItem>>,
     positions: BTreeMap<i64, i64>,
     fragments: BTreeMap<i64, bool>,
     progress: i64,
-    /// The watches that existed at the last progress answer; a younger one may still receive what is older.
-    settled: BTreeSet<i64>,
-    /// True for a server whose progress answers may overtake events.
+    /// The watches that existed at the last progress response. A newer watch may still receive older events.
+    covered_by_progress: BTreeSet<i64>,
+    /// True for a server whose progress responses may overtake events.
     progress_overtakes: bool,
     fragment_count: u64,
 }
 
-impl Watching {
+impl WatchStream {
     /// Opens a stream.
     pub async fn open(channel: &Channel) -> Result<Self, String> {
         let stream = channel
@@ -61,26 +60,26 @@ impl Watching {
             positions: BTreeMap::new(),
             fragments: BTreeMap::new(),
             progress: 0,
-            settled: BTreeSet::new(),
+            covered_by_progress: BTreeSet::new(),
             progress_overtakes: false,
             fragment_count: 0,
         })
     }
 
-    /// Lets events come after a progress answer that covers them, as etcd before 3.5.13 does.
+    /// Allows events after a progress response that covers them, as etcd before 3.5.13 sends them.
     pub fn let_progress_overtake(&mut self) {
         self.progress_overtakes = true;
     }
 
-    /// Sends a request that has no answer of its own.
+    /// Sends a request without waiting for a response.
     pub fn send(&mut self, request: &pb::WatchRequest) -> Result<(), String> {
         self.stream.send(request).map_err(|status| format!("{status:?}"))
     }
 
-    /// Sends a create request and returns the answer that says `created`.
+    /// Sends a create request and returns the `created` response.
     pub async fn create(&mut self, request: &pb::WatchRequest) -> Result<pb::WatchResponse, String> {
         self.send(request)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             if let Some(created) = self.created.pop_front() {
                 return Ok(created);
@@ -89,32 +88,32 @@ impl Watching {
         }
     }
 
-    /// Cancels a watch that exists and waits until the server says so.
+    /// Cancels an existing watch and waits for the confirmation.
     pub async fn cancel(&mut self, watch_id: i64) -> Result<(), String> {
         self.send(&etcd::cancel_watch(watch_id))?;
         self.wait_for_end(watch_id).await
     }
 
-    /// Waits until the server says that a watch has ended.
+    /// Waits until the server reports a watch as canceled.
     pub async fn wait_for_end(&mut self, watch_id: i64) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         while !self
             .seen
             .get(&watch_id)
-            .is_some_and(|seen| matches!(seen.last(), Some(Seen::Canceled(..))))
+            .is_some_and(|seen| matches!(seen.last(), Some(WatchItem::Canceled(..))))
         {
             self.receive(deadline).await?;
         }
         Ok(())
     }
 
-    /// Waits until the server says that every watch of this stream has been sent everything up to `revision`.
+    /// Waits until a progress response shows that every watch of this stream has reached `revision`.
     pub async fn wait_for_progress(&mut self, revision: i64) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         while self.progress < revision {
             if Instant::now() > deadline {
                 return Err(format!(
-                    "no progress to revision {revision} within {PATIENCE:?}, only {}",
+                    "no progress to revision {revision} within {RESPONSE_TIMEOUT:?}, only {}",
                     self.progress
                 ));
             }
@@ -128,85 +127,87 @@ impl Watching {
         while self.progress < revision {
             match timeout_at(end, self.stream.next_raw()).await {
                 Err(_) => return Ok(()),
-                Ok(response) => self.absorb(response)?,
+                Ok(response) => self.handle_message(response)?,
             }
         }
         Ok(())
     }
 
-    /// Takes in whatever still comes during `time`.
-    pub async fn settle(&mut self, time: Duration) -> Result<(), String> {
+    /// Processes all responses that arrive within `time`.
+    pub async fn receive_for(&mut self, time: Duration) -> Result<(), String> {
         self.receive_until(Instant::now() + time, i64::MAX).await
     }
 
-    /// Asks for progress once and returns the last answer that there is after `time`, which may be an older one.
-    pub async fn ask_progress(&mut self, time: Duration) -> Result<i64, String> {
+    /// Requests progress once, waits for `time`, and returns the latest progress revision, which may be an older one.
+    pub async fn request_progress(&mut self, time: Duration) -> Result<i64, String> {
         self.send(&etcd::request_progress())?;
-        self.settle(time).await?;
+        self.receive_for(time).await?;
         Ok(self.progress)
     }
 
-    /// How many responses were fragments that others followed.
+    /// Number of responses that had the `fragment` flag set.
     pub fn fragments(&self) -> u64 {
         self.fragment_count
     }
 
-    /// How much was seen since it was last taken.
+    /// Number of items received since the last `take_seen`.
     pub fn seen_count(&self) -> usize {
         self.seen.values().map(Vec::len).sum()
     }
 
     /// What each watch received since the last call.
-    pub fn take_seen(&mut self) -> BTreeMap<i64, Vec<Seen>> {
+    pub fn take_seen(&mut self) -> BTreeMap<i64, Vec<WatchItem>> {
         std::mem::take(&mut self.seen)
     }
 
     async fn receive(&mut self, deadline: Instant) -> Result<(), String> {
         let response = timeout_at(deadline, self.stream.next_raw()).await;
-        self.absorb(response.map_err(|_| format!("a watch stream did not answer within {PATIENCE:?}"))?)
+        self.handle_message(
+            response.map_err(|_| format!("a watch stream did not respond within {RESPONSE_TIMEOUT:?}"))?,
+        )
     }
 
-    fn absorb(&mut self, message: Result<Option<Bytes>, Status>) -> Result<(), String> {
+    fn handle_message(&mut self, message: Result<Option<Bytes>, Status>) -> Result<(), String> {
         let message = message
             .map_err(|status| format!("a watch stream failed: {status:?}"))?
-            .ok_or("a watch stream ended by itself")?;
-        let response: pb::WatchResponse = answers::read(&message)?;
+            .ok_or("a watch stream ended unexpectedly")?;
+        let response: pb::WatchResponse = responses::read(&message)?;
         let id = response.watch_id;
         if response.created {
             self.positions.insert(id, 0);
-            self.settled.remove(&id);
+            self.covered_by_progress.remove(&id);
             self.created.push_back(response);
         } else if response.canceled {
-            let seen = Seen::Canceled(response.compact_revision, response.cancel_reason);
+            let seen = WatchItem::Canceled(response.compact_revision, response.cancel_reason);
             self.seen.entry(id).or_default().push(seen);
             if response.compact_revision != 0 {
-                // The server keeps the id, and stays silent about progress, until the client cancels too.
+                // The server keeps the id, and reports no progress, until the client cancels too.
                 self.send(&etcd::cancel_watch(id))?;
             }
         } else if response.events.is_empty() {
-            self.absorb_progress(&response)?;
+            self.handle_progress(&response)?;
         } else {
-            self.absorb_events(response)?;
+            self.handle_events(response)?;
         }
         Ok(())
     }
 
-    fn absorb_progress(&mut self, response: &pb::WatchResponse) -> Result<(), String> {
+    fn handle_progress(&mut self, response: &pb::WatchResponse) -> Result<(), String> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.watch_id != -1 {
             return Err(format!(
-                "an empty response that is no answer to a progress request: {response:?}"
+                "an empty response that is not a progress response: {response:?}"
             ));
         }
         if revision < self.progress {
             return Err(format!("progress went back from {} to {revision}", self.progress));
         }
         self.progress = revision;
-        self.settled = self.positions.keys().copied().collect();
+        self.covered_by_progress = self.positions.keys().copied().collect();
         Ok(())
     }
 
-    fn absorb_events(&mut self, response: pb::WatchResponse) -> Result<(), String> {
+    fn handle_events(&mut self, response: pb::WatchResponse) -> Result<(), String> {
         let id = response.watch_id;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         self.fragment_count += u64::from(response.fragment);
@@ -215,9 +216,9 @@ impl Watching {
             .positions
             .get(&id)
             .ok_or(format!("events for watch {id}, which does not exist"))?;
-        for (place, event) in response.events.iter().enumerate() {
+        for (index, event) in response.events.iter().enumerate() {
             let at = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            let together = place > 0 || continued;
+            let together = index > 0 || continued;
             if at < position || (at == position && !together) {
                 return Err(format!(
                     "watch {id}: an event of revision {at} after revision {position}"
@@ -228,7 +229,7 @@ impl Watching {
                     "watch {id}: an event of revision {at} under a header of revision {revision}"
                 ));
             }
-            if at <= self.progress && !self.progress_overtakes && self.settled.contains(&id) {
+            if at <= self.progress && !self.progress_overtakes && self.covered_by_progress.contains(&id) {
                 return Err(format!(
                     "watch {id}: an event of revision {at} after progress to {}",
                     self.progress
@@ -240,7 +241,7 @@ impl Watching {
         self.seen
             .entry(id)
             .or_default()
-            .extend(response.events.into_iter().map(Seen::Event));
+            .extend(response.events.into_iter().map(WatchItem::Event));
         Ok(())
     }
 }

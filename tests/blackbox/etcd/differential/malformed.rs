@@ -1,7 +1,7 @@
-//! Requests that are broken, and those that would break etcd itself.
+//! Generates malformed requests, and filters out requests that would break etcd itself.
 //!
-//! Some valid requests stop etcd 3.7.4 or make it lose data. They are not sent; ringd is asked alone about them, by
-//! tests of their own.
+//! Some valid requests crash etcd 3.7.4 or make it lose data. Random runs skip them; separate tests send them to ringd
+//! only.
 
 use std::collections::BTreeSet;
 
@@ -16,21 +16,21 @@ use ringd::{
 use super::requests::{Generator, Step};
 use crate::support::{etcd, grpc};
 
-/// A lease that ends during a run would make the answers a matter of time.
+/// A lease that expired during a run would make the responses timing-dependent.
 const SHORTEST_LEASE_S: i64 = 10_000;
 
-/// Decodes what etcd takes: fields of another wire type are unknown ones.
+/// Decodes as etcd does: a field with the wrong wire type counts as unknown.
 pub fn decode<M: Message + Default + HasSchema>(request: &[u8]) -> Option<M> {
     depth::decode(Bytes::copy_from_slice(request)).ok()
 }
 
 impl Generator {
-    /// A request with bytes cut off, changed or added.
-    pub(super) fn damaged(&mut self) -> Step {
+    /// A request with truncated, changed or added bytes.
+    pub(super) fn malformed(&mut self) -> Step {
         loop {
-            let (method, mut request) = self.whole();
-            self.damage(&mut request);
-            if !is_dangerous(method, &request, &self.doubled) {
+            let (method, mut request) = self.valid_request();
+            self.corrupt(&mut request);
+            if !is_dangerous(method, &request, &self.double_write_revisions) {
                 return Step::Call {
                     method,
                     request: request.into(),
@@ -39,8 +39,8 @@ impl Generator {
         }
     }
 
-    /// A request to be damaged.
-    fn whole(&mut self) -> (&'static str, Vec<u8>) {
+    /// An intact request to corrupt.
+    fn valid_request(&mut self) -> (&'static str, Vec<u8>) {
         match self.below(16) {
             0..3 => (etcd::PUT, self.put().encode_to_vec()),
             3..5 => (etcd::DELETE_RANGE, self.delete().encode_to_vec()),
@@ -56,7 +56,7 @@ impl Generator {
         }
     }
 
-    fn damage(&mut self, request: &mut Vec<u8>) {
+    fn corrupt(&mut self, request: &mut Vec<u8>) {
         match self.below(6) {
             0 if !request.is_empty() => request.truncate(self.random.random_range(0..request.len())),
             1 => request.extend((0..self.below(4) + 1).map(|_| self.random.random::<u8>())),
@@ -64,18 +64,18 @@ impl Generator {
             // A field twice, or two messages merged.
             3 => request.extend_from_within(..),
             4 if !request.is_empty() => {
-                let place = self.below(request.len());
-                request.insert(place, self.random.random());
+                let index = self.below(request.len());
+                request.insert(index, self.random.random());
             }
             _ if !request.is_empty() => {
-                let place = self.below(request.len());
-                request[place] = self.random.random();
+                let index = self.below(request.len());
+                request[index] = self.random.random();
             }
             _ => {}
         }
     }
 
-    /// Paths that name no method, and frames that are wrong.
+    /// A call with an unknown method path or a malformed gRPC frame.
     pub(super) fn unknown(&mut self) -> Step {
         let method = self.pick(&[
             "/etcdserverpb.KV/Nothing",
@@ -93,11 +93,11 @@ impl Generator {
         ]);
         Step::Framed {
             method: method.into(),
-            body: self.odd_body(),
+            body: self.malformed_body(),
         }
     }
 
-    fn odd_body(&mut self) -> Bytes {
+    fn malformed_body(&mut self) -> Bytes {
         let request = self.range().encode_to_vec();
         let mut body = grpc::frame(&request).to_vec();
         match self.below(7) {
@@ -113,23 +113,21 @@ impl Generator {
     }
 }
 
-/// True for a request that etcd must not be sent, or whose outcome is a matter of time. `doubled` are revisions that
-/// changed a key twice.
-fn is_dangerous(method: &str, request: &[u8], doubled: &BTreeSet<i64>) -> bool {
+/// True for a request that would break etcd or has a nondeterministic outcome. `double_write_revisions` are the
+/// revisions that changed a key twice.
+fn is_dangerous(method: &str, request: &[u8], double_write_revisions: &BTreeSet<i64>) -> bool {
     match method {
         etcd::TXN => decode::<pb::TxnRequest>(request).is_some_and(|txn| deletes(&txn)),
-        etcd::COMPACT => {
-            decode::<pb::CompactionRequest>(request).is_some_and(|asked| doubled.contains(&asked.revision))
-        }
-        // An id that the server chooses is another one on each.
-        etcd::LEASE_GRANT => {
-            decode::<pb::LeaseGrantRequest>(request).is_some_and(|asked| asked.ttl < SHORTEST_LEASE_S || asked.id == 0)
-        }
+        etcd::COMPACT => decode::<pb::CompactionRequest>(request)
+            .is_some_and(|request| double_write_revisions.contains(&request.revision)),
+        // Server-chosen lease ids differ between the servers.
+        etcd::LEASE_GRANT => decode::<pb::LeaseGrantRequest>(request)
+            .is_some_and(|request| request.ttl < SHORTEST_LEASE_S || request.id == 0),
         _ => false,
     }
 }
 
-/// Whether a txn deletes anything, in a nested one too.
+/// Whether a txn, or one nested in it, contains a delete.
 pub fn deletes(txn: &pb::TxnRequest) -> bool {
     use pb::request_op::Request;
     txn.success
@@ -142,9 +140,9 @@ pub fn deletes(txn: &pb::TxnRequest) -> bool {
         })
 }
 
-/// Changes what makes etcd 3.7.4 panic in the middle of a txn, with the entry in its log for good: a put with
-/// `ignore_value` or `ignore_lease` whose key an earlier operation of the same txn deleted. The check for duplicates
-/// lets that through when the delete is "from the key on": it takes the end `\0` as that byte, below which no key is.
+/// Avoids a panic in etcd 3.7.4 that leaves the offending entry in its WAL: a put with `ignore_value` or `ignore_lease`
+/// of a key that the same txn deleted earlier. etcd's duplicate-key check misses this for a from-key delete, because it
+/// treats the range end `\0` as a literal byte, which makes the range empty.
 pub fn avoid_panics(txn: &mut pb::TxnRequest) {
     if deletes(txn) {
         forbid_ignoring(txn);
