@@ -23,12 +23,21 @@ pub const MEMBERSHIP_MAX_BYTES: usize = 4096;
 pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 /// A dictionary of several samples drops its oldest bytes beyond this, so that the window still reaches all of it.
 pub const DICTIONARY_TARGET_BYTES: usize = 48 << 10;
-/// Total size of a store's dictionaries, which are all in memory; each counts at least the second size.
-pub const DICTIONARIES_BYTES_MAX: usize = 16 << 20;
-pub const DICTIONARY_MIN_CHARGE_BYTES: usize = 16 << 10;
-/// Key classes that the encoder tracks, and the longest key prefix that names one.
+/// Memory for a store's dictionaries where no memory budget applies, as in an offline restore.
+pub const DICTIONARIES_BYTES: usize = 64 << 20;
+/// Longest key prefix that names a class or a family. Part of the file format.
+pub const DICTIONARY_NAME_BYTES_MAX: usize = 255;
+/// Bytes of one read when the dictionaries are loaded at startup.
+pub const DICTIONARY_READ_BYTES: usize = 256 << 10;
+/// Key classes that the encoder tracks.
 pub const CLASSES_MAX: usize = 128;
-pub const CLASS_BYTES_MAX: usize = 255;
+/// Shorter values use only their class's dictionary.
+pub const FAMILY_VALUE_BYTES_MIN: usize = 2 << 10;
+/// Families whose candidate dictionaries the encoder keeps, and the longest backoff of one, in values.
+pub const FAMILY_CANDIDATES_MAX: usize = 128;
+pub const FAMILY_BACKOFF_MAX: u32 = 128;
+/// A family gives up its dictionary after this many values in a row that are unlike it.
+pub const FAMILY_POOR_RUN: u32 = 8;
 /// Values that a candidate dictionary is tried on, and how much smaller they must get for it to be adopted.
 pub const TRIAL_VALUES: usize = 16;
 pub const TRIAL_GAIN_PERCENT: usize = 8;

@@ -106,6 +106,8 @@ pub struct MemoryUse {
     pub cache: CacheUse,
     /// The resident set of pages, which all cores read.
     pub resident: CacheUse,
+    /// Compression dictionaries.
+    pub dictionaries: CacheUse,
     /// The limit of each share.
     pub limits: Memory,
 }
@@ -113,6 +115,12 @@ pub struct MemoryUse {
 impl MemoryUse {
     /// Everything together. A leader counts its proposals twice, since they are entries too.
     pub fn total(&self) -> usize {
-        self.window + self.entries + self.proposals + self.index + self.cache.bytes + self.resident.bytes
+        self.window
+            + self.entries
+            + self.proposals
+            + self.index
+            + self.cache.bytes
+            + self.resident.bytes
+            + self.dictionaries.bytes
     }
 }

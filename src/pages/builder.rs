@@ -131,8 +131,7 @@ impl Builder {
             return self.push_leaf_entry(None, out, |entries| node::encode_leaf_entry(entries, key, head, None));
         };
         let length = payload.len() as u32;
-        // Only records come in order of their keys for good, so only theirs share extents.
-        if self.tree != TreeId::Records || payload.len() > EXTENT_PACK_BYTES / 2 {
+        if !self.tree.shares_extents() || payload.len() > EXTENT_PACK_BYTES / 2 {
             self.close_group(out)?;
             let outside = Outside {
                 extent: out.extent(payload)?,

@@ -4,13 +4,36 @@
 //! drops or moves values without decoding them. Dictionaries are stored in a tree of their own, are always in memory,
 //! and are deleted with the last record that uses them.
 
+mod class;
 mod dictionaries;
 mod encoder;
+mod family;
 mod lz4;
+mod table;
 mod writer;
 
 pub(super) use dictionaries::{Dictionaries, NO_DICTIONARY};
 pub(super) use encoder::Encoder;
 pub(super) use lz4::{EXPANSION_MAX, decompress};
+pub(super) use table::DictionaryTable;
 pub(super) use writer::ValueWriter;
 pub use writer::{CompressedValues, CompressionJob};
+
+/// How a store writes large values. Both formats are always read.
+#[derive(Clone, Copy, Debug)]
+pub struct CompressionOptions {
+    /// Whether large values are written in format 2.
+    pub is_enabled: bool,
+    /// No dictionary is added once the store's dictionaries take this much memory.
+    pub dictionary_bytes: usize,
+}
+
+impl CompressionOptions {
+    /// With the default limit for dictionaries.
+    pub fn enabled(is_enabled: bool) -> CompressionOptions {
+        CompressionOptions {
+            is_enabled,
+            dictionary_bytes: crate::limits::pages::DICTIONARIES_BYTES,
+        }
+    }
+}

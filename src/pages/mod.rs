@@ -36,7 +36,7 @@ mod thin;
 pub use boot::{BootScan, Decoded, LeafBatch};
 pub use cache::{CacheUse, PageCache};
 pub use changes::{Records, TreeUpdates};
-pub use compression::{CompressedValues, CompressionJob};
+pub use compression::{CompressedValues, CompressionJob, CompressionOptions};
 pub use failure::{Aborted, CutError, StoreFailure};
 pub use meta::is_page_file;
 pub use migration::Migration;

@@ -41,6 +41,12 @@ pub enum TreeId {
 pub(super) const TREE_COUNT: usize = 8;
 
 impl TreeId {
+    /// Whether values of this tree share extents. That is safe only if no entry with an extent is ever inserted between
+    /// two others: the entries of an extent must stay consecutive.
+    pub(super) fn shares_extents(self) -> bool {
+        matches!(self, TreeId::Records | TreeId::Dictionaries)
+    }
+
     /// The trees that hold the owner's state, in the order in which a checkpoint writes them.
     pub const ALL: [TreeId; 7] = [
         TreeId::Records,

@@ -296,7 +296,7 @@ impl Rewriter {
         }
         for plan in &mut plans {
             let bytes = plan.extent.pages as usize * PAGE_BYTES;
-            let shared = self.tree == TreeId::Records && bytes <= EXTENT_PACK_BYTES;
+            let shared = self.tree.shares_extents() && bytes <= EXTENT_PACK_BYTES;
             plan.fate = if plan.live == 0 {
                 Fate::Drop
             } else if plan.migrates
@@ -361,7 +361,7 @@ impl Rewriter {
             } else if self.tree == TreeId::Records
                 && let Some(dictionary) = parse(&entry).and_then(|parsed| parsed.dictionary)
             {
-                out.values.dictionaries.release(dictionary);
+                out.values.release(dictionary);
             }
         }
         for plan in leaf.plans.iter().filter(|plan| plan.fate != Fate::Keep) {

@@ -11,7 +11,7 @@ pub(super) mod space;
 
 use super::cache::{CacheUse, PageCache};
 use super::changes::Records;
-use super::compression::{CompressionJob, Encoder};
+use super::compression::{CompressionJob, CompressionOptions, DictionaryTable, Encoder};
 use super::failure::StoreFailure;
 use super::free::FreeSpace;
 use super::meta::{self, Chosen, FORMAT_PLAIN, Meta};
@@ -46,8 +46,8 @@ pub struct Options {
     pub boot_reads: usize,
     /// Leaves in one batch of that scan.
     pub boot_leaves: usize,
-    /// Whether large values are written in format 2. Both formats are always read.
-    pub compression: bool,
+    /// How large values are written.
+    pub compression: CompressionOptions,
     /// Capacity of the resident set in bytes.
     pub resident_bytes: usize,
 }
@@ -62,7 +62,7 @@ impl Options {
             cache_bytes: WRITER_CACHE_BYTES,
             boot_reads: BOOT_READS,
             boot_leaves: BOOT_LEAVES,
-            compression: true,
+            compression: CompressionOptions::enabled(true),
             resident_bytes: 0,
         }
     }
@@ -118,6 +118,7 @@ pub struct PageStore {
     pub(super) root: Root,
     /// The format of the newest commit.
     pub(super) format: u32,
+    pub(super) dictionaries: DictionaryTable,
     /// `None` while compression is off, and while a job or a checkpoint has it.
     pub(super) encoder: Option<Box<Encoder>>,
     pub(super) meta_slot: usize,
@@ -181,13 +182,7 @@ impl PageStore {
             .map_err(fail)?;
         }
         let (chosen, page) = read_metas(disk, file, path)?;
-        let Chosen {
-            meta,
-            slot,
-            older,
-            next_generation,
-            note,
-        } = chosen;
+        let (meta, slot) = (&chosen.meta, chosen.slot);
         let needed = u64::from(meta.last_page() + 1) * PAGE_BYTES as u64;
         if length < needed {
             return Err(StoreFailure::Cut {
@@ -196,7 +191,7 @@ impl PageStore {
                 needed,
             });
         }
-        let mut space = read_free_list(disk, file, path, &meta)?;
+        let mut space = read_free_list(disk, file, path, meta)?;
         fit_length(&mut space, length).map_err(|needed| StoreFailure::Cut {
             path: path.to_path_buf(),
             length,
@@ -204,16 +199,34 @@ impl PageStore {
         })?;
         space.reserve = options.reserve_pages;
         space.limit = u32::try_from(options.limit_bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX);
-        let dictionaries = dictionaries::read(disk, file, path, &meta)?;
+        let dictionaries = dictionaries::read(disk, file, path, meta)?;
         write_meta(disk, file, slot, page).map_err(fail)?;
-        let encoder = options.compression.then(|| Box::new(Encoder::new(&dictionaries)));
+        Ok(PageStore::new(file, path, options, chosen, space, dictionaries))
+    }
+
+    fn new(
+        file: FileId,
+        path: &Path,
+        options: Options,
+        Chosen {
+            meta,
+            slot,
+            older,
+            next_generation,
+            note,
+        }: Chosen,
+        space: FreeSpace,
+        dictionaries: DictionaryTable,
+    ) -> PageStore {
+        let (stored, compression) = (dictionaries.dictionaries.clone(), options.compression);
+        let encoder = (compression.is_enabled).then(|| Box::new(Encoder::new(&stored, compression.dictionary_bytes)));
         let resident = Arc::new(ResidentSet::new(options.resident_bytes));
         let root = Root::new(
             meta.generation,
             meta.trees,
             meta.fields,
             space.used_bytes(),
-            dictionaries,
+            stored,
             resident,
         );
         assert!(!options.tokens.is_empty(), "the store needs a token");
@@ -229,6 +242,7 @@ impl PageStore {
             space,
             root,
             format: meta.format,
+            dictionaries,
             encoder,
             meta_slot: slot,
             older_generation: older.as_ref().map_or(0, |older| older.generation),
@@ -246,7 +260,7 @@ impl PageStore {
         };
         store.publish(0);
         store.note_sizes();
-        Ok(store)
+        store
     }
 
     /// The newest durable commit.
@@ -280,6 +294,15 @@ impl PageStore {
         self.root.inner.resident.usage()
     }
 
+    /// The memory of the compression dictionaries, and its limit.
+    pub fn dictionary_use(&self) -> CacheUse {
+        CacheUse {
+            bytes: self.dictionaries.dictionaries.bytes(),
+            capacity: self.options.compression.dictionary_bytes,
+            ..CacheUse::default()
+        }
+    }
+
     /// The format version of the newest commit.
     pub fn format(&self) -> u32 {
         self.format
@@ -287,7 +310,7 @@ impl PageStore {
 
     /// Whether large values are written in format 2.
     pub fn compresses(&self) -> bool {
-        self.options.compression
+        self.options.compression.is_enabled
     }
 
     /// A job that compresses `records` ahead of the next checkpoint, whose cut must get the result. `None` while

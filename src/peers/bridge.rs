@@ -2,7 +2,7 @@
 
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::{PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND};
-use crate::pages::Root;
+use crate::pages::{CompressionOptions, Root};
 use crate::peers::messages::{FromPeers, SnapshotDecision, StagingResult, ToPeers};
 use crate::peers::transport::counters::Counters;
 use crate::peers::transport::identity::LocalMember;
@@ -40,8 +40,8 @@ struct LogCoreLink {
     backlog: RefCell<VecDeque<FromPeers>>,
     /// Where snapshots are received.
     directory: PathBuf,
-    /// Whether their values are compressed on import.
-    compression: bool,
+    /// How their values are compressed on import.
+    compression: CompressionOptions,
     /// Only one snapshot is received at a time.
     receiving: Cell<bool>,
     decision_state: Cell<DecisionState>,
@@ -193,7 +193,7 @@ impl PeerBridge {
         counters: Arc<Counters>,
         mailboxes: PeerMailboxes,
         page_file: &Path,
-        compression: bool,
+        compression: CompressionOptions,
     ) -> PeerBridge {
         let link = Rc::new(LogCoreLink {
             events: RefCell::new(mailboxes.events),

@@ -82,8 +82,12 @@ impl SnapshotReceiver {
     }
 
     /// Imports the complete snapshot into a durable page file named [`RECEIVED_FILE`]. Also returns the snapshot's size
-    /// in bytes. `compression` is `--value-compression`.
-    pub fn finish<D: Disk>(mut self, disk: &mut D, compression: bool) -> Result<(ReceivedSnapshot, u64), String> {
+    /// in bytes.
+    pub fn finish<D: Disk>(
+        mut self,
+        disk: &mut D,
+        compression: pages::CompressionOptions,
+    ) -> Result<(ReceivedSnapshot, u64), String> {
         if let Err(error) = self.close(disk) {
             self.abandon(disk);
             return Err(error.to_string());
@@ -132,7 +136,11 @@ impl SnapshotReceiver {
 }
 
 /// Imports the received database into a page file.
-fn import_database<D: Disk>(disk: &mut D, directory: &Path, compression: bool) -> Result<Imported, String> {
+fn import_database<D: Disk>(
+    disk: &mut D,
+    directory: &Path,
+    compression: pages::CompressionOptions,
+) -> Result<Imported, String> {
     let options = pages::Options {
         compression,
         ..pages::Options::new(0..limits::pages::OPERATIONS as u64)

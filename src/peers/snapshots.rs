@@ -8,7 +8,7 @@
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
 use crate::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES};
-use crate::pages::{PageAddress, PageCache, ReadFailure, Root};
+use crate::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure, Root};
 use crate::peers::messages::{ReceivedSnapshot, StagingResult};
 use crate::peers::snapshot_receiver::{self, SnapshotReceiver};
 use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
@@ -171,7 +171,7 @@ impl SnapshotSource for SnapshotSender {
 /// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
 pub async fn receive(
     directory: PathBuf,
-    compression: bool,
+    compression: CompressionOptions,
     message: Message,
     mut body: SnapshotBody,
 ) -> Result<(ReceivedSnapshot, u64), String> {

@@ -6,6 +6,7 @@ use crate::limits::{
     PAGE_CACHE_BYTES_MIN, PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, Memory};
+use crate::pages::CompressionOptions;
 use crate::reactor::cgroup;
 
 /// The shares of `--memory-budget`, in bytes. They add up to at most the budget, unless a share is raised to fit the
@@ -20,6 +21,8 @@ pub struct Budget {
     pub page_caches: usize,
     /// The resident set of pages, which all cores share.
     pub resident_pages: usize,
+    /// Compression dictionaries.
+    pub dictionaries: usize,
     /// Unsent responses, across all serve cores.
     pub answers: usize,
     /// Partially received requests, across all serve cores.
@@ -31,6 +34,14 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// How the page store writes large values.
+    pub fn compression(&self, config: &Config) -> CompressionOptions {
+        CompressionOptions {
+            is_enabled: config.value_compression,
+            dictionary_bytes: self.dictionaries,
+        }
+    }
+
     /// The configured budget, or by default half of the available memory.
     pub fn of(config: &Config) -> Budget {
         let total = match config.memory_budget {
@@ -72,7 +83,8 @@ impl Budget {
             total,
             log_core,
             page_caches,
-            resident_pages: for_pages - page_caches,
+            resident_pages: for_pages - page_caches - for_pages / 8,
+            dictionaries: for_pages / 8,
             answers: share(2).max(message),
             requests: share(1).max(message),
             reads: share(4).max(message.saturating_mul(2)),
@@ -116,6 +128,7 @@ mod tests {
             log_core.index_max,
             budget.page_caches,
             budget.resident_pages,
+            budget.dictionaries,
             budget.answers,
             budget.requests,
             budget.reads,
@@ -139,10 +152,10 @@ mod tests {
             let budget = Budget::shares(total, REQUEST, quota);
             (budget.page_caches >> 20, budget.resident_pages >> 20)
         };
-        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), (10, 10));
+        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), (10, 7));
         // 6144 MiB, less watch keys (192), the window (96) and unstored changes (512).
-        assert_eq!(mebibytes(12 << 30, Some(2 << 30)), (1336, 4008));
-        assert_eq!(mebibytes(12 << 30, None), (1024, 4320));
+        assert_eq!(mebibytes(12 << 30, Some(2 << 30)), (1336, 3340));
+        assert_eq!(mebibytes(12 << 30, None), (1024, 3652));
     }
 
     #[test]

@@ -27,6 +27,7 @@ use crate::limits::{
 use crate::log_core::boot::directory::PAGE_FILE;
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::mvcc::readers::Readers;
+use crate::pages::CompressionOptions;
 use crate::peers::bridge::{PeerBridge, PeerMailboxes};
 use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMember;
@@ -82,7 +83,7 @@ struct ServeCoreInit {
     settings: Settings,
     net: net::Options,
     page_file: PathBuf,
-    value_compression: bool,
+    compression: CompressionOptions,
     cache_bytes: usize,
     store: Arc<Store>,
     readers: Readers,
@@ -174,7 +175,7 @@ impl Cores {
                 token_keys: jwt::open(&config.access.tokens)?,
                 net: net.clone(),
                 page_file: config.data_directory.join("member").join("snap").join(PAGE_FILE),
-                value_compression: config.value_compression,
+                compression: budget.compression(config),
                 cache_bytes: budget.page_caches / roles.serve.len(),
                 store: member.store.clone(),
                 readers: readers.clone(),
@@ -274,7 +275,7 @@ impl ServeCoreInit {
         serve::spawn(api::read::version_eviction::run(connections.clone()));
         let waiter = BellWaiter::new(&self.bell);
         let peers = self.peers.map(|(local, mailboxes)| {
-            let peers = PeerBridge::start(local, counters, mailboxes, &self.page_file, self.value_compression);
+            let peers = PeerBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
             connections.with(|core, _| api::hash::compaction::enable(core));
             connections.with(|core, _| api::read::preload::spawn(core));
             serve::spawn(api::peers::versions::monitor(connections.clone()));

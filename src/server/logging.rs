@@ -87,6 +87,7 @@ pub fn log_resources(roles: &Roles, budget: &Budget) {
         index = log_core.index_max,
         "page-caches" = budget.page_caches,
         "resident-pages" = budget.resident_pages,
+        dictionaries = budget.dictionaries,
         "watch-keys" = budget.watch_keys,
         "log-core-page-caches" = 2 * log_core.cache,
         proposals = log_core.pending_max,

@@ -451,7 +451,7 @@ fn page_options(config: &Config, budget: &Budget, decoders: usize) -> pages::Opt
         cache_bytes: budget.log_core.cache,
         reserve_pages: budget.log_core.reserve_pages(),
         boot_leaves: budget.log_core.boot_leaves(decoders),
-        compression: config.value_compression,
+        compression: budget.compression(config),
         resident_bytes: budget.resident_pages,
         limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
         ..pages::Options::new(1000..1000 + crate::limits::pages::OPERATIONS as u64)

@@ -253,6 +253,7 @@ impl LogCore {
             index: space::index_bytes(&self.state),
             cache: store.cache_use() + self.loader.cache_use(),
             resident: store.resident_use(),
+            dictionaries: store.dictionary_use(),
             limits: self.checkpoints.memory(),
         }
     }

@@ -52,11 +52,6 @@ impl Compression {
         self.job = Job::Done(result);
     }
 
-    /// About how many bytes of values are still in format 1 and will be compressed.
-    pub fn migration_bytes(&self) -> usize {
-        self.migration.bytes()
-    }
-
     /// Takes the format-1 values that startup found.
     pub fn begin_migration(&mut self, migration: Migration, store: &PageStore) {
         if store.compresses() && !migration.is_empty() {

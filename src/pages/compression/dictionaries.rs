@@ -1,39 +1,37 @@
-//! The dictionaries of one commit with their reference counts, and their encoding in the dictionary tree.
+//! The dictionaries of one commit, as its readers see them.
 
-use crate::limits::pages::{DICTIONARIES_BYTES_MAX, DICTIONARY_BYTES_MAX};
-use crate::pages::changes::TreeUpdates;
-use crate::pages::codec::{take, take_u8, take_u64};
+use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The id in a record whose value was compressed by itself.
 pub const NO_DICTIONARY: u32 = 0;
-/// The last byte of a key in the tree. The count has its own entry because it changes with most checkpoints.
-const CONTENT: u8 = 0;
-const COUNT: u8 = 1;
+/// Consecutive ids that share a chunk.
+const CHUNK_IDS: u32 = 256;
+/// Memory of a dictionary beside its name and content.
+const OVERHEAD_BYTES: usize = 256;
 
-/// Sample values that later values of the same key class are compressed against.
+/// Sample values that later values with the same key prefix are compressed against.
 #[derive(Clone)]
 pub struct Dictionary {
     pub id: u32,
-    /// The key prefix that it was built for.
-    pub class: Arc<[u8]>,
+    /// The key prefix that it was built for: a class or a family.
+    pub name: Arc<[u8]>,
     pub content: Arc<[u8]>,
 }
 
-#[derive(Clone)]
-struct Entry {
-    dictionary: Dictionary,
-    /// Records that use it.
-    references: u64,
+impl Dictionary {
+    /// The memory that it takes.
+    pub fn bytes(&self) -> usize {
+        self.name.len() + self.content.len() + OVERHEAD_BYTES
+    }
 }
 
-/// Dictionaries by id.
+/// Dictionaries by id. A clone shares the chunks, so a commit copies only those that it changes.
 #[derive(Clone, Default)]
-pub struct Dictionaries(BTreeMap<u32, Entry>);
-
-fn key(id: u32, part: u8) -> Vec<u8> {
-    [&id.to_be_bytes()[..], &[part]].concat()
+pub struct Dictionaries {
+    chunks: BTreeMap<u32, Arc<FxHashMap<u32, Dictionary>>>,
+    bytes: usize,
 }
 
 impl Dictionaries {
@@ -41,77 +39,36 @@ impl Dictionaries {
     pub fn content(&self, id: u32) -> Option<&[u8]> {
         match id {
             NO_DICTIONARY => Some(&[]),
-            _ => Some(&self.0.get(&id)?.dictionary.content),
+            _ => Some(&self.chunks.get(&(id / CHUNK_IDS))?.get(&id)?.content),
         }
     }
 
     /// All dictionaries, oldest first.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Dictionary> {
-        self.0.values().map(|entry| &entry.dictionary)
+    pub fn sorted(&self) -> Vec<&Dictionary> {
+        let mut all: Vec<_> = self.chunks.values().flat_map(|chunk| chunk.values()).collect();
+        all.sort_unstable_by_key(|dictionary| dictionary.id);
+        all
     }
 
-    /// The reference counts by id.
-    pub fn references(&self) -> BTreeMap<u32, u64> {
-        self.0.iter().map(|(id, entry)| (*id, entry.references)).collect()
+    /// The memory that they take.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    /// Counts a new record that uses `dictionary`.
-    pub fn acquire(&mut self, dictionary: &Dictionary) {
-        let entry = self.0.entry(dictionary.id).or_insert_with(|| Entry {
-            dictionary: dictionary.clone(),
-            references: 0,
-        });
-        entry.references = entry.references.saturating_add(1);
+    /// Adds a dictionary with a new id.
+    pub fn insert(&mut self, dictionary: Dictionary) {
+        self.bytes += dictionary.bytes();
+        let chunk = self.chunks.entry(dictionary.id / CHUNK_IDS).or_default();
+        Arc::make_mut(chunk).insert(dictionary.id, dictionary);
     }
 
-    /// Counts the deletion of a record that used dictionary `id`.
-    pub fn release(&mut self, id: u32) {
-        if let Some(entry) = self.0.get_mut(&id) {
-            entry.references = entry.references.saturating_sub(1);
+    pub fn remove(&mut self, id: u32) -> Option<Dictionary> {
+        let chunk = Arc::make_mut(self.chunks.get_mut(&(id / CHUNK_IDS))?);
+        let dictionary = chunk.remove(&id)?;
+        if chunk.is_empty() {
+            self.chunks.remove(&(id / CHUNK_IDS));
         }
-    }
-
-    /// Drops unused dictionaries, and returns the updates that turn the tree of `stored` into the tree of `self`.
-    pub fn finish(&mut self, stored: &Dictionaries) -> TreeUpdates {
-        self.0.retain(|_, entry| entry.references > 0);
-        let mut updates = TreeUpdates::new();
-        for id in stored.0.keys().filter(|id| !self.0.contains_key(id)) {
-            updates.extend([(key(*id, CONTENT), None), (key(*id, COUNT), None)]);
-        }
-        for (id, entry) in &self.0 {
-            let before = stored.0.get(id).map(|entry| entry.references);
-            if before.is_none() {
-                let Dictionary { class, content, .. } = &entry.dictionary;
-                let value = [&[class.len() as u8][..], class, content].concat();
-                updates.insert(key(*id, CONTENT), Some(value.into()));
-            }
-            if before != Some(entry.references) {
-                updates.insert(key(*id, COUNT), Some(entry.references.to_le_bytes().to_vec().into()));
-            }
-        }
-        updates
-    }
-
-    /// Adds an entry of the tree; entries come in key order. `None` if it is malformed.
-    pub fn load(&mut self, key: &[u8], mut value: &[u8]) -> Option<()> {
-        let (id, part) = key.split_first_chunk::<4>()?;
-        let id = u32::from_be_bytes(*id);
-        match part {
-            [CONTENT] if id != NO_DICTIONARY => {
-                let class_length = take_u8(&mut value)?;
-                let class = take(&mut value, usize::from(class_length))?.into();
-                let bytes: usize = self.iter().map(|dictionary| dictionary.content.len()).sum();
-                if value.len() > DICTIONARY_BYTES_MAX || bytes > 2 * DICTIONARIES_BYTES_MAX {
-                    return None;
-                }
-                let content = value.into();
-                // Without a count entry the dictionary is kept forever, which is safe.
-                let (dictionary, references) = (Dictionary { id, class, content }, u64::MAX);
-                self.0.insert(id, Entry { dictionary, references });
-            }
-            [COUNT] => self.0.get_mut(&id)?.references = take_u64(&mut value)?,
-            _ => return None,
-        }
-        Some(())
+        self.bytes -= dictionary.bytes();
+        Some(dictionary)
     }
 }

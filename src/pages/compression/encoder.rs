@@ -1,16 +1,11 @@
-//! Compresses values, and builds a dictionary for each key class from the values that it sees.
-//!
-//! From time to time a class runs a trial: its dictionary plus the current value is the candidate, and the next few
-//! values are compressed against both. The candidate replaces the dictionary if it saves enough. Trials become rarer
-//! as the class ages, so their cost vanishes while the dictionary still follows a slow change of the values.
+//! Compresses each value against the dictionary of its key's family, or else of its class, and adopts new dictionaries.
 
-use super::dictionaries::{Dictionaries, Dictionary};
-use super::lz4::{Compressor, PreparedDictionary};
-use crate::limits::pages::{
-    CLASS_BYTES_MAX, CLASSES_MAX, DICTIONARIES_BYTES_MAX, DICTIONARY_BYTES_MAX, DICTIONARY_MIN_CHARGE_BYTES,
-    DICTIONARY_TARGET_BYTES, INCOMPRESSIBLE_PROBE_INTERVAL, INCOMPRESSIBLE_RUN, TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX,
-    TRIAL_INTERVAL_MIN, TRIAL_VALUES, WRITE_BYTES,
-};
+use super::class::{Class, class_of};
+use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
+use super::family::{Candidates, family_of};
+use super::lz4::{Base, Compressor};
+use super::table::{NewDictionaries, encode_content};
+use crate::limits::pages::{CLASSES_MAX, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES};
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -19,144 +14,202 @@ use std::sync::Arc;
 pub struct EncodedValue {
     /// CRC-32C of the original value.
     pub checksum: u32,
-    /// The LZ4 block and its dictionary. `None` if the value is stored as it is.
-    pub compressed: Option<(Bytes, Option<Dictionary>)>,
+    /// The LZ4 block and the id of its dictionary. `None` if the value is stored as it is.
+    pub compressed: Option<(Bytes, u32)>,
 }
 
-/// The key's first two path segments, such as `/registry/pods/`: keys that share them have similar values.
-fn class_of(key: &[u8]) -> &[u8] {
-    let key = &key[..key.len().min(CLASS_BYTES_MAX)];
-    let last_slash = memchr::memchr_iter(b'/', key).filter(|at| *at > 0).take(2).last();
-    last_slash.map_or(&[], |at| &key[..=at])
+/// A dictionary can outlive the record that it was sampled from, which a deleted Kubernetes Secret must not.
+fn may_sample(class: &[u8], value: &[u8]) -> bool {
+    value.len() <= DICTIONARY_BYTES_MAX && !class.ends_with(b"secrets/")
 }
 
-/// A dictionary can outlive the records that it was sampled from, which a deleted Kubernetes Secret must not.
-fn may_sample(class: &[u8]) -> bool {
-    !class.ends_with(b"secrets/")
+/// The dictionary that new values of a class or family use.
+struct Current {
+    dictionary: Dictionary,
+    /// Consecutive values of a family that it compressed poorly.
+    poor: u32,
 }
 
-/// What a dictionary counts against [`DICTIONARIES_BYTES_MAX`].
-fn charge(content: &[u8]) -> usize {
-    content.len().max(DICTIONARY_MIN_CHARGE_BYTES)
+/// The dictionaries in use, and the limit on all of them.
+struct Registry {
+    current: HashMap<Arc<[u8]>, Current>,
+    /// Adopted since the last commit.
+    new: NewDictionaries,
+    /// Memory of the stored and the new dictionaries.
+    bytes: usize,
+    bytes_max: usize,
+    /// `None` once the ids are used up.
+    next_id: Option<u32>,
 }
 
-struct Trial {
-    candidate: PreparedDictionary,
-    values: usize,
-    /// Total size of these values with the current dictionary, and with the candidate.
-    current_bytes: usize,
-    candidate_bytes: usize,
-}
+impl Registry {
+    fn select(&mut self, dictionary: Dictionary) {
+        (self.current).insert(dictionary.name.clone(), Current { dictionary, poor: 0 });
+    }
 
-struct Class {
-    dictionary: Option<(Dictionary, PreparedDictionary)>,
-    trial: Option<Trial>,
-    /// Values between two trials, and until the next one.
-    interval: usize,
-    until_trial: usize,
-    /// Consecutive values that did not compress.
-    failures: u64,
-    last_used: u64,
-}
-
-impl Class {
-    fn new(stored: Option<&Dictionary>) -> Class {
-        // A stored dictionary has been through the early trials.
-        let interval = stored.map_or(TRIAL_INTERVAL_MIN, |_| TRIAL_INTERVAL_MAX / 64);
-        Class {
-            dictionary: stored.map(|stored| (stored.clone(), PreparedDictionary::new(stored.content.clone()))),
-            trial: None,
-            interval,
-            until_trial: interval,
-            failures: 0,
-            last_used: 0,
+    /// Makes `content` the dictionary of `name`, if there is memory for it.
+    fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, compressor: &mut Compressor) -> Option<Dictionary> {
+        let id = self.next_id?;
+        // The last eighth is kept for classes that have no dictionary yet.
+        let is_first = class_of(name) == name && !self.current.contains_key(name);
+        let limit = self.bytes_max - if is_first { 0 } else { self.bytes_max / 8 };
+        let name = name.into();
+        let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
+        if self.bytes + dictionary.bytes() > limit || !compressor.compress(&dictionary.content, Base::None, &mut block)
+        {
+            return None;
         }
+        self.bytes += dictionary.bytes();
+        self.next_id = id.checked_add(1);
+        (self.new).insert(id, (dictionary.clone(), encode_content(&dictionary, &block)));
+        self.select(dictionary.clone());
+        Some(dictionary)
     }
 
-    /// Whether the class holds encrypted or compressed values, and this one is not probed.
-    fn skips(&self) -> bool {
-        self.failures >= INCOMPRESSIBLE_RUN && !self.failures.is_multiple_of(INCOMPRESSIBLE_PROBE_INTERVAL)
-    }
-
-    fn begin_trial(&mut self, value: &[u8]) {
-        let current = self.dictionary.as_ref().map_or(&[][..], |(stored, _)| &stored.content);
-        let kept = current.len().min(DICTIONARY_TARGET_BYTES.saturating_sub(value.len()));
-        self.trial = Some(Trial {
-            candidate: PreparedDictionary::new([&current[current.len() - kept..], value].concat().into()),
-            values: 0,
-            current_bytes: 0,
-            candidate_bytes: 0,
-        });
-    }
-
-    /// Ends a trial that has seen enough values. Returns its candidate if that is better and pays for its own size.
-    fn finish_trial(&mut self) -> Option<PreparedDictionary> {
-        let trial = self.trial.take_if(|trial| trial.values >= TRIAL_VALUES)?;
-        self.interval = (2 * self.interval).min(TRIAL_INTERVAL_MAX);
-        self.until_trial = self.interval;
-        let saved = trial.current_bytes.saturating_sub(trial.candidate_bytes);
-        let is_better = saved * 100 >= trial.current_bytes * TRIAL_GAIN_PERCENT;
-        let pays = saved * self.interval.max(TRIAL_VALUES) / TRIAL_VALUES >= trial.candidate.content().len();
-        (is_better && pays).then_some(trial.candidate)
+    fn has_space(&self, bytes: usize) -> bool {
+        self.bytes + bytes <= self.bytes_max - self.bytes_max / 8
     }
 }
 
 /// See the module's description.
 pub struct Encoder {
     compressor: Compressor,
+    registry: Registry,
     classes: HashMap<Box<[u8]>, Class>,
-    /// The dictionaries of the newest commit.
-    stored: Dictionaries,
-    /// Their size, with that of the dictionaries adopted since.
-    charged_bytes: usize,
-    /// `None` once the ids are used up.
-    next_id: Option<u32>,
+    candidates: Candidates,
     values: u64,
     block: Vec<u8>,
-    trial_block: Vec<u8>,
     /// Blocks share allocations.
     arena: BytesMut,
 }
 
 impl Encoder {
-    /// An encoder for a store whose newest commit has these dictionaries.
-    pub fn new(stored: &Dictionaries) -> Encoder {
-        let mut encoder = Encoder {
+    /// An encoder for a store whose newest commit has these dictionaries. It adopts no more than fit in `bytes_max`.
+    pub fn new(stored: &Dictionaries, bytes_max: usize) -> Encoder {
+        let sorted = stored.sorted();
+        let mut registry = Registry {
+            current: HashMap::new(),
+            new: NewDictionaries::new(),
+            bytes: stored.bytes(),
+            bytes_max,
+            next_id: sorted.last().map_or(NO_DICTIONARY, |newest| newest.id).checked_add(1),
+        };
+        sorted
+            .into_iter()
+            .for_each(|dictionary| registry.select(dictionary.clone()));
+        Encoder {
             compressor: Compressor::new(),
+            registry,
             classes: HashMap::new(),
-            stored: Dictionaries::default(),
-            charged_bytes: 0,
-            next_id: stored.iter().next_back().map_or(0, |newest| newest.id).checked_add(1),
+            candidates: Candidates::default(),
             values: 0,
             block: Vec::new(),
-            trial_block: Vec::new(),
             arena: BytesMut::new(),
-        };
-        encoder.committed(stored);
-        encoder
+        }
     }
 
-    /// Follows a commit. A dictionary that it deleted is not used again: it may hold deleted data.
-    pub fn committed(&mut self, stored: &Dictionaries) {
-        for class in self.classes.values_mut() {
-            let is_deleted = |(dictionary, _): &(Dictionary, _)| stored.content(dictionary.id).is_none();
-            if class.dictionary.as_ref().is_some_and(is_deleted) {
-                *class = Class::new(None);
+    /// The dictionaries adopted since the last commit.
+    pub fn new_dictionaries(&self) -> &NewDictionaries {
+        &self.registry.new
+    }
+
+    /// Follows a commit. Dictionaries that it deleted or did not need are never used again, and neither are the
+    /// candidates: they may hold deleted data.
+    pub fn committed(&mut self, stored: &Dictionaries, deleted: Vec<Dictionary>) {
+        let new = std::mem::take(&mut self.registry.new).into_values();
+        let unused = (new.map(|(dictionary, _)| dictionary)).filter(|new| stored.content(new.id).is_none());
+        for Dictionary { id, name, .. } in unused.chain(deleted) {
+            if (self.registry.current.get(&name)).is_some_and(|current| current.dictionary.id == id) {
+                self.registry.current.remove(&name);
+            }
+            if self.classes.get(&*name).is_some_and(|class| class.base().0 == id) {
+                self.classes.remove(&*name);
             }
         }
-        self.stored = stored.clone();
-        self.charged_bytes = stored.iter().map(|dictionary| charge(&dictionary.content)).sum();
-        (self.block, self.arena) = Default::default();
+        self.registry.bytes = stored.bytes();
+        (self.candidates, self.block, self.arena) = Default::default();
     }
 
     /// Encodes the value of a record with this key.
     pub fn encode(&mut self, key: &[u8], value: &[u8]) -> EncodedValue {
-        let name = class_of(key);
-        self.add_class(name);
-        EncodedValue {
-            checksum: crc32c::crc32c(value),
-            compressed: self.compress(name, value),
+        let checksum = crc32c::crc32c(value);
+        let compressed = self.compress(key, value).map(|dictionary| {
+            if self.arena.capacity() < self.block.len() {
+                self.arena = BytesMut::with_capacity(self.block.len().max(WRITE_BYTES));
+            }
+            self.arena.extend_from_slice(&self.block);
+            (self.arena.split().freeze(), dictionary)
+        });
+        EncodedValue { checksum, compressed }
+    }
+
+    /// Compresses into `block`, and returns the id of the dictionary. `None` if the value does not shrink enough.
+    fn compress(&mut self, key: &[u8], value: &[u8]) -> Option<u32> {
+        let class = class_of(key);
+        let family = family_of(key).filter(|_| value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample(class, value));
+        if let Some(id) = family.and_then(|family| self.compress_in_family(family, value)) {
+            return Some(id);
         }
+        let id = self.compress_in_class(class, value)?;
+        let is_wanted = |family: &&[u8]| !self.registry.current.contains_key(*family);
+        let family = family
+            .filter(is_wanted)
+            .filter(|_| self.registry.has_space(value.len()));
+        let adopted = family.and_then(|family| {
+            let content = (self.candidates).observe(family, value, self.block.len(), &mut self.compressor)?;
+            self.adopt(family, content, value)
+        });
+        Some(adopted.map_or(id, |dictionary| dictionary.id))
+    }
+
+    /// `None` if the family has no dictionary, or this value is unlike it.
+    fn compress_in_family(&mut self, family: &[u8], value: &[u8]) -> Option<u32> {
+        let current = self.registry.current.get_mut(family)?;
+        let (id, sample_bytes) = (current.dictionary.id, current.dictionary.content.len());
+        let base = Base::Content(&current.dictionary.content);
+        self.compressor.compress(value, base, &mut self.block).then_some(())?;
+        if 3 * self.block.len() > value.len() {
+            current.poor += 1;
+            if current.poor >= FAMILY_POOR_RUN {
+                self.registry.current.remove(family);
+            }
+            return None;
+        }
+        current.poor = 0;
+        // Objects gain fields as they age, and the first sample of a family is a young one.
+        let has_grown = 8 * self.block.len() > value.len() && 4 * value.len() > 5 * sample_bytes;
+        let adopted = has_grown.then(|| self.adopt(family, value.into(), value)).flatten();
+        Some(adopted.map_or(id, |dictionary| dictionary.id))
+    }
+
+    fn compress_in_class(&mut self, name: &[u8], value: &[u8]) -> Option<u32> {
+        self.add_class(name);
+        let class = self.classes.get_mut(name)?;
+        self.values += 1;
+        class.last_used = self.values;
+        let (id, base) = class.base();
+        let shrinks = !class.skips()
+            && self.compressor.compress(value, base, &mut self.block)
+            && self.block.len() <= value.len() - value.len() / 8;
+        class.failures = if shrinks { 0 } else { class.failures + 1 };
+        if !shrinks || !may_sample(name, value) {
+            return shrinks.then_some(id);
+        }
+        let content = class.observe(value, self.block.len(), &mut self.compressor);
+        let Some(adopted) = content.and_then(|content| self.adopt(name, content, value)) else {
+            return Some(id);
+        };
+        self.classes.get_mut(name)?.set_dictionary(&adopted);
+        Some(adopted.id)
+    }
+
+    /// Adopts a dictionary, and makes `block` the block of `value` for it, so that a record uses it from the start.
+    fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, value: &[u8]) -> Option<Dictionary> {
+        let mut block = Vec::new();
+        (self.compressor.compress(value, Base::Content(&content), &mut block)).then_some(())?;
+        let dictionary = self.registry.adopt(name, content, &mut self.compressor)?;
+        self.block = block;
+        Some(dictionary)
     }
 
     fn add_class(&mut self, name: &[u8]) {
@@ -169,90 +222,7 @@ impl Encoder {
                 self.classes.remove(&oldest);
             }
         }
-        let stored = self.stored.iter().rfind(|dictionary| *dictionary.class == *name);
-        self.classes.insert(name.into(), Class::new(stored));
-    }
-
-    fn compress(&mut self, name: &[u8], value: &[u8]) -> Option<(Bytes, Option<Dictionary>)> {
-        let class = self.classes.get_mut(name)?;
-        self.values += 1;
-        class.last_used = self.values;
-        let current = class.dictionary.as_ref().map(|(_, prepared)| prepared);
-        let shrinks = !class.skips()
-            && self.compressor.compress(value, current, &mut self.block)
-            && self.block.len() <= value.len() - value.len() / 8;
-        if !shrinks {
-            class.failures += 1;
-            return None;
-        }
-        class.failures = 0;
-        if value.len() <= DICTIONARY_BYTES_MAX && may_sample(name) {
-            self.run_trial(name, value);
-        }
-        if self.arena.capacity() < self.block.len() {
-            self.arena = BytesMut::with_capacity(self.block.len().max(WRITE_BYTES));
-        }
-        self.arena.extend_from_slice(&self.block);
-        let dictionary = self.classes.get(name)?.dictionary.as_ref();
-        Some((
-            self.arena.split().freeze(),
-            dictionary.map(|(stored, _)| stored.clone()),
-        ))
-    }
-
-    /// Advances the class's trial by `value`. If the candidate is adopted, `block` becomes the value's block for it.
-    fn run_trial(&mut self, name: &[u8], value: &[u8]) {
-        let Some(class) = self.classes.get_mut(name) else {
-            return;
-        };
-        let Some(trial) = &mut class.trial else {
-            class.until_trial = class.until_trial.saturating_sub(1);
-            if class.until_trial == 0 {
-                class.begin_trial(value);
-            }
-            return;
-        };
-        if !(self.compressor).compress(value, Some(&trial.candidate), &mut self.trial_block) {
-            return;
-        }
-        trial.values += 1;
-        trial.current_bytes += self.block.len();
-        trial.candidate_bytes += self.trial_block.len();
-        let (Some(candidate), Some(id)) = (class.finish_trial(), self.next_id) else {
-            return;
-        };
-        // Half of the limit is kept for classes that have no dictionary yet.
-        let limit = DICTIONARIES_BYTES_MAX / if class.dictionary.is_some() { 2 } else { 1 };
-        let content = candidate.content().clone();
-        if self.charged_bytes + charge(&content) > limit {
-            return;
-        }
-        self.charged_bytes += charge(&content);
-        self.next_id = id.checked_add(1);
-        let class_name = Arc::from(name);
-        class.dictionary = Some((
-            Dictionary {
-                id,
-                class: class_name,
-                content,
-            },
-            candidate,
-        ));
-        std::mem::swap(&mut self.block, &mut self.trial_block);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_class_is_the_first_two_path_segments() {
-        assert_eq!(class_of(b"/registry/pods/default/web-1"), b"/registry/pods/");
-        assert_eq!(class_of(b"registry/pods/web-1"), b"registry/pods/");
-        assert_eq!(class_of(b"/config/web"), b"/config/");
-        assert_eq!(class_of(b"/web"), b"");
-        assert_eq!(class_of(b""), b"");
-        assert_eq!(class_of(&[&[b'a'; 300][..], b"/b/c"].concat()), b"");
+        let current = self.registry.current.get(name).map(|current| &current.dictionary);
+        self.classes.insert(name.into(), Class::new(current));
     }
 }

@@ -7,12 +7,15 @@ use std::sync::Arc;
 
 /// An LZ4 block expands by less than this factor.
 pub const EXPANSION_MAX: usize = 256;
+/// A block refers back at most this far.
+const WINDOW_BYTES: usize = 64 << 10;
 /// On Kubernetes objects, level 4 takes a quarter less CPU than level 1 and writes a tenth more.
 const ACCELERATION: c_int = 4;
 
 // Stable functions of liblz4 1.10, which `lz4-sys` links but does not declare.
 unsafe extern "C" {
     fn LZ4_resetStream_fast(stream: *mut LZ4StreamEncode);
+    fn LZ4_loadDict(stream: *mut LZ4StreamEncode, dictionary: *const c_char, length: c_int) -> c_int;
     fn LZ4_loadDictSlow(stream: *mut LZ4StreamEncode, dictionary: *const c_char, length: c_int) -> c_int;
     fn LZ4_attach_dictionary(stream: *mut LZ4StreamEncode, dictionary: *const LZ4StreamEncode);
     fn LZ4_compress_fast_continue(
@@ -74,16 +77,37 @@ impl PreparedDictionary {
     }
 }
 
+/// What a block is compressed against.
+#[derive(Clone, Copy)]
+pub enum Base<'a> {
+    None,
+    Prepared(&'a PreparedDictionary),
+    /// A dictionary that is hashed for this block alone, which takes about 3 µs for 10 KB.
+    Content(&'a [u8]),
+}
+
 /// Compresses independent blocks.
-pub struct Compressor(Stream);
+pub struct Compressor {
+    stream: Stream,
+    scratch: Vec<u8>,
+}
 
 impl Compressor {
     pub fn new() -> Compressor {
-        Compressor(Stream::new())
+        let (stream, scratch) = (Stream::new(), Vec::new());
+        Compressor { stream, scratch }
+    }
+
+    /// The length of the block for `input`.
+    pub fn measure(&mut self, input: &[u8], base: Base<'_>) -> usize {
+        let mut block = std::mem::take(&mut self.scratch);
+        let is_valid = self.compress(input, base, &mut block);
+        self.scratch = block;
+        if is_valid { self.scratch.len() } else { input.len() }
     }
 
     /// Replaces the content of `output` by the block for `input`. Returns false if `input` is too long for LZ4.
-    pub fn compress(&mut self, input: &[u8], dictionary: Option<&PreparedDictionary>, output: &mut Vec<u8>) -> bool {
+    pub fn compress(&mut self, input: &[u8], base: Base<'_>, output: &mut Vec<u8>) -> bool {
         output.clear();
         let Ok(length) = c_int::try_from(input.len()) else {
             return false;
@@ -94,13 +118,19 @@ impl Compressor {
             return false;
         }
         output.reserve(bound as usize);
-        let stream = self.0.0.as_ptr();
-        let table = dictionary.map_or(std::ptr::null_mut(), |dictionary| dictionary.table.0.as_ptr());
+        let stream = self.stream.0.as_ptr();
         // SAFETY: the reset drops the stream's pointers to the previous input and dictionary. The current ones outlive
         // the call, and `output` has a capacity of `bound` bytes, of which the call initializes `written`.
         unsafe {
             LZ4_resetStream_fast(stream);
-            LZ4_attach_dictionary(stream, table);
+            match base {
+                Base::None => LZ4_attach_dictionary(stream, std::ptr::null()),
+                Base::Prepared(dictionary) => LZ4_attach_dictionary(stream, dictionary.table.0.as_ptr()),
+                Base::Content(content) => {
+                    let window = &content[content.len().saturating_sub(WINDOW_BYTES)..];
+                    LZ4_loadDict(stream, window.as_ptr().cast(), window.len() as c_int);
+                }
+            }
             let (from, to) = (input.as_ptr().cast(), output.as_mut_ptr().cast());
             let written = LZ4_compress_fast_continue(stream, from, to, length, bound, ACCELERATION);
             output.set_len(written.max(0) as usize);
@@ -142,13 +172,14 @@ mod tests {
         #[test]
         fn blocks_are_independent_of_earlier_ones(
             dictionary in text(3000),
-            inputs in prop::collection::vec((text(9000), any::<bool>()), 1..5),
+            inputs in prop::collection::vec((text(9000), 0..3usize), 1..5),
         ) {
             let prepared = PreparedDictionary::new(dictionary.clone().into());
             let (mut compressor, mut block) = (Compressor::new(), Vec::new());
-            for (input, with_dictionary) in inputs {
-                prop_assert!(compressor.compress(&input, with_dictionary.then_some(&prepared), &mut block));
-                let dictionary = if with_dictionary { &dictionary[..] } else { &[] };
+            for (input, kind) in inputs {
+                let base = [Base::None, Base::Prepared(&prepared), Base::Content(&dictionary)][kind];
+                prop_assert!(compressor.compress(&input, base, &mut block));
+                let dictionary = if kind > 0 { &dictionary[..] } else { &[] };
                 let mut output = vec![0; input.len() + 1];
                 prop_assert!(!decompress(&block, dictionary, &mut output), "a wrong length is an error");
                 prop_assert!(decompress(&block, dictionary, &mut output[..input.len()]));
@@ -160,7 +191,7 @@ mod tests {
     #[test]
     fn zeros_stay_within_the_expansion_bound() {
         let mut block = Vec::new();
-        assert!(Compressor::new().compress(&vec![0; 8 << 20], None, &mut block));
+        assert!(Compressor::new().compress(&vec![0; 8 << 20], Base::None, &mut block));
         assert!(block.len() * EXPANSION_MAX >= 8 << 20);
     }
 }

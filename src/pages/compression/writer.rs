@@ -1,9 +1,9 @@
 //! Encodes the records of one checkpoint, with values that were compressed on another thread where there are any.
 
-use super::dictionaries::{Dictionaries, NO_DICTIONARY};
 use super::encoder::{EncodedValue, Encoder};
+use super::table::{DictionaryTable, NewDictionaries, ReferenceChanges};
 use crate::limits::pages::INLINE_VALUE_MAX_BYTES;
-use crate::pages::changes::Records;
+use crate::pages::changes::{Records, TreeUpdates};
 use crate::pages::record::{NewRecord, RecordId, ValueForm};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -43,8 +43,7 @@ pub struct ValueWriter {
     pub encoder: Option<Box<Encoder>>,
     /// Values that are already compressed, in record order.
     ready: VecDeque<(RecordId, EncodedValue)>,
-    /// The dictionaries of the commit that is being built.
-    pub dictionaries: Dictionaries,
+    references: ReferenceChanges,
     /// Whether a record in format 2 was written.
     pub has_encoded: bool,
     /// Bytes of values compressed by the checkpoint itself.
@@ -54,7 +53,7 @@ pub struct ValueWriter {
 }
 
 impl ValueWriter {
-    pub fn new(encoder: Option<Box<Encoder>>, job: Option<CompressedValues>, dictionaries: Dictionaries) -> Self {
+    pub fn new(encoder: Option<Box<Encoder>>, job: Option<CompressedValues>) -> ValueWriter {
         let (encoder, ready) = match job {
             Some(job) => (Some(job.encoder), job.values),
             None => (encoder, VecDeque::new()),
@@ -62,7 +61,7 @@ impl ValueWriter {
         ValueWriter {
             encoder,
             ready,
-            dictionaries,
+            references: ReferenceChanges::new(),
             has_encoded: false,
             compressed_bytes: 0,
             appended_bytes: 0,
@@ -93,16 +92,37 @@ impl ValueWriter {
         self.write(record, value, head)
     }
 
+    /// Counts the deletion of a record that used this dictionary.
+    pub fn release(&mut self, dictionary: u32) {
+        *self.references.entry(dictionary).or_default() -= 1;
+    }
+
+    /// The updates of the dictionary tree, once all records are written.
+    pub fn dictionary_updates(&self, table: &DictionaryTable) -> TreeUpdates {
+        table.updates(&self.references, self.new_dictionaries())
+    }
+
+    /// Brings `table` and the encoder up to the commit of this checkpoint, and returns the encoder.
+    pub fn committed(mut self, table: &mut DictionaryTable) -> Option<Box<Encoder>> {
+        let deleted = table.commit(&self.references, self.new_dictionaries());
+        self.encoder.as_mut()?.committed(&table.dictionaries, deleted);
+        self.encoder
+    }
+
+    fn new_dictionaries(&self) -> &NewDictionaries {
+        static NONE: NewDictionaries = NewDictionaries::new();
+        self.encoder
+            .as_ref()
+            .map_or(&NONE, |encoder| encoder.new_dictionaries())
+    }
+
     fn write(&mut self, record: &NewRecord, value: EncodedValue, head: &mut Vec<u8>) -> Option<Bytes> {
         self.has_encoded = true;
         let checksum = value.checksum;
         let Some((block, dictionary)) = value.compressed else {
             return record.encode(ValueForm::Checksummed { checksum }, &record.value, head);
         };
-        let dictionary = dictionary.map_or(NO_DICTIONARY, |dictionary| {
-            self.dictionaries.acquire(&dictionary);
-            dictionary.id
-        });
+        *self.references.entry(dictionary).or_default() += 1;
         record.encode(ValueForm::Compressed { checksum, dictionary }, &block, head)
     }
 }

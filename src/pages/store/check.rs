@@ -129,7 +129,7 @@ impl Walk<'_> {
         self.references.remove(&NO_DICTIONARY);
         self.report.dictionaries = self.references.len() as u64;
         match tree.root {
-            Some(root) if self.references != self.store.root.inner.dictionaries.references() => {
+            Some(root) if self.references != self.store.dictionaries.references => {
                 let address = root.address(TreeId::Dictionaries as u8, tree.height - 1);
                 Err(self.failure(address.corrupt("the dictionaries' reference counts differ from the records")))
             }

@@ -12,7 +12,7 @@ use crate::limits::pages::{
 };
 use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
-use crate::pages::compression::{CompressedValues, Dictionaries, ValueWriter};
+use crate::pages::compression::{CompressedValues, DictionaryTable, ValueWriter};
 use crate::pages::failure::{Aborted, CutError, StoreFailure};
 use crate::pages::free::{Batch, Cursor, FreeSpace};
 use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
@@ -208,7 +208,7 @@ impl Checkpoint {
     }
 
     /// Does one unit of work on the trees.
-    fn unit(&mut self, cache: &mut PageCache, stored: &Dictionaries) {
+    fn unit(&mut self, cache: &mut PageCache, stored: &DictionaryTable) {
         let limit_bytes = u64::from(self.out.space.limit) * PAGE_BYTES as u64;
         match self.rewriter.advance(cache, &mut self.out) {
             Ok(None) => {}
@@ -216,7 +216,7 @@ impl Checkpoint {
                 self.remaining_deletes.append(&mut self.rewriter.remaining);
                 self.trees[self.rewriter.tree() as usize] = root;
                 if self.rewriter.tree() == TreeId::Records {
-                    let updates = self.out.values.dictionaries.finish(stored);
+                    let updates = self.out.values.dictionary_updates(stored);
                     self.updates.insert(TreeId::Dictionaries, updates);
                 }
                 match next_tree(&self.rewriter, &mut self.updates, &self.trees) {
@@ -282,11 +282,7 @@ impl PageStore {
             (false, false) => DELETE_PAGES,
         };
         let journal = self.space.journal(cut.urgent, below);
-        let values = ValueWriter::new(
-            self.encoder.take(),
-            cut.compressed,
-            self.root.inner.dictionaries.clone(),
-        );
+        let values = ValueWriter::new(self.encoder.take(), cut.compressed);
         let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
         let mut out = Output::new(self.next_generation, space, journal, values, resident);
         if let Some(below) = below {
@@ -410,7 +406,7 @@ impl PageStore {
                     }
                 }
                 Phase::Trees if checkpoint.reads == 0 && checkpoint.wanted.is_empty() => {
-                    checkpoint.unit(&mut self.cache, &self.root.inner.dictionaries)
+                    checkpoint.unit(&mut self.cache, &self.dictionaries)
                 }
                 Phase::FreeList => {
                     let limit_bytes = u64::from(checkpoint.out.space.limit) * PAGE_BYTES as u64;
@@ -599,14 +595,9 @@ impl PageStore {
         self.older_generation = self.root.generation();
         self.older_applied_index = self.root.fields().applied_index;
         self.format = self.format_after(&out);
-        let ValueWriter {
-            mut encoder,
-            appended_bytes,
-            dictionaries,
-            ..
-        } = out.values;
-        encoder.iter_mut().for_each(|encoder| encoder.committed(&dictionaries));
-        self.encoder = encoder;
+        self.is_write_heavy = out.values.appended_bytes >= PUNCH_SKIP_BYTES;
+        self.encoder = out.values.committed(&mut self.dictionaries);
+        let dictionaries = self.dictionaries.dictionaries.clone();
         out.freed
             .iter()
             .for_each(|freed| out.resident.remove(freed.start, freed.length));
@@ -628,7 +619,6 @@ impl PageStore {
         self.free_list = Some(free_list);
         self.publish(now_ms);
         self.note_sizes();
-        self.is_write_heavy = appended_bytes >= PUNCH_SKIP_BYTES;
         self.begin_space_return(false);
         let written_bytes = (u64::from(out.pages_written) + 1) * PAGE_BYTES as u64;
         Progress::Committed(Commit {

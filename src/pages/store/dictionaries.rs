@@ -1,9 +1,10 @@
 //! Reads the dictionary tree when the file is opened.
 
+use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, FileId};
-use crate::limits::pages::WRITER_CACHE_BYTES_MIN;
+use crate::limits::pages::{DICTIONARY_READ_BYTES, WRITER_CACHE_BYTES_MIN};
 use crate::pages::cache::PageCache;
-use crate::pages::compression::Dictionaries;
+use crate::pages::compression::{Dictionaries, DictionaryTable};
 use crate::pages::failure::StoreFailure;
 use crate::pages::meta::Meta;
 use crate::pages::page::{Corrupt, ReadFailure, TreeId};
@@ -14,8 +15,13 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) fn read(disk: &mut dyn Disk, file: FileId, path: &Path, meta: &Meta) -> Result<Dictionaries, StoreFailure> {
-    let mut dictionaries = Dictionaries::default();
+pub(super) fn read(
+    disk: &mut dyn Disk,
+    file: FileId,
+    path: &Path,
+    meta: &Meta,
+) -> Result<DictionaryTable, StoreFailure> {
+    let mut dictionaries = DictionaryTable::default();
     let tree = meta.trees[TreeId::Dictionaries as usize];
     let Some(top) = tree.root else {
         return Ok(dictionaries);
@@ -37,21 +43,27 @@ pub(super) fn read(disk: &mut dyn Disk, file: FileId, path: &Path, meta: &Meta) 
         TreeScan::new(TreeId::Dictionaries, b""),
         PageCache::new(WRITER_CACHE_BYTES_MIN),
     );
+    // Extents that one checkpoint wrote are consecutive, so most misses are served from the last read.
+    let (mut start, mut buffer, mut filled) = (0, AlignedBuffer::zeroed(0), 0);
     loop {
         let load = |key: &[u8], value: &[u8]| match dictionaries.load(key, value) {
             Some(()) => ControlFlow::Continue(()),
             None => ControlFlow::Break(()),
         };
         match scan.step(&root, &mut cache, usize::MAX, load) {
-            Ok(Scanned::End) => return Ok(dictionaries),
+            Ok(Scanned::End) if dictionaries.is_complete() => return Ok(dictionaries),
             Err(ReadFailure::Missing(address)) => {
-                let read = disk.read(file, address.offset(), address.length());
-                let doing = "reading its compression dictionaries";
-                let (buffer, length) = read.map_err(|source| StoreFailure::Disk { doing, source })?;
-                cache.insert(&address, &buffer[..length]).map_err(corrupt)?;
+                let offset = address.offset();
+                if offset < start || offset + address.length() as u64 > start + filled as u64 {
+                    let read = disk.read(file, offset, address.length().max(DICTIONARY_READ_BYTES));
+                    let doing = "reading its compression dictionaries";
+                    (buffer, filled) = read.map_err(|source| StoreFailure::Disk { doing, source })?;
+                    start = offset;
+                }
+                (cache.insert(&address, &buffer[(offset - start) as usize..filled])).map_err(corrupt)?;
             }
             Err(ReadFailure::Corrupt(source)) => return Err(corrupt(source)),
-            Ok(Scanned::More) | Err(ReadFailure::Expired { .. }) => {
+            Ok(_) | Err(ReadFailure::Expired { .. }) => {
                 let address = top.address(TreeId::Dictionaries as u8, tree.height - 1);
                 return Err(corrupt(address.corrupt("a compression dictionary is malformed")));
             }

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 fn compressing() -> Options {
     Options {
-        compression: true,
+        compression: CompressionOptions::enabled(true),
         ..options()
     }
 }
@@ -120,6 +120,39 @@ fn a_dictionary_is_deleted_with_its_last_record_and_never_used_again() {
     let check = setup.commit(&deleting(101..102, &setup.model));
     assert_eq!((check.dictionaries, check.nodes, check.extents), (0, 0, 0));
     assert_eq!(setup.commit(&pods(102..104)).dictionaries, 0);
+}
+
+/// Ten pods each of `families` ReplicaSets, which have nothing in common.
+fn replicas(first: i64, families: i64) -> Batch {
+    let mut batch = batch(first..first + 10 * families, "pods", |_| Bytes::new());
+    for (nth, record) in batch.records.iter_mut().enumerate() {
+        record.key = format!("/registry/pods/shop/web{}-{nth}", nth / 10).into();
+        record.value = object(nth as u64 / 10, record.id.main as u64, 10_000);
+    }
+    batch
+}
+
+#[test]
+fn each_family_gets_a_dictionary_that_a_restart_keeps() {
+    let mut setup = Setup::new(compressing());
+    let check = setup.commit(&replicas(2, 300));
+    assert!((300..310).contains(&check.dictionaries), "{check:?}");
+    let before = setup.store.size_in_use();
+    assert!(before < 3000 * 10_000 / 4, "{before}");
+    setup.reopen(compressing());
+    assert_eq!(setup.commit(&replicas(3002, 300)).dictionaries, check.dictionaries);
+    assert!(setup.store.size_in_use() - before < 3000 * 10_000 / 8);
+    let both = (2..6002).filter(|main| (main - 2) / 10 % 3 != 0);
+    assert!(setup.commit(&deleting(both, &setup.model)).dictionaries < 110);
+}
+
+#[test]
+fn dictionaries_stay_within_their_limit() {
+    let mut options = compressing();
+    options.compression.dictionary_bytes = 100_000;
+    let mut setup = Setup::new(options);
+    assert_eq!(setup.commit(&replicas(2, 30)).compressed, 300);
+    assert!((50_000..=100_000).contains(&setup.store.dictionary_use().bytes));
 }
 
 #[test]

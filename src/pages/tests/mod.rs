@@ -70,7 +70,7 @@ impl Model {
 pub(super) fn options() -> Options {
     Options {
         reserve_pages: 0,
-        compression: false,
+        compression: CompressionOptions::enabled(false),
         ..Options::new(100..132)
     }
 }

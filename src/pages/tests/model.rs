@@ -21,9 +21,9 @@ pub(in super::super) fn random_batch(rng: &mut StdRng, model: &Model, size: usiz
             } else {
                 LENGTHS[rng.random_range(0..8)]
             };
-            let mut new = record(main, &format!("key-{}", rng.random_range(0..500)), length);
+            let mut new = record(main, &format!("key-{}-{}", main % 7, rng.random_range(0..500)), length);
             if rng.random_bool(0.7) {
-                new.value = object(style as u64, rng.random(), length);
+                new.value = object(style as u64 + main as u64 % 7 / 4, rng.random(), length);
             }
             new.id.sub = sub;
             new.lease = if rng.random_bool(0.2) { rng.random() } else { 0 };
@@ -68,7 +68,10 @@ pub(in super::super) fn random_batch(rng: &mut StdRng, model: &Model, size: usiz
 
 pub(super) fn random_options(rng: &mut StdRng) -> Options {
     Options {
-        compression: rng.random_bool(0.7),
+        compression: CompressionOptions {
+            is_enabled: rng.random_bool(0.7),
+            dictionary_bytes: [0, 40_000, 64 << 20][rng.random_range(0..3)],
+        },
         resident_bytes: [0, 256 << 10, 64 << 20][rng.random_range(0..3)],
         ..options()
     }

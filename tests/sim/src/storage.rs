@@ -29,7 +29,7 @@ impl Storage {
 
     /// Draws the options of the next lifetime.
     pub fn configure(&mut self, boot: &mut Boot) {
-        boot.pages.compression = !self.is_plain && self.random.below(3) > 0;
+        boot.pages.compression.is_enabled = !self.is_plain && self.random.below(3) > 0;
         let is_resident = !self.is_plain && self.random.below(3) > 0;
         boot.pages.resident_bytes = if is_resident { self.resident_bytes } else { 0 };
     }

@@ -112,6 +112,7 @@ impl Swarm {
         boot.replica.catchup_entries = self.catchup_entries;
         boot.replica.wal.segment_bytes = 8 * MIB;
         boot.replica.wal.max_wals = boot.replica.wal.max_wals.pow(2);
+        boot.pages.compression.dictionary_bytes = self.budget.dictionaries;
         boot.pages.resident_bytes = self.budget.resident_pages;
         boot.pages.cache_bytes = memory.cache;
         boot.pages.boot_leaves = memory.boot_leaves(boot.decoders);

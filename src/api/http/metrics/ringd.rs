@@ -139,7 +139,7 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
 }
 
 /// The shares of the log core. The window's limit includes the records that are not checkpointed yet.
-fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 6] {
+fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 7] {
     let (limits, CacheUse { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;
     [
@@ -153,6 +153,12 @@ fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 6] {
             "resident-pages",
             memory.resident.bytes as u64,
             memory.resident.capacity as u64,
+        ),
+        (
+            name,
+            "dictionaries",
+            memory.dictionaries.bytes as u64,
+            memory.dictionaries.capacity as u64,
         ),
     ]
 }

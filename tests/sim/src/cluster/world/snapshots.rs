@@ -325,7 +325,7 @@ impl World {
         let (to, left) = (transfer.message.to, self.operations_until_crash());
         let receiver = self.members.get_mut(&to).expect("the member is up");
         let mut aside = receiver.disk.helper(left);
-        let finished = incoming.finish(&mut aside, true);
+        let finished = incoming.finish(&mut aside, ringd::pages::CompressionOptions::enabled(true));
         if aside.is_dead() {
             self.crash(to);
             return self.fails();

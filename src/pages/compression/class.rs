@@ -1,0 +1,124 @@
+//! Key classes, such as all pods: each has one dictionary of several samples, which is improved by trials.
+//!
+//! In a trial the dictionary plus the current value is the candidate, and the next few values are compressed against
+//! both. Trials become rarer as the class ages, so their cost vanishes while the dictionary still follows a slow change
+//! of the values.
+
+use super::dictionaries::{Dictionary, NO_DICTIONARY};
+use super::lz4::{Base, Compressor, PreparedDictionary};
+use crate::limits::pages::{
+    DICTIONARY_NAME_BYTES_MAX, DICTIONARY_TARGET_BYTES, INCOMPRESSIBLE_PROBE_INTERVAL, INCOMPRESSIBLE_RUN,
+    TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX, TRIAL_INTERVAL_MIN, TRIAL_VALUES,
+};
+use std::sync::Arc;
+
+/// The key's first two path segments, such as `/registry/pods/`.
+pub fn class_of(key: &[u8]) -> &[u8] {
+    let key = &key[..key.len().min(DICTIONARY_NAME_BYTES_MAX)];
+    let last_slash = memchr::memchr_iter(b'/', key).filter(|at| *at > 0).take(2).last();
+    last_slash.map_or(&[], |at| &key[..=at])
+}
+
+struct Trial {
+    candidate: PreparedDictionary,
+    values: usize,
+    /// Total size of these values with the current dictionary, and with the candidate.
+    current_bytes: usize,
+    candidate_bytes: usize,
+}
+
+/// The encoder's state for one class.
+pub struct Class {
+    dictionary: Option<(u32, PreparedDictionary)>,
+    trial: Option<Trial>,
+    /// Values between two trials, and until the next one.
+    interval: usize,
+    until_trial: usize,
+    /// Consecutive values that did not compress.
+    pub failures: u64,
+    pub last_used: u64,
+}
+
+impl Class {
+    pub fn new(dictionary: Option<&Dictionary>) -> Class {
+        // An existing dictionary has been through the early trials.
+        let interval = dictionary.map_or(TRIAL_INTERVAL_MIN, |_| TRIAL_INTERVAL_MAX / 64);
+        let mut class = Class {
+            dictionary: None,
+            trial: None,
+            interval,
+            until_trial: interval,
+            failures: 0,
+            last_used: 0,
+        };
+        dictionary
+            .into_iter()
+            .for_each(|dictionary| class.set_dictionary(dictionary));
+        class
+    }
+
+    pub fn set_dictionary(&mut self, dictionary: &Dictionary) {
+        self.dictionary = Some((dictionary.id, PreparedDictionary::new(dictionary.content.clone())));
+    }
+
+    /// The id of its dictionary, and what to compress against.
+    pub fn base(&self) -> (u32, Base<'_>) {
+        let prepared = self.dictionary.as_ref();
+        prepared.map_or((NO_DICTIONARY, Base::None), |(id, prepared)| {
+            (*id, Base::Prepared(prepared))
+        })
+    }
+
+    /// Whether the class holds encrypted or compressed values, and the next one is not probed.
+    pub fn skips(&self) -> bool {
+        self.failures >= INCOMPRESSIBLE_RUN && !self.failures.is_multiple_of(INCOMPRESSIBLE_PROBE_INTERVAL)
+    }
+
+    /// Advances the trials by `value`, which takes `block_bytes` with the current dictionary. Returns the content of a
+    /// new dictionary if one is better and pays for its own size.
+    pub fn observe(&mut self, value: &[u8], block_bytes: usize, compressor: &mut Compressor) -> Option<Arc<[u8]>> {
+        let Some(trial) = &mut self.trial else {
+            self.until_trial = self.until_trial.saturating_sub(1);
+            if self.until_trial == 0 {
+                self.begin_trial(value);
+            }
+            return None;
+        };
+        trial.candidate_bytes += compressor.measure(value, Base::Prepared(&trial.candidate));
+        trial.current_bytes += block_bytes;
+        trial.values += 1;
+        let trial = self.trial.take_if(|trial| trial.values >= TRIAL_VALUES)?;
+        self.interval = (2 * self.interval).min(TRIAL_INTERVAL_MAX);
+        self.until_trial = self.interval;
+        let saved = trial.current_bytes.saturating_sub(trial.candidate_bytes);
+        let is_better = saved * 100 >= trial.current_bytes * TRIAL_GAIN_PERCENT;
+        let pays = saved * self.interval.max(TRIAL_VALUES) / TRIAL_VALUES >= trial.candidate.content().len();
+        (is_better && pays).then(|| trial.candidate.content().clone())
+    }
+
+    fn begin_trial(&mut self, value: &[u8]) {
+        let current = (self.dictionary.as_ref()).map_or(&[][..], |(_, prepared)| prepared.content());
+        let kept = current.len().min(DICTIONARY_TARGET_BYTES.saturating_sub(value.len()));
+        self.trial = Some(Trial {
+            candidate: PreparedDictionary::new([&current[current.len() - kept..], value].concat().into()),
+            values: 0,
+            current_bytes: 0,
+            candidate_bytes: 0,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_is_the_first_two_path_segments() {
+        assert_eq!(class_of(b"/registry/pods/default/web-1"), b"/registry/pods/");
+        assert_eq!(class_of(b"registry/pods/web-1"), b"registry/pods/");
+        assert_eq!(class_of(b"/config/web"), b"/config/");
+        assert_eq!(class_of(b"/web"), b"");
+        assert_eq!(class_of(b""), b"");
+        assert_eq!(class_of(&[&[b'a'; 300][..], b"/b/c"].concat()), b"");
+    }
+}

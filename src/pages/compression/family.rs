@@ -1,0 +1,97 @@
+//! Key families, such as the pods of one ReplicaSet: their values are nearly equal, so one of them is the dictionary.
+//!
+//! A family's dictionary costs memory, so it has to earn it: a recent value is kept as a candidate, and is adopted once
+//! it would have saved about its own stored size over the class's dictionary.
+
+use super::class::class_of;
+use super::lz4::{Base, Compressor};
+use crate::limits::pages::{DICTIONARY_NAME_BYTES_MAX, FAMILY_BACKOFF_MAX, FAMILY_CANDIDATES_MAX};
+use indexmap::IndexMap;
+use std::sync::Arc;
+
+/// The key up to its last `-` or `/`, which Kubernetes' `generateName` makes common to siblings. `None` if that is only
+/// the key's class.
+pub fn family_of(key: &[u8]) -> Option<&[u8]> {
+    let key = &key[..key.len().min(DICTIONARY_NAME_BYTES_MAX)];
+    let family = &key[..=memchr::memrchr2(b'-', b'/', key)?];
+    (class_of(family) != family).then_some(family)
+}
+
+struct Candidate {
+    value: Arc<[u8]>,
+    /// Bytes that it would have saved so far.
+    saved: usize,
+    /// Values to skip after a trial that failed, and how many of them are left.
+    backoff: u32,
+    skips: u32,
+}
+
+/// Candidates of the families that have no dictionary, oldest first.
+#[derive(Default)]
+pub struct Candidates(IndexMap<Box<[u8]>, Candidate>);
+
+impl Candidates {
+    /// Tries the family's candidate on `value`, which takes `block_bytes` without it. Returns a candidate that has
+    /// earned its adoption.
+    pub fn observe(
+        &mut self,
+        family: &[u8],
+        value: &[u8],
+        block_bytes: usize,
+        compressor: &mut Compressor,
+    ) -> Option<Arc<[u8]>> {
+        let Some(candidate) = self.0.get_mut(family) else {
+            if self.0.len() >= FAMILY_CANDIDATES_MAX {
+                self.0.drain(..FAMILY_CANDIDATES_MAX / 4);
+            }
+            self.0.insert(family.into(), Candidate::new(value, 0));
+            return None;
+        };
+        if candidate.skips > 0 {
+            candidate.skips -= 1;
+            return None;
+        }
+        let trial_bytes = compressor.measure(value, Base::Content(&candidate.value));
+        if 2 * trial_bytes > block_bytes {
+            *candidate = Candidate::new(value, (2 * candidate.backoff + 1).min(FAMILY_BACKOFF_MAX));
+            return None;
+        }
+        candidate.saved += block_bytes - trial_bytes;
+        if candidate.saved < candidate.value.len() / 3 {
+            return None;
+        }
+        self.0.shift_remove(family).map(|candidate| candidate.value)
+    }
+}
+
+impl Candidate {
+    fn new(value: &[u8], backoff: u32) -> Candidate {
+        Candidate {
+            value: value.into(),
+            saved: 0,
+            backoff,
+            skips: backoff / 2,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_family_is_the_key_without_its_last_part() {
+        let family = |key: &'static str| family_of(key.as_bytes()).map(|name| str::from_utf8(name).unwrap());
+        assert_eq!(
+            family("/registry/pods/shop/web-5d5-x7k"),
+            Some("/registry/pods/shop/web-5d5-")
+        );
+        assert_eq!(
+            family("/registry/configmaps/my-shop/web"),
+            Some("/registry/configmaps/my-shop/")
+        );
+        assert_eq!(family("/registry/minions/worker-7"), Some("/registry/minions/worker-"));
+        assert_eq!(family("/registry/minions/alpha"), None);
+        assert_eq!(family("alpha"), None);
+    }
+}
