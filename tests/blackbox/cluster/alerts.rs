@@ -1,5 +1,5 @@
-//! Every alert of etcd's fires on ringd by the cause that it names, and not without it; and every panel of dashboards
-//! finds its series.
+//! Each of etcd's alerts fires on ringd when its cause is present, and not otherwise. Every dashboard panel finds its
+//! series.
 
 mod dashboards;
 mod rules;
@@ -21,13 +21,13 @@ use crate::support::{
     server::{Program, Server},
 };
 
-/// With a quota that no growth comes near, not even a checkpoint's between two scrapes, drawn out to hours.
+/// The quota is too large for any growth to reach, even a checkpoint between two scrapes extrapolated over hours.
 const FLAGS: [&str; 2] = ["--metrics=extensive", "--quota-backend-bytes=9000000000000000"];
-/// Longer than the time between two measurements of how long a peer takes to answer.
-const PROBED: Duration = Duration::from_millis(4500);
+/// Longer than the interval between two peer round-trip probes.
+const PROBE_WAIT: Duration = Duration::from_millis(4500);
 
-/// Expects that these alerts fire, and no others, by what happens in `cause`. It is tried again for a while: a machine
-/// with much else to do makes requests slow by itself.
+/// Expects `cause` to fire exactly these alerts. Retries for a while, because a loaded machine also slows requests
+/// down.
 async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -41,8 +41,8 @@ async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
     }
 }
 
-/// Puts `count` values of this size, all at once; how many were taken.
-async fn put_at_once(server: &Server, count: usize, size: usize) -> usize {
+/// Puts `count` values of `size` bytes concurrently, and returns how many puts succeeded.
+async fn put_concurrently(server: &Server, count: usize, size: usize) -> usize {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let puts = (0..count).map(|key| {
         let channel = channel.clone();
@@ -51,14 +51,14 @@ async fn put_at_once(server: &Server, count: usize, size: usize) -> usize {
             channel.call::<pb::PutResponse>(etcd::PUT, &put).await.is_ok()
         })
     });
-    let mut taken = 0;
+    let mut succeeded = 0;
     for put in puts.collect::<Vec<_>>() {
-        taken += usize::from(put.await.expect("no panic"));
+        succeeded += usize::from(put.await.expect("no panic"));
     }
-    taken
+    succeeded
 }
 
-/// Puts and reads small values, one after the other.
+/// Puts and reads small values sequentially.
 async fn work(server: &Server) {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     for key in 0..100 {
@@ -69,7 +69,7 @@ async fn work(server: &Server) {
 }
 
 #[test]
-fn of_members_and_their_leader() {
+fn leader_changes_and_member_loss_fire_alerts() {
     let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &FLAGS);
     cluster.found();
     cluster.wait();
@@ -80,7 +80,7 @@ fn of_members_and_their_leader() {
             }
         })
         .await;
-        expect(&cluster.members, &[], async || sleep(PROBED).await).await;
+        expect(&cluster.members, &[], async || sleep(PROBE_WAIT).await).await;
         Scrape::all(&cluster.members).iter().for_each(dashboards::expect_series);
         let changes = async || {
             for member in [0, 1, 2, 0, 1, 2] {
@@ -105,12 +105,12 @@ fn of_members_and_their_leader() {
         "etcdHighNumberOfFailedProposals",
     ]);
     block_on(expect(&cluster.members, &expected, async || {
-        assert_eq!(put_at_once(&cluster.members[2], 200, 1).await, 0);
+        assert_eq!(put_concurrently(&cluster.members[2], 200, 1).await, 0);
     }));
 }
 
 #[test]
-fn of_a_slow_network() {
+fn slow_network_fires_alerts() {
     let mut cluster = Cluster::unfounded(&[Program::subject(); 2], &FLAGS);
     let proxies = Proxies::between(&mut cluster);
     proxies.delay(Duration::from_millis(120));
@@ -119,13 +119,13 @@ fn of_a_slow_network() {
     cluster.wait();
     let expected = ["etcdGRPCRequestsSlow", "etcdMemberCommunicationSlow"];
     block_on(expect(&cluster.members, &expected, async || {
-        assert_eq!(put_at_once(&cluster.members[0], 3, 1).await, 3);
-        sleep(PROBED).await;
+        assert_eq!(put_concurrently(&cluster.members[0], 3, 1).await, 3);
+        sleep(PROBE_WAIT).await;
     }));
 }
 
-/// Stores enough for a checkpoint, and waits for that.
-async fn store(server: &Server) {
+/// Writes enough to trigger a checkpoint, and waits for it.
+async fn force_checkpoint(server: &Server) {
     let commits = || {
         let page = server.http_body("/metrics").expect("metrics");
         let name = "etcd_disk_backend_commit_duration_seconds_count ";
@@ -134,7 +134,7 @@ async fn store(server: &Server) {
     };
     let (before, deadline) = (commits(), Instant::now() + PATIENCE);
     for _ in 0..2 {
-        assert_eq!(put_at_once(server, 8, 200_000).await, 8);
+        assert_eq!(put_concurrently(server, 8, 200_000).await, 8);
     }
     while commits() == before {
         assert!(Instant::now() < deadline, "no checkpoint is made");
@@ -143,12 +143,12 @@ async fn store(server: &Server) {
 }
 
 #[test]
-fn of_a_slow_disk() {
+fn slow_disk_fires_alerts() {
     let Some(files) = PassThrough::mount() else { return };
     let flags = [&FLAGS[..], &["--cores=1", "--memory-budget=64MiB"]].concat();
     let members = [Server::start_in(files.path(), Program::subject(), &flags)];
     block_on(async {
-        expect(&members, &[], async || store(&members[0]).await).await;
+        expect(&members, &[], async || force_checkpoint(&members[0]).await).await;
         files.sync_for(Duration::from_millis(1200));
         let expected = [
             "etcdGRPCRequestsSlow",
@@ -156,16 +156,16 @@ fn of_a_slow_disk() {
             "etcdHighFsyncDurations 1",
             "etcdHighCommitDurations",
         ];
-        expect(&members, &expected, async || store(&members[0]).await).await;
+        expect(&members, &expected, async || force_checkpoint(&members[0]).await).await;
     });
     files.sync_for(Duration::ZERO);
     if members[0].program() == Program::Ringd {
-        assert_told(&members[0].log());
+        assert_slow_put_logged(&members[0].log());
     }
 }
 
-/// The log has a line about a slow put, with what etcd's has and where the time went, and without the value.
-fn assert_told(log: &str) {
+/// Checks the log line of a slow put: it has etcd's fields and a breakdown of the time, but not the value.
+fn assert_slow_put_logged(log: &str) {
     let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let mut slow = events.filter(|event| event["msg"] == "apply request took too long");
     let event = slow.next().expect("a line about a slow request");
@@ -194,8 +194,8 @@ async fn put_hundred(channel: &Channel, number: usize) -> Result<pb::TxnResponse
     channel.call(etcd::TXN, &txn).await
 }
 
-/// The alerts that fire, but for the one that a machine with much else to do brings about.
-fn fired_but_for_load(before: &[Scrape], members: &[Server]) -> Vec<&'static str> {
+/// The firing alerts, except the one that a loaded machine can cause by itself.
+fn firing_except_slow_requests(before: &[Scrape], members: &[Server]) -> Vec<&'static str> {
     let mut fired = firing(before, &Scrape::all(members));
     fired.retain(|name| *name != "etcdGRPCRequestsSlow");
     fired
@@ -215,7 +215,7 @@ async fn delete_all(channel: &Channel, prefix: &str) {
 }
 
 #[test]
-fn of_a_database_that_fills_its_quota() {
+fn exhausted_quota_fires_alerts() {
     let flags = ["--metrics=extensive", "--cores=1", "--quota-backend-bytes=16777216"];
     let members = [Server::start(Program::subject(), &flags)];
     block_on(async {
@@ -230,21 +230,21 @@ fn of_a_database_that_fills_its_quota() {
         while put_hundred(&channel, number).await.is_ok() {
             number += 1;
         }
-        assert_eq!(put_at_once(&members[0], 20, 1).await, 0);
+        assert_eq!(put_concurrently(&members[0], 20, 1).await, 0);
         let expected = [
             "etcdHighNumberOfFailedGRPCRequests 1",
             "etcdHighNumberOfFailedGRPCRequests 5",
             "etcdDatabaseQuotaLowSpace",
             "etcdExcessiveDatabaseGrowth",
         ];
-        assert_eq!(fired_but_for_load(&before, &members), expected);
+        assert_eq!(firing_except_slow_requests(&before, &members), expected);
         delete_all(&channel, "small/").await;
         expect(&members, &[], read).await;
     });
 }
 
 #[test]
-fn of_a_fragmented_database() {
+fn fragmented_database_fires_alert() {
     let flags = ["--cores=1", "--memory-budget=64MiB", "--unsafe-no-fsync"];
     let flags = [&FLAGS[..], &flags].concat();
     let members = [Server::start(Program::subject(), &flags)];
@@ -258,11 +258,11 @@ fn of_a_fragmented_database() {
             }
         }
         let before = Scrape::all(&members);
-        assert_eq!(fired_but_for_load(&before, &members), [""; 0]);
+        assert_eq!(firing_except_slow_requests(&before, &members), [""; 0]);
         delete_all(&channel, "gone/").await;
-        // The next checkpoint finds out what is free; later ones give it back.
-        store(&members[0]).await;
+        // The next checkpoint determines the free space; later ones reclaim it.
+        force_checkpoint(&members[0]).await;
         let expected = ["etcdDatabaseHighFragmentationRatio"];
-        assert_eq!(fired_but_for_load(&before, &members), expected);
+        assert_eq!(firing_except_slow_requests(&before, &members), expected);
     });
 }

@@ -1,41 +1,41 @@
-//! Clusters of three processes under load whose leader is killed, paused and cut off from the others, again and again,
-//! and whose members are replaced one by one: no acknowledged write is lost, no linearizable read is stale, no client
-//! sees a revision go back, watches see every event once, leases live as long as somebody keeps them alive and no
+//! Three-member clusters under load, whose leader is repeatedly killed, paused or partitioned, or whose members are
+//! replaced one by one. The guarantees checked: no acknowledged write is lost, no linearizable read is stale, no client
+//! sees a revision decrease, watches see every event exactly once, and leases live as long as they are renewed and no
 //! longer.
 //!
-//! By itself each fault comes once. `RINGD_FAULTS=50` has each come fifty times, best in a release build with
-//! `--nocapture`, which shows how long writes were refused. `RINGD_TEST_SUBJECT` does the same to three etcds.
+//! By default each fault is injected once. `RINGD_FAULTS=50` injects each fifty times, best in a release build with
+//! `--nocapture`, which shows how long writes were unavailable. `RINGD_TEST_SUBJECT` runs the same against etcd.
 
+mod bad_peers;
 mod clients;
 mod faults;
 mod history;
 mod replacement;
-mod stage;
-mod strangers;
+mod workload;
 
 use self::faults::Fault;
 use crate::support::number_from_environment;
 
-/// How often each fault comes.
+/// The variable that sets how often each fault is injected.
 const TIMES: &str = "RINGD_FAULTS";
 
 #[test]
-fn a_leader_killed_or_paused_costs_no_promise() {
+fn leader_kill_or_pause_keeps_guarantees() {
     faults::run(&[Fault::Killed, Fault::Paused], number_from_environment(TIMES, 1));
 }
 
 #[test]
-fn a_leader_cut_off_costs_no_promise() {
-    let cuts = [Fault::CutOff, Fault::Unheard, Fault::Deaf];
+fn leader_partition_keeps_guarantees() {
+    let cuts = [Fault::Partitioned, Fault::OutgoingDropped, Fault::IncomingDropped];
     faults::run(&cuts, number_from_environment(TIMES, 1));
 }
 
 #[test]
-fn replacing_every_member_costs_no_promise() {
+fn replacing_every_member_keeps_guarantees() {
     replacement::run();
 }
 
 #[test]
-fn peers_that_send_nonsense_or_nothing_cost_no_promise() {
-    strangers::run();
+fn misbehaving_or_silent_peers_keep_guarantees() {
+    bad_peers::run();
 }

@@ -1,4 +1,4 @@
-//! HashKV of compacted revisions is the same on all members of a cluster, of ringd and of etcd.
+//! HashKV at compacted revisions is the same on all members of a cluster, whether they run ringd or etcd.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::support::{
 
 const RINGD: Program = Program::Ringd;
 const ETCD: Program = Program::Reference;
-/// After which streams to a peer are given up, and more.
+/// Longer than the timeout after which silent peer streams are closed.
 const SILENCE: Duration = Duration::from_secs(7);
 
 async fn write(client: &mut Roaming, key: &str, value: &[u8]) -> i64 {
@@ -23,7 +23,7 @@ async fn write(client: &mut Roaming, key: &str, value: &[u8]) -> i64 {
     written.header.expect("a header").revision
 }
 
-/// Writes so much of little that the log is far longer than what it leaves. Returns the newest revision.
+/// Overwrites a few keys many times, so that the log is much larger than the state. Returns the latest revision.
 async fn overwrite(client: &mut Roaming) -> i64 {
     let mut newest = 0;
     for number in 0..150 {
@@ -32,14 +32,14 @@ async fn overwrite(client: &mut Roaming) -> i64 {
     newest
 }
 
-/// Compacts, and waits until these members have a hash of it.
+/// Compacts, and waits until `members` have stored the compaction's hash.
 async fn compact(cluster: &Cluster, client: &mut Roaming, revision: i64, members: &[usize]) {
     let physical = false;
     let request = pb::CompactionRequest { revision, physical };
     client.call::<pb::CompactionResponse>(COMPACT, &request).await;
     let deadline = Instant::now() + PATIENCE;
     for member in members {
-        while told(cluster, *member, revision)
+        while member_hash(cluster, *member, revision)
             .await
             .is_none_or(|(_, compacted)| compacted == revision)
         {
@@ -52,18 +52,18 @@ async fn compact(cluster: &Cluster, client: &mut Roaming, revision: i64, members
     }
 }
 
-/// A member's hash at a revision, and the compact revision with it.
-async fn told(cluster: &Cluster, member: usize, revision: i64) -> Option<(u32, i64)> {
+/// A member's hash at `revision`, and the compact revision reported with it.
+async fn member_hash(cluster: &Cluster, member: usize, revision: i64) -> Option<(u32, i64)> {
     let channel = Channel::connect(&cluster.members[member].address()).await.ok()?;
     let hash = hash_at(&channel, revision).await.ok()?;
     Some((hash.hash, hash.compact_revision))
 }
 
-/// What etcdctl prints of each member at a revision, without its address.
+/// The output of `etcdctl endpoint hashkv` for each member, with addresses removed.
 fn printed(cluster: &Cluster, revision: i64) -> Vec<String> {
     let printed = cluster.etcdctl(&[], &["endpoint", "hashkv", &format!("--rev={revision}")]);
     let lines = printed.out.lines().chain(printed.error.lines());
-    // The last error comes once more, as that of the command.
+    // etcdctl repeats the last error as the error of the command.
     let members = lines.filter(|line| !line.starts_with("Error: "));
     let addresses = cluster.addresses();
     let nameless = |line: &str| {
@@ -74,7 +74,7 @@ fn printed(cluster: &Cluster, revision: i64) -> Vec<String> {
 }
 
 #[test]
-fn are_the_same_on_all_members() {
+fn compaction_hashes_are_equal_on_all_members() {
     let mut cluster = Cluster::start(&[RINGD, ETCD, RINGD]);
     block_on(async {
         let mut client = Roaming::new(cluster.addresses(), 0);
@@ -86,7 +86,7 @@ fn are_the_same_on_all_members() {
             }
             let deleted: pb::DeleteRangeResponse = client.call(DELETE_RANGE, &delete(["a", "b"][round % 2])).await;
             newest = newest.max(deleted.header.expect("a header").revision);
-            // At a deletion, and between.
+            // Compact both at a deletion and between deletions.
             compact(&cluster, &mut client, newest - round as i64 % 3, &[0, 1, 2]).await;
         }
         cluster.settle().await;
@@ -100,9 +100,9 @@ fn are_the_same_on_all_members() {
     });
 }
 
-/// What a member tells that was away while others compacted, and got their state: the hash of the compaction before at
-/// `first`, and of the one that it missed.
-fn told_by_who_was_away(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
+/// The hashes of a member that missed a compaction and caught up by snapshot: at the earlier compaction, the missed
+/// one, and the next one.
+fn hashes_after_catch_up(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
     let mut cluster = Cluster::unfounded(&programs, &flags);
     cluster.found();
@@ -118,7 +118,7 @@ fn told_by_who_was_away(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
         let missed = overwrite(&mut client).await;
         compact(&cluster, &mut client, missed, &[0, 1]).await;
         let newest = overwrite(&mut client).await;
-        // What is on its way is lost with the streams.
+        // Messages in flight are lost when the streams time out.
         tokio::time::sleep(SILENCE).await;
         cluster.members[2].signal("CONT");
         cluster.settle().await;
@@ -128,22 +128,22 @@ fn told_by_who_was_away(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
             .find(|line| line.starts_with("etcd_network_snapshot_receive_success{"));
         assert!(
             received.is_some_and(|line| !line.ends_with(" 0")),
-            "it got no snapshot: {received:?}"
+            "no snapshot was received: {received:?}"
         );
-        let missed = told(&cluster, 2, missed).await;
-        let kept = told(&cluster, 2, 4).await;
-        // The next one is hashed as everywhere.
+        let missed = member_hash(&cluster, 2, missed).await;
+        let kept = member_hash(&cluster, 2, 4).await;
+        // The next compaction has the same hash as on the leader.
         compact(&cluster, &mut client, newest, &[0, 1, 2]).await;
-        let next = told(&cluster, 2, newest).await;
-        assert_eq!(next, told(&cluster, 0, newest).await);
+        let next = member_hash(&cluster, 2, newest).await;
+        assert_eq!(next, member_hash(&cluster, 0, newest).await);
         [kept, missed, next]
     })
 }
 
 #[test]
-fn are_etcds_of_a_member_that_was_away() {
-    let theirs = std::thread::spawn(|| told_by_who_was_away([ETCD; 3]));
-    let ours = told_by_who_was_away([RINGD; 3]);
-    assert_eq!(ours, theirs.join().expect("etcd's answers"));
+fn hashes_after_snapshot_catch_up_match_etcd() {
+    let theirs = std::thread::spawn(|| hashes_after_catch_up([ETCD; 3]));
+    let ours = hashes_after_catch_up([RINGD; 3]);
+    assert_eq!(ours, theirs.join().expect("etcd responses"));
     assert!(ours[0].is_some_and(|(_, compacted)| compacted == -1), "{ours:?}");
 }

@@ -1,5 +1,6 @@
-//! A member that holds something else than the others: found before it serves, by the leader in intervals, and by what
-//! compactions hash. It is made so by an entry of its own in its log, where the others have another one.
+//! Detection of a member whose data has diverged: by the initial corruption check, the leader's periodic check, and the
+//! compaction hash check. The tests cause divergence by appending to the member's WAL an entry that differs from the
+//! cluster's.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ use crate::support::{
     server::Program,
 };
 
-/// Appends a committed entry to the log of a member of ringd that does not run.
+/// Appends a committed entry to the WAL of a stopped ringd member.
 fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) {
     let bell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
@@ -53,14 +54,14 @@ async fn write(cluster: &Cluster, member: usize, key: &str, value: &str) -> Resu
     channel.call(PUT, &put(key, value)).await
 }
 
-/// Stops member 2, which is of ringd and does not lead, and has its log say of the next entry something else than the
-/// others say. It is not started again.
+/// Stops member 2, a ringd follower, and appends to its WAL a next entry that differs from the cluster's. The member
+/// stays stopped.
 fn diverge(cluster: &mut Cluster, leader: usize) {
     block_on(async {
         cluster.lead(leader).await;
         write(cluster, leader, "key", "value").await.expect("a write");
     });
-    // What the leader writes by itself is written then.
+    // Once the cluster version is set, the leader proposes nothing more on its own.
     super::versions::expect(cluster, "3.7.0");
     block_on(cluster.settle());
     let before = block_on(cluster.status(leader)).expect("a status");
@@ -68,7 +69,11 @@ fn diverge(cluster: &mut Cluster, leader: usize) {
     block_on(write(cluster, leader, "other", "right")).expect("a write");
     let after = block_on(cluster.status(leader)).expect("a status");
     let (index, term) = (after.raft_index, after.raft_term);
-    assert_eq!((index, term), (before.raft_index + 1, before.raft_term), "it was alone");
+    assert_eq!(
+        (index, term),
+        (before.raft_index + 1, before.raft_term),
+        "the put is the only new entry"
+    );
     let request = pb::InternalRaftRequest {
         header: Some(pb::RequestHeader {
             id: 1,
@@ -85,10 +90,10 @@ fn diverge(cluster: &mut Cluster, leader: usize) {
     );
 }
 
-/// Waits for the CORRUPT alarm and says for whom it is raised; writes are refused from then on.
-fn alarmed(cluster: &Cluster, ask: usize) -> Vec<u64> {
+/// Waits for the CORRUPT alarm, checks that writes are rejected, and returns the IDs of the alarmed members.
+fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
     block_on(async {
-        let channel = Channel::connect(&cluster.members[ask].address())
+        let channel = Channel::connect(&cluster.members[member].address())
             .await
             .expect("a connection");
         let deadline = Instant::now() + PATIENCE;
@@ -100,7 +105,7 @@ fn alarmed(cluster: &Cluster, ask: usize) -> Vec<u64> {
                 .filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
             let raised: Vec<u64> = raised.map(|alarm| alarm.member_id).collect();
             if !raised.is_empty() {
-                let refused = write(cluster, ask, "key", "value").await.expect_err("no writes");
+                let refused = write(cluster, member, "key", "value").await.expect_err("no writes");
                 assert_eq!((refused.code, &*refused.message), (15, "etcdserver: corrupt cluster"));
                 return raised;
             }
@@ -110,7 +115,7 @@ fn alarmed(cluster: &Cluster, ask: usize) -> Vec<u64> {
     })
 }
 
-fn prepared(programs: &[Program; 3], flags: &[&str]) -> Cluster {
+fn start_cluster(programs: &[Program; 3], flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::unfounded(programs, flags);
     cluster.found();
     cluster.wait();
@@ -120,15 +125,15 @@ fn prepared(programs: &[Program; 3], flags: &[&str]) -> Cluster {
 const RINGD: Program = Program::Ringd;
 
 #[test]
-fn a_member_that_differs_does_not_start() {
-    let mut cluster = prepared(
+fn diverged_member_fails_the_initial_check() {
+    let mut cluster = start_cluster(
         &[RINGD, Program::Reference, RINGD],
         &["--feature-gates=InitialCorruptCheck=true"],
     );
     block_on(cluster.lead(0));
     block_on(write(&cluster, 0, "key", "value")).expect("a write");
     block_on(cluster.settle());
-    // Whoever holds what the others hold starts, ringd's member and etcd's.
+    // Members with consistent data pass the check, both ringd and etcd.
     for member in [2, 1] {
         cluster.members[member].stop();
         cluster.members[member].restart();
@@ -139,16 +144,16 @@ fn a_member_that_differs_does_not_start() {
     assert!(problem.contains("exit status: 1"), "{problem}");
     let log = cluster.members[2].log();
     assert!(log.contains("found data inconsistency with peers"), "{log}");
-    block_on(write(&cluster, 0, "key", "value")).expect("the others go on");
+    block_on(write(&cluster, 0, "key", "value")).expect("the other members still serve");
 }
 
 #[test]
-fn members_that_start_together_compare_with_each_other() {
+fn initial_check_works_when_members_start_together() {
     // The longer election timeout gives the check more time on a loaded machine.
     let flags = ["--feature-gates=InitialCorruptCheck=true", "--election-timeout=1500"];
-    let mut cluster = prepared(&[RINGD; 3], &flags);
+    let mut cluster = start_cluster(&[RINGD; 3], &flags);
     diverge(&mut cluster, 0);
-    // The member that differs is behind the others.
+    // The diverged member also lags behind the others.
     block_on(write(&cluster, 0, "later", "value")).expect("a write");
     block_on(cluster.settle());
     for member in [0, 1] {
@@ -159,12 +164,12 @@ fn members_that_start_together_compare_with_each_other() {
     assert!(problem.contains("exit status: 1"), "{problem}");
     assert!(cluster.members[2].log().contains("found data inconsistency with peers"));
     cluster.wait();
-    block_on(write(&cluster, 0, "key", "value")).expect("the others go on");
+    block_on(write(&cluster, 0, "key", "value")).expect("the other members still serve");
 }
 
 #[test]
 fn initial_check_without_peers_does_not_claim_to_have_passed() {
-    let mut cluster = prepared(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]);
+    let mut cluster = start_cluster(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]);
     cluster.members.iter_mut().for_each(|member| member.kill());
     let member = &mut cluster.members[0];
     member.set_overrides(&["--log-level=info".to_string()]);
@@ -177,9 +182,9 @@ fn initial_check_without_peers_does_not_claim_to_have_passed() {
     );
 }
 
-/// The leader, of ringd or etcd, finds the member that differs, and nobody else.
-fn the_leader_finds_who_differs(leader: usize, flags: &[&str], act: impl Fn(&Cluster)) {
-    let mut cluster = prepared(&[RINGD, Program::Reference, RINGD], flags);
+/// The leader, ringd or etcd, raises the alarm for the diverged member only.
+fn assert_leader_detects_divergence(leader: usize, flags: &[&str], act: impl Fn(&Cluster)) {
+    let mut cluster = start_cluster(&[RINGD, Program::Reference, RINGD], flags);
     let id = block_on(cluster.id(2));
     diverge(&mut cluster, leader);
     cluster.members[2].spawn().expect("a member starts");
@@ -188,28 +193,31 @@ fn the_leader_finds_who_differs(leader: usize, flags: &[&str], act: impl Fn(&Clu
     for (member, is_ringd) in cluster.members.iter().zip([true, false]) {
         let metrics = member.http_body("/metrics").expect("metrics");
         let labels = [format!(r#"server_id="{id:x}""#), r#"alarm_type="CORRUPT""#.to_string()];
-        let is_it = |line: &&str| {
+        let is_alarm_series = |line: &&str| {
             line.starts_with("etcd_debugging_server_alarms{") && labels.iter().all(|label| line.contains(label))
         };
-        // etcd counts an alarm as often as it is raised, which a slow leader does again.
-        let raised = metrics.lines().find(is_it).and_then(|line| line.rsplit(' ').next());
+        // etcd counts an alarm each time it is raised, and a slow leader may raise it again.
+        let raised = metrics
+            .lines()
+            .find(is_alarm_series)
+            .and_then(|line| line.rsplit(' ').next());
         let is_right = |count: &str| count == "1" || !is_ringd && count != "0";
         assert!(raised.is_some_and(is_right), "{metrics}");
     }
 }
 
 #[test]
-fn the_leader_compares_whole_histories() {
+fn periodic_check_detects_divergence() {
     for leader in [0, 1] {
-        the_leader_finds_who_differs(leader, &["--corrupt-check-time=1s"], |_| {});
+        assert_leader_detects_divergence(leader, &["--corrupt-check-time=1s"], |_| {});
     }
 }
 
 #[test]
-fn the_leader_compares_compactions() {
+fn compact_hash_check_detects_divergence() {
     let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=1s"];
     for leader in [0, 1] {
-        the_leader_finds_who_differs(leader, &flags, |cluster| {
+        assert_leader_detects_divergence(leader, &flags, |cluster| {
             block_on(async {
                 let channel = Channel::connect(&cluster.members[0].address())
                     .await
@@ -224,15 +232,15 @@ fn the_leader_compares_compactions() {
     }
 }
 
-/// Nobody is suspected while all hold the same, whatever is compacted and whoever leads.
+/// No alarm is raised while the members are consistent, across compactions and leader changes.
 #[test]
-fn equal_members_are_not_suspected() {
+fn consistent_members_raise_no_alarm() {
     let flags = [
         "--feature-gates=CompactHashCheck=true",
         "--compact-hash-check-time=500ms",
         "--corrupt-check-time=500ms",
     ];
-    let cluster = prepared(&[RINGD, Program::Reference, RINGD], &flags);
+    let cluster = start_cluster(&[RINGD, Program::Reference, RINGD], &flags);
     block_on(async {
         let channel = Channel::connect(&cluster.members[0].address())
             .await
@@ -261,15 +269,15 @@ fn equal_members_are_not_suspected() {
     });
 }
 
-/// What other members are told of the history, as etcd tells it.
+/// The peer endpoint `/members/hashkv` responds as etcd's does.
 #[test]
-fn hashes_are_told_to_members_as_etcd_does() {
-    let mut cluster = prepared(
+fn peer_hashkv_endpoint_matches_etcd() {
+    let mut cluster = start_cluster(
         &[RINGD, Program::Reference, RINGD],
         &["--feature-gates=CompactHashCheck=true"],
     );
     let addresses: Vec<String> = cluster.members.iter().map(|member| member.peer_address()).collect();
-    let told = |member: usize, method: &str, fields: &str, body: &str| {
+    let request_hash = |member: usize, method: &str, fields: &str, body: &str| {
         let address = &addresses[member];
         let length = body.len();
         let request = format!(
@@ -279,8 +287,8 @@ fn hashes_are_told_to_members_as_etcd_does() {
         http::answer_to(address, method, request.as_bytes()).comparable()
     };
     let same = |fields: &str, body: &str, status: u16| {
-        let ours = told(0, "GET", fields, body);
-        assert_eq!(ours, told(1, "GET", fields, body), "{fields}{body}");
+        let ours = request_hash(0, "GET", fields, body);
+        assert_eq!(ours, request_hash(1, "GET", fields, body), "{fields}{body}");
         assert_eq!(ours.status, status, "{ours:?}");
         ours
     };
@@ -301,7 +309,7 @@ fn hashes_are_told_to_members_as_etcd_does() {
     same("", r#"{"revision":6}"#, 400);
     same("", "", 400);
     same("", r#"{"revision":"3"}"#, 400);
-    assert_eq!(told(0, "POST", "", "{}"), told(1, "POST", "", "{}"));
+    assert_eq!(request_hash(0, "POST", "", "{}"), request_hash(1, "POST", "", "{}"));
     block_on(async {
         let channel = Channel::connect(&cluster.members[0].address())
             .await
@@ -323,7 +331,7 @@ fn hashes_are_told_to_members_as_etcd_does() {
     });
     same("", r#"{"revision":1}"#, 400);
     same("", r#"{"revision":2}"#, 400);
-    // What compactions hashed is kept.
+    // The hashes of compactions are retained.
     let kept = same("", r#"{"revision":3}"#, 200);
     assert!(kept.body.contains(r#""compact_revision":-1"#), "{kept:?}");
     let kept = same("", r#"{"revision":4}"#, 200);
@@ -331,7 +339,7 @@ fn hashes_are_told_to_members_as_etcd_does() {
     same("", "{}", 200);
 }
 
-/// Whether the first two members say what a compaction at this revision hashed.
+/// Returns `Some` once the first two members report the hash of the compaction at `revision`.
 async fn hash_compacted(cluster: &Cluster, revision: i64) -> Option<()> {
     for member in 0..2 {
         let address = cluster.members[member].peer_address();

@@ -1,4 +1,4 @@
-//! Founders who find each other by a running etcd.
+//! Bootstrap through v3 discovery: the initial members find each other through a running server.
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -11,8 +11,8 @@ use crate::support::{
     users,
 };
 
-/// Three members find each other through `registry`, which may be ringd or etcd and has users; a fourth comes too late.
-fn founders_find_each_other(registry: Program) {
+/// Three members bootstrap through `registry`, a ringd or etcd with authentication enabled. A fourth is too late.
+fn bootstrap_through(registry: Program) {
     let registry = Server::start(registry, &["--bcrypt-cost=4"]);
     let endpoints = format!("--discovery-endpoints=http://{}", registry.address());
     let token = "--discovery-token=token-1";
@@ -43,28 +43,28 @@ fn founders_find_each_other(registry: Program) {
         "{listed:?}"
     );
     late.spawn().expect("a process");
-    let problem = late.wait_until_healthy().expect_err("there is no room");
+    let problem = late.wait_until_healthy().expect_err("the cluster is full");
     assert!(problem.contains("exit status: 1"), "{problem}");
     assert!(late.log().contains("discovery: cluster is full"), "{}", late.log());
-    // From here on nobody asks the registry any more.
+    // Restarts no longer need the discovery service.
     drop(registry);
     cluster.members[1].stop();
     cluster.members[1].restart();
 }
 
 #[test]
-fn founders_find_each_other_by_ringd() {
-    founders_find_each_other(Program::Ringd);
+fn cluster_bootstraps_through_ringd() {
+    bootstrap_through(Program::Ringd);
 }
 
 #[test]
-fn founders_find_each_other_by_etcd() {
-    founders_find_each_other(Program::Reference);
+fn cluster_bootstraps_through_etcd() {
+    bootstrap_through(Program::Reference);
 }
 
-/// Who waits for the registry can be told to end.
+/// SIGTERM stops a member that is waiting for the discovery service.
 #[test]
-fn a_member_that_waits_for_others_can_be_stopped() {
+fn member_waiting_for_discovery_can_be_stopped() {
     let flags = ["--discovery-endpoints=http://127.0.0.1:1", "--discovery-token=x"];
     let mut cluster = Cluster::unfounded(&[Program::Ringd], &flags);
     let member = &mut cluster.members[0];

@@ -1,7 +1,7 @@
-//! What etcdctl prints of a cluster of ours is what it prints of etcd's: status, members and every refusal.
+//! etcdctl prints the same for a ringd cluster as for an etcd cluster: status, member lists and every error.
 //!
-//! Masked: addresses, ids, raft's term and index, sizes, times. Lines are compared in one order, since members are
-//! listed by ids, which are others.
+//! Addresses, IDs, raft terms and indexes, sizes and durations are masked. Lines are sorted before the comparison,
+//! since members are listed by ID and the IDs differ.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -11,10 +11,10 @@ use crate::support::{
     server::Program,
 };
 
-/// What has to have passed before a member counts as connected where a change is checked.
+/// Longer than a member must be connected before the strict reconfiguration check counts it as active.
 const CONNECTED: Duration = Duration::from_secs(7);
-/// Names in JSON whose numbers differ.
-const OWN: [&str; 6] = [
+/// JSON fields whose values differ between the clusters.
+const MASKED_FIELDS: [&str; 6] = [
     "\"raft_term\":",
     "\"raftTerm\":",
     "\"raftIndex\":",
@@ -23,18 +23,17 @@ const OWN: [&str; 6] = [
     "\"dbSizeInUse\":",
 ];
 
-/// The first member leads.
+/// The first member is the leader.
 const LEADER: &[usize] = &[0];
-/// This one does not.
 const FOLLOWER: &[usize] = &[1];
 
-/// A cluster, and what things of it are called in what is compared.
-struct Named {
+/// A cluster, and the names that replace its IDs in the compared output.
+struct MaskedCluster {
     cluster: Cluster,
     ids: BTreeMap<String, String>,
 }
 
-impl Named {
+impl MaskedCluster {
     fn start(program: Program) -> Self {
         let cluster = Cluster::of_three(program);
         let mut ids = BTreeMap::new();
@@ -54,7 +53,7 @@ impl Named {
         Self { cluster, ids }
     }
 
-    /// Runs a command. `{name}` in it is the id of that member, `{url of name}` its peer URL.
+    /// Runs etcdctl. In the arguments, `{name}` stands for that member's ID and `{url of name}` for its peer URL.
     fn run(&mut self, members: &[usize], arguments: &[&str]) -> Printed {
         let mut arguments: Vec<String> = arguments.iter().map(|argument| argument.to_string()).collect();
         for argument in &mut arguments {
@@ -96,22 +95,22 @@ impl Named {
                 .replace(id, &format!("ID_{name}"))
                 .replace(&number.to_string(), &format!("ID_{name}"));
         }
-        for name in OWN {
+        for name in MASKED_FIELDS {
             masked = mask_after(&masked, name, |character| character.is_ascii_digit());
         }
         masked = mask_after(&masked, "took = ", |character| !character.is_whitespace());
-        // In some places an id of fewer digits is filled up with spaces.
+        // etcdctl pads short IDs with spaces in some places.
         while masked.contains("  ") {
             masked = masked.replace("  ", " ");
         }
-        let mut lines: Vec<String> = masked.lines().map(in_order).collect();
+        let mut lines: Vec<String> = masked.lines().map(sort_members).collect();
         lines.sort();
         lines.join("\n")
     }
 }
 
-/// A line with the members in it in one order.
-fn in_order(line: &str) -> String {
+/// Sorts the members in an `ETCD_INITIAL_CLUSTER` line.
+fn sort_members(line: &str) -> String {
     match line.split_once("=\"") {
         Some(("ETCD_INITIAL_CLUSTER", list)) => {
             let mut members: Vec<&str> = list.trim_end_matches('"').split(',').collect();
@@ -122,12 +121,12 @@ fn in_order(line: &str) -> String {
     }
 }
 
-/// Replaces the characters that follow each `name`, as long as they are of a kind.
-fn mask_after(text: &str, name: &str, of_kind: impl Fn(char) -> bool + Copy) -> String {
+/// Replaces the run of characters that match `is_masked` after each occurrence of `name`.
+fn mask_after(text: &str, name: &str, is_masked: impl Fn(char) -> bool + Copy) -> String {
     let mut pieces = text.split(name);
     let mut masked = pieces.next().unwrap_or_default().to_string();
     for piece in pieces {
-        masked = masked + name + "0" + piece.trim_start_matches(of_kind);
+        masked = masked + name + "0" + piece.trim_start_matches(is_masked);
     }
     masked
 }
@@ -142,7 +141,7 @@ const STEPS: &[(&[usize], &[&str])] = &[
     (FOLLOWER, &["endpoint", "health", "--cluster"]),
     (LEADER, &["member", "list"]),
     (FOLLOWER, &["member", "list", "--consistency=s"]),
-    // Refusals.
+    // Rejected requests.
     (LEADER, &["member", "add", "four", "--peer-urls=127.0.0.1:1"]),
     (LEADER, &["member", "add", "four", "--peer-urls=http://127.0.0.1"]),
     (
@@ -209,8 +208,8 @@ const STEPS: &[(&[usize], &[&str])] = &[
 ];
 
 #[test]
-fn etcdctl_prints_the_same() {
-    let [mut ours, mut theirs] = [Program::subject(), Program::Reference].map(Named::start);
+fn etcdctl_output_matches_etcd() {
+    let [mut ours, mut theirs] = [Program::subject(), Program::Reference].map(MaskedCluster::start);
     let mut differences = Vec::new();
     for (members, arguments) in STEPS {
         let [ours, theirs] = [&mut ours, &mut theirs].map(|named| named.run(members, arguments));

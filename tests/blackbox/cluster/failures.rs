@@ -1,4 +1,4 @@
-//! Members are killed, paused and started again while clients write and read through all of them.
+//! Members are killed, paused and restarted while clients write and read through all of them.
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,20 +18,20 @@ use crate::support::{
     server::Program,
 };
 
-/// Clients that write at once.
+/// Number of concurrent writers.
 const CLIENTS: usize = 4;
 
-/// What clients have done.
+/// State shared by the clients.
 #[derive(Default)]
 struct Load {
-    /// How many writes were acknowledged.
+    /// Number of acknowledged writes.
     acknowledged: Cell<u64>,
-    /// What was acknowledged: for each key, the revision.
+    /// The acknowledged revision of each key.
     revisions: RefCell<BTreeMap<String, i64>>,
     stop: Cell<bool>,
 }
 
-/// Writes key after key through one member and reads each at once through another.
+/// Writes keys through one member, and reads each back immediately through another.
 async fn write(load: Rc<Load>, addresses: Vec<String>, number: usize) {
     let client = |at: usize| Roaming::new(addresses.clone(), at);
     let (mut writer, mut reader) = (client(number), client(number + 1));
@@ -54,7 +54,7 @@ async fn write(load: Rc<Load>, addresses: Vec<String>, number: usize) {
             .kvs
             .first()
             .unwrap_or_else(|| panic!("{key} was acknowledged and is not read"));
-        // A write that was tried again may have come to be twice.
+        // A retried write may have been applied twice.
         assert!(
             row.value == key.as_bytes() && row.mod_revision >= revision,
             "{row:?}, not {revision}"
@@ -63,7 +63,7 @@ async fn write(load: Rc<Load>, addresses: Vec<String>, number: usize) {
     }
 }
 
-/// Disturbs a cluster under load; then nothing that was acknowledged is missing at any member.
+/// Disturbs a cluster under load, then checks that every member has every acknowledged write.
 fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &Load)) {
     let mut cluster = Cluster::of_three(Program::subject());
     block_on(tokio::task::LocalSet::new().run_until(async move {
@@ -78,7 +78,7 @@ fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &Load)) {
         progress(&load, 20).await;
         load.stop.set(true);
         for client in clients {
-            client.await.expect("a client that saw nothing wrong");
+            client.await.expect("a client detected a violation");
         }
         cluster.wait();
         for address in cluster.addresses() {
@@ -98,12 +98,12 @@ fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &Load)) {
     }));
 }
 
-/// Waits until so many more writes are acknowledged.
+/// Waits until `writes` more writes are acknowledged.
 async fn progress(load: &Load, writes: u64) -> Duration {
     let began = tokio::time::Instant::now();
     let wanted = load.acknowledged.get() + writes;
     while load.acknowledged.get() < wanted {
-        assert!(began.elapsed() < 2 * PATIENCE, "writes do not get on");
+        assert!(began.elapsed() < 2 * PATIENCE, "writes make no progress");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     began.elapsed()
@@ -116,7 +116,7 @@ fn a_killed_leader_loses_nothing() {
             let leader = cluster.leader().await;
             cluster.members[leader].kill();
             progress(load, 40).await;
-            cluster.members[leader].spawn().expect("it starts again");
+            cluster.members[leader].spawn().expect("the member restarts");
             cluster.wait();
         }
     });
@@ -139,7 +139,7 @@ fn all_members_killed_lose_nothing() {
     under_load(async |cluster, _| {
         cluster.members.iter_mut().for_each(|member| member.kill());
         for member in &mut cluster.members {
-            member.spawn().expect("it starts again");
+            member.spawn().expect("the member restarts");
         }
         cluster.wait();
     });
@@ -153,7 +153,7 @@ fn a_rolling_restart_loses_nothing() {
             progress(load, 20).await;
             let status = cluster.members[member].stop_told();
             assert!(status.success(), "{status}");
-            cluster.members[member].spawn().expect("it starts again");
+            cluster.members[member].spawn().expect("the member restarts");
             cluster.wait();
             progress(load, 20).await;
         }

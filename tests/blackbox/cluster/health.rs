@@ -1,4 +1,4 @@
-//! What `/health`, `/readyz` and `/debug/vars` report of a member's place in its cluster.
+//! Cluster state as reported by `/health`, `/readyz` and `/debug/vars`.
 
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const LEASE: i64 = 7;
 
-/// Begins a call, and waits until the member has so many proposals pending. `CampaignRequest` has the same fields.
+/// Starts a call, and waits until the member has `pending` proposals pending. `CampaignRequest` has the same fields.
 async fn begin(server: &Server, channel: &Channel, (method, name): (&str, &str), pending: usize) -> Stream {
     let mut call = channel.stream(method, &[]).await.expect("a call");
     let request = LockRequest {

@@ -1,31 +1,31 @@
-//! Clusters of processes: that they answer as those of etcd do, and that nothing acknowledged is lost while members are
-//! killed, paused, cut off, replaced and started again, and get each other's state.
+//! Multi-process cluster tests: clusters respond as etcd's do, and lose no acknowledged write while members are killed,
+//! paused, partitioned, replaced, restarted or sent snapshots.
 
 #[path = "../support/mod.rs"]
 mod support;
 
-mod again;
 mod alerts;
-mod alone;
 mod cluster_faults;
 mod compaction_hashes;
 mod corruption;
-mod counted;
 mod discovery;
 mod etcdctl;
 mod failures;
-mod five;
+mod five_members;
+mod force_new_cluster;
 mod health;
-mod life;
+mod leaderless_and_learner;
+mod lifecycle;
 mod locks;
 mod manual;
 mod members;
+mod metrics;
 mod names;
 mod peer_transport;
 mod peers;
 mod promotion;
+mod restarts;
 mod snapshots;
-mod standing;
 mod tls;
 mod urls;
 mod users;

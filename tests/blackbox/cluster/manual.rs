@@ -1,5 +1,5 @@
-//! The manual's commands, carried out as they stand: blocks marked `sh` run one after the other in one shell, in a
-//! directory, a network and a process space of their own.
+//! Executes the manual's commands verbatim. Blocks marked `sh` run in order in one shell, with their own directory,
+//! network namespace and PID namespace.
 
 use crate::support::confined;
 use crate::support::server::{Program, tool};
@@ -8,16 +8,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-/// Far more than it takes: some commands are repeated until a server is ready for them.
-const LONGEST_S: &str = "240";
+/// A generous timeout: some commands are retried until a server is ready.
+const TIMEOUT_SECONDS: &str = "240";
 
-/// What most pages presuppose: a member at the default URLs.
+/// Most pages assume a member at the default URLs.
 const MEMBER: &str = "\
 ringd --data-dir member 2>member.log & member=$!
 until etcdctl endpoint health; do sleep 1; done
 ";
 
-/// A key that has to outlive what follows.
+/// A key that must survive the page's commands.
 const PUT: &str = "etcdctl put kept here\n";
 const KEPT: &str = "until test \"$(etcdctl get kept --print-value-only)\" = here; do sleep 1; done\n";
 
@@ -28,7 +28,7 @@ systemctl() { kill $etcd; wait $etcd || true; }
 until etcdctl endpoint health; do sleep 1; done
 ";
 
-/// The commands of a page, or of some of its parts.
+/// The commands of a page, or of the sections with these headings.
 fn commands(page: &str, headings: &[&str]) -> String {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
     let text = fs::read_to_string(file).expect("a page of the manual");
@@ -49,7 +49,7 @@ fn commands(page: &str, headings: &[&str]) -> String {
     commands
 }
 
-/// Runs a script that has to succeed and to say all of `expected`.
+/// Runs a script, which must succeed and print every string of `expected`.
 fn run(script: &str, expected: &[&str]) {
     let directory = tempfile::tempdir().expect("a directory");
     let programs = directory.path().join("programs");
@@ -64,70 +64,70 @@ fn run(script: &str, expected: &[&str]) {
     }
     let others = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([programs].into_iter().chain(env::split_paths(&others)));
-    // Places that the manual names are in the directory.
+    // Redirect the manual's absolute paths into the temporary directory.
     let here = directory.path().display().to_string();
     let script = script
         .replace("/tmp/cluster", &format!("{here}/cluster"))
         .replace("/var/lib/ringd", &format!("{here}/ringd"));
-    // All that it started ends with it. `unshare` itself ignores SIGTERM.
+    // All child processes die with the PID namespace. `unshare` itself ignores SIGTERM.
     let ended = Command::new("timeout")
-        .args(["--signal=KILL", LONGEST_S])
+        .args(["--signal=KILL", TIMEOUT_SECONDS])
         .args(["unshare", "--pid", "--fork", "--kill-child", "bash", "-euc", &script])
         .current_dir(directory.path())
         .env("PATH", path.expect("directories without colons"))
         .stdin(Stdio::null())
         .output()
         .expect("bash is started");
-    let said = [ended.stdout, ended.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    assert!(ended.status.success(), "{}\n{said}", ended.status);
+    let output = [ended.stdout, ended.stderr].concat();
+    let output = String::from_utf8_lossy(&output);
+    assert!(ended.status.success(), "{}\n{output}", ended.status);
     for expected in expected {
-        assert!(said.contains(expected), "{expected:?} is missing:\n{said}");
+        assert!(output.contains(expected), "{expected:?} is missing:\n{output}");
     }
 }
 
-/// Carries out the commands of a page, or of some of its parts, after and before others.
-fn carry_out(page: &str, headings: &[&str], before: &[&str], after: &[&str], expected: &'static [&str]) {
+/// Runs the commands of a page, or of some of its sections, between the commands `before` and `after`.
+fn run_page(page: &str, headings: &[&str], before: &[&str], after: &[&str], expected: &'static [&str]) {
     let script = [&before.concat(), &commands(page, headings), &after.concat()[..]].concat();
     confined::in_a_network_of_its_own(move || run(&script, expected));
 }
 
 #[test]
-fn the_first_steps() {
+fn readme_commands_succeed() {
     let expected = &["good day", "hello", "\"health\":\"true\""];
-    carry_out("README.md", &[], &[MEMBER], &[], expected);
+    run_page("README.md", &[], &[MEMBER], &[], expected);
 }
 
 #[test]
-fn the_tutorial() {
+fn tutorial_commands_succeed() {
     let expected = &["good day", "bye", "remaining(", "ann may not write", "green"];
-    carry_out("docs/tutorial.md", &[], &[], &[], expected);
+    run_page("docs/tutorial.md", &[], &[], &[], expected);
 }
 
 #[test]
-fn clusters() {
-    // The key is put as soon as there is a cluster, of which one member is left in the end.
+fn cluster_commands_succeed() {
+    // The key is put as soon as the cluster is up. The page ends with a single member.
     let put = "(until ETCDCTL_ENDPOINTS=http://127.0.1.1:2379 etcdctl put kept here; do sleep 1; done) &\n";
     let alone = "export ETCDCTL_ENDPOINTS=http://127.0.1.1:2379\n";
     let counted = "test \"$(etcdctl member list | wc -l)\" = 1\n";
     let expected = &["promoted", "Leadership transferred", "Downgrade cancel success"];
-    carry_out("docs/clusters.md", &[], &[put], &[alone, KEPT, counted], expected);
+    run_page("docs/clusters.md", &[], &[put], &[alone, KEPT, counted], expected);
 }
 
 #[test]
-fn backups() {
+fn backup_commands_succeed() {
     let restored = "export ETCDCTL_ENDPOINTS=http://127.0.0.1:3379\n";
     let page = "docs/operations.md";
-    carry_out(page, &["## Backups"], &[MEMBER, PUT], &[restored, KEPT], &["REVISION"]);
+    run_page(page, &["## Backups"], &[MEMBER, PUT], &[restored, KEPT], &["REVISION"]);
     let backup = "etcdctl snapshot save backup.db\nkill $member; wait $member\n";
     let expected = &["revision 1000000002", "one/member/wal: sound", "put\tkept\there"];
-    carry_out("docs/ringctl.md", &[], &[MEMBER, PUT, backup], &[KEPT], expected);
+    run_page("docs/ringctl.md", &[], &[MEMBER, PUT, backup], &[KEPT], expected);
 }
 
 #[test]
-fn migration_from_etcd() {
+fn migration_commands_succeed() {
     let parts = &["## Migrate from etcd"];
-    carry_out(
+    run_page(
         "docs/operations.md",
         parts,
         &[ETCD, PUT],
@@ -137,26 +137,26 @@ fn migration_from_etcd() {
 }
 
 #[test]
-fn health_alarms_and_tracing() {
+fn health_alarm_and_tracing_commands_succeed() {
     let page = "docs/operations.md";
     let expected = &["[+]linearizable_read ok", "compacted revision"];
-    carry_out(page, &["## Health", "## Alarms"], &[MEMBER, PUT], &[KEPT], expected);
+    run_page(page, &["## Health", "## Alarms"], &[MEMBER, PUT], &[KEPT], expected);
     let serves = "until etcdctl endpoint health; do sleep 1; done\n";
-    carry_out(page, &["## Tracing"], &[], &[serves], &["is healthy"]);
+    run_page(page, &["## Tracing"], &[], &[serves], &["is healthy"]);
 }
 
 #[test]
-fn settings_and_users() {
-    carry_out("docs/configuration.md", &[], &[], &[PUT, KEPT], &["is healthy"]);
-    carry_out("docs/tls.md", &[], &[], &[], &["is healthy", "\nok"]);
-    carry_out(
+fn configuration_tls_user_and_json_commands_succeed() {
+    run_page("docs/configuration.md", &[], &[], &[PUT, KEPT], &["is healthy"]);
+    run_page("docs/tls.md", &[], &[], &[], &["is healthy", "\nok"]);
+    run_page(
         "docs/users.md",
         &[],
         &[MEMBER, PUT],
         &[KEPT],
         &["blue", "Authentication Disabled"],
     );
-    carry_out(
+    run_page(
         "docs/json.md",
         &[],
         &[MEMBER, PUT],

@@ -1,4 +1,4 @@
-//! Every member serves: whatever is asked of one is seen at the others, whoever leads and of whatever kind they are.
+//! Every member serves requests, and their effects are visible on the others, with any leader and in mixed clusters.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ async fn value(channel: &Channel, key: &str) -> Option<String> {
     value.map(|value| String::from_utf8(value).expect("text"))
 }
 
-/// Writes through each member are read at once at every other, and watched everywhere in their order.
+/// A write through any member is immediately readable on every member, and watches everywhere see the writes in order.
 async fn writes_are_seen_everywhere(cluster: &Cluster, round: &str) {
     let channels = channels(cluster).await;
     let mut watches = Vec::new();
@@ -58,7 +58,7 @@ async fn watch(channel: &Channel, prefix: &str) -> Stream {
         ..Default::default()
     };
     stream.send(&create_watch(request)).expect("a watch");
-    let created: pb::WatchResponse = stream.next().await.expect("an answer").expect("an answer");
+    let created: pb::WatchResponse = stream.next().await.expect("a response").expect("a response");
     assert!(created.created);
     stream
 }
@@ -80,8 +80,8 @@ async fn lists(channel: &Channel, id: i64) -> bool {
     listed.leases.iter().any(|lease| lease.id == id)
 }
 
-/// Leases granted, kept alive, looked at and revoked through each member.
-async fn leases_live_everywhere(cluster: &Cluster) {
+/// Grants, renews, inspects and revokes leases through each member.
+async fn leases_work_everywhere(cluster: &Cluster) {
     let channels = channels(cluster).await;
     for (granter, channel) in channels.iter().enumerate() {
         let id = 1000 + granter as i64;
@@ -94,16 +94,16 @@ async fn leases_live_everywhere(cluster: &Cluster) {
         };
         let _: pb::PutResponse = channel.call(PUT, &with_lease).await.expect("a write");
         for (other, channel) in channels.iter().enumerate() {
-            assert_eq!(kept_alive(channel, id).await, Ok(100), "kept alive at {other}");
-            assert_eq!(kept_alive(channel, 77).await, Ok(0), "no such lease at {other}");
-            let told = time_to_live(channel, id).await.expect("a lease's time");
-            assert!((99..=100).contains(&told.ttl), "at {other}: {told:?}");
-            assert_eq!((told.granted_ttl, told.id), (100, id));
-            assert_eq!(told.keys, [format!("leased/{granter}").into_bytes()]);
-            let unknown = time_to_live(channel, 77).await.expect("an answer");
+            assert_eq!(keep_alive(channel, id).await, Ok(100), "kept alive at {other}");
+            assert_eq!(keep_alive(channel, 77).await, Ok(0), "no such lease at {other}");
+            let remaining = time_to_live(channel, id).await.expect("a lease's time");
+            assert!((99..=100).contains(&remaining.ttl), "at {other}: {remaining:?}");
+            assert_eq!((remaining.granted_ttl, remaining.id), (100, id));
+            assert_eq!(remaining.keys, [format!("leased/{granter}").into_bytes()]);
+            let unknown = time_to_live(channel, 77).await.expect("a response");
             assert_eq!((unknown.ttl, unknown.granted_ttl, unknown.id), (-1, 0, 77));
             let deadline = Instant::now() + PATIENCE;
-            // Every member lists what it has applied itself.
+            // LeaseLeases reads the member's locally applied state.
             while !lists(channel, id).await {
                 assert!(Instant::now() < deadline, "listed at {other}");
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -122,10 +122,10 @@ async fn leases_live_everywhere(cluster: &Cluster) {
     }
 }
 
-async fn kept_alive(channel: &Channel, id: i64) -> Result<i64, Status> {
+async fn keep_alive(channel: &Channel, id: i64) -> Result<i64, Status> {
     let mut stream = channel.stream(LEASE_KEEP_ALIVE, &[]).await?;
     stream.send(&pb::LeaseKeepAliveRequest { id })?;
-    let answer: pb::LeaseKeepAliveResponse = stream.next().await?.expect("an answer");
+    let answer: pb::LeaseKeepAliveResponse = stream.next().await?.expect("a response");
     let header = answer.header.expect("a header");
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.revision > 0 && header.raft_term > 0);
     assert_eq!(answer.id, id);
@@ -140,7 +140,7 @@ async fn time_to_live(channel: &Channel, id: i64) -> Result<pb::LeaseTimeToLiveR
 }
 
 #[test]
-fn writes_and_watches_through_every_member() {
+fn writes_and_watches_work_through_every_member() {
     let mut cluster = Cluster::of_three(Program::subject());
     block_on(async {
         for leader in 0..2 {
@@ -152,14 +152,14 @@ fn writes_and_watches_through_every_member() {
 }
 
 #[test]
-fn leases_through_every_member() {
+fn leases_work_through_every_member() {
     let cluster = Cluster::of_three(Program::subject());
-    block_on(leases_live_everywhere(&cluster));
+    block_on(leases_work_everywhere(&cluster));
 }
 
-/// A lease that is kept alive at a follower outlives its time, and ends when nobody keeps it alive.
+/// A lease renewed through a follower outlives its TTL, and expires once the renewals stop.
 #[test]
-fn a_lease_lives_by_keep_alives_at_a_follower() {
+fn keep_alives_at_a_follower_renew_a_lease() {
     let cluster = Cluster::of_three(Program::subject());
     block_on(async {
         cluster.lead(0).await;
@@ -168,18 +168,18 @@ fn a_lease_lives_by_keep_alives_at_a_follower() {
         let _: pb::LeaseGrantResponse = channels[1].call(LEASE_GRANT, &request).await.expect("a lease");
         for _ in 0..12 {
             tokio::time::sleep(Duration::from_millis(500)).await;
-            assert_eq!(kept_alive(&channels[2], 5).await, Ok(3));
+            assert_eq!(keep_alive(&channels[2], 5).await, Ok(3));
         }
         let deadline = tokio::time::Instant::now() + PATIENCE;
-        while time_to_live(&channels[1], 5).await.expect("an answer").ttl != -1 {
-            assert!(tokio::time::Instant::now() < deadline, "the lease does not end");
+        while time_to_live(&channels[1], 5).await.expect("a response").ttl != -1 {
+            assert!(tokio::time::Instant::now() < deadline, "the lease does not expire");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert_eq!(kept_alive(&channels[2], 5).await, Ok(0));
+        assert_eq!(keep_alive(&channels[2], 5).await, Ok(0));
     });
 }
 
-/// Two of ringd and one of etcd: each leads in turn, and all see the same.
+/// Two ringd members and one etcd member lead in turn, and all see the same data.
 #[test]
 fn a_mixed_cluster_replicates_both_ways() {
     let mut cluster = Cluster::start(&[Program::Ringd, Program::Reference, Program::Ringd]);
@@ -187,15 +187,15 @@ fn a_mixed_cluster_replicates_both_ways() {
         for leader in [1, 0, 2] {
             cluster.lead(leader).await;
             writes_are_seen_everywhere(&cluster, &format!("led by {leader}")).await;
-            leases_live_everywhere(&cluster).await;
+            leases_work_everywhere(&cluster).await;
             cluster.settle().await;
         }
     });
 }
 
-/// etcd's own change says less of the member than ours: no URLs at all.
+/// etcd's promotion entry carries less than ringd's: it has no URLs.
 #[test]
-fn etcd_promotes_a_learner_of_ringds() {
+fn etcd_leader_promotes_a_ringd_learner() {
     let loose = ["--strict-reconfig-check=false"];
     let programs = [Program::Ringd, Program::Reference, Program::Ringd];
     let mut cluster = Cluster::unfounded(&programs, &loose);

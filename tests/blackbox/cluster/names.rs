@@ -1,4 +1,4 @@
-//! Clusters whose peer URLs have host names: several addresses, silent name servers, names that appear late.
+//! Clusters whose peer URLs have host names: multiple addresses, unresponsive name servers, names that resolve late.
 
 pub mod resolver;
 
@@ -62,10 +62,13 @@ fn certify(authority: &Authority, hosts: &[&str]) -> Identity {
 fn black_hole(address: &str) -> (TcpListener, TcpStream) {
     let listener = TcpListener::bind(address).expect("a free port");
     socket2::SockRef::from(&listener).listen(0).expect("a shorter queue");
-    (listener, TcpStream::connect(address).expect("room for one"))
+    (
+        listener,
+        TcpStream::connect(address).expect("the backlog holds one connection"),
+    )
 }
 
-/// Both members of a cluster have the same name: one that can be dialled would carry the traffic of both.
+/// Both members of a cluster use the same name, because a single reachable member would carry the traffic of both.
 #[test]
 fn every_address_of_a_name_is_dialled() {
     with_resolver(|resolver| {
@@ -91,9 +94,9 @@ fn every_address_of_a_name_is_dialled() {
     });
 }
 
-/// The shared certificate names the dead member first, so checks of incoming connections meet the silent name too.
+/// The shared certificate lists the dead member first, so checks of incoming connections also hit the hanging lookup.
 #[test]
-fn silent_lookups_of_a_dead_member_do_not_keep_the_others_apart() {
+fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
     with_resolver(|resolver| {
         let hosts = ["three.test", "one.test", "two.test"];
         hosts.iter().for_each(|host| resolver.set(host, LOOPBACK));
@@ -114,7 +117,7 @@ fn silent_lookups_of_a_dead_member_do_not_keep_the_others_apart() {
         cluster.members[1].kill();
         cluster.members[1].restart();
         write(&cluster, 1, "key");
-        // The lookups that hang do not hide that the name is back.
+        // Lookups that still hang must not hide that the name resolves again.
         resolver.set("three.test", LOOPBACK);
         cluster.members[2].spawn().expect("a process");
         cluster.members[1].kill();
@@ -172,7 +175,7 @@ fn own_name_in_the_initial_cluster_may_resolve_late() {
     });
 }
 
-/// The joining member is added by a name that has no address yet, and names itself by its address.
+/// The joining member is added under a name that does not resolve yet, and advertises its IP address.
 #[test]
 fn join_waits_for_a_slow_member_and_a_late_name() {
     with_resolver(|resolver| {
@@ -186,7 +189,7 @@ fn join_waits_for_a_slow_member_and_a_late_name() {
         std::thread::sleep(Duration::from_millis(3500));
         cluster.members[0].signal("CONT");
         let member = &mut cluster.members[new];
-        eventually("it misses the name", || {
+        eventually("the lookup fails", || {
             assert!(member.is_running(), "{}", member.log());
             member.log().contains("failed to resolve URL Host")
         });

@@ -1,5 +1,4 @@
-//! The transport between members: of ringd's among themselves, hostile peers, and real etcds as the
-//! other members of a cluster.
+//! The peer transport: between ringd members, against misbehaving peers, and with real etcd members.
 
 mod hostile;
 mod member;
@@ -10,7 +9,7 @@ use crate::support::server::ports::Port;
 use std::net::TcpListener;
 use std::time::Duration;
 
-/// etcd's own. Shorter ones call for elections where the machine is loaded.
+/// etcd's default. Shorter ticks cause elections on a loaded machine.
 const TICK: Duration = Duration::from_millis(100);
 
 fn listener() -> (TcpListener, String) {
@@ -40,16 +39,16 @@ fn cluster(count: u64) -> Vec<Member> {
 }
 
 fn leader(members: &[Member]) -> &Member {
-    let first = members[0].wait("for a leader", |seen| seen.leader != 0);
+    let first = members[0].wait("for a leader", |state| state.leader != 0);
     let leader = members.iter().find(|member| member.setup.id == first.leader);
     leader.expect("one of the members")
 }
 
-/// Every member has applied the same, with these among them in this order.
-fn all_have(members: &[Member], wanted: &[Vec<u8>]) {
+/// Waits until every member has applied these payloads, in this order.
+fn wait_until_applied(members: &[Member], wanted: &[Vec<u8>]) {
     for member in members {
-        member.wait("for all entries", |seen| {
-            let mut rest = seen.applied.iter();
+        member.wait("for all entries", |state| {
+            let mut rest = state.applied.iter();
             wanted.iter().all(|wanted| rest.any(|applied| applied == wanted))
         });
     }
@@ -61,37 +60,37 @@ fn members_elect_a_leader_and_replicate() {
         let members = cluster(count);
         let lead = leader(&members);
         for member in &members {
-            member.wait("for active peers", |seen| seen.active as u64 == count - 1);
+            member.wait("for active peers", |state| state.active as u64 == count - 1);
         }
-        // Some from followers, so that they are passed on; one that is longer than a piece of anything.
+        // Small entries, entries larger than any buffer, and one that a follower forwards.
         let wanted: Vec<Vec<u8>> = (0..50u8).map(|number| vec![number; 1 + usize::from(number)]).collect();
         for data in &wanted {
-            lead.tell(Command::Propose(data.clone()));
+            lead.send(Command::Propose(data.clone()));
         }
         let long: Vec<Vec<u8>> = (0..6).map(|number| vec![number; 700_000]).collect();
         for data in &long {
-            lead.tell(Command::Propose(data.clone()));
+            lead.send(Command::Propose(data.clone()));
         }
-        all_have(&members, &wanted);
-        all_have(&members, &long);
+        wait_until_applied(&members, &wanted);
+        wait_until_applied(&members, &long);
         let follower = members
             .iter()
-            .find(|member| !member.seen().is_leader)
+            .find(|member| !member.state().is_leader)
             .expect("a follower");
-        follower.tell(Command::Propose(b"passed on".to_vec()));
-        all_have(&members, &[b"passed on".to_vec()]);
+        follower.send(Command::Propose(b"passed on".to_vec()));
+        wait_until_applied(&members, &[b"passed on".to_vec()]);
         let counted = lead.counters.of(follower.setup.id);
         assert!(counted.sent_bytes.get() > 4_200_000, "{counted:?}");
         assert!(
             counted.received_bytes.get() > 0 && counted.active.get() == 1,
             "{counted:?}"
         );
-        assert!(members.iter().all(|member| member.seen().refused.is_empty()));
+        assert!(members.iter().all(|member| member.state().refused.is_empty()));
     }
 }
 
 #[test]
-fn a_member_that_comes_late_catches_up() {
+fn late_member_catches_up() {
     let late_port = Port::reserve();
     let late_address = format!("127.0.0.1:{}", late_port.number());
     let (listeners, mut urls): (Vec<_>, Vec<_>) = (0..2).map(|_| listener()).unzip();
@@ -104,76 +103,76 @@ fn a_member_that_comes_late_catches_up() {
         .map(|(setup, listener)| Member::start(setup, listener))
         .collect();
     let lead = leader(&members);
-    lead.wait("for the lead", |seen| seen.is_leader);
+    lead.wait("for leadership", |state| state.is_leader);
     let wanted: Vec<Vec<u8>> = (0..20u8).map(|number| vec![number; 300_000]).collect();
     for data in &wanted {
-        lead.tell(Command::Propose(data.clone()));
+        lead.send(Command::Propose(data.clone()));
     }
-    all_have(&members, &wanted);
-    // Who leads sends to it all the time.
-    lead.wait("for reports of lost messages", |seen| {
-        seen.active == 1 && seen.unreachable > 0
+    wait_until_applied(&members, &wanted);
+    // The leader keeps sending to the absent member.
+    lead.wait("for reports of lost messages", |state| {
+        state.active == 1 && state.unreachable > 0
     });
     let listener = TcpListener::bind(late_address).expect("its port");
     members.push(Member::start(setups[2].clone(), listener));
-    all_have(&members, &wanted);
+    wait_until_applied(&members, &wanted);
     for member in &members {
-        member.wait("for active peers", |seen| seen.active == 2);
-        assert_eq!(member.seen().refused, [""; 0]);
+        member.wait("for active peers", |state| state.active == 2);
+        assert_eq!(member.state().refused, [""; 0]);
     }
 }
 
 #[test]
-fn the_lead_is_given_away() {
+fn leadership_is_transferred() {
     let members = cluster(3);
     let lead = leader(&members);
-    lead.wait("for the lead", |seen| seen.is_leader && seen.active == 2);
+    lead.wait("for leadership", |state| state.is_leader && state.active == 2);
     let other = members
         .iter()
         .find(|member| member.setup.id != lead.setup.id)
         .expect("another");
-    other.wait("for active peers", |seen| seen.active == 2);
-    lead.tell(Command::Transfer(other.setup.id));
-    other.wait("for the lead", |seen| seen.is_leader);
-    other.tell(Command::Propose(b"after".to_vec()));
-    all_have(&members, &[b"after".to_vec()]);
+    other.wait("for active peers", |state| state.active == 2);
+    lead.send(Command::Transfer(other.setup.id));
+    other.wait("for leadership", |state| state.is_leader);
+    other.send(Command::Propose(b"after".to_vec()));
+    wait_until_applied(&members, &[b"after".to_vec()]);
 }
 
 #[test]
-fn snapshots_come_through_whole() {
+fn snapshots_arrive_intact() {
     let members = cluster(2);
     let lead = leader(&members);
-    lead.wait("for the lead", |seen| seen.is_leader && seen.active == 1);
+    lead.wait("for leadership", |state| state.is_leader && state.active == 1);
     let other = members
         .iter()
         .find(|member| member.setup.id != lead.setup.id)
         .expect("another");
     let bytes = 5_000_000;
     let to = other.setup.id;
-    lead.tell(Command::Snapshot { to, bytes });
-    let received = other.wait("for the snapshot", |seen| !seen.snapshots_received.is_empty());
+    lead.send(Command::Snapshot { to, bytes });
+    let received = other.wait("for the snapshot", |state| !state.snapshots_received.is_empty());
     assert_eq!(received.snapshots_received, [bytes as u64]);
-    let sent = lead.wait("for the answer", |seen| !seen.snapshots_sent.is_empty());
+    let sent = lead.wait("for the result", |state| !state.snapshots_sent.is_empty());
     assert_eq!(sent.snapshots_sent, [(to, true)]);
     let counted = &lead.counters.of(to).snapshots_sent;
     assert_eq!(
         (counted.succeeded.get(), counted.failed.get(), counted.in_flight.get()),
         (1, 0, 0)
     );
-    // Heartbeats did not wait for it.
-    assert!(other.seen().leader == lead.setup.id && other.seen().term == lead.seen().term);
-    // To somebody who is not there it fails.
-    lead.tell(Command::Snapshot { to: 0x77, bytes });
-    let sent = lead.wait("for the other answer", |seen| seen.snapshots_sent.len() == 2);
+    // The snapshot did not delay heartbeats.
+    assert!(other.state().leader == lead.setup.id && other.state().term == lead.state().term);
+    // Sending to an unknown member fails.
+    lead.send(Command::Snapshot { to: 0x77, bytes });
+    let sent = lead.wait("for the other result", |state| state.snapshots_sent.len() == 2);
     assert_eq!(sent.snapshots_sent[1], (0x77, false));
 }
 
 #[test]
-fn members_come_and_go() {
+fn peers_are_removed_and_added_again() {
     let members = cluster(3);
     let lead = leader(&members);
     for member in &members {
-        member.wait("for active peers", |seen| seen.active == 2);
+        member.wait("for active peers", |state| state.active == 2);
     }
     let gone = members
         .iter()
@@ -182,15 +181,15 @@ fn members_come_and_go() {
     let all = lead.setup.members.clone();
     let rest: Vec<_> = all.iter().filter(|(id, _)| *id != gone.setup.id).cloned().collect();
     for member in members.iter().filter(|member| member.setup.id != gone.setup.id) {
-        member.tell(Command::SetMembers(rest.clone(), vec![gone.setup.id]));
-        member.wait("for one peer less", |seen| seen.active == 1);
+        member.send(Command::SetMembers(rest.clone(), vec![gone.setup.id]));
+        member.wait("for one peer less", |state| state.active == 1);
     }
-    // It learns of it when it dials, and once of each.
-    gone.wait("to be told", |seen| seen.removed_by.len() == 2);
+    // The removed member learns of its removal when it dials, once from each peer.
+    gone.wait("for the removal notices", |state| state.removed_by.len() == 2);
     std::thread::sleep(Duration::from_millis(500));
-    let mut told = gone.seen().removed_by;
-    told.sort_unstable();
-    assert!(told.iter().eq(rest.iter().map(|(id, _)| id)), "{told:?}");
-    lead.tell(Command::SetMembers(all, vec![]));
-    lead.wait("for it to be back", |seen| seen.active == 2);
+    let mut removed_by = gone.state().removed_by;
+    removed_by.sort_unstable();
+    assert!(removed_by.iter().eq(rest.iter().map(|(id, _)| id)), "{removed_by:?}");
+    lead.send(Command::SetMembers(all, vec![]));
+    lead.wait("for it to be back", |state| state.active == 2);
 }

@@ -1,4 +1,4 @@
-//! What a member tells its peers, on the URLs of `--listen-peer-urls`; answer for answer against etcd, too.
+//! The HTTP endpoints on `--listen-peer-urls`, also compared with etcd response by response.
 
 use crate::support;
 use crate::support::http::request;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 #[test]
-fn peers_are_told_version_and_members() {
+fn peer_port_serves_version_and_members() {
     let server = Server::start(Program::Ringd, &[]);
     let peers = server.peer_address();
     let version = request(&peers, "GET", "/version");
@@ -28,12 +28,12 @@ fn peers_are_told_version_and_members() {
     assert_eq!(list[0]["peerURLs"][0], "http://127.0.0.1:2380");
     assert_eq!(list[0]["clientURLs"][0], "http://127.0.0.1:2379");
     assert!(list[0]["id"].is_u64() && list[1].is_null(), "{list}");
-    // What clients are offered is not offered here, and the other way round.
+    // Client endpoints are not served on the peer port, and vice versa.
     for path in ["/health", "/readyz", "/metrics", "/", "/members/"] {
         assert_eq!(request(&peers, "GET", path).status, 404, "{path}");
     }
     assert_eq!(request(&server.address(), "GET", "/members").status, 404);
-    // No client's HTTP/2 either.
+    // Neither is gRPC.
     support::block_on(async {
         let put = support::etcd::put("a", "b");
         let channel = support::grpc::Channel::connect(&peers).await.expect("a connection");
@@ -42,22 +42,22 @@ fn peers_are_told_version_and_members() {
     });
 }
 
-/// Waits until a server's log says something.
-fn wait_for(server: &Server, said: &[&str]) {
+/// Waits until one line of the server's log contains all `fragments`.
+fn wait_for(server: &Server, fragments: &[&str]) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !server
         .log()
         .lines()
-        .any(|line| said.iter().all(|said| line.contains(said)))
+        .any(|line| fragments.iter().all(|fragment| line.contains(fragment)))
     {
-        assert!(Instant::now() < deadline, "no {said:?} in {}", server.log());
+        assert!(Instant::now() < deadline, "no {fragments:?} in {}", server.log());
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// A peer that can't be reached is told from one that answers and knows nothing of this member.
+/// The log distinguishes an unreachable peer from one that responds but does not know this member.
 #[test]
-fn a_peer_that_refuses_is_there() {
+fn rejecting_peer_is_distinguished_from_unreachable_peer() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let other = listener.local_addr().expect("its address");
     let ends = Arc::new(AtomicBool::new(false));
@@ -91,9 +91,9 @@ fn a_peer_that_refuses_is_there() {
     wait_for(&server, &["peer is unreachable", "failed to connect to"]);
 }
 
-/// A member that joins takes messages, and refuses streams until it has heard who the members are.
+/// A joining member accepts messages, but rejects streams until it has learned the membership.
 #[test]
-fn a_peer_that_takes_messages_stays_active() {
+fn peer_that_accepts_messages_stays_active() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let other = listener.local_addr().expect("its address");
     let mut server = Server::prepare(Program::Ringd, &["--cores=1", "--memory-budget=64MiB"]);
@@ -103,21 +103,21 @@ fn a_peer_that_takes_messages_stays_active() {
         joins: false,
     });
     server.spawn().expect("it starts");
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     while refused < 5 {
         let (mut stream, _) = listener.accept().expect("a connection");
         let mut request = [0; 4096];
         let mut length = 0;
-        while !is_whole(&request[..length]) {
+        while !is_complete(&request[..length]) {
             let read = stream.read(&mut request[length..]).expect("a request");
-            assert!(read > 0, "it ends within a request");
+            assert!(read > 0, "the connection closed mid-request");
             length += read;
         }
         let status = if request.starts_with(b"POST /raft ") {
-            taken += 1;
+            accepted += 1;
             "204 No Content"
         } else {
-            refused += u32::from(taken > 0);
+            refused += u32::from(accepted > 0);
             "404 Not Found"
         };
         let answer = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
@@ -126,8 +126,8 @@ fn a_peer_that_takes_messages_stays_active() {
     assert!(!server.log().contains("peer became inactive"), "{}", server.log());
 }
 
-/// Whether a request has come with its body.
-fn is_whole(request: &[u8]) -> bool {
+/// Whether the request has arrived completely, including its body.
+fn is_complete(request: &[u8]) -> bool {
     let text = String::from_utf8_lossy(request);
     let Some((head, _)) = text.split_once("\r\n\r\n") else {
         return false;
@@ -138,7 +138,7 @@ fn is_whole(request: &[u8]) -> bool {
 }
 
 #[test]
-fn peers_are_answered_as_etcd_does() {
+fn peer_endpoints_match_etcd() {
     let [ours, theirs] = [Program::Ringd, Program::Reference].map(|program| Server::start(program, &[]));
     for target in [
         "/version",
@@ -165,9 +165,9 @@ fn peers_are_answered_as_etcd_does() {
     }
 }
 
-/// What members ask the leader: requests by hand, with their bodies.
+/// Requests that followers forward to the leader, sent as raw HTTP.
 #[test]
-fn questions_to_the_leader_are_answered_as_etcd_does() {
+fn forwarded_request_endpoints_match_etcd() {
     use prost::Message;
     use ringd::proto::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
@@ -189,9 +189,9 @@ fn questions_to_the_leader_are_answered_as_etcd_does() {
     }
     let renew = |id| LeaseKeepAliveRequest { id }.encode_to_vec();
     let left = |id, keys| {
-        let asked = Some(LeaseTimeToLiveRequest { id, keys });
+        let request = Some(LeaseTimeToLiveRequest { id, keys });
         LeaseInternalRequest {
-            lease_time_to_live_request: asked,
+            lease_time_to_live_request: request,
         }
         .encode_to_vec()
     };

@@ -21,7 +21,7 @@ fn with_learner(voters: &[Program]) -> (Cluster, u64) {
     let mut cluster = Cluster::unfounded(voters, &FLAGS);
     cluster.found();
     cluster.wait();
-    // As with etcd, nobody can join before that.
+    // As with etcd, no member can join before the cluster version is decided.
     eventually("the cluster version is decided", || {
         let version = |member: &Server| member.http_body("/version");
         let mut versions = cluster.members.iter().map(version);
@@ -100,7 +100,9 @@ fn peer_port_promotes_only_with_a_root_token() {
     assert!(has_learner(&cluster, &root));
     assert_eq!(post(0, 12, &format!("Authorization: {root}\r\n")).status, 404);
     let bearer = format!("Authorization: Bearer {root}\r\n");
-    eventually("a follower has passed it on", || post(1, id, &bearer).status == 200);
+    eventually("a follower has forwarded the promotion", || {
+        post(1, id, &bearer).status == 200
+    });
     assert!(!has_learner(&cluster, &root));
 }
 

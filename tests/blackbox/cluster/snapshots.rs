@@ -1,4 +1,4 @@
-//! Members that lag too far get the whole state: of ringd from etcd, of etcd from ringd, and under the eyes of clients.
+//! Members that lag too far catch up by snapshot: from etcd to ringd, from ringd to etcd, and while serving clients.
 
 use std::{
     io::{Read, Write},
@@ -24,19 +24,19 @@ use crate::support::{
     server::Program,
 };
 
-/// So that a member lags too far soon.
+/// Keeps the log short, so that a lagging member soon needs a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
-/// Written while a member is away; a checkpoint is made after a few megabytes.
+/// Writes while a member is down: enough for a checkpoint, which happens after a few megabytes.
 const WRITES: usize = 200;
 const VALUE_BYTES: usize = 100_000;
 
-/// gRPC's code of what can be tried again.
+/// The gRPC status code of retryable errors.
 const UNAVAILABLE: i32 = 14;
 
-/// After which streams to a peer are given up, and more.
+/// Longer than the timeout after which silent peer streams are closed.
 const SILENCE: Duration = Duration::from_secs(7);
 
-/// Writes keys, one after the other, that are told apart by `round`.
+/// Writes keys under the prefix `round`, sequentially.
 async fn write(client: &mut Roaming, round: &str) {
     for number in 0..WRITES {
         let request = put(format!("{round}/{number:04}"), vec![b'v'; VALUE_BYTES]);
@@ -46,18 +46,18 @@ async fn write(client: &mut Roaming, round: &str) {
 
 /// How many snapshots this member has sent, by its metrics.
 fn sent_by(cluster: &Cluster, member: usize) -> u64 {
-    counted(cluster, member, "etcd_network_snapshot_send_success{")
+    sum_series(cluster, member, "etcd_network_snapshot_send_success{")
 }
 
-/// The sum of the series whose names begin so.
-fn counted(cluster: &Cluster, member: usize, series: &str) -> u64 {
+/// The sum of the series whose names start with `series`.
+fn sum_series(cluster: &Cluster, member: usize, series: &str) -> u64 {
     let metrics = cluster.members[member].http_body("/metrics").expect("metrics");
     let lines = metrics.lines().filter(|line| line.starts_with(series));
     let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
     counts.sum::<f64>() as u64
 }
 
-/// The last of three members is away while the others write, compact and delete; it catches up and can lead.
+/// The third member is down while the others write, compact and delete. It then catches up and can lead.
 fn catches_up(programs: [Program; 3]) {
     let mut cluster = Cluster::unfounded(&programs, &FLAGS);
     cluster.found();
@@ -85,12 +85,12 @@ fn catches_up(programs: [Program; 3]) {
         };
         client.call::<pb::CompactionResponse>(COMPACT, &compaction).await;
         write(&mut client, "before").await;
-        cluster.members[2].spawn().expect("it starts again");
+        cluster.members[2].spawn().expect("the member restarts");
         cluster.wait();
         cluster.settle().await;
         let sent: u64 = (0..2).map(|member| sent_by(&cluster, member)).sum();
         assert!(sent > 0, "it caught up without a snapshot");
-        // What it was given is what it goes on with.
+        // The member continues from the state that it received.
         cluster.lead(2).await;
         let mut client = Roaming::new(vec![cluster.members[2].address()], 0);
         client.call::<pb::PutResponse>(PUT, &put("led", "by it")).await;
@@ -107,17 +107,16 @@ fn catches_up(programs: [Program; 3]) {
 }
 
 #[test]
-fn an_etcd_that_lags_gets_our_state() {
+fn lagging_etcd_restores_a_ringd_snapshot() {
     catches_up([Program::Ringd, Program::Ringd, Program::Reference]);
 }
 
 #[test]
-fn a_member_that_lags_gets_etcds_state() {
+fn lagging_ringd_restores_an_etcd_snapshot() {
     catches_up([Program::Reference, Program::Reference, Program::Ringd]);
 }
 
-/// A watch of the keys below a prefix, on one stream of one connection. It wants no leader: who does is told that there
-/// is none.
+/// A prefix watch on one stream of one connection. It does not require a leader, or the partition would cancel it.
 struct Watcher {
     stream: Stream,
     keys: Vec<String>,
@@ -135,7 +134,7 @@ impl Watcher {
         watcher
     }
 
-    /// Begins to watch from `start_revision` on.
+    /// Creates the watch at `start_revision`.
     async fn begin(&mut self, start_revision: i64) {
         let request = create_watch(pb::WatchCreateRequest {
             key: "watched/".into(),
@@ -143,17 +142,17 @@ impl Watcher {
             start_revision,
             ..Default::default()
         });
-        self.stream.send(&request).expect("it is taken");
+        self.stream.send(&request).expect("the request is sent");
         assert!(self.next().await.created);
     }
 
-    /// The next answer; it comes on this stream or never.
+    /// The next response on this stream. The watcher never reconnects.
     async fn next(&mut self) -> pb::WatchResponse {
-        let next = timeout(PATIENCE, self.stream.next()).await.expect("an answer");
-        next.expect("the stream goes on").expect("the stream goes on")
+        let next = timeout(PATIENCE, self.stream.next()).await.expect("a response");
+        next.expect("the stream stays open").expect("the stream stays open")
     }
 
-    /// Waits until the watch has shown these and nothing else.
+    /// Waits until the watch has delivered exactly these keys.
     async fn sees(&mut self, expected: &[String]) {
         while self.keys.len() < expected.len() {
             let next = self.next().await;
@@ -172,23 +171,23 @@ impl Watcher {
     }
 }
 
-/// Reads through a connection until its member has a leader to ask.
-async fn reads_through(channel: Channel) -> pb::RangeResponse {
+/// Retries a linearizable read on one connection until its member has a leader.
+async fn read_with_retries(channel: Channel) -> pb::RangeResponse {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match channel.call(RANGE, &get("unwatched")).await {
             Ok(answer) => return answer,
             Err(status) => assert!(
                 status.code == UNAVAILABLE && Instant::now() < deadline,
-                "the connection goes on: {status:?}"
+                "unexpected status: {status:?}"
             ),
         }
     }
 }
 
-/// Reads what a member has, for ever, through connections that different cores may serve: it never shows an older state
-/// than before.
-async fn reads_forward(channels: [Channel; 2]) {
+/// Reads serializably forever, on connections that different cores may serve, and checks that the revision never
+/// decreases.
+async fn check_monotonic_reads(channels: [Channel; 2]) {
     let mut revision = 0;
     for channel in channels.iter().cycle() {
         let request = pb::RangeRequest {
@@ -196,10 +195,10 @@ async fn reads_forward(channels: [Channel; 2]) {
             limit: 3,
             ..get_prefix("before")
         };
-        let read: pb::RangeResponse = channel.call(RANGE, &request).await.expect("an answer");
-        let shown = read.header.expect("a header").revision;
-        assert!(shown >= revision, "revision {shown} behind {revision}");
-        revision = shown;
+        let read: pb::RangeResponse = channel.call(RANGE, &request).await.expect("a response");
+        let current = read.header.expect("a header").revision;
+        assert!(current >= revision, "revision {current} after {revision}");
+        revision = current;
         sleep(Duration::from_millis(2)).await;
     }
 }
@@ -221,11 +220,11 @@ async fn write_watched(
     revision
 }
 
-/// A member is cut off from the others, not from its clients, and then gets their state, twice. Its clients keep their
-/// connection and their streams: what is watched goes on without a gap and without repetition, and ends as in etcd
-/// where the history that it needs was compacted meanwhile.
+/// A member is partitioned from its peers but not from its clients, and then receives a snapshot, twice. The clients
+/// keep their connection and streams. A watch continues without gaps or duplicates, or is canceled as in etcd if the
+/// history that it needs was compacted in the meantime.
 #[test]
-fn watches_go_on_over_a_snapshot() {
+fn watches_continue_across_a_snapshot() {
     let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &FLAGS);
     let proxies = Proxies::between(&mut cluster);
     cluster.found();
@@ -241,12 +240,12 @@ fn watches_go_on_over_a_snapshot() {
         let mut client = Roaming::new(present, 0);
         write(&mut client, "before").await;
         let another = Channel::connect(&cluster.members[2].address()).await;
-        let always = tokio::spawn(reads_forward([channel.clone(), another.expect("it serves")]));
+        let always = tokio::spawn(check_monotonic_reads([channel.clone(), another.expect("it serves")]));
         let mut expected = Vec::new();
         for compacts in [false, true] {
             let round = usize::from(compacts);
             if round > 0 {
-                // Until the leader has seen that nothing need be kept for it any more.
+                // Let the leader notice that it no longer needs to retain the log for this member.
                 sleep(Duration::from_secs(1)).await;
             }
             write_watched(&mut client, round, 0..10, &mut expected).await;
@@ -268,9 +267,9 @@ fn watches_go_on_over_a_snapshot() {
             write_watched(&mut client, round, 15..20, &mut expected).await;
             write(&mut client, "unwatched").await;
             let before = sent_by(&cluster, 0) + sent_by(&cluster, 1);
-            // What is on its way is lost with the streams.
+            // Messages in flight are lost when the streams time out.
             sleep(SILENCE).await;
-            let reader = tokio::spawn(reads_through(channel.clone()));
+            let reader = tokio::spawn(read_with_retries(channel.clone()));
             sleep(Duration::from_millis(500)).await;
             proxies.mend();
             if compacts {
@@ -289,14 +288,14 @@ fn watches_go_on_over_a_snapshot() {
         let end = always.await.expect_err("it never ends by itself");
         assert!(end.is_cancelled(), "{end}");
         assert_eq!(watcher.keys, expected);
-        let received = counted(&cluster, 2, "etcd_network_snapshot_receive_success{");
-        assert!(received >= 2, "{received} counted: what was before it began anew, too");
-        let read: pb::RangeResponse = channel.call(RANGE, &get_prefix("watched/")).await.expect("an answer");
+        let received = sum_series(&cluster, 2, "etcd_network_snapshot_receive_success{");
+        assert!(received >= 2, "{received} counted; a restore must not reset it");
+        let read: pb::RangeResponse = channel.call(RANGE, &get_prefix("watched/")).await.expect("a response");
         assert_eq!(read.count, 40);
     });
 }
 
-/// What a member says of a snapshot would be taken for the answer to another.
+/// With concurrent snapshots, the result of one could be mistaken for that of another.
 #[test]
 fn snapshots_are_received_one_at_a_time() {
     let cluster = Cluster::start(&[Program::Ringd]);
@@ -305,15 +304,15 @@ fn snapshots_are_received_one_at_a_time() {
     let member = &cluster.members[0];
     let begun = begin_snapshot(&member.peer_address(), &header);
     let deadline = Instant::now() + PATIENCE;
-    while counted(&cluster, 0, "etcd_network_snapshot_receive_inflights_total{") == 0 {
+    while sum_series(&cluster, 0, "etcd_network_snapshot_receive_inflights_total{") == 0 {
         assert!(Instant::now() < deadline, "it is not received: {}", member.log());
         std::thread::sleep(Duration::from_millis(10));
     }
     let second = begin_snapshot(&member.peer_address(), &header);
-    assert!(cut_short(second).contains("another snapshot is being received"));
+    assert!(truncate(second).contains("another snapshot is being received"));
     let answers = [
-        cut_short(begun),
-        cut_short(begin_snapshot(&member.peer_address(), &header)),
+        truncate(begun),
+        truncate(begin_snapshot(&member.peer_address(), &header)),
     ];
     for answer in answers {
         let failed = answer.contains("failed to save KV snapshot") && !answer.contains("another");
@@ -321,7 +320,7 @@ fn snapshots_are_received_one_at_a_time() {
     }
 }
 
-/// Sends all of a snapshot but the database.
+/// Sends a snapshot request without its database.
 fn begin_snapshot(address: &str, to: &pb::ResponseHeader) -> TcpStream {
     let mut message = Message {
         from: 0x77,
@@ -343,11 +342,11 @@ fn begin_snapshot(address: &str, to: &pb::ResponseHeader) -> TcpStream {
     stream
 }
 
-/// The answer to what ends here.
-fn cut_short(mut stream: TcpStream) -> String {
+/// Truncates the request here, and returns the response.
+fn truncate(mut stream: TcpStream) -> String {
     stream.shutdown(Shutdown::Write).expect("an end");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
+    stream.read_to_string(&mut answer).expect("a response");
     answer
 }

@@ -1,4 +1,4 @@
-//! Members that show each other certificates: ringd and etcd beside each other, and each in the other's place.
+//! Peer mTLS: ringd and etcd members in one cluster, and replacing each other.
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -14,7 +14,7 @@ use crate::support::{
 };
 use crate::versions::{LOOSE, expect_keys, replace, write};
 
-/// Writes a key through each member; all of them have all keys then.
+/// Writes a key through each member, then checks that every member has all keys.
 fn write_everywhere(cluster: &Cluster, keys: &mut Vec<String>) {
     for member in 0..cluster.members.len() {
         keys.push(format!("key/{:03}", keys.len()));
@@ -37,7 +37,7 @@ fn members_with_certificates_replace_each_other() {
     cluster.wait();
     let mut keys = Vec::new();
     write_everywhere(&cluster, &mut keys);
-    // Whoever was there first goes, and one of the other kind comes.
+    // Replace the oldest member by one that runs the other program.
     for (program, name) in [
         (Program::Reference, "four"),
         (Program::Ringd, "five"),
@@ -52,14 +52,17 @@ fn members_with_certificates_replace_each_other() {
         Authority::new("strangers").certify("member"),
     );
     for member in &cluster.members {
-        let is_answered = |shown| {
-            let answer = status_with_tls(&member.peer_address(), &authority.client(shown), "/version");
+        let is_accepted = |identity| {
+            let answer = status_with_tls(&member.peer_address(), &authority.client(identity), "/version");
             answer.is_ok_and(|status| status == "HTTP/1.1 200 OK")
         };
-        let who = member.name();
-        assert!(is_answered(Some(&another)), "{who} refuses a member");
-        assert!(!is_answered(None), "{who} answers who shows nothing");
-        assert!(!is_answered(Some(&stranger)), "{who} answers a stranger");
+        let name = member.name();
+        assert!(is_accepted(Some(&another)), "{name} refuses a member");
+        assert!(!is_accepted(None), "{name} accepts a peer without a certificate");
+        assert!(
+            !is_accepted(Some(&stranger)),
+            "{name} accepts a certificate of another CA"
+        );
     }
 }
 
@@ -86,7 +89,7 @@ fn members_move_from_http_to_https_one_by_one() {
             cluster.members[moved].set_overrides(&[]);
             cluster.members[moved].restart();
             cluster.lead(moved).await;
-            // For this a follower has to dial the leader.
+            // A follower has to dial the leader to forward this request.
             for member in &cluster.members {
                 let channel = Channel::connect(&member.address()).await.expect("a connection");
                 let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };

@@ -1,4 +1,5 @@
-//! The forms of URLs: which are accepted and how they are spelled, beside etcd, and that members are reached by them.
+//! Peer URL syntax: which URLs are accepted and how they are normalized, compared with etcd, and that they can be
+//! dialled.
 
 use std::process::Command;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::support::{
 };
 
 const NOT_FOUND: i32 = 5;
-/// Valid and invalid ones, separated by `|`.
+/// Valid and invalid URLs, separated by `|`.
 const FORMS: &str = "http://a.test:1|HTTP://A.Test.:1| http://a.test:1 |http://a.test:0001|http://a.test:|http://:1|\
     http://a_b:0|http://a.test|http://a.test:http|http://a.test:+1|http://a.test:-1|http://a.test:1/|http://a.test:1/x|\
     http://a.test:1?|http://a.test:1?x=%zz|http://a.test:1#|http://a.test:1#a b|http://a.test:1#%zz|\
@@ -54,9 +55,9 @@ async fn stored(channel: &Channel, url: &str) -> Result<[Vec<String>; 2], Status
     Ok([added.peer_ur_ls, updated.expect("the new member").peer_ur_ls])
 }
 
-/// In a network of its own, since both servers dial what they are given.
+/// Runs in a network namespace, since both servers dial the URLs that they are given.
 #[test]
-fn member_urls_are_accepted_and_spelled_as_by_etcd() {
+fn member_url_validation_and_normalization_match_etcd() {
     with_resolver(|_| {
         let flags = ["--strict-reconfig-check=false", "--unsafe-no-fsync"];
         let (ours, theirs) = (Server::start(Program::Ringd, &flags), Server::reference(&flags));
@@ -75,7 +76,7 @@ fn member_urls_are_accepted_and_spelled_as_by_etcd() {
     });
 }
 
-/// Both members of a cluster have the same form: one that can be dialled would carry the traffic of both.
+/// Both members of a cluster use the same form, because a single reachable member would carry the traffic of both.
 #[test]
 fn members_are_reached_by_every_form_of_url() {
     with_resolver(|_| {
@@ -101,9 +102,9 @@ fn members_are_reached_by_every_form_of_url() {
             cluster
         };
         let mut clusters: Vec<Cluster> = forms.iter().map(|form| start([Program::Ringd; 2], *form)).collect();
-        // Both derive the same IDs from URLs that Go respells.
-        let respelled = ("http://127.0.0.1:PORT", "HTTP://%41!@127.0.0.1:0PORT#");
-        clusters.push(start([Program::Ringd, Program::Reference], respelled));
+        // Both derive the same IDs from URLs that Go normalizes.
+        let normalized = ("http://127.0.0.1:PORT", "HTTP://%41!@127.0.0.1:0PORT#");
+        clusters.push(start([Program::Ringd, Program::Reference], normalized));
         clusters.iter_mut().for_each(Cluster::wait);
     });
 }

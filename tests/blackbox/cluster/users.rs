@@ -1,4 +1,4 @@
-//! Users in clusters of ringd and etcd: each member knows them all, and nobody gets in without a password through any.
+//! Authentication in mixed clusters: every member knows every user, and none serves anonymous callers.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn channels(cluster: &Cluster) -> Vec<Channel> {
     channels
 }
 
-/// A user whose password is its name, and who may read and write the keys that begin with it.
+/// Adds a user whose password is its name, with read and write access to the keys that start with its name.
 async fn add(root: &Client, channel: &Channel, name: &str) {
     let role = pb::AuthRoleAddRequest { name: name.into() };
     let end = String::from_utf8(etcd::prefix_end(name.as_bytes())).expect("text");
@@ -46,9 +46,9 @@ async fn add(root: &Client, channel: &Channel, name: &str) {
     made.await.expect("a user");
 }
 
-/// Calls of every kind without a password: all are refused, and none for want of a leader.
-async fn expect_closed(cluster: &Cluster) {
-    let nobody = Client::default();
+/// Checks that every member rejects anonymous calls of every kind, and for that reason rather than a missing leader.
+async fn expect_anonymous_rejected(cluster: &Cluster) {
+    let anonymous = Client::default();
     for (member, channel) in cluster.members.iter().zip(channels(cluster).await) {
         for (method, request) in [
             (etcd::RANGE, etcd::get("ann/1").encode_to_vec()),
@@ -62,7 +62,7 @@ async fn expect_closed(cluster: &Cluster) {
             (etcd::USER_LIST, vec![]),
             ("/etcdserverpb.Maintenance/Snapshot", vec![]),
         ] {
-            let reply = nobody.ask(&channel, method, request.into()).await;
+            let reply = anonymous.ask(&channel, method, request.into()).await;
             assert_eq!(
                 (reply.status.message.as_str(), reply.messages.len()),
                 ("etcdserver: user name is empty", 0),
@@ -73,7 +73,7 @@ async fn expect_closed(cluster: &Cluster) {
     }
 }
 
-/// Waits until all members hold the same at the newest revision.
+/// Waits until all members have the same hash at the latest revision.
 async fn expect_same(cluster: &Cluster, root: &str) {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -93,14 +93,14 @@ async fn expect_same(cluster: &Cluster, root: &str) {
     }
 }
 
-/// Random requests of three users, each about anybody's keys, through all members at once.
+/// Sends random requests as three users, for their own and each other's keys, through all members.
 async fn load(cluster: &Cluster, seed: u64, count: usize) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let channels = channels(cluster).await;
     let mut clients = Vec::new();
     for name in ["ann", "bob", "root"] {
         for channel in &channels {
-            // Whoever gave the token, it counts everywhere.
+            // A token is valid on every member, whichever member issued it.
             clients.push((name, Client::login(channel, name, name).await.expect("a token")));
         }
     }
@@ -138,7 +138,7 @@ async fn load(cluster: &Cluster, seed: u64, count: usize) {
 }
 
 #[test]
-fn users_of_ringd_and_etcd_are_the_same() {
+fn mixed_cluster_enforces_the_same_permissions_everywhere() {
     let mut cluster = Cluster::unfounded(
         &[Program::Ringd, Program::Reference, Program::Ringd],
         &["--bcrypt-cost=4"],
@@ -151,12 +151,12 @@ fn users_of_ringd_and_etcd_are_the_same() {
         let root = users::enable(&first).await;
         add(&root, &first, "ann").await;
         add(&root, &first, "bob").await;
-        expect_closed(&cluster).await;
+        expect_anonymous_rejected(&cluster).await;
         tokio::join!(load(&cluster, 1, 400), load(&cluster, 2, 400), load(&cluster, 3, 400));
         expect_same(&cluster, "root").await;
-        expect_closed(&cluster).await;
+        expect_anonymous_rejected(&cluster).await;
         for leader in [0, 1] {
-            // A lease ends with its keys, whoever leads and proposes it.
+            // An expired lease's keys are deleted whether ringd or etcd leads and proposes the revocation.
             let ann = Client::login(&first, "ann", "ann").await.expect("a token");
             let lease = pb::LeaseGrantRequest { ttl: 2, id: 7 };
             let granted: Result<pb::LeaseGrantResponse, Status> = ann.call(&first, etcd::LEASE_GRANT, &lease).await;
@@ -192,7 +192,7 @@ fn users_of_ringd_and_etcd_are_the_same() {
     });
 }
 
-/// The last member is away while users are made and more is written than the others keep: it gets them with the state.
+/// The third member is down while users are created and the log is truncated, so it receives them in a snapshot.
 fn learns_users(programs: [Program; 3]) {
     let flags = [
         "--snapshot-count=50",
@@ -217,13 +217,13 @@ fn learns_users(programs: [Program; 3]) {
         }
         cluster.members[2].restart();
         expect_same(&cluster, "root").await;
-        expect_closed(&cluster).await;
-        load_of(&cluster, 2).await;
+        expect_anonymous_rejected(&cluster).await;
+        expect_permissions(&cluster, 2).await;
     });
 }
 
-/// A user reads its own keys at this member, and no others.
-async fn load_of(cluster: &Cluster, member: usize) {
+/// Checks that a user can read its own keys on this member, and no others.
+async fn expect_permissions(cluster: &Cluster, member: usize) {
     let channel = Channel::connect(&cluster.members[member].address())
         .await
         .expect("a connection");
@@ -239,11 +239,11 @@ async fn load_of(cluster: &Cluster, member: usize) {
 }
 
 #[test]
-fn an_etcd_that_lags_gets_our_users() {
+fn lagging_etcd_gets_users_from_a_ringd_snapshot() {
     learns_users([Program::Ringd, Program::Ringd, Program::Reference]);
 }
 
 #[test]
-fn a_ringd_that_lags_gets_etcds_users() {
+fn lagging_ringd_gets_users_from_an_etcd_snapshot() {
     learns_users([Program::Reference, Program::Reference, Program::Ringd]);
 }

@@ -1,11 +1,10 @@
-//! The cluster's version: what the members have in common, with members of older etcds beside ringd's and in their
-//! place.
+//! The cluster version, which is the lowest of the members' versions, in clusters with older etcd members.
 
 use std::time::{Duration, Instant};
 
 use ringd::proto::etcdserverpb as pb;
 
-use crate::counted::series;
+use crate::metrics::series;
 use crate::support::{
     block_on,
     cluster::{Cluster, PATIENCE},
@@ -15,30 +14,30 @@ use crate::support::{
     server::Program,
 };
 
-/// Members are exchanged faster than they are connected for five seconds.
+/// The tests replace members before they have been connected for the five seconds that the strict check requires.
 pub(super) const LOOSE: &str = "--strict-reconfig-check=false";
 
 fn versions(cluster: &Cluster) -> Vec<String> {
     let running = cluster.members.iter().filter(|member| member.is_started());
-    // A member that has just begun may end the connection: it says nothing yet.
-    let told = running.map(|member| member.http_body("/version").unwrap_or_default());
-    let cluster = told.map(|told| serde_json::from_str::<serde_json::Value>(&told).unwrap_or_default());
+    // A member that has just started may close the connection; its version is then empty.
+    let reported = running.map(|member| member.http_body("/version").unwrap_or_default());
+    let cluster = reported.map(|reported| serde_json::from_str::<serde_json::Value>(&reported).unwrap_or_default());
     cluster
-        .map(|told| told["etcdcluster"].as_str().unwrap_or_default().to_string())
+        .map(|reported| reported["etcdcluster"].as_str().unwrap_or_default().to_string())
         .collect()
 }
 
-/// Waits until all members say this version.
+/// Waits until all members report this cluster version.
 pub(super) fn expect(cluster: &Cluster, version: &str) {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let told = versions(cluster);
-        if told.iter().all(|told| told == version) {
+        let reported = versions(cluster);
+        if reported.iter().all(|reported| reported == version) {
             return;
         }
         assert!(
             Instant::now() < deadline,
-            "the cluster is of {told:?} and not of {version}"
+            "the cluster version is {reported:?}, not {version}"
         );
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -61,7 +60,7 @@ pub(super) fn write(cluster: &Cluster, member: usize, key: &str) {
     });
 }
 
-/// All that was written is at every member.
+/// Checks that every member has exactly these keys.
 pub(super) fn expect_keys(cluster: &Cluster, keys: &[String]) {
     block_on(async {
         for member in &cluster.members {
@@ -76,16 +75,16 @@ pub(super) fn expect_keys(cluster: &Cluster, keys: &[String]) {
     });
 }
 
-/// Puts a member of `program` in the place of member `old`.
-pub(super) fn replace(cluster: &mut Cluster, old: usize, program: Program, name: &str, further: &[&str]) {
+/// Replaces member `old` by a new member that runs `program`.
+pub(super) fn replace(cluster: &mut Cluster, old: usize, program: Program, name: &str, extra: &[&str]) {
     let others: Vec<usize> = (0..cluster.members.len()).filter(|other| *other != old).collect();
     let id = block_on(cluster.id(old));
-    // A leader that is removed takes with it what was proposed through it.
+    // Removing the leader would lose the proposals in flight through it.
     block_on(cluster.lead(others[others.len() - 1]));
     let removed = cluster.etcdctl(&others[..1], &["member", "remove", &format!("{id:x}")]);
     assert_eq!(removed.code, Some(0), "{removed:?}");
     drop(cluster.members.remove(old));
-    let new = cluster.prepare_with(program, name, &[&[LOOSE], further].concat());
+    let new = cluster.prepare_with(program, name, &[&[LOOSE], extra].concat());
     let url = format!("--peer-urls={}", cluster.members[new].peer_url());
     let others: Vec<usize> = (0..new).collect();
     let added = cluster.etcdctl(&others, &["member", "add", name, &url]);
@@ -95,14 +94,14 @@ pub(super) fn replace(cluster: &mut Cluster, old: usize, program: Program, name:
 }
 
 #[test]
-fn members_of_3_6_are_replaced_by_ringd_and_back() {
+fn etcd_3_6_and_ringd_members_replace_each_other() {
     let mut cluster = Cluster::unfounded(&[Program::Etcd36; 3], &[LOOSE]);
     cluster.found();
     cluster.wait();
     expect(&cluster, "3.6.0");
     let mut keys = vec!["key/0".to_string()];
     write(&cluster, 0, "key/0");
-    // To and fro: the last one of 3.6 keeps the version where it is.
+    // Replace in both directions. The last 3.6 member holds the cluster version down.
     let steps = [
         (0, Program::Ringd, "four", "3.6.0"),
         (0, Program::Ringd, "five", "3.6.0"),
@@ -112,7 +111,7 @@ fn members_of_3_6_are_replaced_by_ringd_and_back() {
     ];
     for (step, (old, program, name, version)) in steps.into_iter().enumerate() {
         if program == Program::Etcd36 {
-            // ringd's state goes to it as a snapshot: a start has no log from before its last checkpoint.
+            // Force a snapshot from ringd: a restart discards the log before the last checkpoint.
             for member in 1..3 {
                 cluster.members[member].stop();
                 cluster.members[member].restart();
@@ -136,13 +135,13 @@ fn members_of_3_6_are_replaced_by_ringd_and_back() {
         expect_keys(&cluster, &keys);
         block_on(cluster.settle());
         assert!(
-            versions(&cluster).iter().all(|told| told == version),
-            "it changed by itself"
+            versions(&cluster).iter().all(|reported| reported == version),
+            "the cluster version changed unexpectedly"
         );
     }
 }
 
-/// Who starts keeps little of the log for those that lag behind.
+/// Flags that make a member retain little log for lagging followers.
 fn snapshots(program: Program) -> Vec<&'static str> {
     match program {
         Program::Ringd => vec!["--snapshot-catchup-entries=1"],
@@ -150,9 +149,9 @@ fn snapshots(program: Program) -> Vec<&'static str> {
     }
 }
 
-/// A member of 3.5 tells of itself by requests of etcd's second API, which 3.7 can't read any more and ringd can.
+/// A 3.5 member publishes its attributes by v2 requests, which ringd can decode although etcd 3.7 no longer can.
 #[test]
-fn members_of_3_5_are_members() {
+fn etcd_3_5_member_works_with_ringd_members() {
     let mut cluster = Cluster::start(&[Program::Etcd351, Program::Ringd, Program::Ringd]);
     expect(&cluster, "3.5.0");
     for leader in [1, 0, 2] {
@@ -170,9 +169,9 @@ fn members_of_3_5_are_members() {
     expect(&cluster, "3.5.0");
 }
 
-/// As long as one founder is not there, nobody knows of which version it is.
+/// The cluster version cannot be decided while the version of one initial member is unknown.
 #[test]
-fn the_version_waits_for_all_members() {
+fn cluster_version_waits_for_all_members() {
     let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &[]);
     cluster.name_founders();
     for member in &mut cluster.members[..2] {
@@ -180,25 +179,25 @@ fn the_version_waits_for_all_members() {
     }
     cluster.wait();
     expect(&cluster, "3.0.0");
-    let storage = cluster.members[0].http_body("/version").expect("an answer");
+    let storage = cluster.members[0].http_body("/version").expect("a response");
     assert!(storage.contains(r#""storage":"3.5.0""#), "{storage}");
     cluster.members[2].spawn().expect("a member starts");
     cluster.wait();
     expect(&cluster, "3.7.0");
 }
 
-/// A downgrade lowers the version, and its end lets it rise again.
+/// A downgrade lowers the cluster version, and canceling it lets the version rise again.
 #[test]
-fn a_downgrade_goes_through_the_leader() {
+fn downgrade_lowers_the_cluster_version_until_canceled() {
     let cluster = Cluster::of_three(Program::subject());
     expect(&cluster, "3.7.0");
-    let said = |arguments: &[&str]| cluster.etcdctl(&[], arguments);
-    assert_eq!(said(&["downgrade", "validate", "3.5"]).code, Some(1));
+    let etcdctl = |arguments: &[&str]| cluster.etcdctl(&[], arguments);
+    assert_eq!(etcdctl(&["downgrade", "validate", "3.5"]).code, Some(1));
     assert_eq!(
-        said(&["downgrade", "validate", "3.6"]).out,
+        etcdctl(&["downgrade", "validate", "3.6"]).out,
         "Downgrade validate success, cluster version 3.7\n"
     );
-    let enabled = said(&["downgrade", "enable", "3.6"]);
+    let enabled = etcdctl(&["downgrade", "enable", "3.6"]);
     assert_eq!(
         enabled.out, "Downgrade enable success, cluster version 3.7\n",
         "{enabled:?}"
@@ -209,8 +208,8 @@ fn a_downgrade_goes_through_the_leader() {
     let status = block_on(cluster.status(1)).expect("a status");
     let info = status.downgrade_info.expect("a downgrade");
     assert_eq!((info.enabled, &*info.target_version), (true, "3.6.0"));
-    assert_eq!(said(&["downgrade", "enable", "3.5"]).code, Some(1));
-    let cancelled = said(&["downgrade", "cancel"]);
+    assert_eq!(etcdctl(&["downgrade", "enable", "3.5"]).code, Some(1));
+    let cancelled = etcdctl(&["downgrade", "cancel"]);
     assert_eq!(
         cancelled.out, "Downgrade cancel success, cluster version 3.6\n",
         "{cancelled:?}"

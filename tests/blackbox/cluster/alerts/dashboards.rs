@@ -1,4 +1,4 @@
-//! Whether the panels of dashboards find their series: those of ringd's own, and of etcd's.
+//! Checks that the panels of ringd's and etcd's dashboards find their series.
 
 use std::fs;
 
@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use super::rules::{Labels, Scrape};
 
-/// ringd's, from this package's folder.
-const OWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/grafana-ringd.json");
+/// ringd's own dashboard.
+const RINGD_DASHBOARD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/grafana-ringd.json");
 
-/// What the panels of the dashboard in etcd's mixin read, in both of its forms, and that of kube-prometheus.
-const OF_ETCD: [&str; 21] = [
+/// The series that etcd's dashboards read: both variants in its mixin, and the one in kube-prometheus.
+const ETCD_EXPRESSIONS: [&str; 21] = [
     "etcd_disk_backend_commit_duration_seconds_bucket by (le)",
     "etcd_disk_wal_fsync_duration_seconds_bucket by (le)",
     "etcd_mvcc_db_total_size_in_bytes",
@@ -35,73 +35,73 @@ const OF_ETCD: [&str; 21] = [
 ];
 
 /// Labels that Prometheus adds.
-const OF_TARGETS: [&str; 3] = ["job", "instance", "cluster"];
+const TARGET_LABELS: [&str; 3] = ["job", "instance", "cluster"];
 
 /// The series that an expression reads.
 #[derive(Debug, PartialEq)]
 struct Selector<'a> {
     name: &'a str,
-    /// A label, and the values of which it has one.
+    /// Each label with its allowed values.
     matchers: Vec<(&'a str, Vec<&'a str>)>,
 }
 
 impl<'a> Selector<'a> {
-    /// `matchers` as between the braces: equal, or one of several.
+    /// `matchers` is the text between the braces. Only equality and alternatives (`a|b`) are supported.
     fn new(name: &'a str, matchers: &'a str) -> Self {
         let matchers = matchers.split_terminator(',').map(|matcher| {
             let (label, value) = matcher.split_once('=').expect("a matcher");
             let value = value.trim_start_matches('~').trim_matches('"');
             (label, value.split('|').collect())
         });
-        let matchers = matchers.filter(|(label, _)| !OF_TARGETS.contains(label));
+        let matchers = matchers.filter(|(label, _)| !TARGET_LABELS.contains(label));
         Self {
             name,
             matchers: matchers.collect(),
         }
     }
 
-    fn takes(&self, series: &Labels) -> bool {
+    fn matches(&self, series: &Labels) -> bool {
         let mut matchers = self.matchers.iter();
         matchers.all(|(label, values)| series.get(*label).is_some_and(|value| values.contains(&value.as_str())))
     }
 }
 
-/// What an expression reads, and the labels that it groups by. Names of series have an underscore, and no parenthesis
-/// behind them.
+/// The selectors of an expression, and the labels that it groups by. A word counts as a series name if it contains an
+/// underscore and no parenthesis follows.
 fn parse(expression: &str) -> (Vec<Selector<'_>>, Vec<&str>) {
-    let is_of_word = |c: char| c.is_alphanumeric() || c == '_';
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     let (mut selectors, mut groups, mut rest) = (Vec::new(), Vec::new(), expression);
-    while let Some(start) = rest.find(|c| is_of_word(c) || c == '[') {
+    while let Some(start) = rest.find(|c| is_word_char(c) || c == '[') {
         rest = &rest[start..];
         if let Some(range) = rest.strip_prefix('[') {
             rest = range.split_once(']').expect("the end of a range").1;
             continue;
         }
         let word;
-        (word, rest) = rest.split_at(rest.find(|c| !is_of_word(c)).unwrap_or(rest.len()));
+        (word, rest) = rest.split_at(rest.find(|c| !is_word_char(c)).unwrap_or(rest.len()));
         if word == "by" {
             let list = rest.trim_start().strip_prefix('(').expect("a list of labels");
-            let (labels, behind) = list.split_once(')').expect("the end of a list");
-            groups.extend(labels.split(", ").filter(|label| !OF_TARGETS.contains(label)));
-            rest = behind;
+            let (labels, after) = list.split_once(')').expect("the end of a list");
+            groups.extend(labels.split(", ").filter(|label| !TARGET_LABELS.contains(label)));
+            rest = after;
         } else if word.contains('_') && !rest.starts_with('(') {
             let list = rest.strip_prefix('{').and_then(|list| list.split_once('}'));
-            let (matchers, behind) = list.unwrap_or(("", rest));
+            let (matchers, after) = list.unwrap_or(("", rest));
             selectors.push(Selector::new(word, matchers));
-            rest = behind;
+            rest = after;
         }
     }
     (selectors, groups)
 }
 
-/// What of an expression a member does not tell. `shown` are further labels that its series have to have.
+/// The selectors of an expression that match no series in `scrape`. The series must also have the labels `shown`.
 fn missing(scrape: &Scrape, expression: &str, shown: &[&str]) -> Vec<String> {
     let (selectors, groups) = parse(expression);
     assert!(!selectors.is_empty(), "{expression} reads nothing");
     let labels: Vec<&str> = groups.iter().chain(shown).copied().collect();
     let is_found = |selector: &Selector| {
         let mut series = scrape.named(selector.name).map(|(series, _)| series);
-        series.any(|series| selector.takes(series) && labels.iter().all(|label| series.contains_key(*label)))
+        series.any(|series| selector.matches(series) && labels.iter().all(|label| series.contains_key(*label)))
     };
     let missing = selectors.iter().filter(|selector| !is_found(selector));
     missing.map(|selector| format!("{selector:?} by {labels:?}")).collect()
@@ -110,14 +110,16 @@ fn missing(scrape: &Scrape, expression: &str, shown: &[&str]) -> Vec<String> {
 /// The labels in a legend such as `{{instance}} {{core}}`.
 fn shown(legend: &str) -> Vec<&str> {
     let labels = legend.split("{{").skip(1).filter_map(|rest| rest.split("}}").next());
-    labels.filter(|label| !OF_TARGETS.contains(label)).collect()
+    labels.filter(|label| !TARGET_LABELS.contains(label)).collect()
 }
 
-/// Expects that every panel finds its series at a member that has others and was used a little.
+/// Expects every panel to find its series on a member that has peers and has served some requests.
 pub fn expect_series(scrape: &Scrape) {
-    let of_etcd = OF_ETCD.iter().flat_map(|expression| missing(scrape, expression, &[]));
+    let of_etcd = ETCD_EXPRESSIONS
+        .iter()
+        .flat_map(|expression| missing(scrape, expression, &[]));
     assert_eq!(of_etcd.collect::<Vec<_>>(), [""; 0]);
-    let own: Value = serde_json::from_str(&fs::read_to_string(OWN).expect("the dashboard")).expect("JSON");
+    let own: Value = serde_json::from_str(&fs::read_to_string(RINGD_DASHBOARD).expect("the dashboard")).expect("JSON");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let panels = own["panels"].as_array().expect("panels").iter();
     let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
@@ -134,7 +136,7 @@ pub fn expect_series(scrape: &Scrape) {
 }
 
 #[test]
-fn expressions_are_read() {
+fn expressions_are_parsed() {
     let expression =
         r#"histogram_quantile(0.9, sum by (instance, le) (rate(a_bucket{job=~"$job",x=~"1|2"}[5m]))) / b_c"#;
     let a = Selector::new("a_bucket", r#"x=~"1|2""#);
@@ -144,7 +146,7 @@ fn expressions_are_read() {
 }
 
 #[test]
-fn what_is_missing_is_noticed() {
+fn missing_series_are_detected() {
     let scrape = Scrape::of_page("a_total{x=\"1\"} 5\n");
     let found = |expression| missing(&scrape, expression, &[]).is_empty();
     assert!(found("a_total") && found(r#"sum by (x) (rate(a_total{x="1"}[5m]))"#));

@@ -1,7 +1,7 @@
 //! etcd's alerts, those of the mixin in its repository (`contrib/mixin`), evaluated on two scrapes of all members.
 //!
-//! What an alert asks over minutes is asked here over the time between the scrapes, and for how long a condition has to
-//! hold is left out. What a series was before it was there is not known, as in Prometheus.
+//! Range windows are replaced by the time between the scrapes, and `for` durations are ignored. As in Prometheus, a
+//! series has no value before its first sample.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -23,14 +23,14 @@ const GROWTH_S: f64 = 4.0 * 3600.0;
 /// Labels and their values.
 pub type Labels = BTreeMap<String, String>;
 
-/// What a member told at one time; nothing if it was down.
+/// One scrape of a member. `series` is `None` if the member was down.
 pub struct Scrape {
     at: Instant,
     series: Option<BTreeMap<(String, Labels), f64>>,
 }
 
 impl Scrape {
-    /// Of every member.
+    /// Scrapes every member.
     pub fn all(members: &[Server]) -> Vec<Self> {
         members.iter().map(Self::of).collect()
     }
@@ -44,7 +44,7 @@ impl Scrape {
         page.map_or(down, |page| Self::of_page(&page))
     }
 
-    /// Of a member that told this.
+    /// Parses the body of a `/metrics` response.
     pub fn of_page(page: &str) -> Self {
         Self {
             at: Instant::now(),
@@ -64,7 +64,7 @@ impl Scrape {
     }
 }
 
-/// A line of a page: name, labels and value.
+/// Parses a sample line into name, labels and value.
 fn sample(line: &str) -> Option<((String, Labels), f64)> {
     if line.starts_with('#') {
         return None;
@@ -89,7 +89,7 @@ impl Window<'_> {
         (self.after.at - self.before.at).as_secs_f64()
     }
 
-    /// How much each series grew a second.
+    /// The per-second rate of each series.
     fn rates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a Labels, f64)> {
         self.after.named(name).filter_map(move |(labels, value)| {
             let (_, earlier) = self.before.named(name).find(|(found, _)| *found == labels)?;
@@ -112,7 +112,7 @@ impl Window<'_> {
     }
 }
 
-/// Prometheus' `histogram_quantile`; nothing where nothing was counted.
+/// Prometheus' `histogram_quantile`; `None` without observations.
 fn quantile(q: f64, mut buckets: Vec<(f64, f64)>) -> Option<f64> {
     buckets.sort_by(|(left, _), (right, _)| left.total_cmp(right));
     let rank = q * buckets.last().filter(|(_, all)| *all > 0.0)?.1;
@@ -137,7 +137,7 @@ impl Members<'_> {
         self.0.iter().any(|window| holds(window) == Some(true))
     }
 
-    /// Whether the 99th percentile of a family is above so many seconds somewhere.
+    /// Whether a family's 99th percentile exceeds `limit` seconds on any member.
     fn are_slow(&self, family: &str, limit: f64) -> bool {
         self.any(|window| Some(window.percentile_99(family, |_| true) > limit))
     }
@@ -148,13 +148,13 @@ const SIZE_IN_USE: &str = "etcd_mvcc_db_total_size_in_use_in_bytes";
 const QUOTA: &str = "etcd_server_quota_backend_bytes";
 const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
-/// An alert's name, with its threshold where there are two of the name, and its condition.
+/// An alert's name, with its threshold if two alerts share the name, and its condition.
 type Rule = (&'static str, fn(&Members) -> bool);
 
 /// In etcd's order.
 const RULES: [Rule; 16] = [
     ("etcdMembersDown", |members| members.up() < members.0.len()),
-    // The second half of its condition, which tells where Prometheus does not know the member.
+    // The second half of that alert's condition, which fires even if Prometheus does not know the member.
     ("etcdMembersDown, by the others", |members| members.any(peers_fail)),
     ("etcdInsufficientMembers", |members| {
         2 * members.up() < members.0.len() + 1
@@ -216,14 +216,14 @@ fn peers_fail(window: &Window) -> Option<bool> {
     Some(peers.any(|(_, rate)| rate > 0.01))
 }
 
-/// By how much the highest number of leaders seen grew. One member's may be behind the others'.
+/// The increase of the highest leader change count. One member's count may lag behind the others'.
 fn leader_changes(members: &Members) -> f64 {
     let seen = |scrape: &Scrape| scrape.gauge("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
     let before = members.0.iter().map(|window| seen(window.before)).fold(0.0, f64::max);
     members.0.iter().map(|window| seen(window.after)).fold(0.0, f64::max) - before
 }
 
-/// Of the method of which most calls failed, how many percent that were.
+/// The highest percentage of failed calls of any method.
 fn failed_calls(window: &Window) -> f64 {
     let mut methods: BTreeMap<(&str, &str), [f64; 2]> = BTreeMap::new();
     for (labels, rate) in window.rates("grpc_server_handled_total") {
@@ -242,7 +242,7 @@ fn failed_calls(window: &Window) -> f64 {
 }
 
 #[test]
-fn quantiles_are_prometheus() {
+fn quantiles_match_prometheus() {
     let buckets = |counts: [f64; 4]| [f64::INFINITY, 0.1, 0.2, 0.4].into_iter().zip(counts).collect();
     assert_eq!(quantile(0.5, buckets([0.0, 0.0, 0.0, 0.0])), None);
     assert_eq!(quantile(0.5, buckets([4.0, 4.0, 4.0, 4.0])), Some(0.05));
@@ -251,7 +251,7 @@ fn quantiles_are_prometheus() {
 }
 
 #[test]
-fn samples_are_read() {
+fn samples_are_parsed() {
     let ((name, labels), value) = sample(r#"a_bucket{x="1",y="b c",le="+Inf"} 1.5e+02"#).expect("a sample");
     assert_eq!((name.as_str(), value), ("a_bucket", 150.0));
     let labels: Vec<_> = labels

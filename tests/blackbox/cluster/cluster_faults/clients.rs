@@ -1,4 +1,4 @@
-//! Clients of a cluster that is disturbed: they write, read, watch, and keep leases alive or let them end.
+//! The clients of the fault tests: they write, read, watch, and renew leases or let them expire.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,7 +10,7 @@ use std::{
 use ringd::proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::history::{Asked, History, Record, Told};
+use super::history::{History, Record, Request, Response};
 use crate::support::{
     etcd::{
         LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, RANGE, TXN, WATCH, create_watch, get_prefix, mod_revision_is, operation,
@@ -20,50 +20,50 @@ use crate::support::{
     roaming::{Roaming, silence},
 };
 
-/// Keys that are written again and again.
+/// Number of keys that are overwritten repeatedly.
 const KEYS: u64 = 5;
-/// Between two requests of a client: several members and their clients share a machine.
+/// The pause between a client's requests, since several members and their clients share one machine.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long a reader waits for its member. Long, so that a member that stood still answers what was asked meanwhile.
+/// The timeout of readers. It is long, so that a paused member gets to respond to reads sent during the pause.
 const READ_PATIENCE: Duration = Duration::from_secs(10);
-/// How long those wait for an answer who have to be quick.
+/// The timeout of clients that must fail over quickly.
 const SHORT_PATIENCE: Duration = Duration::from_secs(1);
-/// After so much silence a watcher that may choose goes to another member.
+/// A watcher with several endpoints fails over after this much silence.
 const WATCH_PATIENCE: Duration = Duration::from_secs(2);
-/// The time of leases that are kept alive.
-pub const KEPT_TTL: Duration = Duration::from_secs(5);
-/// Between two keep-alives.
+/// The TTL of renewed leases.
+pub const RENEWED_TTL: Duration = Duration::from_secs(5);
+/// The interval between keep-alives.
 const KEEP_ALIVE: Duration = Duration::from_millis(700);
-/// The time of leases that nobody keeps alive, etcd's least.
-pub const FADING_TTL: Duration = Duration::from_secs(2);
-/// Between two of those.
-const FADING_PAUSE: Duration = Duration::from_secs(1);
+/// The TTL of leases that are left to expire: etcd's minimum.
+pub const EXPIRING_TTL: Duration = Duration::from_secs(2);
+/// The interval between grants of such leases.
+const EXPIRING_PAUSE: Duration = Duration::from_secs(1);
 
-/// What clients have done and seen.
+/// State shared by the clients.
 #[derive(Default)]
 pub struct Load {
     pub history: History,
     pub stop: Cell<bool>,
-    /// The revision up to which watchers watch, 0 while that is not known.
+    /// The revision at which watchers stop; 0 until it is known.
     pub until: Cell<i64>,
     numbers: Cell<u64>,
     /// When the deletion of a lease's key was first seen.
     pub gone: RefCell<BTreeMap<String, Instant>>,
     /// Leases by their key.
     pub leases: RefCell<BTreeMap<String, Lease>>,
-    /// How often a watch was begun.
+    /// Number of watches created.
     pub watches: Cell<u64>,
 }
 
-/// What is known of a lease.
+/// The clients' knowledge of a lease.
 pub struct Lease {
     pub ttl: Duration,
     /// Whether its key was acknowledged.
     pub has_key: bool,
-    /// When the last renewal was asked for that was answered, or the grant.
+    /// When the last successful renewal, or else the grant, was sent.
     pub since: Instant,
     pub renewals: u64,
-    /// When it was said not to exist.
+    /// When a keep-alive reported that the lease does not exist.
     pub lost: Option<Instant>,
 }
 
@@ -73,7 +73,7 @@ impl Load {
         self.numbers.get()
     }
 
-    /// Writes a key by `client`, once; true when it was acknowledged.
+    /// Writes a key without retrying, and returns whether the write was acknowledged.
     pub async fn write(&self, client: &mut Roaming, key: String, lease: i64, patience: Duration) -> bool {
         let value = format!("value {}", self.number());
         let request = pb::PutRequest {
@@ -81,15 +81,16 @@ impl Load {
             ..put(&key, &value)
         };
         let expected = None;
-        let number = self.history.ask(Asked::Write { key, value, expected });
+        let number = self.history.invoke(Request::Write { key, value, expected });
         let Ok(answer) = client.once::<pb::PutResponse>(PUT, &request, patience).await else {
             return false;
         };
-        self.history.tell(number, revision(answer.header), Told::Written);
+        self.history
+            .complete(number, revision(answer.header), Response::Written);
         true
     }
 
-    /// Replaces what `key` had at a revision, once.
+    /// Writes `key` if its mod revision is `found`, without retrying.
     async fn swap(&self, client: &mut Roaming, key: String, found: i64) {
         let value = format!("value {}", self.number());
         let written = pb::request_op::Request::RequestPut(put(&key, &value));
@@ -99,23 +100,27 @@ impl Load {
             ..Default::default()
         };
         let expected = Some(found);
-        let number = self.history.ask(Asked::Write { key, value, expected });
+        let number = self.history.invoke(Request::Write { key, value, expected });
         if let Ok(answer) = client.once::<pb::TxnResponse>(TXN, &request, SHORT_PATIENCE).await {
-            let told = if answer.succeeded { Told::Written } else { Told::Refused };
-            self.history.tell(number, revision(answer.header), told);
+            let outcome = if answer.succeeded {
+                Response::Written
+            } else {
+                Response::Refused
+            };
+            self.history.complete(number, revision(answer.header), outcome);
         }
     }
 
-    /// Reads the keys, once: when each was last written.
+    /// Reads the keys with their mod revisions, without retrying.
     async fn read(&self, client: &mut Roaming, patience: Duration) -> Option<Vec<(String, i64)>> {
         let prefix = "key/".to_string();
         let request = get_prefix(&prefix);
-        let number = self.history.ask(Asked::Read { prefix });
+        let number = self.history.invoke(Request::Read { prefix });
         let answer: pb::RangeResponse = client.once(RANGE, &request, patience).await.ok()?;
         let rows = answer.kvs.iter().map(|row| (text(&row.key), row.mod_revision));
         let rows: Vec<_> = rows.collect();
         self.history
-            .tell(number, revision(answer.header), Told::Found(rows.clone()));
+            .complete(number, revision(answer.header), Response::Found(rows.clone()));
         Some(rows)
     }
 }
@@ -128,7 +133,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Writes, by itself or on what it has read, now through this member and now through that.
+/// Sends plain puts and compare-and-swap transactions, through changing members.
 pub async fn write(load: Rc<Load>, addresses: Vec<String>, at: usize) {
     let mut client = Roaming::new(addresses, at);
     while !load.stop.get() {
@@ -153,16 +158,16 @@ pub async fn read(load: Rc<Load>, addresses: Vec<String>) {
     }
 }
 
-/// Keeps one lease after the other alive, with a key each.
-pub async fn keep_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
+/// Keeps a lease with one key alive, and grants a new one whenever it is lost.
+pub async fn renew_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
     let mut client = Roaming::new(addresses, at);
     while !load.stop.get() {
-        let Some((id, key)) = grant(&load, &mut client, "kept", KEPT_TTL).await else {
+        let Some((id, key)) = grant(&load, &mut client, "kept", RENEWED_TTL).await else {
             continue;
         };
         let mut stream = None;
         while !load.stop.get() {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             match renew(&mut client, &mut stream, id).await {
                 Ok(0) => {
                     load.leases.borrow_mut().get_mut(&key).expect("it was granted").lost = Some(Instant::now());
@@ -171,7 +176,7 @@ pub async fn keep_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
                 Ok(_) => {
                     let mut leases = load.leases.borrow_mut();
                     let lease = leases.get_mut(&key).expect("it was granted");
-                    (lease.since, lease.renewals) = (asked, lease.renewals + 1);
+                    (lease.since, lease.renewals) = (sent_at, lease.renewals + 1);
                 }
                 Err(_) => {
                     stream = None;
@@ -184,16 +189,16 @@ pub async fn keep_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
     }
 }
 
-/// Grants leases that nobody keeps alive.
-pub async fn let_leases_end(load: Rc<Load>, addresses: Vec<String>) {
+/// Grants leases that are never renewed.
+pub async fn let_leases_expire(load: Rc<Load>, addresses: Vec<String>) {
     let mut client = Roaming::new(addresses, 0);
     while !load.stop.get() {
-        grant(&load, &mut client, "fading", FADING_TTL).await;
-        sleep(FADING_PAUSE).await;
+        grant(&load, &mut client, "expiring", EXPIRING_TTL).await;
+        sleep(EXPIRING_PAUSE).await;
     }
 }
 
-/// Grants a lease and gives it a key: its id and the key.
+/// Grants a lease and attaches a key. Returns the lease ID and the key.
 async fn grant(load: &Load, client: &mut Roaming, kind: &str, ttl: Duration) -> Option<(i64, String)> {
     let id = load.number() as i64;
     let since = Instant::now();
@@ -223,7 +228,7 @@ async fn grant(load: &Load, client: &mut Roaming, kind: &str, ttl: Duration) -> 
     Some((id, key))
 }
 
-/// Sends one keep-alive and waits for its answer: the time left, 0 when the lease does not exist.
+/// Sends one keep-alive and returns the remaining TTL, which is 0 if the lease does not exist.
 async fn renew(client: &mut Roaming, stream: &mut Option<Stream>, id: i64) -> Result<i64, Status> {
     if stream.is_none() {
         *stream = Some(client.stream(LEASE_KEEP_ALIVE, &[]).await?);
@@ -235,17 +240,17 @@ async fn renew(client: &mut Roaming, stream: &mut Option<Stream>, id: i64) -> Re
     Ok(answer.ok_or_else(silence)?.ttl)
 }
 
-/// A watch of everything from the first revision on, begun again behind what was seen last whenever it ends.
+/// A watch of all keys from the first revision, which resumes after the last event seen whenever it fails.
 pub struct Watcher {
     load: Rc<Load>,
     client: Roaming,
-    /// May go to another member, and says that it wants a leader.
+    /// Whether the watcher requires a leader and may fail over to another member.
     roams: bool,
     pub records: Vec<Record>,
 }
 
 impl Watcher {
-    /// A watcher of these members. One that has several to choose from leaves those that are silent or have no leader.
+    /// Creates a watcher. With several addresses, it leaves members that are silent or have no leader.
     pub fn new(load: Rc<Load>, addresses: Vec<String>) -> Self {
         Self {
             load,
@@ -259,7 +264,7 @@ impl Watcher {
         1 + self.records.len() as i64
     }
 
-    /// Watches until it has seen the last revision that is wanted: what it saw.
+    /// Watches up to the revision `Load::until`, and returns the events seen.
     pub async fn watch(mut self) -> Vec<Record> {
         while !self.is_done() {
             self.load.watches.set(self.load.watches.get() + 1);

@@ -1,4 +1,4 @@
-//! What is done to the member that leads, and how long writes are refused then.
+//! Faults injected into the leader, and how long writes are unavailable after each.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,40 +7,40 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::stage::Stage;
+use super::workload::Workload;
 use crate::support::{block_on, cluster::Cluster, proxy::Proxies, server::Program};
 
-/// The longest that a fault outlasts the return of writes, and that passes before the next.
-const LONGEST_HOLD_MS: u64 = 1500;
+/// The maximum of the random delays before a fault, and between the recovery of writes and the end of the fault.
+const DELAY_MAX_MS: u64 = 1500;
 
-/// What is done to who leads.
+/// A fault of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// SIGKILL, and a start later.
+    /// SIGKILL, and a later restart.
     Killed,
     /// SIGSTOP, and SIGCONT later.
     Paused,
-    /// It hears nobody and nobody hears it.
-    CutOff,
-    /// Nobody hears it.
-    Unheard,
-    /// It hears nobody.
-    Deaf,
+    /// Partitioned in both directions.
+    Partitioned,
+    /// Its outgoing messages are dropped.
+    OutgoingDropped,
+    /// Its incoming messages are dropped.
+    IncomingDropped,
 }
 
-/// How long things took, by fault.
+/// Recovery times by fault.
 #[derive(Default)]
 struct Times {
-    /// From the fault to the first write asked for since and acknowledged.
+    /// From the fault until the first write sent after it is acknowledged.
     outages: BTreeMap<Fault, Vec<Duration>>,
-    /// From the fault's end to the first write acknowledged by who led.
+    /// From the end of the fault until the former leader acknowledges a write.
     returns: BTreeMap<Fault, Vec<Duration>>,
 }
 
 impl Times {
     fn print(&self) {
         println!(
-            "{:<9} {:>5} {:>26} {:>26}",
+            "{:<15} {:>5} {:>26} {:>26}",
             "leader", "times", "without writes p50/max ms", "back after p50/max ms"
         );
         for (fault, outages) in &self.outages {
@@ -50,7 +50,7 @@ impl Times {
                 format!("{} / {}", times[times.len() / 2], times[times.len() - 1])
             });
             println!(
-                "{:<9} {:>5} {outage:>26} {back:>26}",
+                "{:<15} {:>5} {outage:>26} {back:>26}",
                 format!("{fault:?}"),
                 outages.len()
             );
@@ -60,12 +60,12 @@ impl Times {
 
 /// A cluster of three whose members reach each other through proxies.
 struct Faults {
-    stage: Stage,
+    workload: Workload,
     proxies: Proxies,
     times: Times,
 }
 
-/// Does each of these to the leader so many times, and then looks whether clients saw anything wrong.
+/// Injects each fault `times` times, then checks the clients' history.
 pub fn run(faults: &[Fault], times: u64) {
     let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &[]);
     let proxies = Proxies::between(&mut cluster);
@@ -74,49 +74,49 @@ pub fn run(faults: &[Fault], times: u64) {
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
         let mut run = Faults {
-            stage: Stage::new(cluster, &[0, 1, 2]),
+            workload: Workload::new(cluster, &[0, 1, 2]),
             proxies,
             times: Times::default(),
         };
-        run.stage.written_by(&[0, 1, 2]).await;
+        run.workload.wait_for_write(&[0, 1, 2]).await;
         for _ in 0..times {
             for fault in faults {
-                run.suffer(*fault).await;
+                run.run_fault(*fault).await;
             }
         }
         run.times.print();
-        run.stage.finish().await;
+        run.workload.finish().await;
     }));
 }
 
 impl Faults {
-    /// One fault, from its beginning until who led takes writes again.
-    async fn suffer(&mut self, fault: Fault) {
-        let leader = self.stage.cluster.leader().await;
-        hold().await;
+    /// Injects and heals one fault, and waits until the former leader accepts writes again.
+    async fn run_fault(&mut self, fault: Fault) {
+        let leader = self.workload.cluster.leader().await;
+        random_delay().await;
         let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
         let began = Instant::now();
-        self.inflict(fault, leader, &others);
-        self.stage.written_by(&others).await;
+        self.inject(fault, leader, &others);
+        self.workload.wait_for_write(&others).await;
         self.times.outages.entry(fault).or_default().push(began.elapsed());
-        hold().await;
-        let mended = Instant::now();
-        self.mend(fault, leader);
-        self.stage.written_by(&[leader]).await;
-        self.times.returns.entry(fault).or_default().push(mended.elapsed());
-        self.stage.look_at_clients().await;
+        random_delay().await;
+        let healed = Instant::now();
+        self.heal(fault, leader);
+        self.workload.wait_for_write(&[leader]).await;
+        self.times.returns.entry(fault).or_default().push(healed.elapsed());
+        self.workload.check_clients().await;
     }
 
-    fn inflict(&mut self, fault: Fault, leader: usize, others: &[usize]) {
+    fn inject(&mut self, fault: Fault, leader: usize, others: &[usize]) {
         match fault {
-            Fault::Killed => self.stage.cluster.members[leader].kill(),
-            Fault::Paused => self.stage.cluster.members[leader].signal("STOP"),
-            Fault::CutOff | Fault::Unheard | Fault::Deaf => {
+            Fault::Killed => self.workload.cluster.members[leader].kill(),
+            Fault::Paused => self.workload.cluster.members[leader].signal("STOP"),
+            Fault::Partitioned | Fault::OutgoingDropped | Fault::IncomingDropped => {
                 for other in others {
-                    if fault != Fault::Deaf {
+                    if fault != Fault::IncomingDropped {
                         self.proxies.cut(leader, *other);
                     }
-                    if fault != Fault::Unheard {
+                    if fault != Fault::OutgoingDropped {
                         self.proxies.cut(*other, leader);
                     }
                 }
@@ -124,19 +124,21 @@ impl Faults {
         }
     }
 
-    fn mend(&mut self, fault: Fault, leader: usize) {
+    fn heal(&mut self, fault: Fault, leader: usize) {
         match fault {
             Fault::Killed => {
-                self.stage.cluster.members[leader].spawn().expect("it starts again");
-                self.proxies.know(&self.stage.cluster);
+                self.workload.cluster.members[leader]
+                    .spawn()
+                    .expect("the member restarts");
+                self.proxies.know(&self.workload.cluster);
             }
-            Fault::Paused => self.stage.cluster.members[leader].signal("CONT"),
-            Fault::CutOff | Fault::Unheard | Fault::Deaf => self.proxies.mend(),
+            Fault::Paused => self.workload.cluster.members[leader].signal("CONT"),
+            Fault::Partitioned | Fault::OutgoingDropped | Fault::IncomingDropped => self.proxies.mend(),
         }
     }
 }
 
-/// Some time, now short, now longer.
-async fn hold() {
-    sleep(Duration::from_millis(rand::random_range(0..LONGEST_HOLD_MS))).await;
+/// Sleeps for a random time.
+async fn random_delay() {
+    sleep(Duration::from_millis(rand::random_range(0..DELAY_MAX_MS))).await;
 }

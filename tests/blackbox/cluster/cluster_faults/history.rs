@@ -1,10 +1,10 @@
-//! What clients asked and were told, and whether one order of all of it exists that is the order of the revisions.
+//! A linearizability checker for the clients' requests and responses.
 //!
-//! Every write has a value of its own and makes one revision, and the store's whole history is read in the end. So the
-//! order is not searched for but known: a write stands at its revision, a read behind the revision it was told. What
-//! remains to be looked at is that each operation did and found there what it was told, that none was lost, and that
-//! nothing stands before what was answered before it was asked. This is linearizability, in linear time, and no client
-//! sees a revision go back either.
+//! Every write has a unique value and creates one revision, and the store's whole history is read at the end. The order
+//! therefore needs no search: a write is linearized at its revision, and a read right after the revision in its
+//! response. It remains to check that each response matches the state at that point, that no write was lost, and that
+//! no operation is ordered before one that completed before it was invoked. This takes linear time, and also shows that
+//! no client sees a revision decrease.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,36 +19,36 @@ pub struct Record {
     pub value: String,
 }
 
-/// What was asked for.
+/// A client's request.
 #[derive(Clone, Debug)]
-pub enum Asked {
-    /// To write a value that nobody else writes, if the key was last written at this revision, where one is named.
+pub enum Request {
+    /// Writes a unique value. If `expected` is set, the key's mod revision must equal it.
     Write {
         key: String,
         value: String,
         expected: Option<i64>,
     },
-    /// To read all keys below a prefix.
+    /// Reads all keys with a prefix.
     Read { prefix: String },
 }
 
-/// What was told.
+/// The response to a request.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum Response {
     Written,
     /// The condition did not hold.
     Refused,
-    /// The keys found and when they were last written.
+    /// The keys found, with their mod revisions.
     Found(Vec<(String, i64)>),
 }
 
 #[derive(Clone, Debug)]
 struct Operation {
-    asked: Asked,
-    /// The highest revision that anybody was told before this was asked.
+    request: Request,
+    /// The highest revision in any response received before this request was sent.
     floor: i64,
-    /// The answer and the store's revision in it.
-    told: Option<(i64, Told)>,
+    /// The revision in the response's header, and the response.
+    response: Option<(i64, Response)>,
 }
 
 /// All operations of all clients.
@@ -58,57 +58,57 @@ pub struct History {
     highest: Cell<i64>,
 }
 
-/// How much a history contains.
+/// Operation counts of a history.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub acknowledged: u64,
     pub refused: u64,
     pub reads: u64,
-    /// Writes without an answer: those that happened, and those that did not.
+    /// Writes without a response: those that were applied, and those that were not.
     pub unknown: (u64, u64),
 }
 
 impl History {
-    /// Notes that something is asked for now; the number is for its answer.
-    pub fn ask(&self, asked: Asked) -> usize {
+    /// Records that a request is sent now. Returns the number to pass to `complete`.
+    pub fn invoke(&self, request: Request) -> usize {
         let mut operations = self.operations.borrow_mut();
         operations.push(Operation {
-            asked,
+            request,
             floor: self.highest.get(),
-            told: None,
+            response: None,
         });
         operations.len() - 1
     }
 
-    /// Notes its answer, which came now.
-    pub fn tell(&self, number: usize, revision: i64, told: Told) {
+    /// Records the response, which has just arrived.
+    pub fn complete(&self, number: usize, revision: i64, response: Response) {
         self.highest.set(self.highest.get().max(revision));
-        self.operations.borrow_mut()[number].told = Some((revision, told));
+        self.operations.borrow_mut()[number].response = Some((revision, response));
     }
 
-    /// Checks everything against what the store has been through: the first record is of revision 2.
+    /// Checks all operations against the store's history, whose first record has revision 2.
     pub fn check(&self, records: &[Record]) -> Result<Summary, String> {
         let store = Store::new(records)?;
         let mut summary = Summary::default();
         for operation in self.operations.borrow().iter() {
-            let place = store
-                .place(operation)
+            let point = store
+                .point(operation)
                 .map_err(|reason| format!("{reason}: {operation:?}"))?;
-            let writes = place.is_some_and(|place| place.writes);
-            match (&operation.asked, &operation.told) {
-                (_, Some((_, Told::Written))) => summary.acknowledged += 1,
-                (_, Some((_, Told::Refused))) => summary.refused += 1,
-                (_, Some((_, Told::Found(_)))) => summary.reads += 1,
-                (Asked::Write { .. }, None) if writes => summary.unknown.0 += 1,
-                (Asked::Write { .. }, None) => summary.unknown.1 += 1,
-                (Asked::Read { .. }, None) => {}
+            let writes = point.is_some_and(|point| point.writes);
+            match (&operation.request, &operation.response) {
+                (_, Some((_, Response::Written))) => summary.acknowledged += 1,
+                (_, Some((_, Response::Refused))) => summary.refused += 1,
+                (_, Some((_, Response::Found(_)))) => summary.reads += 1,
+                (Request::Write { .. }, None) if writes => summary.unknown.0 += 1,
+                (Request::Write { .. }, None) => summary.unknown.1 += 1,
+                (Request::Read { .. }, None) => {}
             }
-            let Some(place) = place else { continue };
-            // Only a read may stand at a revision that somebody knew.
-            if place.revision < operation.floor + i64::from(place.writes) {
+            let Some(point) = point else { continue };
+            // Only a read may be linearized at a revision that a client had already seen.
+            if point.revision < operation.floor + i64::from(point.writes) {
                 return Err(format!(
-                    "revision {} comes behind {}, which was known before: {operation:?}",
-                    place.revision, operation.floor
+                    "revision {} is ordered too early for {}, which was known before: {operation:?}",
+                    point.revision, operation.floor
                 ));
             }
         }
@@ -116,14 +116,14 @@ impl History {
     }
 }
 
-/// Where an operation stands.
+/// The linearization point of an operation.
 #[derive(Clone, Copy)]
-struct Place {
+struct LinearizationPoint {
     revision: i64,
     writes: bool,
 }
 
-/// What the store has been through, by value and by key.
+/// The store's history, indexed by value and by key.
 struct Store<'a> {
     records: &'a [Record],
     values: BTreeMap<&'a str, i64>,
@@ -150,8 +150,8 @@ impl<'a> Store<'a> {
         self.records.get(at)
     }
 
-    /// The revision at which a key was last written as of `revision`, if it is alive then.
-    fn alive(&self, key: &str, revision: i64) -> Option<i64> {
+    /// The mod revision of `key` as of `revision`, if the key exists then.
+    fn mod_revision(&self, key: &str, revision: i64) -> Option<i64> {
         let written = self.keys.get(key)?;
         let last = written[..written.partition_point(|at| *at <= revision)]
             .last()
@@ -161,52 +161,52 @@ impl<'a> Store<'a> {
             .map(|_| last)
     }
 
-    /// Where an operation stands and whether it writes there; `None` for what left no trace.
-    fn place(&self, operation: &Operation) -> Result<Option<Place>, String> {
-        let (revision, told) = match (&operation.asked, &operation.told) {
-            (Asked::Write { value, .. }, None) => {
+    /// The linearization point of an operation; `None` if it had neither a response nor an effect.
+    fn point(&self, operation: &Operation) -> Result<Option<LinearizationPoint>, String> {
+        let (revision, response) = match (&operation.request, &operation.response) {
+            (Request::Write { value, .. }, None) => {
                 let revision = self.values.get(&**value);
-                return Ok(revision.map(|revision| Place {
+                return Ok(revision.map(|revision| LinearizationPoint {
                     revision: *revision,
                     writes: true,
                 }));
             }
-            (Asked::Read { .. }, None) => return Ok(None),
-            (_, Some((revision, told))) => (*revision, told),
+            (Request::Read { .. }, None) => return Ok(None),
+            (_, Some((revision, response))) => (*revision, response),
         };
-        match (&operation.asked, told) {
-            (Asked::Write { key, value, expected }, Told::Written) => {
+        match (&operation.request, response) {
+            (Request::Write { key, value, expected }, Response::Written) => {
                 let record = self.record(revision);
                 if !record.is_some_and(|record| record.key == *key && record.value == *value) {
-                    return Err(format!("lost, for revision {revision} is {record:?}"));
+                    return Err(format!("lost write: revision {revision} is {record:?}"));
                 }
-                let before = self.alive(key, revision - 1).unwrap_or(0);
+                let before = self.mod_revision(key, revision - 1).unwrap_or(0);
                 if expected.is_some_and(|expected| expected != before) {
                     return Err(format!("written though the key was last written at {before}"));
                 }
             }
-            (Asked::Write { key, value, expected }, Told::Refused) => {
-                let found = self.alive(key, revision).unwrap_or(0);
+            (Request::Write { key, value, expected }, Response::Refused) => {
+                let found = self.mod_revision(key, revision).unwrap_or(0);
                 if *expected == Some(found) || self.values.contains_key(&**value) {
                     return Err(format!("refused though the key was last written at {found}"));
                 }
             }
-            (Asked::Read { prefix }, Told::Found(found)) => {
-                let expected = self.below(prefix, revision);
+            (Request::Read { prefix }, Response::Found(found)) => {
+                let expected = self.range(prefix, revision);
                 if expected != *found {
                     return Err(format!("at revision {revision} there was {expected:?}"));
                 }
             }
-            _ => return Err("an answer to something else".to_string()),
+            _ => return Err("the response does not match the request".to_string()),
         }
-        let writes = matches!(told, Told::Written);
-        Ok(Some(Place { revision, writes }))
+        let writes = matches!(response, Response::Written);
+        Ok(Some(LinearizationPoint { revision, writes }))
     }
 
-    fn below(&self, prefix: &str, revision: i64) -> Vec<(String, i64)> {
+    fn range(&self, prefix: &str, revision: i64) -> Vec<(String, i64)> {
         let keys = self.keys.range(prefix..).take_while(|(key, _)| key.starts_with(prefix));
-        let alive = keys.filter_map(|(key, _)| Some((key.to_string(), self.alive(key, revision)?)));
-        alive.collect()
+        let mod_revision = keys.filter_map(|(key, _)| Some((key.to_string(), self.mod_revision(key, revision)?)));
+        mod_revision.collect()
     }
 }
 
@@ -214,21 +214,21 @@ impl<'a> Store<'a> {
 mod tests {
     use super::*;
 
-    fn write(value: &str, expected: Option<i64>) -> Asked {
-        Asked::Write {
+    fn write(value: &str, expected: Option<i64>) -> Request {
+        Request::Write {
             key: "a".to_string(),
             value: value.to_string(),
             expected,
         }
     }
 
-    fn read() -> Asked {
+    fn read() -> Request {
         let prefix = "a".to_string();
-        Asked::Read { prefix }
+        Request::Read { prefix }
     }
 
-    fn found(revision: i64) -> Told {
-        Told::Found(vec![("a".to_string(), revision)])
+    fn found(revision: i64) -> Response {
+        Response::Found(vec![("a".to_string(), revision)])
     }
 
     fn store(values: &[&str]) -> Vec<Record> {
@@ -239,27 +239,27 @@ mod tests {
         values.iter().map(record).collect()
     }
 
-    /// A history of operations one after the other.
-    fn history(operations: &[(Asked, Option<(i64, Told)>)]) -> History {
+    /// A history of sequential operations.
+    fn history(operations: &[(Request, Option<(i64, Response)>)]) -> History {
         let history = History::default();
-        for (asked, told) in operations {
-            let number = history.ask(asked.clone());
-            if let Some((revision, told)) = told {
-                history.tell(number, *revision, told.clone());
+        for (request, response) in operations {
+            let number = history.invoke(request.clone());
+            if let Some((revision, response)) = response {
+                history.complete(number, *revision, response.clone());
             }
         }
         history
     }
 
     #[test]
-    fn what_has_an_order_is_accepted() {
+    fn linearizable_history_is_accepted() {
         let operations = [
-            (write("x", None), Some((2, Told::Written))),
+            (write("x", None), Some((2, Response::Written))),
             (write("never", None), None),
             (write("late", None), None),
             (read(), Some((2, found(2)))),
-            (write("y", Some(2)), Some((3, Told::Written))),
-            (write("no", Some(2)), Some((3, Told::Refused))),
+            (write("y", Some(2)), Some((3, Response::Written))),
+            (write("no", Some(2)), Some((3, Response::Refused))),
             (read(), Some((4, found(4)))),
         ];
         let summary = history(&operations)
@@ -270,13 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_order_is_refused() {
-        let refused = |operations: &[(Asked, Option<(i64, Told)>)], values: &[&str], reason: &str| {
-            let told = history(operations).check(&store(values)).expect_err(reason);
-            assert!(told.contains(reason), "{told}, not {reason}");
+    fn non_linearizable_histories_are_rejected() {
+        let refused = |operations: &[(Request, Option<(i64, Response)>)], values: &[&str], reason: &str| {
+            let error = history(operations).check(&store(values)).expect_err(reason);
+            assert!(error.contains(reason), "{error}, not {reason}");
         };
         let (x, y) = (write("x", None), write("y", None));
-        let written = |revision| Some((revision, Told::Written));
+        let written = |revision| Some((revision, Response::Written));
         let both = [(x.clone(), written(2)), (y.clone(), written(3))];
         refused(&both, &["x"], "lost");
         refused(&both, &["y", "x"], "lost");
@@ -285,12 +285,12 @@ mod tests {
         refused(&stale, &["x", "y"], "which was known before");
         let wrong = [&both[..], &[(read(), Some((3, found(2))))]].concat();
         refused(&wrong, &["x", "y"], "there was");
-        // It was asked for behind an answer that already contained it.
+        // The write was sent after a response that already contained it.
         let early = [(read(), Some((2, found(2)))), (x.clone(), None)];
         refused(&early, &["x"], "which was known before");
         let swapped = [(x.clone(), written(2)), (write("y", Some(7)), written(3))];
         refused(&swapped, &["x", "y"], "written though");
-        let unswapped = [(x, written(2)), (write("y", Some(2)), Some((2, Told::Refused)))];
+        let unswapped = [(x, written(2)), (write("y", Some(2)), Some((2, Response::Refused)))];
         refused(&unswapped, &["x"], "refused though");
     }
 }

@@ -1,4 +1,4 @@
-//! Every member is replaced by another, one after the other, while clients go on.
+//! Replaces every member in turn while clients keep running.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::stage::Stage;
+use super::workload::Workload;
 use crate::support::{
     block_on,
     cluster::{Cluster, PATIENCE},
@@ -21,62 +21,62 @@ use crate::support::{
 
 /// How long one attempt to change the membership may take.
 const ATTEMPT: Duration = Duration::from_secs(10);
-/// Between two attempts.
+/// The pause between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Replaces all of three members, and then looks whether clients saw anything wrong.
+/// Replaces all three members, then checks the clients' history.
 pub fn run() {
     let program = Program::subject();
     let mut cluster = Cluster::of_three(program);
     let new: Vec<usize> = (0..3).map(|_| cluster.reserve(program)).collect();
     block_on(LocalSet::new().run_until(async {
-        let mut stage = Stage::new(cluster, &[]);
-        stage.written_by(&[0, 1, 2]).await;
+        let mut workload = Workload::new(cluster, &[]);
+        workload.wait_for_write(&[0, 1, 2]).await;
         let mut current = vec![0, 1, 2];
         for new in new {
             let old = current.remove(0);
             let began = Instant::now();
-            replace(&mut stage, old, new, &current).await;
+            replace(&mut workload, old, new, &current).await;
             current.push(new);
-            stage.written_by(&[new]).await;
-            stage.look_at_clients().await;
+            workload.wait_for_write(&[new]).await;
+            workload.check_clients().await;
             println!("member {old} replaced by {new} in {:?}", began.elapsed());
         }
-        stage.finish().await;
+        workload.finish().await;
     }));
 }
 
-/// Adds `new` as a learner, starts and promotes it, and removes `old`, which then ends by itself.
-async fn replace(stage: &mut Stage, old: usize, new: usize, others: &[usize]) {
+/// Adds `new` as a learner, starts and promotes it, and removes `old`, which must then exit.
+async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usize]) {
     let members = [&[old], others].concat();
-    let id = stage.cluster.id(old).await;
-    let addresses = members.iter().map(|member| stage.cluster.members[*member].address());
+    let id = workload.cluster.id(old).await;
+    let addresses = members.iter().map(|member| workload.cluster.members[*member].address());
     let mut admin = Admin(Roaming::new(addresses.collect(), old));
-    let url = format!("http://{}", stage.cluster.members[new].advertised_peer_address());
+    let url = format!("http://{}", workload.cluster.members[new].advertised_peer_address());
     let added = admin.add(url).await;
-    stage.cluster.join(new, &format!("new-{new}"), &members);
-    stage.cluster.members[new].spawn().expect("it starts");
+    workload.cluster.join(new, &format!("new-{new}"), &members);
+    workload.cluster.members[new].spawn().expect("it starts");
     admin.promote(added).await;
-    stage.stay_with(new);
-    stage.written_by(&[new]).await;
+    workload.pin_clients_to(new);
+    workload.wait_for_write(&[new]).await;
     admin.remove(id).await;
     let deadline = Instant::now() + PATIENCE;
     let ended = loop {
-        if let Some(status) = stage.cluster.members[old].ended() {
+        if let Some(status) = workload.cluster.members[old].ended() {
             break status;
         }
-        assert!(Instant::now() < deadline, "a removed member does not end");
+        assert!(Instant::now() < deadline, "the removed member does not exit");
         sleep(PAUSE).await;
     };
     assert!(
         ended.success(),
-        "who restarts what has failed would start it again: {ended}"
+        "a supervisor would restart a member that exits with {ended}"
     );
-    let log = stage.cluster.members[old].log();
-    assert!(log.contains("removed"), "it does not say why it ended: {log}");
+    let log = workload.cluster.members[old].log();
+    assert!(log.contains("removed"), "the reason for the exit is not logged: {log}");
 }
 
-/// Changes the membership, again and again until it is as wanted.
+/// A client that retries membership changes until they have taken effect.
 struct Admin(Roaming);
 
 impl Admin {
@@ -96,7 +96,7 @@ impl Admin {
             .members
     }
 
-    /// Adds a learner with this peer URL: its id.
+    /// Adds a learner with this peer URL, and returns its ID.
     async fn add(&mut self, url: String) -> u64 {
         let deadline = Instant::now() + PATIENCE;
         let request = pb::MemberAddRequest {
@@ -104,7 +104,7 @@ impl Admin {
             is_learner: true,
         };
         loop {
-            // It is refused until all members have been connected for some time.
+            // The request is rejected until all members have been connected for some time.
             let added: Result<pb::MemberAddResponse, _> = self.attempt(MEMBER_ADD, &request).await;
             let members = self.members().await;
             if let Some(member) = members.iter().find(|member| member.peer_ur_ls.contains(&url)) {

@@ -1,4 +1,4 @@
-//! A mock name server, and an /etc that points to it, in network and mount namespaces of a test's own.
+//! A mock name server and an /etc that points to it, in a test's own network and mount namespaces.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
@@ -21,7 +21,7 @@ const FILES: [(&str, &str); 4] = [
     ("host.conf", ""),
 ];
 
-/// What the server does about a name. Unknown names get NXDOMAIN.
+/// The server's response for a name. Unknown names get NXDOMAIN.
 #[derive(Clone)]
 pub enum Records {
     Addresses(&'static [&'static str]),
@@ -96,7 +96,7 @@ impl Resolver {
         self.zone.lock().unwrap().insert(name.to_string(), records);
     }
 
-    /// Whether a query for this name has come.
+    /// Whether a query for this name has arrived.
     pub fn was_queried(&self, name: &str) -> bool {
         self.queried.lock().unwrap().iter().any(|queried| queried == name)
     }

@@ -1,4 +1,4 @@
-//! Peers that are none, or don't keep to the protocol: the right status, or the end of the connection.
+//! Unknown peers and protocol violations: each gets the right status, or its connection is closed.
 
 use super::member::{Command, Member, Setup};
 use super::{TICK, listener};
@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 pub const CLUSTER: u64 = 0xc1;
-/// The member under test, a member that is elsewhere, and one that was removed.
+/// The member under test, another member, and a removed one.
 pub const OURS: u64 = 0xa1;
 const OTHER: u64 = 0xa2;
 const REMOVED: u64 = 0xa9;
 const BOUND: Duration = Duration::from_secs(60);
 
-/// A member of two, the other one being whoever listens at `other`.
+/// Starts one member of a two-member cluster whose other peer URL is `other`.
 fn member(other: String) -> (Member, String) {
     let (listener, url) = listener();
     let address = url.replace("http://", "");
@@ -34,7 +34,7 @@ fn member(other: String) -> (Member, String) {
     (Member::start(setup, listener), address)
 }
 
-/// A URL where nobody listens.
+/// A URL on which nothing listens.
 fn nowhere() -> String {
     let (listener, url) = listener();
     drop(listener);
@@ -67,7 +67,7 @@ fn logged() -> String {
     String::from_utf8_lossy(&log.lock().unwrap()).into_owned()
 }
 
-/// A request as a peer sends it, with these fields in the place of its own.
+/// A peer request, with `fields` overriding the default headers.
 pub fn request(line: &str, cluster: u64, fields: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let cluster = format!("{cluster:x}");
     let mut all = vec![
@@ -91,7 +91,7 @@ pub fn request(line: &str, cluster: u64, fields: &[(&str, &str)], body: &[u8]) -
     [text.as_bytes(), b"\r\n", body].concat()
 }
 
-fn ask(address: &str, line: &str, fields: &[(&str, &str)], body: &[u8]) -> Answer {
+fn send(address: &str, line: &str, fields: &[(&str, &str)], body: &[u8]) -> Answer {
     let method = line.split(' ').next().expect("a method");
     answer_to(address, method, &request(line, CLUSTER, fields, body))
 }
@@ -109,16 +109,16 @@ fn message(kind: MessageType, from: u64, to: u64) -> Message {
 
 fn encoded(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::new();
-    wire::encode(message, &mut bytes).expect("a message that can leave");
+    wire::encode(message, &mut bytes).expect("an encodable message");
     bytes
 }
 
 #[test]
-fn requests_are_refused_in_etcds_words() {
+fn invalid_requests_get_etcd_errors() {
     logged();
     let (member, address) = member(nowhere());
     let text = |line, fields: &[(&str, &str)], body: &[u8]| {
-        let answer = ask(&address, line, fields, body);
+        let answer = send(&address, line, fields, body);
         (answer.status, answer.body)
     };
     let error = |status: u16, text: &str| (status, format!("{text}\n"));
@@ -145,27 +145,29 @@ fn requests_are_refused_in_etcds_words() {
         text("GET /raft/stream/message/a2", &[], &[]),
         error(412, "to field mismatch")
     );
-    member.wait("for all connections to end", |seen| seen.served == 0);
+    member.wait("for all connections to close", |state| state.served == 0);
 }
 
 #[test]
-fn messages_and_strangers_are_refused() {
+fn invalid_messages_and_unknown_peers_are_rejected() {
     logged();
     let (member, address) = member(nowhere());
     let text = |line, fields: &[(&str, &str)], body: &[u8]| {
-        let answer = ask(&address, line, fields, body);
+        let answer = send(&address, line, fields, body);
         (answer.status, answer.body)
     };
     let error = |status: u16, text: &str| (status, format!("{text}\n"));
     let unprocessed = error(500, "error processing raft message");
     let from = [("X-Server-From", "a9")];
     let wrong_cluster = [("X-Etcd-Cluster-ID", "c2")];
-    ask(&address, "POST /raft", &wrong_cluster, &[]);
-    ask(&address, "POST /raft", &[("X-Server-Version", "2.3.0")], &[]);
+    send(&address, "POST /raft", &wrong_cluster, &[]);
+    send(&address, "POST /raft", &[("X-Server-Version", "2.3.0")], &[]);
     let unknown = error(404, "error sender not found");
     let urls = [("X-PeerURLs", "http://10.0.0.9:2380,http://10.0.0.8:2380")];
     assert_eq!(text("GET /raft/stream/msgapp/a7", &urls, &[]), unknown);
-    let learned = member.wait("to learn", |seen| !seen.learned.is_empty()).learned;
+    let learned = member
+        .wait("for the peer's URLs", |state| !state.learned.is_empty())
+        .learned;
     let urls = ["http://10.0.0.9:2380", "http://10.0.0.8:2380"].map(str::to_string);
     assert_eq!(learned, [(0xa7, urls.to_vec())]);
     let to_other = encoded(&message(MessageType::MsgHeartbeat, 0x77, OTHER));
@@ -191,31 +193,31 @@ fn messages_and_strangers_are_refused() {
         text("POST /raft/snapshot", &[], &no_snapshot),
         error(400, "wrong raft message type")
     );
-    assert_eq!(ask(&address, "POST /raft/snapshot", &[], &[0xff; 20]).status, 400);
-    assert_eq!(ask(&address, "GET /raft/probing", &[], &[]).status, 200);
-    let said = logged();
+    assert_eq!(send(&address, "POST /raft/snapshot", &[], &[0xff; 20]).status, 400);
+    assert_eq!(send(&address, "GET /raft/probing", &[], &[]).status, 200);
+    let log = logged();
     for reason in [
         "cluster `c2`",
         "version is `2.3.0`",
         "claims to be from 78",
         "was removed",
     ] {
-        assert!(said.contains(reason), "{reason} in {said}");
+        assert!(log.contains(reason), "{reason} in {log}");
     }
-    // The same again is not said again.
+    // Repeats are not logged again.
     for _ in 0..20 {
-        ask(&address, "POST /raft", &wrong_cluster, &[]);
+        send(&address, "POST /raft", &wrong_cluster, &[]);
     }
     let count = logged().matches("cluster `c2`").count();
-    assert!(count <= said.matches("cluster `c2`").count() + 1, "{count} lines");
-    member.wait("for all connections to end", |seen| seen.served == 0);
+    assert!(count <= log.matches("cluster `c2`").count() + 1, "{count} lines");
+    member.wait("for all connections to close", |state| state.served == 0);
 }
 
 #[test]
 fn bodies_are_bounded() {
     let (member, address) = member(nowhere());
     let huge = [("Content-Length", "100000000000")];
-    assert_eq!(ask(&address, "POST /raft", &huge, &[]).status, 413);
+    assert_eq!(send(&address, "POST /raft", &huge, &[]).status, 413);
     let chunked = request("POST /raft", CLUSTER, &[("Transfer-Encoding", "chunked")], &[]);
     let announced = exchange(&address, &[&chunked[..], b"ffffffffff\r\n"].concat());
     assert!(
@@ -223,15 +225,15 @@ fn bodies_are_bounded() {
         "{}",
         String::from_utf8_lossy(&announced)
     );
-    // A message in front of a snapshot that says it is huge.
+    // A snapshot whose leading message announces a huge length.
     let mut envelope = (1u64 << 60).to_be_bytes().to_vec();
     envelope.extend_from_slice(&[0; 100]);
-    let answer = ask(&address, "POST /raft/snapshot", &[], &envelope);
+    let answer = send(&address, "POST /raft/snapshot", &[], &envelope);
     assert!(
         answer.status == 400 && answer.body.contains("exceeds the limit"),
         "{answer:?}"
     );
-    // A database that ends too soon.
+    // A truncated database.
     let mut message = message(MessageType::MsgSnapshot, OTHER, OURS);
     let metadata = message.mut_snapshot().mut_metadata();
     (metadata.index, metadata.term) = (9, 1);
@@ -250,25 +252,25 @@ fn bodies_are_bounded() {
         "{answer}"
     );
     assert_eq!(member.counters.of(OTHER).snapshots_received.failed.get(), 1);
-    member.wait("for all connections to end", |seen| seen.served == 0);
+    member.wait("for all connections to close", |state| state.served == 0);
 }
 
 #[test]
-fn silence_ends_a_connection() {
+fn idle_connections_time_out() {
     let (member, address) = member(nowhere());
     let began = Instant::now();
-    let ends = |sent: &[u8]| {
+    let connect_and_send = |sent: &[u8]| {
         let mut stream = TcpStream::connect(&address).unwrap();
         stream.set_read_timeout(Some(BOUND)).unwrap();
         stream.write_all(sent).unwrap();
         stream
     };
-    let nothing = ends(b"");
-    let half = ends(b"POST /raft HTTP/1.1\r\nHost:");
-    let body = ends(&request("POST /raft", CLUSTER, &[("Content-Length", "10")], &[]));
+    let nothing = connect_and_send(b"");
+    let half = connect_and_send(b"POST /raft HTTP/1.1\r\nHost:");
+    let body = connect_and_send(&request("POST /raft", CLUSTER, &[("Content-Length", "10")], &[]));
     for mut stream in [nothing, half, body] {
         let mut rest = Vec::new();
-        // A reset is an end, too.
+        // A reset also counts as closed.
         let _ = stream.read_to_end(&mut rest);
     }
     assert!(
@@ -276,18 +278,18 @@ fn silence_ends_a_connection() {
         "ended after {:?}",
         began.elapsed()
     );
-    member.wait("for all connections to end", |seen| seen.served == 0);
+    member.wait("for all connections to close", |state| state.served == 0);
 }
 
 #[test]
-fn a_later_stream_takes_the_place_of_an_earlier_one() {
+fn new_stream_replaces_the_previous_one() {
     let (member, address) = member(nowhere());
     let open = || {
         let fields = [("X-Raft-To", "a1"), ("X-Server-From", "a2")];
         let mut stream = TcpStream::connect(&address).unwrap();
         stream.set_read_timeout(Some(BOUND)).unwrap();
-        let asked = request("GET /raft/stream/message/a2", CLUSTER, &fields, &[]);
-        stream.write_all(&asked).unwrap();
+        let bytes = request("GET /raft/stream/message/a2", CLUSTER, &fields, &[]);
+        stream.write_all(&bytes).unwrap();
         let mut head = [0; 15];
         stream.read_exact(&mut head).unwrap();
         assert_eq!(&head, b"HTTP/1.1 200 OK");
@@ -297,16 +299,16 @@ fn a_later_stream_takes_the_place_of_an_earlier_one() {
     let mut second = open();
     let mut rest = Vec::new();
     let _ = first.read_to_end(&mut rest);
-    // The second one lives: votes and heartbeats go by it.
+    // The second stream stays open and carries votes and heartbeats.
     let mut some = [0; 200];
     second.read_exact(&mut some).unwrap();
     drop(second);
-    member.wait("for all connections to end", |seen| seen.served == 0);
+    member.wait("for all connections to close", |state| state.served == 0);
 }
 
-/// Who leaves more requests unfinished than there may be keeps no member out: the oldest of them go, streams never.
+/// Unfinished requests beyond the connection limit lock no member out: the oldest are closed, and streams never are.
 #[test]
-fn unfinished_requests_keep_no_member_out() {
+fn unfinished_requests_do_not_lock_members_out() {
     let (member, address) = member(nowhere());
     let open = |line: &str, fields: &[(&str, &str)]| {
         let mut stream = TcpStream::connect(&address).unwrap();
@@ -329,13 +331,13 @@ fn unfinished_requests_keep_no_member_out() {
     let mut late = open("GET /raft/stream/message/a2", &to_us);
     begins(&mut late);
     let mut some = [0; 8];
-    early.read_exact(&mut some).expect("the stream goes on");
+    early.read_exact(&mut some).expect("the stream stays open");
     drop((early, late, unfinished));
-    member.wait("for all connections to end", |seen| seen.served == 0);
+    member.wait("for all connections to close", |state| state.served == 0);
 }
 
-/// Somebody in the place of the other member, who answers each connection with these bytes.
-fn answers_with(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, Arc<AtomicUsize>) {
+/// A mock peer that responds to each request with the result of `answer`. Returns its URL and a request counter.
+fn mock_peer(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, Arc<AtomicUsize>) {
     let (listener, url): (TcpListener, _) = listener();
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
@@ -350,7 +352,7 @@ fn answers_with(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> (String, A
             let _ = stream.write_all(&answer(&String::from_utf8_lossy(&head)));
             counted.fetch_add(1, Ordering::SeqCst);
             kept.push(stream);
-            // What was answered is left open: it is for the other side to end it.
+            // Connections stay open after the response, so that the member has to close them.
             if kept.len() > 16 {
                 kept.clear();
             }
@@ -382,21 +384,21 @@ fn streams_that_break_are_dialed_again() {
         ("status 500", answer(500, "no\n")),
     ];
     for (reason, bytes) in answers {
-        let (url, count) = answers_with(move |_| bytes.clone());
+        let (url, count) = mock_peer(move |_| bytes.clone());
         let (member, _) = member(url);
         let until = Instant::now() + BOUND;
         while count.load(Ordering::SeqCst) < 6 {
             assert!(Instant::now() < until, "{reason}: not dialed again");
             std::thread::sleep(Duration::from_millis(5));
         }
-        assert!(logged().contains(reason), "{reason} was not said");
+        assert!(logged().contains(reason), "{reason} was not logged");
         drop(member);
     }
     let lines = logged();
     let lines = lines
         .lines()
         .filter(|line| line.contains("does not support this stream type"));
-    assert!(lines.count() <= 4, "one reason is said again and again");
+    assert!(lines.count() <= 4, "the same reason is logged repeatedly");
 }
 
 fn answer(status: u16, text: &str) -> Vec<u8> {
@@ -404,9 +406,9 @@ fn answer(status: u16, text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_stream_that_is_cut_or_silent_is_dialed_again() {
+fn truncated_or_silent_stream_is_dialed_again() {
     // Half a message, and nothing more; on the other stream a heartbeat, and nothing more.
-    let (url, count) = answers_with(|head| {
+    let (url, count) = mock_peer(|head| {
         let mut chunk = vec![0, 0, 0, 0, 0, 0, 0, 9, 8];
         if head.contains("/message/") {
             chunk.clear();
@@ -418,45 +420,45 @@ fn a_stream_that_is_cut_or_silent_is_dialed_again() {
     });
     let began = Instant::now();
     let (member, _) = member(url);
-    member.wait("for the peer to be active", |seen| seen.active == 1);
+    member.wait("for the peer to be active", |state| state.active == 1);
     let until = Instant::now() + BOUND;
     while count.load(Ordering::SeqCst) < 20 && began.elapsed() < Duration::from_secs(4) {
         std::thread::sleep(Duration::from_millis(5));
     }
-    member.wait("for it to be given up", |seen| {
-        seen.active == 0 || began.elapsed() > Duration::from_secs(8)
+    member.wait("for the streams to time out", |state| {
+        state.active == 0 || began.elapsed() > Duration::from_secs(8)
     });
     assert!(
         began.elapsed() >= Duration::from_secs(4),
-        "given up after {:?}",
+        "timed out after {:?}",
         began.elapsed()
     );
     assert!(Instant::now() < until);
 }
 
-/// A member is told by a peer that it was removed, and tells it on once.
+/// A member that learns from a peer that it was removed reports this only once.
 #[test]
-fn a_removed_member_is_told_so() {
-    let (url, count) = answers_with(|_| answer(410, "removed member\n"));
+fn removal_is_reported_once() {
+    let (url, count) = mock_peer(|_| answer(410, "removed member\n"));
     let (member, _) = member(url);
-    let seen = member.wait("to be told", |seen| !seen.removed_by.is_empty());
-    assert_eq!(seen.removed_by, [OTHER]);
+    let state = member.wait("for the removal notice", |state| !state.removed_by.is_empty());
+    assert_eq!(state.removed_by, [OTHER]);
     while count.load(Ordering::SeqCst) < 6 {
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(member.seen().removed_by.len(), 1);
-    member.tell(Command::Propose(Vec::new()));
+    assert_eq!(member.state().removed_by.len(), 1);
+    member.send(Command::Propose(Vec::new()));
 }
 
-/// Strangers who name themselves take the places of each other, and no more memory than there are places.
+/// Unknown peers that announce their URLs evict each other, so their memory use is bounded.
 #[test]
-fn strangers_are_few() {
+fn urls_of_many_unknown_peers_are_reported() {
     let (member, address) = member(nowhere());
     let fields = [("X-PeerURLs", "http://10.0.0.9:2380")];
     for id in 0x100..0x140 {
         let line = format!("GET /raft/stream/message/{id:x}");
-        assert_eq!(ask(&address, &line, &fields, &[]).status, 404);
+        assert_eq!(send(&address, &line, &fields, &[]).status, 404);
     }
-    let seen = member.wait("to learn", |seen| seen.learned.len() == 0x40);
-    assert_eq!(seen.learned.last().map(|(id, _)| *id), Some(0x13f));
+    let state = member.wait("for the peers' URLs", |state| state.learned.len() == 0x40);
+    assert_eq!(state.learned.last().map(|(id, _)| *id), Some(0x13f));
 }

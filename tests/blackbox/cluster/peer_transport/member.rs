@@ -1,4 +1,4 @@
-//! A member that is nothing but ringd's transport and gate, and raft-rs on a log in memory, on a thread of its own.
+//! A minimal member on its own thread: ringd's transport and message validation, and raft-rs with an in-memory log.
 
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message, MessageType};
 use raft::storage::MemStorage;
@@ -17,24 +17,24 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-/// Who a member is and who the others are.
+/// A member's identity and its cluster.
 #[derive(Clone)]
 pub struct Setup {
     pub id: u64,
     pub cluster_id: u64,
-    /// All members, this one too.
+    /// All members, including this one.
     pub members: Vec<(u64, String)>,
     pub removed: Vec<u64>,
     pub tick: Duration,
 }
 
-/// What is to be done.
+/// A command to a running member.
 pub enum Command {
     Propose(Vec<u8>),
-    /// Gives the lead to a member.
+    /// Transfers leadership to this member.
     Transfer(u64),
     SetMembers(Vec<(u64, String)>, Vec<u64>),
-    /// Sends a snapshot of so many bytes.
+    /// Sends a snapshot of `bytes` bytes.
     Snapshot {
         to: u64,
         bytes: usize,
@@ -42,9 +42,9 @@ pub enum Command {
     Stop,
 }
 
-/// What can be seen of a member.
+/// The observable state of a member.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct MemberState {
     pub leader: u64,
     pub term: u64,
     pub is_leader: bool,
@@ -57,9 +57,9 @@ pub struct Seen {
     pub unreachable: usize,
     pub learned: Vec<(u64, Vec<String>)>,
     pub removed_by: Vec<u64>,
-    /// To whom, and whether it came.
+    /// The recipient of each snapshot, and whether it arrived.
     pub snapshots_sent: Vec<(u64, bool)>,
-    /// Bytes received behind a snapshot's message.
+    /// The number of database bytes in each received snapshot.
     pub snapshots_received: Vec<u64>,
 }
 
@@ -69,16 +69,16 @@ pub struct Member {
     pub counters: Arc<Counters>,
     core: Option<ServeCore>,
     commands: mpsc::Sender<Command>,
-    seen: Arc<Mutex<Seen>>,
+    state: Arc<Mutex<MemberState>>,
 }
 
 impl Member {
     /// Starts a member that accepts on `listener`.
     pub fn start(setup: Setup, listener: TcpListener) -> Member {
         let (commands, receiver) = mpsc::channel();
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let state = Arc::new(Mutex::new(MemberState::default()));
         let counters = Arc::new(Counters::default());
-        let (own, shown, counted) = (setup.clone(), seen.clone(), counters.clone());
+        let (own, shown, counted) = (setup.clone(), state.clone(), counters.clone());
         let options = CoreOptions {
             name: format!("member-{:x}", setup.id),
             ..CoreOptions::default()
@@ -92,35 +92,35 @@ impl Member {
             counters,
             core: Some(core.expect("a serve core")),
             commands,
-            seen,
+            state,
         }
     }
 
-    pub fn seen(&self) -> Seen {
-        self.seen.lock().unwrap().clone()
+    pub fn state(&self) -> MemberState {
+        self.state.lock().unwrap().clone()
     }
 
-    pub fn tell(&self, command: Command) {
+    pub fn send(&self, command: Command) {
         self.commands.send(command).expect("a running member");
     }
 
-    /// Waits until `holds` of what is seen of the member.
-    pub fn wait(&self, what: &str, holds: impl Fn(&Seen) -> bool) -> Seen {
+    /// Waits until the member's state satisfies `holds`.
+    pub fn wait(&self, what: &str, holds: impl Fn(&MemberState) -> bool) -> MemberState {
         let until = Instant::now() + Duration::from_secs(60);
         loop {
-            let seen = self.seen();
-            if holds(&seen) {
-                return seen;
+            let state = self.state();
+            if holds(&state) {
+                return state;
             }
             assert!(
                 Instant::now() < until,
-                "member {:x} has waited too long: {what}; leader {:x} term {} committed {} active {} refused {:?}",
+                "member {:x} timed out waiting {what}; leader {:x} term {} committed {} active {} refused {:?}",
                 self.setup.id,
-                seen.leader,
-                seen.term,
-                seen.committed,
-                seen.active,
-                seen.refused.first()
+                state.leader,
+                state.term,
+                state.committed,
+                state.active,
+                state.refused.first()
             );
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -137,7 +137,7 @@ impl Drop for Member {
     }
 }
 
-/// What the transport hands over.
+/// Messages and reports from the transport.
 #[derive(Default)]
 struct Inbox {
     messages: RefCell<VecDeque<Message>>,
@@ -181,7 +181,7 @@ impl Sink for Handle {
         Box::pin(async move {
             while let Some(part) = body.next_part().await.map_err(|error| error.to_string())? {
                 if part.iter().any(|byte| *byte != 7) {
-                    return Err("it is damaged".to_string());
+                    return Err("the snapshot is corrupt".to_string());
                 }
             }
             assert_eq!(message.msg_type(), MessageType::MsgSnapshot);
@@ -192,7 +192,7 @@ impl Sink for Handle {
     }
 }
 
-/// A database of sevens.
+/// A mock database of this many bytes, all 7.
 struct Sevens(usize);
 
 impl SnapshotSource for Sevens {
@@ -205,14 +205,14 @@ impl SnapshotSource for Sevens {
     }
 }
 
-/// The replica: raft and its log, with every write done at once.
+/// Raft and its log, with synchronous writes.
 struct Replica {
     raw: RawNode<MemStorage>,
     removed: Vec<u64>,
 }
 
 impl Replica {
-    /// The log that a cluster of etcd begins with: one entry of term 1 for each member, by id, all committed.
+    /// Creates the log that an etcd cluster bootstraps with: one committed entry of term 1 per member, ordered by ID.
     fn new(setup: &Setup) -> Replica {
         let mut ids: Vec<u64> = setup.members.iter().map(|(id, _)| *id).collect();
         ids.sort_unstable();
@@ -255,13 +255,13 @@ impl Replica {
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         Replica {
-            raw: RawNode::new(&config, storage, &logger).expect("a sound configuration"),
+            raw: RawNode::new(&config, storage, &logger).expect("a valid configuration"),
             removed: setup.removed.clone(),
         }
     }
 
-    /// Does what raft wants and returns what it wants sent and what it has applied.
-    fn turn(&mut self) -> (Vec<Message>, Vec<Entry>) {
+    /// Processes every `Ready`, and returns the messages to send and the applied entries.
+    fn process_ready(&mut self) -> (Vec<Message>, Vec<Entry>) {
         let (mut messages, mut applied) = (Vec::new(), Vec::new());
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
@@ -288,7 +288,7 @@ impl Replica {
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
         for entry in &entries {
             if entry.get_entry_type() == EntryType::EntryConfChange {
-                let change = wire::ConfChange::decode(entry.data.clone()).expect("the gate looked at it");
+                let change = wire::ConfChange::decode(entry.data.clone()).expect("the transport validated it");
                 let for_raft = change.for_raft().unwrap_or_else(|| ConfChange {
                     change_type: ConfChangeType::AddNode as i32,
                     ..ConfChange::default()
@@ -360,7 +360,7 @@ async fn run(
     setup: Setup,
     listener: TcpListener,
     commands: mpsc::Receiver<Command>,
-    seen: Arc<Mutex<Seen>>,
+    state: Arc<Mutex<MemberState>>,
     counters: Arc<Counters>,
 ) {
     let inbox = Rc::new(Inbox::default());
@@ -401,37 +401,37 @@ async fn run(
             next_tick = Instant::now() + setup.tick;
             replica.raw.tick();
         }
-        take_reports(&inbox, &mut replica, &seen);
-        let (messages, applied) = replica.turn();
+        take_reports(&inbox, &mut replica, &state);
+        let (messages, applied) = replica.process_ready();
         transport.send(messages);
         {
-            let mut seen = seen.lock().unwrap();
-            seen.refused.extend(refused.into_iter().take(1));
+            let mut state = state.lock().unwrap();
+            state.refused.extend(refused.into_iter().take(1));
             let data = applied.into_iter().filter(|entry| !entry.data.is_empty());
-            seen.applied.extend(data.map(|entry| entry.data.to_vec()));
-            seen.leader = replica.raw.raft.leader_id;
-            seen.is_leader = replica.role() == StateRole::Leader;
-            seen.term = replica.term();
-            seen.committed = replica.committed();
-            seen.active = transport.active_peers();
-            seen.served = transport.served_connections();
+            state.applied.extend(data.map(|entry| entry.data.to_vec()));
+            state.leader = replica.raw.raft.leader_id;
+            state.is_leader = replica.role() == StateRole::Leader;
+            state.term = replica.term();
+            state.committed = replica.committed();
+            state.active = transport.active_peers();
+            state.served = transport.served_connections();
         }
         serve::sleep(Duration::from_millis(1)).await;
     }
 }
 
-fn take_reports(inbox: &Inbox, replica: &mut Replica, seen: &Mutex<Seen>) {
-    let mut seen = seen.lock().unwrap();
+fn take_reports(inbox: &Inbox, replica: &mut Replica, state: &Mutex<MemberState>) {
+    let mut state = state.lock().unwrap();
     for report in inbox.reports.borrow_mut().drain(..) {
         match report {
             Report::Unreachable(id) => {
                 replica.raw.report_unreachable(id);
-                seen.unreachable += 1;
+                state.unreachable += 1;
             }
-            Report::SnapshotSent(id, ok) => seen.snapshots_sent.push((id, ok)),
-            Report::Learned(id, urls) => seen.learned.push((id, urls)),
-            Report::Removed(by) => seen.removed_by.push(by),
-            Report::SnapshotReceived(bytes) => seen.snapshots_received.push(bytes),
+            Report::SnapshotSent(id, ok) => state.snapshots_sent.push((id, ok)),
+            Report::Learned(id, urls) => state.learned.push((id, urls)),
+            Report::Removed(by) => state.removed_by.push(by),
+            Report::SnapshotReceived(bytes) => state.snapshots_received.push(bytes),
         }
     }
 }

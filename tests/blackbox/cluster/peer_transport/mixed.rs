@@ -1,4 +1,4 @@
-//! Clusters of a real etcd and of a member made of our transport: they elect a leader, either of them, and replicate.
+//! Clusters of a real etcd and a minimal member on ringd's transport: either can lead, and entries replicate.
 
 use super::hostile::request;
 use super::member::{Command, Member, Setup};
@@ -15,19 +15,19 @@ use std::net::TcpListener;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long an answer may take, a start included.
+/// The timeout for a response, including startup.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn first_eight(hash: Sha1) -> u64 {
     u64::from_be_bytes(hash.finalize()[..8].try_into().expect("twenty bytes"))
 }
 
-/// A member's id as etcd computes it of its URL and the cluster's token.
+/// A member ID as etcd derives it from the peer URL and the cluster token.
 fn member_id(url: &str) -> u64 {
     first_eight(Sha1::new().chain_update(url).chain_update("mixed"))
 }
 
-/// etcd and our member beside it.
+/// A two-member cluster of etcd and the minimal member.
 struct Mixed {
     etcd: Child,
     etcd_id: u64,
@@ -89,7 +89,7 @@ impl Mixed {
         log.lines().rev().take(30).collect::<Vec<_>>().join("\n")
     }
 
-    /// Calls until it succeeds: a leader may be missing for a while.
+    /// Retries a call until it succeeds, since there may be no leader for a while.
     fn call<R: prost::Message + Default>(&self, method: &str, request: &impl prost::Message) -> R {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -98,7 +98,7 @@ impl Mixed {
                     .await
                     .map_err(|error| error.to_string())?;
                 let called = tokio::time::timeout(Duration::from_secs(10), channel.call::<R>(method, request));
-                let answer = called.await.map_err(|_| "no answer in 10 seconds".to_string())?;
+                let answer = called.await.map_err(|_| "no response in 10 seconds".to_string())?;
                 answer.map_err(|status| format!("{status:?}"))
             });
             match answer {
@@ -117,33 +117,37 @@ impl Mixed {
             (&read.kvs[0].key[..], &read.kvs[0].value[..]),
             (key.as_bytes(), &b"value"[..])
         );
-        self.ours.wait("for the write", |seen| {
+        self.ours.wait("for the write", |state| {
             let holds = |data: &Vec<u8>| data.windows(key.len()).any(|part| part == key.as_bytes());
-            seen.applied.iter().any(holds)
+            state.applied.iter().any(holds)
         });
     }
 
-    fn give_lead_to_ours(&self) {
+    fn transfer_leadership_to_ours(&self) {
         let target_id = self.ours.setup.id;
         let until = Instant::now() + PATIENCE;
-        while !self.ours.seen().is_leader {
-            assert!(Instant::now() < until, "the lead was not given\n{}", self.log());
+        while !self.ours.state().is_leader {
+            assert!(
+                Instant::now() < until,
+                "etcd did not transfer leadership\n{}",
+                self.log()
+            );
             support::block_on(async {
                 let request = pb::MoveLeaderRequest { target_id };
                 let channel = Channel::connect(&self.client).await.expect("etcd listens");
                 let moved = channel.call::<pb::MoveLeaderResponse>("/etcdserverpb.Maintenance/MoveLeader", &request);
-                // It may have it already.
+                // The member may be the leader already.
                 let _ = tokio::time::timeout(Duration::from_secs(10), moved).await;
             });
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    fn give_lead_to_etcd(&self) {
+    fn transfer_leadership_to_etcd(&self) {
         let until = Instant::now() + PATIENCE;
-        while self.ours.seen().leader != self.etcd_id {
-            assert!(Instant::now() < until, "the lead was not taken\n{}", self.log());
-            self.ours.tell(Command::Transfer(self.etcd_id));
+        while self.ours.state().leader != self.etcd_id {
+            assert!(Instant::now() < until, "etcd did not become leader\n{}", self.log());
+            self.ours.send(Command::Transfer(self.etcd_id));
             std::thread::sleep(Duration::from_millis(200));
         }
     }
@@ -161,25 +165,25 @@ impl Drop for Mixed {
 
 fn works_with(program: Program) {
     let mixed = Mixed::start(program);
-    mixed.ours.wait("for a leader", |seen| seen.leader != 0);
+    mixed.ours.wait("for a leader", |state| state.leader != 0);
     mixed.replicates("first");
-    mixed.give_lead_to_ours();
-    // Proposals and reads are passed on to us now.
+    mixed.transfer_leadership_to_ours();
+    // etcd now forwards proposals and ReadIndex requests to the minimal member.
     mixed.replicates("under ours");
     for number in 0..100 {
         mixed.call::<pb::PutResponse>(support::etcd::PUT, &put(format!("many {number}"), "x".repeat(10_000)));
     }
-    mixed.give_lead_to_etcd();
+    mixed.transfer_leadership_to_etcd();
     mixed.replicates("under etcd");
     for number in 0..100 {
         mixed.call::<pb::PutResponse>(support::etcd::PUT, &put(format!("more {number}"), "x".repeat(10_000)));
     }
     mixed.replicates("last");
-    let seen = mixed.ours.seen();
-    assert_eq!(seen.refused, [""; 0]);
-    assert_eq!(seen.active, 1);
+    let state = mixed.ours.state();
+    assert_eq!(state.refused, [""; 0]);
+    assert_eq!(state.active, 1);
     let status: pb::StatusResponse = mixed.call(support::etcd::STATUS, &pb::StatusRequest::default());
-    assert_eq!((status.leader, status.raft_term), (mixed.etcd_id, seen.term));
+    assert_eq!((status.leader, status.raft_term), (mixed.etcd_id, state.term));
     let log = mixed.log();
     assert!(
         !log.contains("panic") && !log.contains("failed to process Raft message"),
@@ -188,21 +192,21 @@ fn works_with(program: Program) {
 }
 
 #[test]
-fn etcd_3_7_and_our_member_are_a_cluster() {
+fn transport_interoperates_with_etcd_3_7() {
     works_with(Program::Reference);
 }
 
 #[test]
-fn etcd_3_5_1_and_our_member_are_a_cluster() {
+fn transport_interoperates_with_etcd_3_5_1() {
     works_with(Program::Etcd351);
 }
 
-/// A request line, fields, and a body.
-type Asked<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a [u8]);
+/// A request line, headers and a body.
+type RawRequest<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a [u8]);
 
-/// Requests that are refused, and those that need nobody: answer for answer as etcd has it.
+/// Rejected requests, and those that need no other member, get the same responses as from etcd.
 #[test]
-fn peers_are_answered_as_by_etcd() {
+fn raft_endpoints_match_etcd() {
     let etcd = Server::start(Program::Reference, &[]);
     let members = support::http::request(&etcd.peer_address(), "GET", "/members");
     let hex = |text: &str| u64::from_str_radix(text, 16).expect("an id");
@@ -220,7 +224,7 @@ fn peers_are_answered_as_by_etcd() {
     };
     let _member = Member::start(setup, listener);
     let wrong = ("X-Etcd-Cluster-ID", "c2");
-    let cases: [Asked; 18] = [
+    let cases: [RawRequest; 18] = [
         ("GET /raft", &[], b""),
         ("POST /raft", &[wrong], b""),
         ("POST /raft", &[("X-Server-Version", "2.9.0")], b""),
@@ -242,9 +246,9 @@ fn peers_are_answered_as_by_etcd() {
     ];
     for (line, fields, body) in cases {
         let method = line.split(' ').next().expect("a method");
-        let asked = request(line, cluster_id, fields, body);
+        let bytes = request(line, cluster_id, fields, body);
         let [ours, theirs] =
-            [&ours, &etcd.peer_address()].map(|address| answer_to(address, method, &asked).comparable());
+            [&ours, &etcd.peer_address()].map(|address| answer_to(address, method, &bytes).comparable());
         assert_eq!(ours, theirs, "{line} {fields:?}");
     }
     let probe = |address: &str| answer_to(address, "GET", &request("GET /raft/probing", cluster_id, &[], b""));

@@ -1,5 +1,5 @@
-//! Peers that keep to no protocol, and peers that fall silent in one direction, while clients go on: nobody is harmed,
-//! the log says who it was and what was wrong, and what was silent comes back by itself.
+//! Peers that violate the protocol, or go silent in one direction, while clients keep running. Clients are unaffected,
+//! the log names the peer and the problem, and a silent peer reconnects on its own.
 
 use std::{
     io::{Read, Write},
@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::stage::Stage;
+use super::workload::Workload;
 use crate::support::{
     block_on,
     cluster::{Cluster, PATIENCE},
@@ -22,13 +22,13 @@ use crate::support::{
     server::Program,
 };
 
-/// How often everything is sent to each member.
+/// How often each invalid request is sent to each member.
 const ROUNDS: usize = 20;
-/// What clients may open in between; what is sent takes ten times as many.
+/// The allowance for descriptors that clients open meanwhile. The invalid requests use ten times as many.
 const CLIENTS_DESCRIPTORS: u64 = 60;
-/// Longer than a member waits for a sign of life from a peer.
+/// Longer than the read timeout of peer streams.
 const SILENCE: Duration = Duration::from_secs(8);
-/// A member of a small budget takes no more, whatever is announced to it.
+/// A member with a small memory budget stays below this, whatever lengths are announced to it.
 const RESIDENT_MAX: u64 = 400 << 20;
 
 pub fn run() {
@@ -39,25 +39,25 @@ pub fn run() {
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
         let leader = cluster.leader().await;
-        let mut stage = Stage::new(cluster, &[0, 1, 2]);
-        stage.written_by(&[0, 1, 2]).await;
-        harass(&mut stage).await;
-        fall_silent(&mut stage, &proxies, leader).await;
-        stage.finish().await;
+        let mut workload = Workload::new(cluster, &[0, 1, 2]);
+        workload.wait_for_write(&[0, 1, 2]).await;
+        send_invalid_requests(&mut workload).await;
+        fall_silent(&mut workload, &proxies, leader).await;
+        workload.finish().await;
     }));
 }
 
-/// Sends members what no peer would, all at once.
-async fn harass(stage: &mut Stage) {
-    let addresses: Vec<String> = stage
+/// Sends all invalid requests to all members concurrently.
+async fn send_invalid_requests(workload: &mut Workload) {
+    let addresses: Vec<String> = workload
         .cluster
         .members
         .iter()
         .map(|member| member.peer_address())
         .collect();
-    let before = descriptors(stage);
+    let before = descriptors(workload);
     let sent = addresses.into_iter().flat_map(|address| {
-        let bytes = nonsense().into_iter();
+        let bytes = invalid_requests().into_iter();
         bytes.map(move |bytes| (address.clone(), bytes))
     });
     let sending = sent.map(|(address, bytes)| spawn_blocking(move || send(&address, &bytes)));
@@ -65,52 +65,52 @@ async fn harass(stage: &mut Stage) {
         sending.await.expect("it was sent");
     }
     for member in 0..3 {
-        stage.written_by(&[member]).await;
-        let log = stage.cluster.members[member].log();
+        workload.wait_for_write(&[member]).await;
+        let log = workload.cluster.members[member].log();
         for (peer, reason) in [("77", "cluster `c2`"), ("78", "version is `2.3.0`")] {
-            let is_said =
+            let is_logged =
                 |line: &str| line.contains(&format!("\"remote-peer-id\":\"{peer}\"")) && line.contains(reason);
             assert!(
-                log.lines().any(is_said),
+                log.lines().any(is_logged),
                 "{peer} and {reason} are not in the log: {log}"
             );
         }
-        let resident = stage.cluster.members[member].usage().peak_resident_bytes;
+        let resident = workload.cluster.members[member].usage().peak_resident_bytes;
         assert!(resident < RESIDENT_MAX, "{resident} bytes");
     }
     let deadline = Instant::now() + PATIENCE;
-    while descriptors(stage) > before + CLIENTS_DESCRIPTORS {
+    while descriptors(workload) > before + CLIENTS_DESCRIPTORS {
         assert!(
             Instant::now() < deadline,
-            "connections stay: {before} descriptors before"
+            "connections leak: {before} descriptors before"
         );
         sleep(Duration::from_millis(100)).await;
     }
-    stage.look_at_clients().await;
+    workload.check_clients().await;
 }
 
 /// Descriptors that all members have open.
-fn descriptors(stage: &Stage) -> u64 {
-    let members = stage.cluster.members.iter();
+fn descriptors(workload: &Workload) -> u64 {
+    let members = workload.cluster.members.iter();
     members.map(|member| member.usage().descriptors).sum()
 }
 
-/// Sends the same again and again; what comes back, or that nothing does, is of no interest.
+/// Sends the same bytes repeatedly, ignoring any response.
 fn send(address: &str, bytes: &[u8]) {
     for _ in 0..ROUNDS {
         let Ok(mut stream) = TcpStream::connect(address) else {
             continue;
         };
         let wait = Some(Duration::from_millis(200));
-        stream.set_read_timeout(wait).expect("a time-out");
-        stream.set_write_timeout(wait).expect("a time-out");
+        stream.set_read_timeout(wait).expect("a timeout");
+        stream.set_write_timeout(wait).expect("a timeout");
         let _ = stream.write_all(bytes);
         let _ = stream.read(&mut [0; 1000]);
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn nonsense() -> Vec<Vec<u8>> {
+fn invalid_requests() -> Vec<Vec<u8>> {
     let huge = "Content-Length: 100000000000\r\n\r\n";
     let snapshot = [&u64::MAX.to_be_bytes()[..], &[0xff; 5000]].concat();
     let snapshot_head = format!("Content-Length: {}\r\n\r\n", snapshot.len());
@@ -132,28 +132,30 @@ fn nonsense() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Nothing comes from one follower any more, and then it does again.
-async fn fall_silent(stage: &mut Stage, proxies: &Proxies, leader: usize) {
-    let (silent, hearing) = ((leader + 1) % 3, (leader + 2) % 3);
-    let name = format!("{:x}", stage.cluster.id(silent).await);
-    let lines = |stage: &Stage, name: &str| {
-        let log = stage.cluster.members[hearing].log();
+/// Drops the traffic from one follower to the other, then restores it.
+async fn fall_silent(workload: &mut Workload, proxies: &Proxies, leader: usize) {
+    let (silent, receiver) = ((leader + 1) % 3, (leader + 2) % 3);
+    let name = format!("{:x}", workload.cluster.id(silent).await);
+    let lines = |workload: &Workload, name: &str| {
+        let log = workload.cluster.members[receiver].log();
         let about = |line: &&str| line.contains(&format!("\"peer-id\":\"{name}\"")) && line.contains("read timed out");
         log.lines().filter(about).count()
     };
-    let before = lines(stage, &name);
-    proxies.cut(silent, hearing);
+    let before = lines(workload, &name);
+    proxies.cut(silent, receiver);
     sleep(SILENCE).await;
-    stage.written_by(&[leader]).await;
+    workload.wait_for_write(&[leader]).await;
     assert!(
-        lines(stage, &name) > before,
-        "the log of {hearing} does not name {name}"
+        lines(workload, &name) > before,
+        "the log of {receiver} does not name {name}"
     );
     proxies.mend();
     let deadline = Instant::now() + PATIENCE;
     let active = format!("Remote=\"{name}\"}} 1");
     loop {
-        let metrics = stage.cluster.members[hearing].http_body("/metrics").expect("metrics");
+        let metrics = workload.cluster.members[receiver]
+            .http_body("/metrics")
+            .expect("metrics");
         let mut lines = metrics
             .lines()
             .filter(|line| line.starts_with("etcd_network_active_peers{"));
@@ -163,7 +165,7 @@ async fn fall_silent(stage: &mut Stage, proxies: &Proxies, leader: usize) {
         assert!(Instant::now() < deadline, "{name} does not come back: {metrics}");
         sleep(Duration::from_millis(200)).await;
     }
-    stage.written_by(&[silent]).await;
-    stage.written_by(&[hearing]).await;
-    stage.look_at_clients().await;
+    workload.wait_for_write(&[silent]).await;
+    workload.wait_for_write(&[receiver]).await;
+    workload.check_clients().await;
 }

@@ -1,4 +1,4 @@
-//! A member that is left alone for good goes on by `--force-new-cluster`.
+//! Recovery from permanent quorum loss with `--force-new-cluster`.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn write(cluster: &Cluster, member: usize, key: &str) -> Result<pb::PutRes
     let call = channel.call(PUT, &put);
     match tokio::time::timeout(Duration::from_secs(20), call).await {
         Ok(written) => written.map_err(|status| status.message),
-        Err(_) => Err("no answer".to_string()),
+        Err(_) => Err("no response".to_string()),
     }
 }
 
@@ -31,9 +31,9 @@ async fn count(cluster: &Cluster, member: usize, prefix: &str) -> i64 {
     found.count
 }
 
-/// The usual flags of a small member, and these.
-fn flags(program: Program, further: &[&'static str]) -> Vec<&'static str> {
-    let mut flags = further.to_vec();
+/// `extra`, plus the flags that keep a ringd member small.
+fn flags(program: Program, extra: &[&'static str]) -> Vec<&'static str> {
+    let mut flags = extra.to_vec();
     if program == Program::Ringd {
         flags.extend(["--cores=1", "--memory-budget=128MiB"]);
     }
@@ -41,7 +41,7 @@ fn flags(program: Program, further: &[&'static str]) -> Vec<&'static str> {
 }
 
 #[test]
-fn the_last_member_goes_on_alone_and_others_join_again() {
+fn last_member_forms_a_new_cluster_that_others_can_join() {
     let program = Program::subject();
     let mut cluster = Cluster::of_three(program);
     block_on(async {
@@ -53,7 +53,7 @@ fn the_last_member_goes_on_alone_and_others_join_again() {
     let ids = block_on(async { [cluster.id(0).await, cluster.id(1).await] });
     cluster.members[0].kill();
     cluster.members[1].kill();
-    // It leads still, and writes down what nobody acknowledges.
+    // The member is still leader, and appends an entry that no follower acknowledges.
     let lost = block_on(write(&cluster, 2, "lost"));
     assert!(lost.is_err(), "{lost:?}");
     cluster.members[2].kill();
@@ -67,14 +67,14 @@ fn the_last_member_goes_on_alone_and_others_join_again() {
             .await
             .expect("a connection");
         let found: pb::RangeResponse = channel.call(RANGE, &get("lost")).await.expect("a read");
-        // etcd drops it, and with it what was acknowledged just before a crash.
+        // etcd drops this entry, and likewise writes that were acknowledged just before a crash.
         let kept = program == Program::Ringd;
-        assert_eq!(found.count, i64::from(kept), "what was in the log takes effect");
+        assert_eq!(found.count, i64::from(kept), "only ringd applies uncommitted entries");
         write(&cluster, 0, "kept/50").await.expect("a write");
     });
     let listed = cluster.etcdctl(&[], &["member", "list"]);
     assert_eq!(listed.out.lines().count(), 1, "{listed:?}");
-    // From here on it is a member as any other.
+    // From here on the member restarts without the flag.
     cluster.members[0].stop();
     cluster.members[0].set_arguments(&flags(program, &["--strict-reconfig-check=false"]));
     cluster.members[0].restart();
@@ -95,9 +95,9 @@ fn the_last_member_goes_on_alone_and_others_join_again() {
     });
 }
 
-/// The log's commit index lags behind what was acknowledged.
+/// The commit index in the WAL lags behind the acknowledged writes.
 #[test]
-fn what_was_acknowledged_before_a_crash_is_kept() {
+fn writes_acknowledged_before_a_crash_are_kept() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     block_on(async {
         cluster.lead(0).await;

@@ -1,4 +1,4 @@
-//! A cluster's first seconds and its members' last ones: what is said, refused and given up, and when.
+//! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
 use crate::support::block_on;
 use crate::support::cluster::{Cluster, PATIENCE};
@@ -8,26 +8,26 @@ use crate::support::server::Program;
 use ringd::proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 
-/// A member that stops without a majority needs about a second. `docker stop` kills after ten.
+/// Without a quorum, shutdown takes about a second. `docker stop` kills after ten.
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 const READY: &str = "ready to serve client requests";
 
 fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !done() {
-        assert!(Instant::now() < until, "never: {what}");
+        assert!(Instant::now() < until, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Scripts wait for that line, and then write.
+/// Scripts wait for this log line before they write.
 #[test]
-fn ready_is_said_when_there_is_a_leader() {
+fn readiness_is_logged_only_once_there_is_a_leader() {
     let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &["--log-level=info"]);
     cluster.name_founders();
     cluster.members[0].spawn().expect("a member starts");
     wait_for("it answers", || cluster.members[0].http_get("/version").is_ok());
-    assert!(!cluster.members[0].log().contains(READY), "nobody leads");
+    assert!(!cluster.members[0].log().contains(READY), "there is no leader yet");
     cluster.members[1].spawn().expect("a member starts");
     for member in 0..2 {
         wait_for("it is ready", || cluster.members[member].log().contains(READY));
@@ -35,7 +35,7 @@ fn ready_is_said_when_there_is_a_leader() {
 }
 
 #[test]
-fn who_stops_without_a_majority_stops_soon() {
+fn shutdown_without_a_quorum_does_not_hang() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     cluster.members[1].kill();
     cluster.members[2].kill();
@@ -50,14 +50,17 @@ fn who_stops_without_a_majority_stops_soon() {
     let began = Instant::now();
     assert!(cluster.members[0].stop().success());
     assert!(began.elapsed() < STOPS_WITHIN, "{:?}", began.elapsed());
-    let refused = writes.join().expect("the writer ends").expect_err("nobody decides");
+    let refused = writes
+        .join()
+        .expect("the writer does not panic")
+        .expect_err("there is no quorum");
     assert!(refused.message.contains("server stopped"), "{refused:?}");
 }
 
-/// With it the majority would be gone for good. What is known of the dead member's connections may be older than the
+/// Removing the live member would lose the quorum permanently. The dead member's connection state may be older than the
 /// request.
 #[test]
-fn a_live_member_is_not_removed_right_after_another_died() {
+fn live_member_is_not_removed_right_after_another_died() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     let (mut ids, mut leader) = (Vec::new(), 0);
     block_on(async {
@@ -68,17 +71,19 @@ fn a_live_member_is_not_removed_right_after_another_died() {
             leader = status.leader;
         }
     });
-    let leads = ids.iter().position(|id| *id == leader).expect("a leader");
-    let (asked, dies, lives) = ((leads + 1) % 3, leads, (leads + 2) % 3);
+    let old_leader = ids.iter().position(|id| *id == leader).expect("a leader");
+    let (new_leader, dead, live) = ((old_leader + 1) % 3, old_leader, (old_leader + 2) % 3);
     block_on(async {
-        let to_leader = Channel::connect(&cluster.members[leads].address())
+        let to_leader = Channel::connect(&cluster.members[old_leader].address())
             .await
             .expect("a connection");
-        let request = pb::MoveLeaderRequest { target_id: ids[asked] };
+        let request = pb::MoveLeaderRequest {
+            target_id: ids[new_leader],
+        };
         let moved: pb::MoveLeaderResponse = to_leader.call(MOVE_LEADER, &request).await.expect("it moves");
-        assert_eq!(moved, pb::MoveLeaderResponse::default(), "etcd's answer is empty");
+        assert_eq!(moved, pb::MoveLeaderResponse::default(), "etcd's response is empty");
 
-        let channel = Channel::connect(&cluster.members[asked].address())
+        let channel = Channel::connect(&cluster.members[new_leader].address())
             .await
             .expect("a connection");
         let learner = pb::MemberAddRequest {
@@ -88,27 +93,27 @@ fn a_live_member_is_not_removed_right_after_another_died() {
         let until = Instant::now() + PATIENCE;
         while let Err(refused) = channel.call::<pb::MemberAddResponse>(MEMBER_ADD, &learner).await {
             assert!(refused.message.contains("unhealthy cluster"), "{refused:?}");
-            assert!(Instant::now() < until, "all three are connected for long");
+            assert!(Instant::now() < until, "the cluster never became healthy");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        // Who has not told its name yet counts as one that has not started.
+        // A member that has not published its name counts as unstarted.
         let names = async || {
             let request = pb::MemberListRequest::default();
             let list: pb::MemberListResponse = channel.call(MEMBER_LIST, &request).await.expect("the members");
             list.members.iter().filter(|member| !member.name.is_empty()).count()
         };
         while names().await < 3 {
-            assert!(Instant::now() < until, "all three have told their names");
+            assert!(Instant::now() < until, "not all members have published their names");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        cluster.members[dies].kill();
+        cluster.members[dead].kill();
         let remove = |member: usize| pb::MemberRemoveRequest { id: ids[member] };
-        let refused: Result<pb::MemberRemoveResponse, Status> = channel.call(MEMBER_REMOVE, &remove(lives)).await;
-        let refused = refused.expect_err("it would take the majority along");
+        let refused: Result<pb::MemberRemoveResponse, Status> = channel.call(MEMBER_REMOVE, &remove(live)).await;
+        let refused = refused.expect_err("the removal would lose the quorum");
         assert!(refused.message.contains("unhealthy cluster"), "{refused:?}");
-        let removed: Result<pb::MemberRemoveResponse, Status> = channel.call(MEMBER_REMOVE, &remove(dies)).await;
+        let removed: Result<pb::MemberRemoveResponse, Status> = channel.call(MEMBER_REMOVE, &remove(dead)).await;
         assert_eq!(
-            removed.expect("the dead one may go").members.len(),
+            removed.expect("the dead member can be removed").members.len(),
             3,
             "two and the learner"
         );

@@ -1,4 +1,4 @@
-//! A member without a leader, and one that is a learner: what they answer and what they refuse, as etcd's do.
+//! A member without a leader, and a learner, serve and reject the same requests as in etcd.
 
 use std::time::{Duration, Instant};
 
@@ -20,16 +20,16 @@ use crate::support::{
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 
-/// Metadata of those who want a leader.
-const WANTED: &[(&str, &str)] = &[("hasleader", "true")];
+/// The metadata of clientv3's `WithRequireLeader`.
+const REQUIRE_LEADER: &[(&str, &str)] = &[("hasleader", "true")];
 
-/// What a call ended with: its status, and of a success nothing more.
+/// The status of a call, ignoring any response message.
 async fn outcome(channel: &Channel, path: &str, message: Vec<u8>, metadata: &[(&str, &str)]) -> String {
     let called = channel.unary(path, message.into(), metadata);
     match tokio::time::timeout(PATIENCE, called).await {
-        // Go's protobuf writes a no-break space in some builds, so that nobody relies on its words.
+        // Go's protobuf writes a no-break space in some builds, to discourage relying on its error texts.
         Ok(reply) => format!("{:?}", reply.status).replace("\\u{a0}", " "),
-        Err(_) => "no answer".to_string(),
+        Err(_) => "no response".to_string(),
     }
 }
 
@@ -40,7 +40,7 @@ fn serializable() -> pb::RangeRequest {
     }
 }
 
-/// Calls of all kinds, by a name.
+/// One request of each kind: name, method and message.
 fn calls() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     vec![
         ("put", PUT, put("a", "b").encode_to_vec()),
@@ -67,7 +67,7 @@ fn calls() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
-/// How a stream begins: the first message's presence, or its status.
+/// Opens a stream, and reports whether a first message arrived, or else the status.
 async fn first(channel: &Channel, path: &str, message: &[u8], metadata: &[(&str, &str)]) -> (String, Option<Stream>) {
     let begun = async {
         let mut stream = channel.stream(path, metadata).await?;
@@ -81,7 +81,7 @@ async fn first(channel: &Channel, path: &str, message: &[u8], metadata: &[(&str,
     match tokio::time::timeout(PATIENCE, begun).await {
         Ok(Ok((came, stream))) => (format!("begun {came}"), Some(stream)),
         Ok(Err(status)) => (format!("{status:?}"), None),
-        Err(_) => ("no answer".to_string(), None),
+        Err(_) => ("no response".to_string(), None),
     }
 }
 
@@ -96,7 +96,7 @@ fn streams() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
-/// Health over plain HTTP.
+/// The responses of the HTTP health endpoints.
 fn health(address: &str) -> Vec<String> {
     let paths = [
         "/health",
@@ -105,70 +105,70 @@ fn health(address: &str) -> Vec<String> {
         "/readyz",
         "/readyz?verbose",
     ];
-    let told = paths.map(|path| {
+    let responses = paths.map(|path| {
         let answer = request(address, "GET", path).comparable();
         format!("{path}: {} {}", answer.status, answer.body.trim())
     });
-    told.to_vec()
+    responses.to_vec()
 }
 
-/// What the only one of three members that is left says.
-async fn of_the_last(program: Program) -> Vec<String> {
-    let mut told = Vec::new();
+/// The responses of the last running member of three.
+async fn leaderless_responses(program: Program) -> Vec<String> {
+    let mut responses = Vec::new();
     let mut cluster = Cluster::of_three(program);
     cluster.lead(1).await;
     let address = cluster.members[0].address();
     let channel = Channel::connect(&address).await.expect("a connection");
     let (_, path, watch) = streams().swap_remove(0);
-    let (began, wanting) = first(&channel, path, &watch, WANTED).await;
-    told.push(format!("a watch that wants a leader: {began}"));
-    let (began, careless) = first(&channel, path, &watch, &[]).await;
-    told.push(format!("one that does not: {began}"));
+    let (began, requiring) = first(&channel, path, &watch, REQUIRE_LEADER).await;
+    responses.push(format!("a watch that requires a leader: {began}"));
+    let (began, plain) = first(&channel, path, &watch, &[]).await;
+    responses.push(format!("one that does not: {began}"));
     cluster.members[1].kill();
     cluster.members[2].kill();
     while cluster.status(0).await.is_none_or(|status| status.leader != 0) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let lost = Instant::now();
-    // etcd looks at a message before it looks for a leader.
+    // etcd decodes a message before it checks for a leader.
     for (name, path, message) in calls().into_iter().filter(|(name, ..)| *name != "malformed read") {
-        told.push(format!(
-            "{name} wants a leader: {}",
-            outcome(&channel, path, message, WANTED).await
+        responses.push(format!(
+            "{name} requires a leader: {}",
+            outcome(&channel, path, message, REQUIRE_LEADER).await
         ));
     }
     for (name, path, message) in streams() {
-        told.push(format!(
-            "{name} wants a leader: {}",
-            first(&channel, path, &message, WANTED).await.0
+        responses.push(format!(
+            "{name} requires a leader: {}",
+            first(&channel, path, &message, REQUIRE_LEADER).await.0
         ));
     }
-    // What takes long runs beside the rest.
+    // These calls wait for a timeout, so they run concurrently.
     let slow = calls().into_iter().map(|(name, path, message)| {
         let channel = &channel;
         async move { format!("{name}: {}", outcome(channel, path, message, &[]).await) }
     });
-    told.extend(futures::future::join_all(slow).await);
-    let end = tokio::time::timeout(PATIENCE, wanting.expect("it began").next_raw()).await;
-    told.push(format!(
-        "the watch that wants a leader: {:?}",
+    responses.extend(futures::future::join_all(slow).await);
+    let end = tokio::time::timeout(PATIENCE, requiring.expect("it began").next_raw()).await;
+    responses.push(format!(
+        "the watch that requires a leader: {:?}",
         end.map(|end| end.map(|message| message.is_some()))
     ));
-    assert!(lost.elapsed() > Duration::from_secs(2), "too early: {told:?}");
-    let still = tokio::time::timeout(Duration::from_secs(1), careless.expect("it began").next_raw()).await;
-    told.push(format!("the other: {}", still.is_err()));
-    let status = cluster.status(0).await.expect("an answer");
-    told.push(format!("{:?}", status.errors));
-    told.extend(
+    assert!(lost.elapsed() > Duration::from_secs(2), "too early: {responses:?}");
+    let still = tokio::time::timeout(Duration::from_secs(1), plain.expect("it began").next_raw()).await;
+    responses.push(format!("the other: {}", still.is_err()));
+    let status = cluster.status(0).await.expect("a response");
+    responses.push(format!("{:?}", status.errors));
+    responses.extend(
         tokio::task::spawn_blocking(move || health(&address))
             .await
             .expect("answers"),
     );
-    told
+    responses
 }
 
-/// What a learner says.
-async fn of_a_learner(program: Program) -> Vec<String> {
+/// The responses of a learner.
+async fn learner_responses(program: Program) -> Vec<String> {
     let mut cluster = Cluster::of_three(program);
     cluster.lead(0).await;
     let new = cluster.prepare(program, "four");
@@ -199,29 +199,29 @@ async fn of_a_learner(program: Program) -> Vec<String> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    let mut told = Vec::new();
+    let mut responses = Vec::new();
     for (name, path, message) in calls() {
-        told.push(format!("{name}: {}", outcome(&channel, path, message, &[]).await));
+        responses.push(format!("{name}: {}", outcome(&channel, path, message, &[]).await));
     }
     for (name, path, message) in streams() {
-        told.push(format!("{name}: {}", first(&channel, path, &message, &[]).await.0));
+        responses.push(format!("{name}: {}", first(&channel, path, &message, &[]).await.0));
     }
     let keep_alive = pb::LeaseKeepAliveRequest { id: 1 }.encode_to_vec();
     let kept = first(&channel, LEASE_KEEP_ALIVE, &keep_alive, &[]).await.0;
-    told.push(format!("keep-alive: {kept}"));
-    let status = cluster.status(new).await.expect("an answer");
-    told.push(format!("learner {}, {:?}", status.is_learner, status.errors));
-    let asked = address.clone();
-    told.extend(
-        tokio::task::spawn_blocking(move || health(&asked))
+    responses.push(format!("keep-alive: {kept}"));
+    let status = cluster.status(new).await.expect("a response");
+    responses.push(format!("learner {}, {:?}", status.is_learner, status.errors));
+    let learner_address = address.clone();
+    responses.extend(
+        tokio::task::spawn_blocking(move || health(&learner_address))
             .await
             .expect("answers"),
     );
-    promoted(&mut cluster, new, told).await
+    promoted(&mut cluster, new, responses).await
 }
 
-/// Promotes the learner through a follower; then it answers all that members do.
-async fn promoted(cluster: &mut Cluster, new: usize, mut told: Vec<String>) -> Vec<String> {
+/// Promotes the learner through a follower, and appends its responses as a voter.
+async fn promoted(cluster: &mut Cluster, new: usize, mut responses: Vec<String>) -> Vec<String> {
     let id = format!("{:x}", cluster.id(new).await);
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -237,19 +237,19 @@ async fn promoted(cluster: &mut Cluster, new: usize, mut told: Vec<String>) -> V
         .expect("a connection");
     let deadline = Instant::now() + PATIENCE;
     while outcome(&channel, PUT, put("b", "2").encode_to_vec(), &[]).await != "status 0 \"\"" {
-        assert!(Instant::now() < deadline, "it does not take writes");
+        assert!(Instant::now() < deadline, "the promoted member does not accept writes");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     for (name, path, message) in calls() {
-        told.push(format!(
+        responses.push(format!(
             "promoted, {name}: {}",
             outcome(&channel, path, message, &[]).await
         ));
     }
-    told
+    responses
 }
 
-fn same(ours: Vec<String>, theirs: Vec<String>) {
+fn assert_same(ours: Vec<String>, theirs: Vec<String>) {
     let pairs = ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs);
     let differences: Vec<String> = pairs
         .map(|(ours, theirs)| format!(" ours   {ours}\n theirs {theirs}"))
@@ -262,15 +262,15 @@ fn same(ours: Vec<String>, theirs: Vec<String>) {
 }
 
 #[test]
-fn a_member_without_a_leader_answers_as_etcds() {
-    let theirs = std::thread::spawn(|| block_on(of_the_last(Program::Reference)));
-    let ours = block_on(of_the_last(Program::subject()));
-    same(ours, theirs.join().expect("etcd's answers"));
+fn leaderless_member_responses_match_etcd() {
+    let theirs = std::thread::spawn(|| block_on(leaderless_responses(Program::Reference)));
+    let ours = block_on(leaderless_responses(Program::subject()));
+    assert_same(ours, theirs.join().expect("etcd responses"));
 }
 
 #[test]
-fn a_learner_answers_as_etcds() {
-    let theirs = std::thread::spawn(|| block_on(of_a_learner(Program::Reference)));
-    let ours = block_on(of_a_learner(Program::subject()));
-    same(ours, theirs.join().expect("etcd's answers"));
+fn learner_responses_match_etcd() {
+    let theirs = std::thread::spawn(|| block_on(learner_responses(Program::Reference)));
+    let ours = block_on(learner_responses(Program::subject()));
+    assert_same(ours, theirs.join().expect("etcd responses"));
 }

@@ -1,4 +1,4 @@
-//! Five members: they go on without any two, not without three, and come to hold the same again.
+//! A five-member cluster stays available without two members, loses quorum without three, and converges again.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::support::{
     server::Program,
 };
 
-/// Writes of each part of the test.
+/// Number of writes in each phase of the test.
 const WRITES: i64 = 50;
 
-/// Writes through one member after the other; each of these writes is acknowledged.
+/// Writes through each member in turn, retrying until each write is acknowledged.
 async fn write(cluster: &Cluster, part: &str) {
     for number in 0..WRITES {
         let mut client = Roaming::new(cluster.addresses(), number as usize);
@@ -26,17 +26,17 @@ async fn write(cluster: &Cluster, part: &str) {
     }
 }
 
-/// What a member without a majority answers to a write.
+/// The status that a member without a quorum returns for a write.
 async fn refusal(cluster: &Cluster, member: usize, metadata: &[(&str, &str)]) -> Status {
     let address = cluster.members[member].address();
     let channel = Channel::connect(&address).await.expect("a connection");
     let write = put("refused", "").encode_to_vec();
     let reply = tokio::time::timeout(PATIENCE, channel.unary(PUT, write.into(), metadata)).await;
-    reply.expect("an answer").status
+    reply.expect("a response").status
 }
 
 #[test]
-fn five_members_go_on_without_two() {
+fn five_members_tolerate_two_failures_but_not_three() {
     let mut cluster = Cluster::start(&[Program::subject(); 5]);
     block_on(async {
         write(&cluster, "all").await;
@@ -45,7 +45,7 @@ fn five_members_go_on_without_two() {
         cluster.members[(leader + 1) % 5].kill();
         write(&cluster, "three").await;
 
-        // The third is a follower: who leads has to find out that there is no majority any more.
+        // Kill a follower third, so that the leader has to detect the loss of quorum itself.
         let leader = cluster.leader().await;
         let running: Vec<usize> = (0..5).filter(|member| cluster.members[*member].is_started()).collect();
         let follower = running.iter().find(|member| **member != leader);
@@ -53,15 +53,15 @@ fn five_members_go_on_without_two() {
         while cluster.status(leader).await.is_none_or(|status| status.leader != 0) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let (waits, wants_a_leader) = futures::join!(
+        let (waits, requires_leader) = futures::join!(
             refusal(&cluster, leader, &[]),
             refusal(&cluster, leader, &[("hasleader", "true")]),
         );
         assert_eq!(waits.message, "context deadline exceeded");
-        assert_eq!(wants_a_leader.message, "etcdserver: no leader");
+        assert_eq!(requires_leader.message, "etcdserver: no leader");
 
         for member in cluster.members.iter_mut().filter(|member| !member.is_started()) {
-            member.spawn().expect("it starts again");
+            member.spawn().expect("the member restarts");
         }
         cluster.wait();
         write(&cluster, "again").await;

@@ -1,4 +1,4 @@
-//! What members of a cluster count for `/metrics`, under etcd's names.
+//! Cluster metrics on `/metrics`, under etcd's names.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::support::{
     server::Program,
 };
 
-/// The series of a member whose names begin so.
+/// A member's series whose names start with `prefix`.
 pub fn series(cluster: &Cluster, member: usize, prefix: &str) -> Vec<String> {
     let page = cluster.members[member].http_body("/metrics").expect("a page");
     let lines = page.lines().filter(|line| line.starts_with(prefix));
@@ -36,7 +36,7 @@ fn wait_for(cluster: &Cluster, member: usize, name: &str) {
     }
 }
 
-/// What the log of a member says of promotions that were refused: the parts that are etcd's.
+/// A member's log events about rejected promotions, reduced to the fields that etcd logs.
 fn refusals(cluster: &Cluster, member: usize) -> Vec<String> {
     let log = cluster.members[member].log();
     let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -51,43 +51,43 @@ fn refusals(cluster: &Cluster, member: usize) -> Vec<String> {
         "ready-percent-threshold",
         "error",
     ];
-    let told = refused.map(|event| parts.map(|part| event[part].to_string()).join(" "));
-    told.collect()
+    let summaries = refused.map(|event| parts.map(|part| event[part].to_string()).join(" "));
+    summaries.collect()
 }
 
-/// Promotions as they went, at the leader alone.
+/// Attempts promotions that fail. Returns the metrics of the leader and a follower, and the leader's log events.
 fn promotions(program: Program) -> Vec<Vec<String>> {
     let cluster = Cluster::of_three(program);
     block_on(cluster.lead(0));
-    let said = |arguments: &[&str]| cluster.etcdctl(&[0], arguments);
+    let etcdctl = |arguments: &[&str]| cluster.etcdctl(&[0], arguments);
     let deadline = Instant::now() + PATIENCE;
     let add = ["member", "add", "four", "--learner", "--peer-urls=http://127.0.0.1:1"];
     let added = loop {
-        let added = said(&add);
+        let added = etcdctl(&add);
         if added.code == Some(0) {
             break added.out;
         }
-        // Members have to be connected for some seconds.
+        // Adding a member requires the others to be connected for some seconds.
         assert!(Instant::now() < deadline, "{added:?}");
         std::thread::sleep(Duration::from_millis(200));
     };
     let id = added.split_whitespace().nth(1).expect("an id").to_string();
-    assert_eq!(said(&["member", "promote", &id]).code, Some(1));
+    assert_eq!(etcdctl(&["member", "promote", &id]).code, Some(1));
     assert_eq!(cluster.etcdctl(&[1], &["member", "promote", &id]).code, Some(1));
-    assert_eq!(said(&["member", "promote", "1234"]).code, Some(1));
+    assert_eq!(etcdctl(&["member", "promote", "1234"]).code, Some(1));
     let counted = (0..2).map(|member| series(&cluster, member, "etcd_server_learner_promote"));
     counted.chain([refusals(&cluster, 0)]).collect()
 }
 
 #[test]
-fn promotions_are_counted_as_etcd_counts_them() {
+fn promotion_metrics_and_logs_match_etcd() {
     let ours = promotions(Program::Ringd);
     assert_eq!(ours, promotions(Program::Reference));
     assert_eq!(ours[0].len(), 3, "{ours:?}");
     assert_eq!(
         ours[2].len(),
         3,
-        "twice it was not ready, once another member had asked: {ours:?}"
+        "expected two not-ready events and one failure of a forwarded request: {ours:?}"
     );
 }
 
@@ -114,8 +114,8 @@ fn reads_that_lose_their_leader_are_counted() {
         cluster.members[0].signal("STOP");
         let get = get("key");
         let read = channel.call::<pb::RangeResponse>(RANGE, &get);
-        // It is asked of the leader that is, and answered by the one that comes.
-        let _ = tokio::time::timeout(PATIENCE, read).await.expect("an answer");
+        // The ReadIndex request goes to the paused leader, and is pending when the next one is elected.
+        let _ = tokio::time::timeout(PATIENCE, read).await.expect("a response");
     });
     cluster.members[0].kill();
     wait_for(&cluster, 1, "etcd_server_read_indexes_failed_total");

@@ -1,4 +1,4 @@
-//! A cluster with its clients on it, and what is looked at when they have ended.
+//! A cluster under client load, and the checks that run after the clients stop.
 
 use std::{rc::Rc, time::Duration};
 
@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    clients::{Load, Watcher, keep_leases, let_leases_end, read, write},
+    clients::{Load, Watcher, let_leases_expire, read, renew_leases, write},
     history::Record,
 };
 use crate::support::{
@@ -18,60 +18,60 @@ use crate::support::{
     roaming::Roaming,
 };
 
-/// Between two writes that look whether writes are taken again.
+/// The interval between writes that probe whether the cluster is available again.
 const PROBE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A cluster and its clients.
-pub struct Stage {
+pub struct Workload {
     pub cluster: Cluster,
     load: Rc<Load>,
     clients: Vec<JoinHandle<()>>,
     watchers: Vec<JoinHandle<Vec<Record>>>,
 }
 
-impl Stage {
-    /// Begins the load on a cluster that serves. Its clients go to all members, those too that are not started yet;
-    /// some stay with one of `fixed`.
+impl Workload {
+    /// Starts the load on a running cluster. The clients use all members, including those not started yet. Each member
+    /// in `fixed` also gets clients of its own.
     pub fn new(cluster: Cluster, fixed: &[usize]) -> Self {
-        let mut stage = Self {
+        let mut workload = Self {
             cluster,
             load: Rc::default(),
             clients: Vec::new(),
             watchers: Vec::new(),
         };
-        let all = stage.cluster.addresses();
-        let load = &stage.load;
-        stage
+        let all = workload.cluster.addresses();
+        let load = &workload.load;
+        workload
             .clients
-            .push(spawn_local(let_leases_end(load.clone(), all.clone())));
+            .push(spawn_local(let_leases_expire(load.clone(), all.clone())));
         for at in 0..3 {
-            stage.clients.push(spawn_local(write(load.clone(), all.clone(), at)));
-            stage
+            workload.clients.push(spawn_local(write(load.clone(), all.clone(), at)));
+            workload
                 .clients
-                .push(spawn_local(keep_leases(load.clone(), all.clone(), at)));
+                .push(spawn_local(renew_leases(load.clone(), all.clone(), at)));
         }
-        stage.clients.push(spawn_local(read(load.clone(), all.clone())));
-        stage
+        workload.clients.push(spawn_local(read(load.clone(), all.clone())));
+        workload
             .watchers
             .push(spawn_local(Watcher::new(load.clone(), all).watch()));
-        fixed.iter().for_each(|member| stage.stay_with(*member));
-        stage
+        fixed.iter().for_each(|member| workload.pin_clients_to(*member));
+        workload
     }
 
-    /// Adds a reader and a watcher that stay with one member.
-    pub fn stay_with(&mut self, member: usize) {
+    /// Adds a reader and a watcher that use only this member.
+    pub fn pin_clients_to(&mut self, member: usize) {
         let address = vec![self.cluster.members[member].address()];
         let watcher = Watcher::new(self.load.clone(), address.clone());
         self.clients.push(spawn_local(read(self.load.clone(), address)));
         self.watchers.push(spawn_local(watcher.watch()));
     }
 
-    /// Waits until one of these members has acknowledged a write that it was asked for from now on. Each is asked again
-    /// and again, so that a request that was lost holds nothing up.
-    pub async fn written_by(&self, members: &[usize]) {
+    /// Waits until one of `members` acknowledges a write sent after this call. Probes are sent repeatedly, so that a
+    /// lost request delays nothing.
+    pub async fn wait_for_write(&self, members: &[usize]) {
         let mut probes = JoinSet::new();
         for number in 0.. {
-            // Not by the clock, which goes on while whoever needs the machine for himself stops all of this.
+            // Count probes rather than time, which also passes while the whole test is suspended.
             assert!(number * PROBE_INTERVAL < PATIENCE, "no writes by {members:?}");
             for member in members {
                 let (load, address) = (self.load.clone(), self.cluster.members[*member].address());
@@ -91,35 +91,35 @@ impl Stage {
         }
     }
 
-    /// A client that has seen something wrong has ended.
-    pub async fn look_at_clients(&mut self) {
+    /// Propagates the panic of any client that has detected a violation.
+    pub async fn check_clients(&mut self) {
         let ended = self
             .clients
             .extract_if(.., |client| client.is_finished())
             .collect::<Vec<_>>();
         for client in ended {
-            client.await.expect("a client that saw nothing wrong");
+            client.await.expect("a client detected a violation");
         }
         let ended = self.watchers.iter().position(|watcher| watcher.is_finished());
         if let Some(ended) = ended {
             self.watchers
                 .swap_remove(ended)
                 .await
-                .expect("a watcher that saw nothing wrong");
+                .expect("a watcher detected a violation");
         }
     }
 
-    /// Ends the load and looks at everything that was recorded.
+    /// Stops the load and checks the recorded history.
     pub async fn finish(mut self) {
         let deadline = Instant::now() + PATIENCE;
         self.load.stop.set(true);
         for client in std::mem::take(&mut self.clients) {
-            client.await.expect("a client that saw nothing wrong");
+            client.await.expect("a client detected a violation");
         }
-        self.load.until.set(self.leases_end(deadline).await);
+        self.load.until.set(self.wait_for_lease_expiry(deadline).await);
         let mut seen = Vec::new();
         for watcher in std::mem::take(&mut self.watchers) {
-            seen.push(watcher.await.expect("a watcher that saw nothing wrong"));
+            seen.push(watcher.await.expect("a watcher detected a violation"));
         }
         seen.sort_by_key(Vec::len);
         let longest = seen.pop().expect("there are watchers");
@@ -137,12 +137,12 @@ impl Stage {
         self.check_leases();
     }
 
-    /// Waits until no key is left whose lease nobody keeps alive: the store's revision then.
-    async fn leases_end(&self, deadline: Instant) -> i64 {
+    /// Waits until the keys of all leases have expired, and returns the store's revision.
+    async fn wait_for_lease_expiry(&self, deadline: Instant) -> i64 {
         let mut client = Roaming::new(self.cluster.addresses(), 0);
         loop {
             let (mut left, mut revision) = (0, 0);
-            for prefix in ["kept/", "fading/"] {
+            for prefix in ["kept/", "expiring/"] {
                 let answer: pb::RangeResponse = client.call(RANGE, &get_prefix(prefix)).await;
                 (left, revision) = (left + answer.count, answer.header.expect("a header").revision);
             }
@@ -154,7 +154,7 @@ impl Stage {
         }
     }
 
-    /// None has ended before its time.
+    /// Checks that no lease expired early.
     fn check_leases(&self) {
         let gone = self.load.gone.borrow();
         let leases = self.load.leases.borrow();
@@ -172,7 +172,7 @@ impl Stage {
             }
             assert!(
                 !lease.has_key || gone.contains_key(key),
-                "{key} was written, and nobody saw it end"
+                "{key} was written, but no watcher saw its deletion"
             );
         }
         let lost = leases.values().filter(|lease| lease.lost.is_some()).count();
