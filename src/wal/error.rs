@@ -19,6 +19,15 @@ pub enum Error {
         /// What is wrong there.
         reason: String,
     },
+    /// A running member found corrupt bytes while reading entries back for a follower. The member keeps running.
+    ReadBackCorrupt {
+        /// The segment.
+        path: PathBuf,
+        /// The byte offset in the segment.
+        offset: u64,
+        /// What is wrong there.
+        reason: String,
+    },
     /// The directory has no WAL.
     Missing {
         /// The directory.
@@ -48,6 +57,11 @@ impl fmt::Display for Error {
                 formatter,
                 "WAL segment {} is corrupt at offset {offset}: {reason}; refusing to start without acknowledged \
                  writes: {WAL_REMEDY}",
+                path.display()
+            ),
+            Error::ReadBackCorrupt { path, offset, reason } => write!(
+                formatter,
+                "WAL segment {} is corrupt at offset {offset}: {reason}; check the disk",
                 path.display()
             ),
             Error::Missing { directory } => write!(formatter, "no WAL segment in {}", directory.display()),

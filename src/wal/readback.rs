@@ -173,7 +173,7 @@ impl ReadBack {
     }
 
     fn corrupt(&self, offset: u64, reason: String) -> Error {
-        Error::Corrupt {
+        Error::ReadBackCorrupt {
             path: self.path.clone(),
             offset,
             reason,

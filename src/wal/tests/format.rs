@@ -409,6 +409,10 @@ fn read_back_skips_replaced_entries() {
     let error = reading.completed(closed).err().unwrap().to_string();
     assert!(reading.operation().is_none());
     assert!(error.contains(&path.display().to_string()), "{error}");
+    assert!(
+        error.contains("is corrupt at offset") && !error.contains("refusing to start"),
+        "{error}"
+    );
 }
 
 #[test]
