@@ -1,9 +1,9 @@
-//! Reads a command line by the rules of cobra and pflag, as etcdutl does, and rewrites it in a form that means the same
-//! to clap: the commands, then each flag once as `--name=value`, then the operands.
+//! Parses a command line by the rules of cobra and pflag, as etcdutl does, and rewrites it into an equivalent one for
+//! clap: the commands, then each flag once as `--name=value`, then the operands.
 //!
-//! The rules: flags of a command may stand anywhere, also before its name; a command may be abbreviated; a flag takes
-//! the next argument as its value, whatever that looks like; a boolean flag takes a value only after `=`; the last of a
-//! repeated flag counts.
+//! The rules: a command's flags may appear anywhere, even before its name; a command may be abbreviated; a flag takes
+//! the next argument as its value, even if that looks like a flag; a boolean flag takes a value only after `=`; the
+//! last of a repeated flag wins.
 
 use clap::{Arg, Command};
 use ringd::config::values;
@@ -11,7 +11,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// Rewrites `arguments`, which lack the program's name. What is wrong is passed on for clap to report.
+/// Rewrites `arguments`, which exclude the program name. Invalid arguments are passed on for clap to report.
 pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
     let mut line = vec![OsString::from(root.get_name())];
     let mut command = root;
@@ -44,11 +44,11 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> 
                 _ => flags.push((name, value)),
             }
         } else {
-            // Unknown, or of a command that was not named: clap names it.
+            // An unknown flag, or a flag of another command: clap reports it.
             flags.push((argument, None));
         }
     }
-    // etcdutl looks at these only where it uses them.
+    // etcdutl validates `--write-out` and operands only in the commands that use them.
     if !["status", "hashkv"].contains(&command.get_name()) {
         flags.retain(|(name, value)| name != "--write-out" || value.is_none());
     }
@@ -85,8 +85,9 @@ fn first_operand(command: &Command, arguments: &[OsString]) -> Option<usize> {
         if !is_flag(argument) {
             return Some(position);
         }
-        // cobra takes any flag of a later command for one with a value. Knowing the boolean ones only accepts more.
-        let has_value_next = match find_flag_below(command, argument) {
+        // cobra assumes that every flag of a subcommand takes a value. Recognizing the boolean ones only makes more
+        // command lines valid.
+        let has_value_next = match find_flag_recursively(command, argument) {
             Some((flag, inline)) => inline.is_none() && needs_value(flag),
             None => false,
         };
@@ -94,7 +95,7 @@ fn first_operand(command: &Command, arguments: &[OsString]) -> Option<usize> {
     }
 }
 
-/// The command of this name, or the only one that begins with it.
+/// The subcommand with this name or unique prefix.
 fn subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
     let word = word.to_str().filter(|word| !word.is_empty())?;
     let starting = command
@@ -104,12 +105,12 @@ fn subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
     if let [only] = starting[..] {
         return Some(only);
     }
-    // `d` and `v` mean what they mean to etcdutl, which lacks ringctl's own commands.
-    let is_meant = |next: &&Command| next.get_name() == word || ["defrag", "version"].contains(&next.get_name());
-    starting.into_iter().find(is_meant)
+    // `d` and `v` resolve as in etcdutl, which lacks ringctl's additional commands.
+    let is_preferred = |next: &&Command| next.get_name() == word || ["defrag", "version"].contains(&next.get_name());
+    starting.into_iter().find(is_preferred)
 }
 
-/// The flag that `argument` names, and a value that is part of the same argument.
+/// The flag that `argument` names, and its inline value, if any.
 fn find_flag<'a>(command: &'a Command, argument: &OsStr) -> Option<(&'a Arg, Option<OsString>)> {
     let owned = |bytes: &[u8]| OsStr::from_bytes(bytes).to_os_string();
     let mut flags = command.get_arguments();
@@ -132,18 +133,18 @@ fn find_flag<'a>(command: &'a Command, argument: &OsStr) -> Option<(&'a Arg, Opt
     }
 }
 
-fn find_flag_below<'a>(command: &'a Command, argument: &OsStr) -> Option<(&'a Arg, Option<OsString>)> {
-    let below = || (command.get_subcommands()).find_map(|next| find_flag_below(next, argument));
+fn find_flag_recursively<'a>(command: &'a Command, argument: &OsStr) -> Option<(&'a Arg, Option<OsString>)> {
+    let below = || (command.get_subcommands()).find_map(|next| find_flag_recursively(next, argument));
     find_flag(command, argument).or_else(below)
 }
 
 /// An unsigned number in any of Go's forms: `1000`, `1_000`, `0x3e8`, `01750`.
 pub fn unsigned(text: &str) -> Result<u64, String> {
     let number = values::integer(text).map_or_else(|_| text.parse().ok(), |number| u64::try_from(number).ok());
-    number.ok_or_else(|| format!("{text:?} is not a whole number of 0 or more"))
+    number.ok_or_else(|| format!("{text:?} is not a non-negative integer"))
 }
 
-/// `--timeout`. A negative one is valid in Go, and has passed at once.
+/// Parses `--timeout`. A negative duration is valid in Go and expires immediately.
 pub fn timeout(text: &str) -> Result<Duration, String> {
     match text.strip_prefix('-') {
         Some(magnitude) => values::duration(magnitude).map(|time| time.min(Duration::from_nanos(1))),

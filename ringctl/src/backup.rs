@@ -1,4 +1,4 @@
-//! A backup as a file: the SHA-256 behind its last page, and what is no backup.
+//! Verifies the SHA-256 that follows the last page of a backup.
 
 use crate::progress::Progress;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
@@ -6,35 +6,35 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// Pages are multiples of it, whatever their size.
+/// Every page size is a multiple of this.
 const SECTOR: u64 = 512;
 
-/// Why a file is not taken for a backup.
+/// Why a file is not a valid backup.
 #[derive(Debug, thiserror::Error)]
-pub enum NoBackup {
-    /// It can't be read.
+pub enum BackupError {
+    /// The file can't be read.
     #[error("{}: {source}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The OS error.
         source: io::Error,
     },
-    /// It does not end with its hash.
+    /// The file has no trailing hash.
     #[error(
-        "{}: snapshot missing hash but --skip-hash-check=false: with {length} bytes the file is cut, then copy it \
-         again, or it was copied from a data directory, then add --skip-hash-check",
+        "{}: snapshot missing hash but --skip-hash-check=false (file size {length}); if the file is truncated, copy it \
+         again; if it was copied from a data directory, add --skip-hash-check",
         path.display()
     )]
     NoHash {
         /// The file.
         path: PathBuf,
-        /// Its length.
+        /// The file size.
         length: u64,
     },
-    /// It ends with the hash of something else.
+    /// The trailing hash does not match the contents.
     #[error(
-        "{}: expected sha256 {expected}, got {found}: it has changed since it was made; take another copy",
+        "{}: expected sha256 {expected}, got {found}; the backup is corrupt, take another copy",
         path.display()
     )]
     WrongHash {
@@ -42,7 +42,7 @@ pub enum NoBackup {
         path: PathBuf,
         /// The hash in the file.
         expected: String,
-        /// That of its bytes.
+        /// The hash computed from the contents.
         found: String,
     },
 }
@@ -52,9 +52,9 @@ fn has_hash(length: u64) -> bool {
     length % SECTOR == SHA256_OUTPUT_LEN as u64
 }
 
-/// Reads the whole file and compares it with the hash at its end. Whether there is one.
-pub fn check_hash(path: &Path) -> Result<bool, NoBackup> {
-    let unreadable = |source| NoBackup::Unreadable {
+/// Verifies the file against its trailing hash. Returns `false` if it has none.
+pub fn check_hash(path: &Path) -> Result<bool, BackupError> {
+    let unreadable = |source| BackupError::Unreadable {
         path: path.to_path_buf(),
         source,
     };
@@ -66,12 +66,12 @@ pub fn check_hash(path: &Path) -> Result<bool, NoBackup> {
     file.seek(SeekFrom::Start(0)).map_err(unreadable)?;
     let mut left = length - SHA256_OUTPUT_LEN as u64;
     let mut hash = Context::new(&SHA256);
-    let mut piece = vec![0; 1 << 20];
+    let mut buffer = vec![0; 1 << 20];
     let mut progress = Progress::of("hashing", left);
     while left > 0 {
-        let part = left.min(piece.len() as u64) as usize;
-        file.read_exact(&mut piece[..part]).map_err(unreadable)?;
-        hash.update(&piece[..part]);
+        let part = left.min(buffer.len() as u64) as usize;
+        file.read_exact(&mut buffer[..part]).map_err(unreadable)?;
+        hash.update(&buffer[..part]);
         left -= part as u64;
         progress.advance(part as u64);
     }
@@ -79,7 +79,7 @@ pub fn check_hash(path: &Path) -> Result<bool, NoBackup> {
     file.read_exact(&mut expected).map_err(unreadable)?;
     let found = hash.finish();
     if found.as_ref() != expected {
-        return Err(NoBackup::WrongHash {
+        return Err(BackupError::WrongHash {
             path: path.to_path_buf(),
             expected: hexadecimal(&expected),
             found: hexadecimal(found.as_ref()),
@@ -88,14 +88,14 @@ pub fn check_hash(path: &Path) -> Result<bool, NoBackup> {
     Ok(true)
 }
 
-/// As `check_hash`, for a file that has to end with its hash.
-pub fn demand_hash(path: &Path) -> Result<(), NoBackup> {
+/// Like `check_hash`, but a missing hash is an error.
+pub fn require_hash(path: &Path) -> Result<(), BackupError> {
     if check_hash(path)? {
         return Ok(());
     }
     let path = path.to_path_buf();
     let length = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
-    Err(NoBackup::NoHash { path, length })
+    Err(BackupError::NoHash { path, length })
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {

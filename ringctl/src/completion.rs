@@ -1,4 +1,4 @@
-//! `completion`: a script for a shell.
+//! `completion`: prints a shell completion script.
 
 use crate::{CommandLine, output};
 use clap::CommandFactory;
@@ -7,7 +7,7 @@ use std::error::Error;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The shell
+    /// The shell to generate the script for
     shell: Shell,
 }
 

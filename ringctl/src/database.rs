@@ -1,9 +1,9 @@
-//! A file with a store's state, gone through pair by pair: etcd's database, a backup among them, or ringd's page file.
+//! Iterates over the key-value pairs of a database file: etcd's bbolt database, a backup, or ringd's page file.
 //!
-//! Pairs are etcd's in both: bucket, key and value. Every page that is met is checked.
+//! Both formats are presented as etcd's buckets, keys and values. Every page that is read is validated.
 
-use crate::directory::{NotUsable, Use, lock};
-use crate::disk::ReadOnly;
+use crate::directory::{DirectoryError, LockMode, lock};
+use crate::disk::ReadOnlyDisk;
 use crate::progress::Progress;
 use ringd::bbolt::{Bucket, Content, DiskFile, File, ReadError};
 use ringd::io::buffer::ALIGNMENT;
@@ -22,40 +22,40 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where a page file lies in a data directory.
+/// The path of the page file within a data directory.
 const IN_DATA_DIRECTORY: &str = "member/snap/db.ringd";
-/// Bytes of pages that are kept.
+/// The size of the page cache.
 const CACHE_BYTES: usize = 16 << 20;
-/// Pairs between two looks at whether a page is missing.
+/// Pairs visited per scan step.
 const STEP: usize = 4096;
 
-/// Why a file is not gone through to its end.
+/// Why a database file can't be read to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
-    /// The disk.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A server uses it.
+    /// The file or its data directory can't be locked.
     #[error(transparent)]
-    InUse(#[from] NotUsable),
-    /// No disk could be set up.
-    #[error("set up reading: {0}")]
+    InUse(#[from] DirectoryError),
+    /// The disk I/O threads can't be started.
+    #[error("failed to initialize disk I/O: {0}")]
     System(#[from] io::Error),
-    /// etcd's database is damaged, or something else.
+    /// The file is a corrupt bbolt database, or not a database.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The page file is damaged.
+    /// The page file can't be opened.
     #[error(transparent)]
     Store(#[from] StoreFailure),
-    /// A page of it is.
+    /// A page of the page file can't be read.
     #[error("{}: {failure}", path.display())]
     Page {
         /// The page file.
         path: PathBuf,
-        /// What is wrong.
+        /// What is rejected.
         failure: ReadFailure,
     },
-    /// A pair that means nothing.
+    /// The visitor rejected a pair.
     #[error("{}: bucket {}, key {}: {reason}", path.display(), bucket.escape_ascii(), key.escape_ascii())]
     Pair {
         /// The file.
@@ -64,20 +64,20 @@ pub enum DatabaseError {
         bucket: Vec<u8>,
         /// The key.
         key: Vec<u8>,
-        /// What is wrong.
+        /// What is rejected.
         reason: String,
     },
 }
 
-/// Who takes pairs: key and value. The error says what is wrong with one.
+/// A callback for each key and value. An error stops the iteration.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
 
-/// An open file. No server changes it meanwhile.
+/// An open database file, locked so that no server can modify it.
 pub struct Database {
     path: PathBuf,
-    /// Whether a terminal is told how far it is gone through.
+    /// Whether to show a progress bar on a terminal.
     pub shows_progress: bool,
-    disk: ReadOnly,
+    disk: ReadOnlyDisk,
     kind: Kind,
     _lock: std::fs::File,
 }
@@ -88,23 +88,23 @@ enum Kind {
 }
 
 impl Database {
-    /// Opens a file. What a server uses is waited for as long as `timeout` says.
+    /// Opens a file, waiting up to `timeout` for a server to release its lock.
     pub fn open(path: &Path, timeout: Duration) -> Result<Database, DatabaseError> {
-        let mut disk = ReadOnly::open()?;
+        let mut disk = ReadOnlyDisk::open()?;
         let (id, length) = disk.open(path, OpenMode::ReadOnly)?;
         let (start, filled) = disk.read(id, 0, ALIGNMENT)?;
-        let is_ringds = is_page_file(&start[..filled]);
+        let is_ringd_format = is_page_file(&start[..filled]);
         // etcd locks its database, ringd the whole data directory.
         let data_directory = path
             .ancestors()
             .nth(3)
-            .filter(|_| is_ringds && path.ends_with(IN_DATA_DIRECTORY));
+            .filter(|_| is_ringd_format && path.ends_with(IN_DATA_DIRECTORY));
         let lock = match data_directory {
-            Some(directory) if directory.as_os_str().is_empty() => lock(Path::new("."), Use::Reading, timeout)?,
-            Some(directory) => lock(directory, Use::Reading, timeout)?,
-            None => lock(path, Use::Reading, timeout)?,
+            Some(directory) if directory.as_os_str().is_empty() => lock(Path::new("."), LockMode::Shared, timeout)?,
+            Some(directory) => lock(directory, LockMode::Shared, timeout)?,
+            None => lock(path, LockMode::Shared, timeout)?,
         };
-        let kind = if is_ringds {
+        let kind = if is_ringd_format {
             let options = Options::new(0..OPERATIONS as u64);
             Kind::Ringd(Box::new(PageStore::open(&mut disk, path, options)?))
         } else {
@@ -121,7 +121,7 @@ impl Database {
         })
     }
 
-    /// Bytes up to the end of its last page.
+    /// The size in bytes, up to the end of the last page.
     pub fn length(&self) -> u64 {
         match &self.kind {
             Kind::Etcd { file, .. } => file.length(),
@@ -129,28 +129,28 @@ impl Database {
         }
     }
 
-    /// The names of its buckets, in order.
+    /// The bucket names, in order.
     pub fn buckets(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
         match &mut self.kind {
             Kind::Etcd { file, source } => {
-                let buckets = list(file, source, &mut self.disk)?;
+                let buckets = list_buckets(file, source, &mut self.disk)?;
                 Ok(buckets.into_iter().map(|(name, _)| name).collect())
             }
             Kind::Ringd(_) => Ok(names::BUCKETS.map(<[u8]>::to_vec).to_vec()),
         }
     }
 
-    /// Goes through a bucket in the order of its keys. One that is not there is empty.
+    /// Visits a bucket's pairs in key order. A missing bucket is treated as empty.
     pub fn for_each(&mut self, bucket: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
         let path = self.path.clone();
         if self.shows_progress {
-            self.disk.watch(Progress::reading("reading", &path));
+            self.disk.set_progress(Progress::reading("reading", &path));
         }
-        let mut wrong = None;
+        let mut rejected = None;
         let mut visit = |key: &[u8], value: &[u8]| match visit(key, value) {
             Ok(()) => ControlFlow::Continue(()),
             Err(reason) => {
-                wrong = Some(DatabaseError::Pair {
+                rejected = Some(DatabaseError::Pair {
                     path: path.clone(),
                     bucket: bucket.to_vec(),
                     key: key.to_vec(),
@@ -161,7 +161,7 @@ impl Database {
         };
         match &mut self.kind {
             Kind::Etcd { file, source } => {
-                let buckets = list(file, source, &mut self.disk)?;
+                let buckets = list_buckets(file, source, &mut self.disk)?;
                 if let Some((_, found)) = buckets.iter().find(|(name, _)| name == bucket) {
                     let mut cursor = file.cursor(found);
                     while let Some(element) = cursor.next(&mut source.on(&mut self.disk))? {
@@ -175,13 +175,17 @@ impl Database {
             }
             Kind::Ringd(store) => walk(store, &mut self.disk, bucket, visit)?,
         }
-        self.disk.watch(Progress::none());
-        wrong.map_or(Ok(()), Err)
+        self.disk.set_progress(Progress::none());
+        rejected.map_or(Ok(()), Err)
     }
 }
 
 /// The buckets of etcd's database.
-fn list(file: &File, source: &mut DiskFile, disk: &mut ReadOnly) -> Result<Vec<(Vec<u8>, Bucket)>, ReadError> {
+fn list_buckets(
+    file: &File,
+    source: &mut DiskFile,
+    disk: &mut ReadOnlyDisk,
+) -> Result<Vec<(Vec<u8>, Bucket)>, ReadError> {
     let mut cursor = file.cursor(&file.root());
     let mut buckets = Vec::new();
     while let Some(element) = cursor.next(&mut source.on(disk))? {
@@ -192,33 +196,33 @@ fn list(file: &File, source: &mut DiskFile, disk: &mut ReadOnly) -> Result<Vec<(
     Ok(buckets)
 }
 
-/// Goes through what a page file has of one of etcd's buckets.
+/// Visits the pairs of a page file that correspond to one of etcd's buckets.
 fn walk(
     store: &PageStore,
-    disk: &mut ReadOnly,
+    disk: &mut ReadOnlyDisk,
     bucket: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<(), DatabaseError> {
     if bucket == names::KEY {
         let mut scan = RecordScan::new(RecordId::ZERO);
         let mut value = Vec::new();
-        return steps(store, disk, |root, cache, is_over| {
+        return run_scan(store, disk, |root, cache, is_stopped| {
             scan.step(root, cache, STEP, |record| {
                 value.clear();
                 KeyValueView::of_stored(&record).encode(&mut value);
                 let (key, length) = Revision::new(record.id.main, record.id.sub).to_bytes(record.tombstone);
                 let flow = visit(&key[..length], &value);
-                *is_over = flow.is_break();
+                *is_stopped = flow.is_break();
                 flow
             })
         });
     }
     let mut scan = TreeScan::new(tree(bucket), b"");
-    steps(store, disk, |root, cache, is_over| {
-        scan.step(root, cache, STEP, |key, value| match is_in(bucket, key, value) {
+    run_scan(store, disk, |root, cache, is_stopped| {
+        scan.step(root, cache, STEP, |key, value| match belongs_to(bucket, key, value) {
             true => {
                 let flow = visit(key, value);
-                *is_over = flow.is_break();
+                *is_stopped = flow.is_break();
                 flow
             }
             false => ControlFlow::Continue(()),
@@ -226,10 +230,10 @@ fn walk(
     })
 }
 
-/// Makes steps of a scan, and reads the pages that they miss, until it ends or is over for its visitor.
-fn steps(
+/// Runs a scan, reading missing pages from disk, until it ends or its visitor stops it.
+fn run_scan(
     store: &PageStore,
-    disk: &mut ReadOnly,
+    disk: &mut ReadOnlyDisk,
     mut step: impl FnMut(&Root, &mut PageCache, &mut bool) -> Result<Scanned, ReadFailure>,
 ) -> Result<(), DatabaseError> {
     let page = |failure| DatabaseError::Page {
@@ -237,9 +241,9 @@ fn steps(
         failure,
     };
     let (root, mut cache) = (store.root(), PageCache::new(CACHE_BYTES));
-    let mut is_over = false;
-    while !is_over {
-        match step(root, &mut cache, &mut is_over) {
+    let mut is_stopped = false;
+    while !is_stopped {
+        match step(root, &mut cache, &mut is_stopped) {
             Ok(Scanned::End) => break,
             Ok(Scanned::More) => {}
             Err(ReadFailure::Missing(address)) => {
@@ -253,7 +257,7 @@ fn steps(
     Ok(())
 }
 
-/// The tree of a page file that has a bucket's pairs.
+/// The tree of the page file that holds a bucket's pairs.
 fn tree(bucket: &[u8]) -> TreeId {
     match bucket {
         names::ALARM => TreeId::Alarms,
@@ -265,16 +269,16 @@ fn tree(bucket: &[u8]) -> TreeId {
     }
 }
 
-/// Whether a pair of that tree is the bucket's.
-fn is_in(bucket: &[u8], key: &[u8], value: &[u8]) -> bool {
-    let of_auth = [names::AUTH_ENABLED, names::AUTH_REVISION].contains(&key);
-    let of_cluster = [names::CLUSTER_VERSION, names::DOWNGRADE].contains(&key);
+/// Whether a pair belongs to `bucket`; several buckets share a tree.
+fn belongs_to(bucket: &[u8], key: &[u8], value: &[u8]) -> bool {
+    let is_auth = [names::AUTH_ENABLED, names::AUTH_REVISION].contains(&key);
+    let is_cluster = [names::CLUSTER_VERSION, names::DOWNGRADE].contains(&key);
     match bucket {
         names::MEMBERS => value != names::REMOVED,
         names::MEMBERS_REMOVED => value == names::REMOVED,
-        names::AUTH => of_auth,
-        names::CLUSTER => of_cluster,
-        names::META => !of_auth && !of_cluster,
+        names::AUTH => is_auth,
+        names::CLUSTER => is_cluster,
+        names::META => !is_auth && !is_cluster,
         _ => true,
     }
 }

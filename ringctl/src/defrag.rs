@@ -1,6 +1,6 @@
-//! `defrag`: a page file made as short as what it holds. A running server does the same by itself.
+//! `defrag`: shrinks a page file to the size of its contents. A running server does this on its own.
 
-use crate::directory::{self, Directory, Use};
+use crate::directory::{self, Directory, LockMode};
 use crate::progress::Progress;
 use crate::{disk, output};
 use ringd::io::disk::{Disk, Operation};
@@ -17,7 +17,7 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = Directory::take(&arguments.directory, Use::Writing, timeout)?;
+    let directory = Directory::open(&arguments.directory, LockMode::Exclusive, timeout)?;
     let mut disk = disk::open()?;
     let options = Options {
         reserve_pages: 0,
@@ -26,26 +26,26 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     let mut store = PageStore::open(&mut disk, &directory.page_file, options)?;
     let before = store.size();
     let mut progress = Progress::of("moving pages", before.saturating_sub(store.size_in_use()));
-    let (mut size, mut fruitless) = (before, 0);
-    // What a commit frees can be used by the second one after it.
-    while fruitless < DEFRAGMENT_NO_PROGRESS_MAX {
+    let (mut size, mut idle_rounds) = (before, 0);
+    // Pages that a commit frees become reusable two commits later, so a single round may make no progress.
+    while idle_rounds < DEFRAGMENT_NO_PROGRESS_MAX {
         let cut = Cut {
             shortens: true,
             ..Cut::new(store.root().fields().clone(), 0)
         };
         store.run(&mut disk, cut)??;
-        fruitless = if store.size() < size { 0 } else { fruitless + 1 };
+        idle_rounds = if store.size() < size { 0 } else { idle_rounds + 1 };
         size = size.min(store.size());
-        progress.reach(before - size);
+        progress.set_position(before - size);
     }
     drop(progress);
-    // The store keeps some room behind the last page in use, which a start makes again.
+    // The store preallocates space after the last used page. The next startup allocates it again.
     let (file, length) = (store.file(), store.size());
     for operation in [Operation::Truncate { file, length }, Operation::Sync { file }] {
         disk.call(operation)?;
     }
     eprintln!(
-        "{}: {}, {} before",
+        "{}: size is now {} (was {})",
         directory.page_file.display(),
         output::size(length),
         output::size(before)

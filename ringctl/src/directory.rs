@@ -1,4 +1,4 @@
-//! A member's directory that no server uses meanwhile, and where in it things are.
+//! Locks a member's data directory and locates its files.
 
 use ringd::log_core::boot::directory::PAGE_FILE;
 use std::fs::{File, TryLockError};
@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How often a lock is tried.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The delay between attempts to acquire a lock.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why there is no work on a directory.
+/// Why a data directory or file can't be used.
 #[derive(Debug, thiserror::Error)]
-pub enum NotUsable {
-    /// A server has it.
-    #[error("{}: a server uses it: stop that one first, or give it time with --timeout", path.display())]
+pub enum DirectoryError {
+    /// Another process holds the lock.
+    #[error("{}: locked by another process; stop the server, or wait longer with --timeout", path.display())]
     InUse {
         /// The directory or file.
         path: PathBuf,
@@ -23,15 +23,15 @@ pub enum NotUsable {
     Unreadable {
         /// The directory or file.
         path: PathBuf,
-        /// The system's answer.
+        /// The OS error.
         source: std::io::Error,
     },
-    /// It is not ringd's.
+    /// The directory has no page file.
     #[error(
-        "{}: no data directory of ringd's, for it has no member/snap/{PAGE_FILE}; for one of etcd's take etcdutl",
+        "{}: not a ringd data directory: member/snap/{PAGE_FILE} is missing; use etcdutl for etcd's data directories",
         path.display()
     )]
-    NotOurs {
+    NoPageFile {
         /// The directory.
         path: PathBuf,
     },
@@ -39,15 +39,15 @@ pub enum NotUsable {
 
 #[derive(clap::Args)]
 pub struct Flags {
-    /// The data directory
+    /// Path to the data directory
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
-    /// The log's directory, if it is not in the other one
+    /// Path to the WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIRECTORY")]
     wal_dir: Option<PathBuf>,
 }
 
-/// The directory. No server starts on it while this lives.
+/// A locked data directory. No server can start on it until this is dropped.
 pub struct Directory {
     pub data: PathBuf,
     pub page_file: PathBuf,
@@ -56,17 +56,17 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Takes it, and changes nothing.
-    pub fn take(flags: &Flags, wanted: Use, timeout: Duration) -> Result<Directory, NotUsable> {
+    /// Locks the directory without modifying it.
+    pub fn open(flags: &Flags, mode: LockMode, timeout: Duration) -> Result<Directory, DirectoryError> {
         let data = &flags.data_dir;
         let page_file = data.join("member/snap").join(PAGE_FILE);
-        let mut locks = vec![lock(data, wanted, timeout)?];
+        let mut locks = vec![lock(data, mode, timeout)?];
         if !page_file.exists() {
-            return Err(NotUsable::NotOurs { path: data.clone() });
+            return Err(DirectoryError::NoPageFile { path: data.clone() });
         }
         let wal = flags.wal_dir.clone().unwrap_or_else(|| data.join("member/wal"));
         if !wal.starts_with(data) {
-            locks.push(lock(&wal, wanted, timeout)?);
+            locks.push(lock(&wal, mode, timeout)?);
         }
         Ok(Directory {
             data: data.clone(),
@@ -77,33 +77,33 @@ impl Directory {
     }
 }
 
-/// What a file or directory is taken for.
+/// How a file or directory is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
-    /// Others may read it, too.
-    Reading,
-    /// Nobody else may use it.
-    Writing,
+pub enum LockMode {
+    /// For reading; other readers are allowed.
+    Shared,
+    /// For writing.
+    Exclusive,
 }
 
-/// Locks a file that servers lock, or their directory. A `timeout` of zero waits for ever.
-pub fn lock(path: &Path, wanted: Use, timeout: Duration) -> Result<File, NotUsable> {
-    let unreadable = |source| NotUsable::Unreadable {
+/// Locks a file or directory with the same lock that servers use. A `timeout` of zero waits forever.
+pub fn lock(path: &Path, mode: LockMode, timeout: Duration) -> Result<File, DirectoryError> {
+    let unreadable = |source| DirectoryError::Unreadable {
         path: path.to_path_buf(),
         source,
     };
     let file = File::open(path).map_err(unreadable)?;
     let began = Instant::now();
     loop {
-        let locked = match wanted {
-            Use::Reading => file.try_lock_shared(),
-            Use::Writing => file.try_lock(),
+        let locked = match mode {
+            LockMode::Shared => file.try_lock_shared(),
+            LockMode::Exclusive => file.try_lock(),
         };
         match locked {
             Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) if timeout.is_zero() || began.elapsed() < timeout => sleep(PAUSE),
+            Err(TryLockError::WouldBlock) if timeout.is_zero() || began.elapsed() < timeout => sleep(RETRY_INTERVAL),
             Err(TryLockError::WouldBlock) => {
-                return Err(NotUsable::InUse {
+                return Err(DirectoryError::InUse {
                     path: path.to_path_buf(),
                 });
             }

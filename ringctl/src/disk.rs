@@ -1,4 +1,4 @@
-//! The disk as the library wants it: for work on a directory, and for looks at one that change nothing.
+//! `Disk` implementations for the ringd library: one that reports progress, and one that never writes.
 
 use crate::progress::Progress;
 use ringd::io::disk::{Completion, Disk, DiskError, OpenMode, Operation, Outcome};
@@ -6,26 +6,26 @@ use ringd::reactor::Doorbell;
 use ringd::reactor::disk::{DiskOptions, ThreadDisk};
 use std::io;
 
-/// A disk that needs nothing special of the machine.
+/// A thread-based disk, which works without io_uring.
 pub fn open() -> io::Result<ThreadDisk> {
     ThreadDisk::new(DiskOptions::default(), &Doorbell::new("ringctl")?)
 }
 
-/// A disk that shows how much of it was read.
-pub struct Watched {
+/// A disk that reports the bytes read to a progress bar.
+pub struct ProgressDisk {
     disk: ThreadDisk,
     progress: Progress,
 }
 
-impl Watched {
-    pub fn open(progress: Progress) -> io::Result<Watched> {
-        Ok(Watched {
+impl ProgressDisk {
+    pub fn open(progress: Progress) -> io::Result<ProgressDisk> {
+        Ok(ProgressDisk {
             disk: open()?,
             progress,
         })
     }
 
-    fn show(&mut self, completions: &[Completion]) {
+    fn report_reads(&mut self, completions: &[Completion]) {
         for completion in completions {
             if let Ok(Outcome::Read { length, .. }) = completion.result {
                 self.progress.advance(length as u64);
@@ -34,7 +34,7 @@ impl Watched {
     }
 }
 
-impl Disk for Watched {
+impl Disk for ProgressDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         self.disk.submit(token, operation);
     }
@@ -42,42 +42,42 @@ impl Disk for Watched {
     fn poll(&mut self, completions: &mut Vec<Completion>) {
         let known = completions.len();
         self.disk.poll(completions);
-        self.show(&completions[known..]);
+        self.report_reads(&completions[known..]);
     }
 
     fn wait(&mut self, completions: &mut Vec<Completion>) {
         let known = completions.len();
         self.disk.wait(completions);
-        self.show(&completions[known..]);
+        self.report_reads(&completions[known..]);
     }
 }
 
-/// A disk whose files are only read. What the library writes as it opens something is what it has read there, or a
-/// repair that the next start makes as well: it is answered as if it had happened, and thrown away.
-pub struct ReadOnly {
-    disk: Watched,
-    answered: Vec<Completion>,
+/// A disk that never modifies files. When the library opens a file it only rewrites bytes that it has read there, or
+/// makes a repair that the next startup also makes. Such writes are reported as successful and discarded.
+pub struct ReadOnlyDisk {
+    disk: ProgressDisk,
+    completed: Vec<Completion>,
 }
 
-impl ReadOnly {
-    pub fn open() -> io::Result<ReadOnly> {
-        Ok(ReadOnly {
-            disk: Watched::open(Progress::none())?,
-            answered: Vec::new(),
+impl ReadOnlyDisk {
+    pub fn open() -> io::Result<ReadOnlyDisk> {
+        Ok(ReadOnlyDisk {
+            disk: ProgressDisk::open(Progress::none())?,
+            completed: Vec::new(),
         })
     }
 
-    /// Shows how much is read from now on.
-    pub fn watch(&mut self, progress: Progress) {
+    /// Reports subsequent reads to `progress`.
+    pub fn set_progress(&mut self, progress: Progress) {
         self.disk.progress = progress;
     }
 
-    fn answer(&mut self, token: u64, result: Result<Outcome, DiskError>) {
-        self.answered.push(Completion { token, result });
+    fn complete(&mut self, token: u64, result: Result<Outcome, DiskError>) {
+        self.completed.push(Completion { token, result });
     }
 }
 
-impl Disk for ReadOnly {
+impl Disk for ReadOnlyDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         match operation {
             Operation::Open { path, mode } if mode != OpenMode::CreateNew => {
@@ -90,12 +90,12 @@ impl Disk for ReadOnly {
                     path,
                     source: io::ErrorKind::ReadOnlyFilesystem.into(),
                 };
-                self.answer(token, Err(refused));
+                self.complete(token, Err(refused));
             }
             Operation::Read { .. } | Operation::List { .. } | Operation::Close { .. } => {
                 self.disk.submit(token, operation);
             }
-            Operation::Write { buffer, .. } => self.answer(token, Ok(Outcome::Written { buffer })),
+            Operation::Write { buffer, .. } => self.complete(token, Ok(Outcome::Written { buffer })),
             Operation::Sync { .. }
             | Operation::Allocate { .. }
             | Operation::PunchHole { .. }
@@ -103,17 +103,17 @@ impl Disk for ReadOnly {
             | Operation::Rename { .. }
             | Operation::Remove { .. }
             | Operation::CreateDirectory { .. }
-            | Operation::SyncDirectory { .. } => self.answer(token, Ok(Outcome::Done)),
+            | Operation::SyncDirectory { .. } => self.complete(token, Ok(Outcome::Done)),
         }
     }
 
     fn poll(&mut self, completions: &mut Vec<Completion>) {
-        completions.append(&mut self.answered);
+        completions.append(&mut self.completed);
         self.disk.poll(completions);
     }
 
     fn wait(&mut self, completions: &mut Vec<Completion>) {
-        match self.answered.is_empty() {
+        match self.completed.is_empty() {
             true => self.disk.wait(completions),
             false => self.poll(completions),
         }

@@ -1,4 +1,4 @@
-//! `dump-db`: what a database holds, a line for each pair.
+//! `dump-db`: prints the contents of a database, one line per pair.
 
 use crate::database::Database;
 use crate::output;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// A backup, etcd's member/snap/db, or ringd's member/snap/db.ringd, which has what its last checkpoint wrote
+    /// A backup, etcd's member/snap/db, or ringd's member/snap/db.ringd (the state at its last checkpoint)
     #[arg(value_name = "FILE")]
     database: PathBuf,
-    /// Only this bucket, such as key, lease or members
+    /// Print only this bucket, such as key, lease or members
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
 }
@@ -43,10 +43,10 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-/// A record: its revision, its key, and what was put.
+/// Formats a record of the `key` bucket.
 fn record(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
-    let (revision, tombstone) = Revision::from_bytes(key).ok_or("no revision")?;
-    let record = KeyValueView::decode(value).ok_or("no mvccpb.KeyValue")?;
+    let (revision, tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
+    let record = KeyValueView::decode(value).ok_or("the value is not a valid mvccpb.KeyValue")?;
     let (Revision { main, sub }, name) = (revision, record.key.escape_ascii());
     if tombstone {
         return Ok(format!("{main}.{sub}\tdelete\t{name}"));
@@ -61,7 +61,7 @@ fn record(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
     ))
 }
 
-/// A pair of another bucket: what it means, or its bytes. Users' passwords are hashed and stay where they are.
+/// Formats a pair of any other bucket: decoded if possible, otherwise as bytes. Password hashes are omitted.
 fn row(bucket: &[u8], key: &[u8], value: &[u8]) -> Result<String, &'static str> {
     Ok(match Row::decode(bucket, key, value)? {
         Some(Row::User(user)) => format!("User {}", user.name.escape_ascii()),

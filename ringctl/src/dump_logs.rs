@@ -1,6 +1,6 @@
-//! `dump-logs`: whose log a directory holds, and its entries, a line for each.
+//! `dump-logs`: prints the WAL's metadata and hard state, then one line per entry.
 
-use crate::directory::{self, Directory, Use};
+use crate::directory::{self, Directory, LockMode};
 use crate::{log, output};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType};
@@ -13,13 +13,13 @@ use std::time::Duration;
 pub struct Arguments {
     #[command(flatten)]
     directory: directory::Flags,
-    /// The first entry to print
+    /// Index of the first entry to print
     #[arg(long, value_name = "INDEX", default_value_t = 0, value_parser = crate::arguments::unsigned)]
     from: u64,
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = Directory::take(&arguments.directory, Use::Reading, timeout)?;
+    let directory = Directory::open(&arguments.directory, LockMode::Shared, timeout)?;
     let log = log::read(&directory.wal)?;
     let (owner, state) = (log.metadata, log.hard_state);
     output::print(&format!(
@@ -37,33 +37,33 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
 
 fn describe(entry: &Entry) -> String {
     if entry.data.is_empty() {
-        return "a new leader".to_string();
+        return "empty entry (new leader)".to_string();
     }
     let described = match entry.kind {
         0 => InternalRaftRequest::decode(entry.data.clone())
             .ok()
-            .and_then(|request| of_request(&request)),
+            .and_then(|request| describe_request(&request)),
         1 => ConfChange::decode(entry.data.clone())
             .ok()
-            .map(|change| of_change(&change)),
+            .map(|change| describe_conf_change(&change)),
         _ => None,
     };
     described.unwrap_or_else(|| format!("kind {}: {}", entry.kind, entry.data.escape_ascii()))
 }
 
-fn of_change(change: &ConfChange) -> String {
+fn describe_conf_change(change: &ConfChange) -> String {
     let kind =
         ConfChangeType::try_from(change.change_type).map_or("unknown change".to_string(), |kind| format!("{kind:?}"));
     format!("{kind} {:x}\t{}", change.node_id, change.context.escape_ascii())
 }
 
-/// The request in a proposal: its name, and what it says unless that is about who may do what.
-fn of_request(request: &InternalRaftRequest) -> Option<String> {
+/// The request's type and contents. For auth requests only the type is printed.
+fn describe_request(request: &InternalRaftRequest) -> Option<String> {
     macro_rules! name {
-        ($($open:ident)*; $($closed:ident)*) => {
+        ($($printed:ident)*; $($redacted:ident)*) => {
             [
-                $(request.$open.as_ref().map(|it| format!("{}\t{it:?}", stringify!($open))),)*
-                $(request.$closed.as_ref().map(|_| stringify!($closed).to_string()),)*
+                $(request.$printed.as_ref().map(|it| format!("{}\t{it:?}", stringify!($printed))),)*
+                $(request.$redacted.as_ref().map(|_| stringify!($redacted).to_string()),)*
             ]
         };
     }

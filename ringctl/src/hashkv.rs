@@ -1,4 +1,4 @@
-//! `hashkv`: the hash of a file's history, as `etcdctl endpoint hashkv` tells it of a server that holds the same.
+//! `hashkv`: the hash of a file's key history, equal to `etcdctl endpoint hashkv` on a server with the same data.
 
 use crate::database::Database;
 use crate::output::{self, Field, Format};
@@ -12,15 +12,15 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Records that go into the index together.
+/// Records inserted into the index per batch.
 const BATCH: usize = 4096;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// A backup, etcd's member/snap/db, or ringd's member/snap/db.ringd, which has what its last checkpoint wrote
+    /// A backup, etcd's member/snap/db, or ringd's member/snap/db.ringd (the state at its last checkpoint)
     #[arg(value_name = "FILE")]
     database: PathBuf,
-    /// The last revision to hash; 0 for the newest
+    /// Highest revision to hash; 0 for the latest
     #[arg(long, default_value_t = 0, value_parser = ringd::config::values::integer)]
     rev: i64,
 }
@@ -52,7 +52,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
     output::row(format, &fields(&hash), &hash)
 }
 
-/// The index of the file's history, which says what counts below the compact revision.
+/// Builds the key index, which determines the records below the compact revision that are hashed.
 fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn Error>> {
     let mut compacted = -1;
     database.for_each(names::META, &mut |key, value| {
@@ -68,7 +68,7 @@ fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn E
     database.for_each(names::KEY, &mut |key, value| {
         let (revision, tombstone, record) = record(key, value)?;
         last = revision.main;
-        // etcdutl snapshot restore --bump-revision leaves one that is no key's.
+        // `etcdutl snapshot restore --bump-revision` leaves a marker record without a key.
         if !value.is_empty() {
             batch.push(revision, &record, tombstone)?;
             count += 1;
@@ -93,8 +93,8 @@ fn index(database: &mut Database) -> Result<(Tree, ReadableRevisions), Box<dyn E
 
 /// A record's revision, whether it is a tombstone, and its fields.
 fn record<'a>(key: &[u8], value: &'a [u8]) -> Result<(Revision, bool, KeyValueView<'a>), &'static str> {
-    let (revision, tombstone) = Revision::from_bytes(key).ok_or("no revision")?;
-    let record = KeyValueView::decode(value).ok_or("no mvccpb.KeyValue")?;
+    let (revision, tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
+    let record = KeyValueView::decode(value).ok_or("the value is not a valid mvccpb.KeyValue")?;
     Ok((revision, tombstone, record))
 }
 
@@ -102,7 +102,7 @@ fn fields(hash: &Hash) -> [Field; 3] {
     let field = |heading, field, value: String| Field {
         heading,
         field,
-        shown: value.clone(),
+        display: value.clone(),
         value,
     };
     [

@@ -1,6 +1,7 @@
-//! `ringctl`: what an operator does with ringd's files and directories while no server runs on them.
+//! `ringctl`: the offline tool for ringd's backups and data directories.
 //!
-//! Commands, flags, outputs and exit codes are etcdutl's, so that scripts written for it go on. One file a command.
+//! Commands, flags, output and exit codes match etcdutl's, so scripts written for it keep working. Each command has its
+//! own file.
 
 mod arguments;
 mod backup;
@@ -15,9 +16,9 @@ mod hashkv;
 mod log;
 mod output;
 mod page_file;
-mod place;
 mod progress;
 mod restore;
+mod staging;
 mod status;
 mod verify;
 
@@ -30,19 +31,19 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// etcdutl's exit code for flags that don't go together, and for too few files or too many.
+/// etcdutl's exit code for conflicting flags or a wrong number of arguments.
 const BAD_FLAGS: u8 = 128;
-/// And for a form of output that there is not.
-const BAD_FORM: u8 = 4;
+/// etcdutl's exit code for an unknown output format.
+const BAD_FORMAT: u8 = 4;
 
-/// Works on files and directories of ringd, and on backups of ringd and etcd.
+/// Offline tool for ringd data directories and for ringd and etcd backups
 #[derive(Parser)]
 #[command(name = "ringctl", infer_subcommands = true, arg_required_else_help = true)]
 struct CommandLine {
-    /// The form of what is printed
-    #[arg(short, long, global = true, value_name = "FORM", default_value = "simple")]
+    /// Output format
+    #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     write_out: Format,
-    /// How long to wait for a directory that a server uses; 0 for ever
+    /// How long to wait for the lock on a file or directory; 0 waits forever
     #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = arguments::timeout)]
     timeout: Duration,
     #[command(subcommand)]
@@ -51,34 +52,34 @@ struct CommandLine {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Backups: what is in one, and a member's directory made of one
+    /// Inspects or restores a backup
     #[command(subcommand, infer_subcommands = true)]
     Snapshot(Snapshot),
-    /// Prints the hash of a file's history, as members compare it
+    /// Prints the hash of a file's key history, like `etcdctl endpoint hashkv`
     Hashkv(hashkv::Arguments),
-    /// Gives a directory's free space back
+    /// Returns a data directory's free space to the file system
     Defrag(defrag::Arguments),
-    /// Checks everything that a directory holds
+    /// Checks the checksums and consistency of a data directory
     Verify(verify::Arguments),
-    /// Prints what a database holds
+    /// Prints the contents of a backup or database file
     DumpDb(dump_db::Arguments),
-    /// Prints the entries of a directory's log
+    /// Prints the entries of a data directory's WAL
     DumpLogs(dump_logs::Arguments),
     /// Prints the version
     Version,
-    /// Prints a script that completes commands and flags in a shell
+    /// Prints a shell completion script
     Completion(completion::Arguments),
 }
 
 #[derive(Subcommand)]
 enum Snapshot {
-    /// Prints hash, revision, keys, size and version of a backup
+    /// Prints the hash, revision, key count, size and version of a backup
     Status(status::Arguments),
-    /// Makes the directory of a new cluster's member of a backup
+    /// Restores a backup to a data directory for a member of a new cluster
     Restore(restore::Arguments),
 }
 
-/// Flags that don't go together.
+/// Conflicting or out-of-range flags.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct BadFlags(String);
@@ -91,9 +92,9 @@ pub fn main() -> ExitCode {
     let line = match CommandLine::try_parse_from(&arguments) {
         Ok(line) => line,
         Err(error) => {
-            // Nothing is left to be told it when that fails.
+            // If printing fails, there is nowhere left to report that.
             let _ = error.print();
-            return ExitCode::from(code_of(&error, arguments.get(1)));
+            return ExitCode::from(exit_code(&error, arguments.get(1)));
         }
     };
     match run(&line) {
@@ -108,19 +109,19 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// etcdutl's exit code for a command line that can't be read.
-fn code_of(error: &clap::Error, command: Option<&OsString>) -> u8 {
+/// etcdutl's exit code for a command line that fails to parse.
+fn exit_code(error: &clap::Error, command: Option<&OsString>) -> u8 {
     // cobra checks the arguments of these itself, and exits with 1.
     let by_cobra = command.is_some_and(|name| ["hashkv", "defrag", "completion"].iter().any(|other| name == other));
-    let names = |is_it: fn(&str) -> bool| {
+    let names = |predicate: fn(&str) -> bool| {
         let name = error.get(ContextKind::InvalidArg);
-        matches!(name, Some(ContextValue::String(name)) if is_it(name))
+        matches!(name, Some(ContextValue::String(name)) if predicate(name))
     };
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => 0,
         ErrorKind::MissingSubcommand => 0,
         ErrorKind::MissingRequiredArgument if !by_cobra => BAD_FLAGS,
-        ErrorKind::InvalidValue if names(|name| name.starts_with("--write-out")) => BAD_FORM,
+        ErrorKind::InvalidValue if names(|name| name.starts_with("--write-out")) => BAD_FORMAT,
         ErrorKind::UnknownArgument if !by_cobra && names(|name| !name.starts_with('-')) => BAD_FLAGS,
         _ => 1,
     }

@@ -1,4 +1,4 @@
-//! The program `ringctl`. All of it is in the library, so that tests of other packages can build it as well.
+//! The `ringctl` binary. The code is in the library so that other packages' tests can build the binary too.
 
 fn main() -> std::process::ExitCode {
     ringctl::main()

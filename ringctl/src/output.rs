@@ -1,4 +1,4 @@
-//! What commands print: one row of values, in etcdutl's forms.
+//! Prints one row of values in etcdutl's output formats.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
@@ -6,34 +6,34 @@ use std::io::{self, ErrorKind, Write};
 /// `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Values with commas between them
+    /// Comma-separated values
     Simple,
-    /// An object
+    /// A JSON object
     Json,
-    /// A line for each value
+    /// One line per value
     Fields,
-    /// A table for people
+    /// A human-readable table
     Table,
 }
 
-/// A value under the names that it has in the forms.
+/// A value and its name in each output format.
 pub struct Field {
-    /// In a table.
+    /// The name in the `table` format.
     pub heading: &'static str,
-    /// In `fields`.
+    /// The name in the `fields` format.
     pub field: &'static str,
-    /// The value for people.
-    pub shown: String,
-    /// The value itself.
+    /// The human-readable value.
+    pub display: String,
+    /// The raw value.
     pub value: String,
 }
 
-/// Prints a row: its fields, or what it is as JSON.
+/// Prints `fields`, or `json` in the JSON format.
 pub fn row(format: Format, fields: &[Field], json: &impl serde::Serialize) -> Result<(), Box<dyn Error>> {
     let text = match format {
         Format::Simple => {
-            let shown: Vec<&str> = fields.iter().map(|field| field.shown.as_str()).collect();
-            format!("{}\n", shown.join(", "))
+            let display: Vec<&str> = fields.iter().map(|field| field.display.as_str()).collect();
+            format!("{}\n", display.join(", "))
         }
         Format::Json => format!("{}\n", serde_json::to_string(json)?),
         Format::Fields => {
@@ -48,7 +48,7 @@ pub fn row(format: Format, fields: &[Field], json: &impl serde::Serialize) -> Re
 }
 
 fn table(fields: &[Field]) -> String {
-    let width = |field: &Field| field.heading.len().max(field.shown.chars().count());
+    let width = |field: &Field| field.heading.len().max(field.display.chars().count());
     let line = |left: &str, middle: &str, right: &str| {
         let parts: Vec<String> = fields.iter().map(|field| "─".repeat(width(field) + 2)).collect();
         format!("{left}{}{right}\n", parts.join(middle))
@@ -58,7 +58,7 @@ fn table(fields: &[Field]) -> String {
         format!("│{}│\n", cells.join("│"))
     };
     let heading = row(&|field| format!(" {:^1$} ", field.heading.to_uppercase(), width(field)));
-    let values = row(&|field| format!(" {:>1$} ", field.shown, width(field)));
+    let values = row(&|field| format!(" {:>1$} ", field.display, width(field)));
     [
         line("┌", "┬", "┐"),
         heading,
@@ -69,7 +69,7 @@ fn table(fields: &[Field]) -> String {
     .concat()
 }
 
-/// Bytes as etcdutl has them for people: in powers of 1000, with a decimal below 10.
+/// Formats a size as etcdutl does: in powers of 1000, with one decimal below 10.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
@@ -83,7 +83,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// Writes to standard output. That its reader has left, as `head` does, is no error.
+/// Writes to standard output. A closed pipe, as with `head`, is not an error.
 pub fn print(text: &str) -> Result<(), Box<dyn Error>> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),

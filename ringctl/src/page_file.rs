@@ -1,7 +1,7 @@
 //! `snapshot restore` of ringd's own page file, for a member whose WAL is lost.
 
 use crate::database::Database;
-use crate::disk::{self, ReadOnly};
+use crate::disk::{self, ReadOnlyDisk};
 use ringd::io::buffer::ALIGNMENT;
 use ringd::log_core::boot::backup::{Backup, Restore};
 use ringd::log_core::boot::directory::{PAGE_FILE, is_guard};
@@ -13,7 +13,8 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-/// Opens and locks `path` if it is a page file. Any other file, readable or not, is left to the restore of backups.
+/// Opens and locks `path` if it is a page file. Returns `None` for any other file, readable or not, which is then
+/// treated as a backup.
 pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn Error>> {
     let mut start = Vec::new();
     let read = File::open(path).and_then(|file| file.take(ALIGNMENT as u64).read_to_end(&mut start));
@@ -23,16 +24,17 @@ pub fn open(path: &Path, timeout: Duration) -> Result<Option<Database>, Box<dyn 
     if is_page_file(&start) {
         return Ok(Some(Database::open(path, timeout)?));
     }
-    // etcd's manual restores member/snap/db.
+    // etcd's manual says to restore member/snap/db, which in ringd's directory is the guard file.
     let pages = path.with_file_name(PAGE_FILE);
-    if pages.exists() && is_guard(&mut ReadOnly::open()?, path)? {
+    if pages.exists() && is_guard(&mut ReadOnlyDisk::open()?, path)? {
         let (path, pages) = (path.display(), pages.display());
-        return Err(format!("{path} only keeps etcd out of ringd's directory; the data is in {pages}").into());
+        let problem = format!("{path} is a guard file that stops etcd from starting here; the data is in {pages}");
+        return Err(problem.into());
     }
     Ok(None)
 }
 
-/// Makes the member's directory of the last checkpoint in `source`, verifying every page that it reads.
+/// Creates the member's directory from the last checkpoint in `source`, verifying every page that it reads.
 pub fn restore(mut source: Database, backup: &Backup) -> Result<Imported, Box<dyn Error>> {
     let mut disk = disk::open()?;
     let mut restore = Restore::begin(&mut disk, backup)?;

@@ -1,14 +1,14 @@
-//! How far long work is, for who waits at a terminal.
+//! Progress bars for long operations.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Work that is over sooner needs no bar.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Operations that finish sooner show no bar.
+const SHOW_AFTER: Duration = Duration::from_secs(1);
 
-/// A bar on standard error, if that is a terminal. It goes away with this.
+/// A progress bar on standard error, if that is a terminal. It is cleared on drop.
 pub struct Progress {
     bar: ProgressBar,
     begun: Instant,
@@ -16,46 +16,46 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// For work on so many bytes.
-    pub fn of(doing: &'static str, bytes: u64) -> Progress {
+    /// For an operation on `bytes` bytes.
+    pub fn of(label: &'static str, bytes: u64) -> Progress {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {percent:>3} %, {eta} left");
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
         Progress {
-            bar: bar.with_style(style.expect("a template")).with_message(doing),
+            bar: bar.with_style(style.expect("a template")).with_message(label),
             begun: Instant::now(),
             is_shown: false,
         }
     }
 
-    /// For reading a file, or all files of a directory. Where that can't be looked at the reader will say so.
-    pub fn reading(doing: &'static str, path: &Path) -> Progress {
+    /// For reading a file, or all files of a directory. Errors are ignored here; the read itself reports them.
+    pub fn reading(label: &'static str, path: &Path) -> Progress {
         let length = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
         let bytes = match fs::read_dir(path) {
             Ok(entries) => entries.flatten().map(|entry| length(&entry.path())).sum(),
             Err(_) => length(path),
         };
-        Progress::of(doing, bytes)
+        Progress::of(label, bytes)
     }
 
-    /// No bar, for work that prints to the same terminal meanwhile.
+    /// No bar, for operations that print to the same terminal.
     pub fn none() -> Progress {
         let mut none = Progress::of("", 0);
         none.is_shown = true;
         none
     }
 
-    /// Tells that so many bytes are done, of all.
-    pub fn reach(&mut self, bytes: u64) {
-        if !self.is_shown && self.begun.elapsed() >= PATIENCE {
+    /// Sets the total number of bytes processed.
+    pub fn set_position(&mut self, bytes: u64) {
+        if !self.is_shown && self.begun.elapsed() >= SHOW_AFTER {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());
             self.is_shown = true;
         }
         self.bar.set_position(bytes);
     }
 
-    /// Tells that so many more bytes are done.
+    /// Adds to the number of bytes processed.
     pub fn advance(&mut self, bytes: u64) {
-        self.reach(self.bar.position() + bytes);
+        self.set_position(self.bar.position() + bytes);
     }
 }
 

@@ -1,9 +1,9 @@
-//! `snapshot restore`: the directory of a new cluster's member, made of a backup.
+//! `snapshot restore`: creates the data directory for a member of a new cluster from a backup.
 
 use crate::arguments::unsigned;
-use crate::disk::Watched;
-use crate::place::{Found, Making, PlaceError, look, make_directory};
+use crate::disk::ProgressDisk;
 use crate::progress::Progress;
+use crate::staging::{StagingDirectory, StagingError, TargetState, make_directory, target_state};
 use crate::{BadFlags, backup, page_file};
 use clap::ArgAction;
 use ringd::config::cluster::InitialCluster;
@@ -18,62 +18,62 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// A backup of ringd or etcd 3.5 to 3.7 by `etcdctl snapshot save`, or ringd's page file, member/snap/db.ringd
+    /// An `etcdctl snapshot save` backup of ringd or etcd 3.5 to 3.7, or ringd's page file (member/snap/db.ringd)
     #[arg(value_name = "FILE")]
     backup: PathBuf,
-    /// The directory to make; NAME.etcd if not given
+    /// Path to the output data directory; defaults to NAME.etcd
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<OsString>,
-    /// The log's directory, if not in the other one
+    /// Path to the WAL directory, to create it outside the data directory
     #[arg(long, value_name = "DIRECTORY")]
     wal_dir: Option<OsString>,
-    /// The member's name
+    /// Name of this member
     #[arg(long, default_value = "default")]
     name: String,
     /// All members of the new cluster: NAME=URL,NAME=URL
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// What makes the new cluster's ids differ from those of others with the same URLs
+    /// Token from which the new cluster and member IDs are derived, to distinguish clusters with the same URLs
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Where the other members reach this one
+    /// This member's peer URLs, as in --initial-cluster
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// Take a backup without its hash, or with a wrong one: a copy of member/snap/db has none
+    /// Ignore a missing or wrong integrity hash; required for a copy of etcd's member/snap/db
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     skip_hash_check: bool,
-    /// By how much the revision rises, so that no client sees it fall; with --mark-compacted
+    /// Increase the revision by this amount, so that clients never see it decrease; requires --mark-compacted
     #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = unsigned)]
     bump_revision: u64,
-    /// Have all revisions up to the new one compacted, so that watches begin anew; with --bump-revision
+    /// Mark the bumped revision as compacted, so that watch clients list again; requires --bump-revision
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     mark_compacted: bool,
-    /// Without effect: nothing is mapped into memory
+    /// Accepted for compatibility with etcdutl; has no effect
     #[arg(long, value_name = "BYTES", hide = true, value_parser = unsigned)]
     initial_memory_map_size: Option<u64>,
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
     if (arguments.bump_revision > 0) != arguments.mark_compacted {
-        let problem = "--mark-compacted required if --bump-revision > 0, and of no use without it";
+        let problem = "--mark-compacted required if --bump-revision > 0, and not allowed otherwise";
         return Err(BadFlags(problem.to_string()).into());
     }
     let raise_revision = i64::try_from(arguments.bump_revision)
-        .map_err(|_| BadFlags("--bump-revision: no revision is as high".to_string()))?;
-    let (founders, member_id) = cluster(arguments)?;
+        .map_err(|_| BadFlags(format!("--bump-revision must be at most {}", i64::MAX)))?;
+    let (members, member_id) = cluster(arguments)?;
     let target = Target::begin(arguments)?;
     let page_file = page_file::open(&arguments.backup, timeout)?;
     // A page file has no hash at its end; each of its pages has a checksum.
     if page_file.is_none() && !arguments.skip_hash_check {
-        backup::demand_hash(&arguments.backup)?;
+        backup::require_hash(&arguments.backup)?;
     }
     let backup = Backup {
         database: arguments.backup.clone(),
         directory: target.member.clone(),
         wal_directory: target.wal.clone(),
-        initial_members: founders,
+        initial_members: members,
         member_id,
         raise_revision,
     };
@@ -81,7 +81,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     let restored = match page_file {
         Some(page_file) => page_file::restore(page_file, &backup)?,
         None => {
-            let mut disk = Watched::open(Progress::reading("restoring", &backup.database))?;
+            let mut disk = ProgressDisk::open(Progress::reading("restoring", &backup.database))?;
             restore(&mut disk, &backup, |_| {})?
         }
     };
@@ -103,7 +103,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-/// The new cluster's members, and which of them this one is.
+/// The new cluster's members, and this member's ID.
 fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
     let urls = values::list(&arguments.initial_advertise_peer_urls);
     let urls: Result<Vec<String>, String> = urls.iter().map(|url| Ok(values::url(url)?.text)).collect();
@@ -113,83 +113,83 @@ fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
     let cluster = InitialCluster::parse(&arguments.initial_cluster, false)?;
     cluster.check(&arguments.name, &urls)?;
     ringd::reactor::lookup::retry_unresolved(|resolve| cluster.check_addresses(&arguments.name, &urls, resolve))?;
-    let founders = initial_members(&cluster.members, &arguments.initial_cluster_token);
-    let own = founders.iter().find(|founder| founder.name == arguments.name);
+    let members = initial_members(&cluster.members, &arguments.initial_cluster_token);
+    let own = members.iter().find(|member| member.name == arguments.name);
     let id = own.expect("the check found it").id;
-    Ok((founders, id))
+    Ok((members, id))
 }
 
-/// Where the member's directories are made.
+/// The staging directories of a restore.
 struct Target {
     data: PathBuf,
-    /// What gets its name last: the data directory, or `member` in one that exists, for it may be a mount point.
-    making: Making,
-    /// A log that lies elsewhere.
-    making_log: Option<Making>,
+    /// Renamed last. It is the data directory or, if that exists and so may be a mount point, `member` within it.
+    staging: StagingDirectory,
+    /// The WAL directory, if it is outside `staging`.
+    wal_staging: Option<StagingDirectory>,
     member: PathBuf,
     wal: PathBuf,
 }
 
 /// An empty value means the default, as for etcdutl.
-fn given(directory: &Option<OsString>) -> Option<PathBuf> {
+fn non_empty(directory: &Option<OsString>) -> Option<PathBuf> {
     directory.clone().filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// An absolute path without the slash that a shell's completion leaves at its end.
-fn plain(path: PathBuf) -> io::Result<PathBuf> {
+/// An absolute path without the trailing slash that shell completion adds.
+fn normalize(path: PathBuf) -> io::Result<PathBuf> {
     Ok(absolute(path)?.components().collect())
 }
 
 impl Target {
     fn begin(arguments: &Arguments) -> Result<Target, Box<dyn Error>> {
         let default = || PathBuf::from(format!("{}.etcd", arguments.name));
-        let data = plain(given(&arguments.data_dir).unwrap_or_else(default))?;
-        let place = match look(&data)? {
-            Found::Nothing => data.clone(),
-            Found::Empty => data.join("member"),
-            Found::Something => {
-                let problem = "data-dir not empty: name another with --data-dir, or move what is in it away";
-                return Err(PlaceError::new(&data, problem).into());
+        let data = normalize(non_empty(&arguments.data_dir).unwrap_or_else(default))?;
+        let place = match target_state(&data)? {
+            TargetState::Missing => data.clone(),
+            TargetState::Empty => data.join("member"),
+            TargetState::Occupied => {
+                let problem = "data-dir not empty; choose another with --data-dir, or move its contents away";
+                return Err(StagingError::new(&data, problem).into());
             }
         };
-        let making = Making::begin(&place)?;
+        let staging = StagingDirectory::begin(&place)?;
         let member = match place == data {
-            true => making.path().join("member"),
-            false => making.path().to_path_buf(),
+            true => staging.path().join("member"),
+            false => staging.path().to_path_buf(),
         };
-        let wal = plain(given(&arguments.wal_dir).unwrap_or_else(|| data.join("member/wal")))?;
-        let (making_log, wal) = match wal.strip_prefix(&place) {
+        let wal = normalize(non_empty(&arguments.wal_dir).unwrap_or_else(|| data.join("member/wal")))?;
+        let (wal_staging, wal) = match wal.strip_prefix(&place) {
             Ok(inside) => {
-                let wal = making.path().join(inside);
-                make_directory(wal.parent().unwrap_or(making.path()))?;
+                let wal = staging.path().join(inside);
+                make_directory(wal.parent().unwrap_or(staging.path()))?;
                 (None, wal)
             }
-            Err(_) if look(&wal)? == Found::Nothing => {
-                let making = Making::begin(&wal)?;
-                let made = making.path().to_path_buf();
-                (Some(making), made)
+            Err(_) if target_state(&wal)? == TargetState::Missing => {
+                let staging = StagingDirectory::begin(&wal)?;
+                let made = staging.path().to_path_buf();
+                (Some(staging), made)
             }
             Err(_) => {
-                let problem = "wal-dir exists: name one that does not with --wal-dir; remove it if a restore that was \
-                               killed has left it";
-                return Err(PlaceError::new(&wal, problem).into());
+                let problem = "wal-dir exists; choose a new path with --wal-dir, or remove it if an interrupted \
+                               restore left it behind";
+                return Err(StagingError::new(&wal, problem).into());
             }
         };
         Ok(Target {
             data,
-            making,
-            making_log,
+            staging,
+            wal_staging,
             member,
             wal,
         })
     }
 
-    /// Puts everything in its place. The log comes first: a ringd that finds it alone does not start.
-    fn finish(self) -> Result<PathBuf, PlaceError> {
-        if let Some(log) = self.making_log {
+    /// Renames the directories into place. The WAL goes first, because ringd refuses to start on a WAL alone.
+    fn finish(self) -> Result<PathBuf, StagingError> {
+        if let Some(log) = self.wal_staging {
             log.finish()?;
         }
-        self.making.finish()?;
+        self.staging.finish()?;
         Ok(self.data)
     }
 }

@@ -1,4 +1,4 @@
-//! `snapshot status`: what is in a backup.
+//! `snapshot status`: prints a summary of a backup.
 
 use crate::backup::check_hash;
 use crate::database::Database;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The backup
+    /// The backup file
     #[arg(value_name = "FILE")]
     backup: PathBuf,
 }
@@ -23,7 +23,7 @@ pub struct Arguments {
 #[derive(Default, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {
-    /// Of buckets, keys and values, in their order.
+    /// The CRC-32C of all bucket names, keys and values, in order.
     hash: u32,
     revision: i64,
     total_key: usize,
@@ -45,9 +45,9 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
         database.for_each(&bucket, &mut |key, value| {
             status.hash = crc32c_append(crc32c_append(status.hash, key), value);
             if bucket == names::KEY {
-                let (revision, tombstone) = Revision::from_bytes(key).ok_or("no revision")?;
+                let (revision, tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
                 status.revision = revision.main;
-                let record = KeyValueView::decode(value).ok_or("no mvccpb.KeyValue")?;
+                let record = KeyValueView::decode(value).ok_or("the value is not a valid mvccpb.KeyValue")?;
                 match tombstone {
                     true => keys.remove(record.key),
                     false => keys.insert(record.key.to_vec()),
@@ -63,10 +63,10 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
 }
 
 fn fields(status: &Status) -> [Field; 5] {
-    let field = |heading, field, shown: String, value: String| Field {
+    let field = |heading, field, display: String, value: String| Field {
         heading,
         field,
-        shown,
+        display,
         value,
     };
     let [revision, keys] = [status.revision.to_string(), status.total_key.to_string()];

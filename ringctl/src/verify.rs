@@ -1,7 +1,7 @@
-//! `verify`: every checksum and invariant of a data directory, which stays as it is.
+//! `verify`: checks every checksum and invariant of a data directory without modifying it.
 
-use crate::directory::{self, Directory, Use};
-use crate::disk::ReadOnly;
+use crate::directory::{self, Directory, LockMode};
+use crate::disk::ReadOnlyDisk;
 use crate::progress::Progress;
 use crate::{log, output};
 use ringd::io::corruption::WAL_REMEDY;
@@ -20,24 +20,24 @@ pub struct Arguments {
     directory: directory::Flags,
 }
 
-/// What is wrong, all of it.
+/// All problems that were found.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Damaged(String);
+struct Corrupt(String);
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = Directory::take(&arguments.directory, Use::Reading, timeout)?;
+    let directory = Directory::open(&arguments.directory, LockMode::Shared, timeout)?;
     let (page_file, wal) = (directory.page_file.display(), directory.wal.display());
     let (pages, log) = (pages(&directory), log::read(&directory.wal));
     if let Ok((text, _)) = &pages {
         output::print(&format!("{page_file}: {text}\n"))?;
     }
-    let tracked = open_tracker(&mut ReadOnly::open()?, &directory.data, &directory.wal);
+    let tracked = open_tracker(&mut ReadOnlyDisk::open()?, &directory.data, &directory.wal);
     if let (Ok(log), Ok(_)) = (&log, &tracked) {
         output::print(&format!("{wal}: {}\n", describe(log)))?;
     }
     let mut problems: Vec<String> = match (&pages, &log) {
-        (Ok((_, applied)), Ok(log)) => fits(applied, log).into_iter().collect(),
+        (Ok((_, applied)), Ok(log)) => find_mismatch(applied, log).into_iter().collect(),
         (pages, log) => {
             let problems = [pages.as_ref().err(), log.as_ref().err()];
             problems.into_iter().flatten().map(ToString::to_string).collect()
@@ -46,19 +46,19 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     problems.extend(tracked.err().map(|error| error.to_string()));
     match problems.is_empty() {
         true => Ok(()),
-        false => Err(Damaged(problems.join("\nError: ")).into()),
+        false => Err(Corrupt(problems.join("\nError: ")).into()),
     }
 }
 
 fn describe(log: &Recovered) -> String {
     let first = log.entries_after + 1;
     let mut text = match log::last(log) {
-        last if last < first => format!("sound; no entries behind {}", log.entries_after),
-        last => format!("sound; entries {first} to {last}"),
+        last if last < first => format!("valid; no entries after {}", log.entries_after),
+        last => format!("valid; entries {first} to {last}"),
     };
     if let Some(repair) = &log.repair {
         text += &format!(
-            "; a write that was cut short, at offset {} of {}, goes with the next start",
+            "; the next startup discards a torn write at offset {} of {}",
             repair.offset,
             repair.path.display()
         );
@@ -66,35 +66,35 @@ fn describe(log: &Recovered) -> String {
     text
 }
 
-/// What is wrong between page file and log.
-fn fits(held: &Applied, log: &Recovered) -> Option<String> {
-    let (applied, after, last) = (held.position.index, log.entries_after, log::last(log));
-    if let Err(error) = held.check_wal(log) {
+/// Describes any inconsistency between the page file and the WAL.
+fn find_mismatch(state: &Applied, log: &Recovered) -> Option<String> {
+    let (applied, after, last) = (state.position.index, log.entries_after, log::last(log));
+    if let Err(error) = state.check_wal(log) {
         return Some(error.to_string());
     }
     let problem = match () {
         () if last < applied => {
-            format!("the log ends at entry {last}, before entry {applied} that the page file holds")
+            format!("the WAL ends at entry {last}, but the page file has applied entry {applied}")
         }
-        () if after > applied => format!("the log begins behind entry {after}, the page file ends at {applied}"),
+        () if after > applied => format!("the WAL begins after entry {after}, but the page file ends at {applied}"),
         () => return None,
     };
     Some(format!("{problem}; {WAL_REMEDY}"))
 }
 
-/// Checks the page file: its pages, and that its records and rows make a state. Tells what is in it, and what its log
-/// has to fit.
+/// Checks the page file's pages, and that its records and rows form a consistent state. Returns a summary and the
+/// applied state that the WAL must match.
 fn pages(directory: &Directory) -> Result<(String, Applied), Box<dyn Error>> {
-    let mut disk = ReadOnly::open()?;
+    let mut disk = ReadOnlyDisk::open()?;
     let options = Options::new(0..OPERATIONS as u64);
     let mut store = PageStore::open(&mut disk, &directory.page_file, options)?;
-    disk.watch(Progress::reading("checking pages", &directory.page_file));
+    disk.set_progress(Progress::reading("checking pages", &directory.page_file));
     let found = store.check(&mut disk)?;
-    disk.watch(Progress::reading("checking records", &directory.page_file));
+    disk.set_progress(Progress::reading("checking records", &directory.page_file));
     let applied = check_state(&mut disk, &store)?;
     let fields = store.root().fields();
     let mut text = format!(
-        "sound; revision {}, compacted at {}, {} records, entries up to {}",
+        "valid; revision {}, compacted at {}, {} records, entries up to {}",
         fields.revision, fields.compact_revision, found.records, fields.applied_index
     );
     if found.lost_pages > 0 {

@@ -29,16 +29,16 @@ fn a_directory_is_looked_at_without_a_change() {
     let page_file = data.join("member/snap/db.ringd");
     let of_directory = |verb| [verb, "--data-dir", text(&data), "--timeout=100ms"];
     for verb in ["verify", "dump-logs", "defrag"] {
-        refuses(&of_directory(verb), 1, &["a server uses it", "--timeout"]);
+        refuses(&of_directory(verb), 1, &["locked by another process", "--timeout"]);
     }
     refuses(
         &["dump-db", text(&page_file), "--timeout=100ms"],
         1,
-        &["a server uses it"],
+        &["locked by another process"],
     );
     server.kill();
     let before = contents(&data);
-    assert!(ringctl(&of_directory("verify")).contains("sound; entries 1 to "));
+    assert!(ringctl(&of_directory("verify")).contains("valid; entries 1 to "));
     assert!(ringctl(&of_directory("dump-logs")).contains("lease_grant"));
     assert_eq!(contents(&data), before, "something has changed");
     server.restart();
@@ -48,7 +48,7 @@ fn a_directory_is_looked_at_without_a_change() {
     });
     assert!(server.stop().success());
     let before = contents(&data);
-    assert!(ringctl(&of_directory("verify")).contains(&format!("sound; revision {revision}, compacted at 200,")));
+    assert!(ringctl(&of_directory("verify")).contains(&format!("valid; revision {revision}, compacted at 200,")));
     let told = ringctl(&["hashkv", text(&page_file)]);
     assert_eq!(told, format!("{}, {revision}, 200\n", hash.hash));
     let dumped = ringctl(&["dump-db", text(&page_file), "--bucket=lease"]);

@@ -65,7 +65,7 @@ fn page_file_is_restored_at_its_last_checkpoint() {
             text(&target),
         ]
     };
-    refuses(&arguments(text(&pages)), 1, &["a server uses it"]);
+    refuses(&arguments(text(&pages)), 1, &["locked by another process"]);
     lose_wal(&mut server);
     let guard = pages.with_file_name("db");
     refuses(&arguments(text(&guard)), 1, &["the data is in", text(&pages)]);

@@ -1,0 +1,128 @@
+//! Creates a directory atomically: it is built under a temporary name next to its target and renamed when complete, so
+//! that even after a crash the target is either complete or absent.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+/// The suffix of the temporary name.
+const SUFFIX: &str = ".restoring";
+
+/// A directory can't be created.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {problem}", path.display())]
+pub struct StagingError {
+    path: PathBuf,
+    problem: String,
+}
+
+impl StagingError {
+    pub fn new(path: &Path, problem: impl ToString) -> StagingError {
+        StagingError {
+            path: path.to_path_buf(),
+            problem: problem.to_string(),
+        }
+    }
+}
+
+/// A directory under its temporary name. It is removed if dropped before `finish`.
+pub struct StagingDirectory {
+    staging: PathBuf,
+    target: PathBuf,
+    /// Excludes concurrent restores to the same target.
+    _lock: File,
+    is_finished: bool,
+}
+
+impl StagingDirectory {
+    /// Creates the empty staging directory, removing anything that a killed restore left in it.
+    pub fn begin(target: &Path) -> Result<StagingDirectory, StagingError> {
+        let mut staging = target.as_os_str().to_owned();
+        staging.push(SUFFIX);
+        let staging = PathBuf::from(staging);
+        let failed = |error: io::Error| StagingError::new(&staging, error);
+        make_directory(&staging)?;
+        let lock = File::open(&staging).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                let problem = "another ringctl process is restoring to this directory; wait for it to finish";
+                return Err(StagingError::new(&staging, problem));
+            }
+            Err(TryLockError::Error(error)) => return Err(failed(error)),
+        }
+        for entry in fs::read_dir(&staging).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            let removed = match entry.file_type().map_err(failed)?.is_dir() {
+                true => fs::remove_dir_all(entry.path()),
+                false => fs::remove_file(entry.path()),
+            };
+            removed.map_err(failed)?;
+        }
+        Ok(StagingDirectory {
+            staging,
+            target: target.to_path_buf(),
+            _lock: lock,
+            is_finished: false,
+        })
+    }
+
+    /// The temporary path.
+    pub fn path(&self) -> &Path {
+        &self.staging
+    }
+
+    /// Durably renames the directory to its target.
+    pub fn finish(mut self) -> Result<(), StagingError> {
+        let failed = |error: io::Error| StagingError::new(&self.target, error);
+        File::open(&self.staging)
+            .and_then(|staging| staging.sync_all())
+            .map_err(failed)?;
+        fs::rename(&self.staging, &self.target).map_err(failed)?;
+        self.is_finished = true;
+        let parent = self.target.parent().unwrap_or(Path::new("/"));
+        let synced = File::open(parent).and_then(|parent| parent.sync_all());
+        synced.map_err(|error| StagingError::new(parent, error))
+    }
+}
+
+impl Drop for StagingDirectory {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // If this fails, the next attempt removes the leftovers.
+            let _ = fs::remove_dir_all(&self.staging);
+        }
+    }
+}
+
+/// Creates a directory and any missing parents.
+pub fn make_directory(path: &Path) -> Result<(), StagingError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.map_err(|error| StagingError::new(path, error))
+}
+
+/// The state of a target path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetState {
+    Missing,
+    /// A directory that contains nothing but staging directories.
+    Empty,
+    Occupied,
+}
+
+/// Determines the state of a target path.
+pub fn target_state(target: &Path) -> Result<TargetState, StagingError> {
+    let failed = |error: io::Error| StagingError::new(target, error);
+    let entries = match fs::read_dir(target) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(TargetState::Missing),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(TargetState::Occupied),
+        entries => entries.map_err(failed)?,
+    };
+    for entry in entries {
+        if !entry.map_err(failed)?.file_name().to_string_lossy().ends_with(SUFFIX) {
+            return Ok(TargetState::Occupied);
+        }
+    }
+    Ok(TargetState::Empty)
+}
