@@ -1,4 +1,4 @@
-//! The way to a server: a socket, with TLS on it if `RINGD_BENCH_TLS` is set. Its certificate is taken as it is.
+//! A TCP connection, with TLS if `RINGD_BENCH_TLS` is set. The server's certificate is not verified.
 //! `RINGD_BENCH_CERT` and `RINGD_BENCH_KEY` name the PEM files of a client certificate, for mutual TLS.
 
 use ringd::config::security::{KeyPair, NamedFile, Protocol, TlsSettings, TlsVersion};
@@ -17,7 +17,7 @@ pub struct Channel {
 struct Session {
     connection: ClientConnection,
     received: Vec<u8>,
-    /// How much of what the writer comes with next is encrypted already.
+    /// Bytes at the start of the caller's next write that are already encrypted.
     sealed: usize,
 }
 
@@ -55,7 +55,7 @@ fn security() -> io::Result<&'static Arc<Security>> {
 }
 
 impl Channel {
-    /// Connects. The socket blocks.
+    /// Connects in blocking mode.
     pub fn connect(address: SocketAddr) -> io::Result<Channel> {
         let mut socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
@@ -92,11 +92,11 @@ impl Read for Channel {
             if length > 0 {
                 return Ok(length);
             }
-            let room = buffer
+            let capacity = buffer
                 .len()
                 .saturating_sub(RECORD_BYTES_MAX)
                 .clamp(1, session.received.len());
-            let received = self.socket.read(&mut session.received[..room])?;
+            let received = self.socket.read(&mut session.received[..capacity])?;
             if received == 0 {
                 return Ok(0);
             }
@@ -131,7 +131,7 @@ impl Session {
 }
 
 impl Write for Channel {
-    /// What is not taken has to come again.
+    /// After `WouldBlock`, the caller must retry with the same leading bytes.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(session) = &mut self.session else {
             return self.socket.write(bytes);

@@ -1,19 +1,19 @@
-//! The flags of a load, ours and those that etcd's own `benchmark` has for the same.
+//! The load generator's flags, including the aliases used by etcd's `benchmark` tool.
 
 use crate::load::connection;
 use crate::load::process::Processes;
-use crate::load::recipe::{KEYS_MAX, KEYS_PER_CALL, List, NUMBERS_PER_CALL, Shows};
+use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, List, NUMBERS_PER_CALL, Projection};
 use ringd::config::values::duration;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The largest message etcd takes, less what goes around a value.
+/// etcd's request size limit, minus the overhead around a value.
 const VALUE_BYTES_MAX: usize = (3 << 19) - 256;
-/// Of etcd's `range --paginate`.
+/// The page size of etcd's `benchmark range --paginate`.
 const PAGE_KEYS: u64 = 10_000;
-/// Of a key in an answer, with the numbers beside it, at least.
+/// The minimum size of a key and its revisions in a response.
 const KEY_BYTES: u64 = 24;
-/// The largest value with which an answer is sure to tell all of its numbers in its first frame.
+/// The largest value for which all fields that `stm` needs are certain to be in a response's first frame.
 const STM_VALUE_BYTES_MAX: usize = 8192;
 
 #[derive(Clone, Debug)]
@@ -22,12 +22,12 @@ pub struct Flags {
     pub process: Option<Processes>,
     pub connections: usize,
     pub streams: usize,
-    /// Of the load; the connections are shared out evenly.
+    /// Load generator threads; the connections are divided evenly among them.
     pub threads: usize,
     pub rate: Option<f64>,
     pub total: Option<u64>,
     pub refusals: bool,
-    /// Seconds that clients wait.
+    /// The client timeout in seconds.
     pub deadline: Option<f64>,
     pub seconds: f64,
     pub seed: u64,
@@ -37,18 +37,18 @@ pub struct Flags {
     pub value_bytes: usize,
     pub list: List,
     pub paginate: bool,
-    /// Keys that share all but so many digits are a list.
+    /// Each list covers the keys that differ only in this many trailing digits.
     pub prefix_digits: u32,
     pub read_share: u64,
     pub txn_ops: usize,
     pub keys_per_txn: usize,
     pub write_percent: usize,
-    /// Seconds between two renewals of a node.
+    /// Seconds between a node's heartbeats.
     pub every: f64,
     pub watchers: usize,
-    /// Clients that list all keys meanwhile.
+    /// Background clients that list all keys.
     pub lists: usize,
-    /// Puts a second meanwhile, and renewals of leases.
+    /// Background puts per second; `renewal_rate` is the same for lease renewals.
     pub put_rate: f64,
     pub renewal_rate: f64,
     /// Seconds.
@@ -93,7 +93,7 @@ impl Default for Flags {
 }
 
 impl Flags {
-    /// Reads and checks the flags of a scenario over what it does without them.
+    /// Parses and validates flags, using `self` for the defaults.
     pub fn read(mut self, mut arguments: impl Iterator<Item = String>) -> Result<Flags, String> {
         let mut clients = None;
         while let Some(flag) = arguments.next() {
@@ -101,13 +101,13 @@ impl Flags {
             match flag.as_str() {
                 "--clients" => clients = Some(number::<usize>(&flag, &value)?),
                 _ if self.set_load(&flag, &value)? || self.set_calls(&flag, &value)? => {}
-                _ if self.set_beside(&flag, &value)? => {}
-                _ => return Err(format!("there is no flag {flag}")),
+                _ if self.set_background(&flag, &value)? => {}
+                _ => return Err(format!("unknown flag {flag}")),
             }
         }
         if let Some(clients) = clients {
             if self.connections == 0 || !clients.is_multiple_of(self.connections) {
-                return Err("--clients: a multiple of the connections".into());
+                return Err("--clients must be a multiple of --connections".into());
             }
             self.streams = clients / self.connections;
         }
@@ -118,7 +118,7 @@ impl Flags {
     fn set_load(&mut self, flag: &str, value: &str) -> Result<bool, String> {
         match flag {
             "--address" | "--endpoints" => self.address = number(flag, value)?,
-            "--token" => connection::show_token(value),
+            "--token" => connection::set_token(value),
             "--process" => self.process = Some(number(flag, value)?),
             "--connections" | "--conns" => self.connections = number(flag, value)?,
             "--streams" => self.streams = number(flag, value)?,
@@ -141,13 +141,13 @@ impl Flags {
             "--sequential-keys" => self.sequential = switch(flag, value)?,
             "--value-bytes" | "--val-size" => self.value_bytes = number(flag, value)?,
             "--consistency" if value == "l" || value == "s" => self.list.serializable = value == "s",
-            "--consistency" => return Err(format!("--consistency {value:?} is neither l nor s")),
+            "--consistency" => return Err(format!("--consistency must be l or s, got {value:?}")),
             "--limit" => self.list.limit = number(flag, value)?,
             "--stream" => self.list.stream = switch(flag, value)?,
             "--paginate" => self.paginate = switch(flag, value)?,
             "--prefix-digits" => self.prefix_digits = number(flag, value)?,
-            "--keys-only" if switch(flag, value)? => self.list.shows = Shows::Keys,
-            "--count-only" if switch(flag, value)? => self.list.shows = Shows::Count,
+            "--keys-only" if switch(flag, value)? => self.list.projection = Projection::Keys,
+            "--count-only" if switch(flag, value)? => self.list.projection = Projection::Count,
             "--keys-only" | "--count-only" => {}
             "--read-share" => self.read_share = number(flag, value)?,
             "--rw-ratio" => {
@@ -163,7 +163,7 @@ impl Flags {
         Ok(true)
     }
 
-    fn set_beside(&mut self, flag: &str, value: &str) -> Result<bool, String> {
+    fn set_background(&mut self, flag: &str, value: &str) -> Result<bool, String> {
         match flag {
             "--watchers" => self.watchers = number(flag, value)?,
             "--lists" => self.lists = number(flag, value)?,
@@ -178,53 +178,53 @@ impl Flags {
 
     fn check(&mut self) -> Result<(), String> {
         if self.connections == 0 || self.streams == 0 || !(1..KEYS_MAX / 4).contains(&self.keys) {
-            return Err("it takes a connection, a stream, and 1 to 249999999 keys at least".into());
+            return Err("--connections and --streams must be at least 1, and --keys 1 to 249999999".into());
         }
         if self.threads == 0 || !self.connections.is_multiple_of(self.threads) {
-            return Err("--threads: one or more, and as many connections, or a multiple".into());
+            return Err("--threads must be at least 1 and divide --connections".into());
         }
         if !(8..=VALUE_BYTES_MAX).contains(&self.value_bytes) {
-            return Err(format!("--value-bytes: values have 8 to {VALUE_BYTES_MAX} bytes"));
+            return Err(format!("--value-bytes must be 8 to {VALUE_BYTES_MAX}"));
         }
         if !(0.1..100_000.0).contains(&self.seconds) {
-            return Err("--seconds: a run takes a tenth of a second or longer".into());
+            return Err("--seconds must be at least 0.1 and less than 100000".into());
         }
-        let beside = [self.put_rate, self.renewal_rate]
+        let background = [self.put_rate, self.renewal_rate]
             .into_iter()
             .filter(|rate| *rate != 0.0);
         if self
             .rate
             .into_iter()
-            .chain(beside)
+            .chain(background)
             .any(|rate| !(0.1..=1e8).contains(&rate))
         {
-            return Err("--rate, --put-rate, --renewal-rate: from 0.1 to 100000000 calls a second".into());
+            return Err("--rate, --put-rate and --renewal-rate must be 0.1 to 100000000 per second".into());
         }
         if self.deadline.is_some_and(|seconds| !(0.001..=1e6).contains(&seconds)) {
-            return Err("--deadline: from a millisecond to 1000000 seconds".into());
+            return Err("--deadline must be 0.001 to 1000000 seconds".into());
         }
         if self
             .compact_interval
             .is_some_and(|seconds| !(0.01..=1e6).contains(&seconds))
         {
-            return Err("--compact-interval: seconds, from 0.01 to 1000000".into());
+            return Err("--compact-interval must be 0.01 to 1000000 seconds".into());
         }
         if self.compact_index_delta < 0 || self.read_share > 100 || self.write_percent > 100 {
-            return Err("--compact-index-delta is not below 0, and shares are percents, 0 to 100".into());
+            return Err("--compact-index-delta must not be negative, and percentages must be 0 to 100".into());
         }
         if !(1..=KEYS_PER_CALL).contains(&self.txn_ops) || self.txn_ops as u64 > self.keys {
-            return Err(format!("--txn-ops: 1 to {KEYS_PER_CALL}, and not more than keys"));
+            return Err(format!("--txn-ops must be 1 to {KEYS_PER_CALL}, and at most --keys"));
         }
         if !(1..=NUMBERS_PER_CALL).contains(&self.keys_per_txn) {
-            return Err(format!("--keys-per-txn: 1 to {NUMBERS_PER_CALL}"));
+            return Err(format!("--keys-per-txn must be 1 to {NUMBERS_PER_CALL}"));
         }
         if self.prefix_digits > 6 || self.total == Some(0) || !(0.0..=1e6).contains(&self.every) {
-            return Err("--prefix-digits: 0 to 6; --total: 1 or more; --every: 0 to 1000000 seconds".into());
+            return Err("--prefix-digits must be 0 to 6, --total at least 1, and --every 0 to 1000000 seconds".into());
         }
-        self.list.row_bytes = match self.list.shows {
-            Shows::All => KEY_BYTES + self.value_bytes as u64,
-            Shows::Keys => KEY_BYTES,
-            Shows::Count => 0,
+        self.list.row_bytes = match self.list.projection {
+            Projection::All => KEY_BYTES + self.value_bytes as u64,
+            Projection::Keys => KEY_BYTES,
+            Projection::Count => 0,
         };
         if self.paginate && self.list.limit == 0 {
             self.list.limit = PAGE_KEYS;
@@ -232,11 +232,11 @@ impl Flags {
         Ok(())
     }
 
-    /// What the scenario `stm` asks of them beside.
+    /// Additional validation for the `stm` scenario.
     pub fn check_stm(&self) -> Result<(), String> {
         if self.keys_per_txn as u64 > self.keys || self.value_bytes > STM_VALUE_BYTES_MAX {
             return Err(format!(
-                "stm: --keys-per-txn is not above --keys, and values have at most {STM_VALUE_BYTES_MAX} bytes"
+                "stm: --keys-per-txn must be at most --keys, and --value-bytes at most {STM_VALUE_BYTES_MAX}"
             ));
         }
         Ok(())
@@ -247,7 +247,7 @@ pub fn number<T: std::str::FromStr<Err: std::fmt::Display>>(flag: &str, value: &
     value.parse().map_err(|error| format!("{flag} {value:?}: {error}"))
 }
 
-/// Seconds, or a time as etcd's tool takes it, such as 5m.
+/// Parses a number of seconds, or a Go duration such as 5m.
 pub fn seconds(flag: &str, value: &str) -> Result<f64, String> {
     let with_unit = || duration(value).map(|time| time.as_secs_f64());
     value
@@ -256,12 +256,12 @@ pub fn seconds(flag: &str, value: &str) -> Result<f64, String> {
         .map_err(|error| format!("{flag} {value:?}: {error}"))
 }
 
-/// 1, 0, or the words that etcd's tool takes.
+/// Parses a boolean flag.
 pub fn switch(flag: &str, value: &str) -> Result<bool, String> {
     match value {
         "1" | "true" => Ok(true),
         "0" | "false" => Ok(false),
-        _ => Err(format!("{flag} {value:?} is neither 1 nor 0")),
+        _ => Err(format!("{flag} must be 1, 0, true or false, got {value:?}")),
     }
 }
 
@@ -274,19 +274,19 @@ mod tests {
     }
 
     #[test]
-    fn etcds_names_mean_the_same() {
+    fn etcd_flag_aliases_are_accepted() {
         let flags = read("--conns 10 --clients 100 --val-size 64 --key-space-size 5 --rw-ratio 3 --total 7").unwrap();
         assert_eq!((flags.connections, flags.streams, flags.value_bytes), (10, 10, 64));
         assert_eq!((flags.keys, flags.read_share, flags.total), (5, 75, Some(7)));
         let flags = read("--compact-interval 5m --compact-index-delta 10 --paginate true --count-only 1").unwrap();
         assert_eq!((flags.compact_interval, flags.compact_index_delta), (Some(300.0), 10));
-        assert_eq!((flags.list.limit, flags.list.shows), (10_000, Shows::Count));
+        assert_eq!((flags.list.limit, flags.list.projection), (10_000, Projection::Count));
         let rows = |text| read(text).unwrap().list.row_bytes;
         assert_eq!((rows("--val-size 100"), rows("--keys-only 1")), (124, 24));
     }
 
     #[test]
-    fn what_can_not_be_is_refused() {
+    fn invalid_flags_are_rejected() {
         for wrong in [
             "--keys 0",
             "--clients 17",

@@ -1,5 +1,5 @@
-//! `ringd-bench`: loads one etcd server and prints what it saw as one JSON object; `scripts/bench` and
-//! `scripts/compare.sh` compare servers with it.
+//! `ringd-bench`: generates load on one etcd server and prints the results as one JSON object. `scripts/bench` and
+//! `scripts/compare.sh` use it to compare servers.
 
 mod channel;
 mod flags;
@@ -10,7 +10,7 @@ mod scenario;
 mod watch;
 mod wire;
 
-use load::{Beside, Report, process, series};
+use load::{BackgroundReport, Report, process, series};
 use scenario::{Scenario, parse};
 use serde_json::json;
 use std::io::Write;
@@ -53,13 +53,13 @@ fn main() -> ExitCode {
         if let Some(path) = &histogram {
             series::store(&report.latency_ns, path)?;
         }
-        Ok(faults(&report))
+        Ok(failures(&report))
     });
-    let faults = outcome.unwrap_or_else(|error| vec![format!("{}: {error}", options.address)]);
-    for fault in &faults {
-        eprintln!("ringd-bench: {fault}");
+    let failures = outcome.unwrap_or_else(|error| vec![format!("{}: {error}", options.address)]);
+    for failure in &failures {
+        eprintln!("ringd-bench: {failure}");
     }
-    if faults.is_empty() {
+    if failures.is_empty() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -73,10 +73,10 @@ fn describe(process: Option<process::Processes>, report: &Report) -> std::io::Re
     let seconds = report.elapsed.as_secs_f64();
     let calls = report.finished + report.refused + report.given_up;
     let share = |part: u64| part as f64 / calls.max(1) as f64;
-    let beside = report
-        .beside
+    let background = report
+        .background
         .iter()
-        .map(|part| (part.name.to_string(), describe_beside(part, seconds)));
+        .map(|part| (part.name.to_string(), describe_background(part, seconds)));
     let mut described = json!({
         "calls": report.measured,
         "seconds": seconds,
@@ -98,17 +98,17 @@ fn describe(process: Option<process::Processes>, report: &Report) -> std::io::Re
         "revision_rose": report.revisions.1 - report.revisions.0,
         "events": report.events,
         "drained_seconds": report.drained.map(|drained| drained.as_secs_f64()),
-        "beside": beside.collect::<serde_json::Map<_, _>>(),
+        "beside": background.collect::<serde_json::Map<_, _>>(),
         "latency": series::distribution(&report.latency_ns),
         "series": report.series.iter().map(series::Second::to_json).collect::<Vec<_>>(),
     });
-    if let Some((name, number)) = report.told {
+    if let Some((name, number)) = report.extra_metric {
         described[name] = json!(number);
     }
     Ok(described)
 }
 
-fn describe_beside(part: &Beside, seconds: f64) -> serde_json::Value {
+fn describe_background(part: &BackgroundReport, seconds: f64) -> serde_json::Value {
     let at = |share: f64| part.latency_ns.value_at_quantile(share) as f64 / 1e3;
     json!({
         "calls": part.measured,
@@ -120,21 +120,21 @@ fn describe_beside(part: &Beside, seconds: f64) -> serde_json::Value {
     })
 }
 
-/// Why the run's numbers do not count.
-fn faults(report: &Report) -> Vec<String> {
-    let mut faults = Vec::new();
+/// The failed checks that invalidate the run's results.
+fn failures(report: &Report) -> Vec<String> {
+    let mut failures = Vec::new();
     if report.failed > 0 {
-        faults.push(format!("{} of {} calls failed", report.failed, report.finished));
+        failures.push(format!("{} of {} calls failed", report.failed, report.finished));
     }
-    let rose = report.revisions.1 - report.revisions.0;
-    if !(0..=report.unknown as i64).contains(&(rose - report.expected as i64)) {
-        faults.push(format!(
-            "the revision rose by {rose}, with {} changes acknowledged",
+    let increase = report.revisions.1 - report.revisions.0;
+    if !(0..=report.unknown as i64).contains(&(increase - report.expected as i64)) {
+        failures.push(format!(
+            "the revision increased by {increase}, but {} writes were acknowledged",
             report.expected
         ));
     }
     if report.measured == 0 && report.given_up == 0 {
-        faults.push("not a single call ended".into());
+        failures.push("no call completed".into());
     }
-    faults
+    failures
 }

@@ -1,8 +1,8 @@
-//! The command line: which scenario, with which knobs.
+//! Parses the command line into a scenario.
 
 use crate::flags::Flags;
-use crate::load::group::Part;
-use crate::load::recipe::{List, Recipe};
+use crate::load::group::GroupSpec;
+use crate::load::template::{List, Template};
 use crate::load::workload::{
     Churn, Compactions, Fill, Flood, Heartbeats, LeaseCycles, Leases, Lists, Mix, Relist, Stm, Workload,
 };
@@ -11,77 +11,76 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub const USAGE: &str = "usage: ringd-bench SCENARIO [FLAG VALUE]...
-scenarios; keys are random unless said, and calls unary:
+scenarios (random keys and unary calls unless stated otherwise):
   fill             puts every key once, in order
-  put, get         of one key
+  put, get         single-key puts or gets
   mixed            puts and gets
   txn-put          Txns that put --txn-ops keys
-  txn-mixed        Txns that put --txn-ops keys, and Txns that get one key, or --limit of them
-  stm              software transactions as etcd's clients make them: --keys-per-txn keys are read, and --txn-wr-percent
-                   of them put if none was changed meanwhile, else all of it again; each counts as one call
-  range            lists of all keys; with --limit parts of them, with --prefix-digits those with a common prefix, with
-                   --paginate 1 page by page at one revision, a whole list counting as one call
-  lease-grant      new leases
-  lease-keepalive  renews --keys leases, granted first, each slot on a stream of its own
-  lease-churn      grants a lease, puts a key with it, revokes it
-  lease-flood      --keys leases of two seconds, each granted and given a key, which counts as one call; then waits
-                   until the server has ended all of them
-  heartbeats       --keys nodes renew their objects in turn, by a Txn on the last revision; made first; with --every S
-                   each of them every S seconds, which is an open loop
-  churn            pods: create, three updates, delete, each by a Txn on the last revision, and gets in between; ten
-                   watches (--watchers) hold all of it with previous values
-  list-storm       churn while four clients (--lists) list all keys again and again
-  apiserver-restart  each connection is an apiserver that has started anew: its --streams resources, equal parts of the
-                   keys, are listed at once, by pages of 500 keys (--limit), and then watched; counts as one call
-  watch, watch-latency, watch-get   have flags of their own: ringd-bench watch --help
-  objects, objects-load, objects-list, objects-get   Kubernetes-sized pods: ringd-bench objects --help
-flags, with etcd's names for them:
+  txn-mixed        Txns that put --txn-ops keys, and Txns that get one key or --limit keys
+  stm              software transactions as in etcd's client: read --keys-per-txn keys, put --txn-wr-percent of them
+                   if none has changed, otherwise retry; each transaction counts as one call
+  range            lists all keys, or --limit keys, or those that differ only in the last --prefix-digits digits;
+                   with --paginate 1 page by page at one revision, where a whole list counts as one call
+  lease-grant      grants new leases
+  lease-keepalive  grants --keys leases, then renews them, with one renewal in flight per stream
+  lease-churn      grants a lease, attaches a key, and revokes the lease
+  lease-flood      grants --keys leases with a TTL of two seconds and attaches a key to each, which counts as one
+                   call; then waits until all have expired
+  heartbeats       creates the objects of --keys nodes, then updates them round-robin with a Txn on mod_revision;
+                   with --every S each node does so every S seconds (open loop)
+  churn            pods: a create, three updates and a delete, each a Txn on mod_revision, with gets in between;
+                   ten watches (--watchers) receive all events with prev_kv
+  list-storm       churn while four clients (--lists) repeatedly list all keys
+  apiserver-restart  each connection is a restarted apiserver: it lists --streams resources (equal shares of the keys)
+                   concurrently, in pages of 500 keys (--limit), then watches them; this counts as one call
+  watch, watch-latency, watch-get   see ringd-bench watch --help
+  objects, objects-load, objects-list, objects-get   Kubernetes-sized pods; see ringd-bench objects --help
+flags, with their defaults and (aliases, such as those of etcd's benchmark tool):
   --address 127.0.0.1:2379   the server (--endpoints)
-  --process PID[,PID...]     the server's process, or its members', for their CPU time and memory
+  --process PID[,PID...]     the server processes whose CPU time and memory are reported
   --connections 16           (--conns)
-  --streams 32               calls in flight on each connection, at most (--clients: on all of them)
-  --threads 1                of the load, for put, get, mixed and Txns; the connections are shared out evenly
-  --rate R                   calls due per second, late or not (an open loop); without it, as many as get answered
-  --total N                  ends after N calls instead of after --seconds, without a warm-up
-  --refusals 0               1 to bear, and count apart, calls of put, get, mixed, Txns and range that the server
-                             refuses because too many wait
-  --deadline S               with --rate: clients wait S seconds for a call, then give it up, and make none while all
-                             streams are taken; both counted apart
-  --seconds 10               measured, after a fifth as long to warm up
-  --seed 1                   of the keys' order
-  --histogram FILE           the latencies in ns, HdrHistogram V2
+  --streams 32               maximum calls in flight per connection (--clients: in total)
+  --threads 1                load threads for put, get, mixed and txn-*; connections are divided evenly
+  --rate R                   calls per second on a fixed schedule (open loop); the default is a closed loop
+  --total N                  stop after N calls instead of after --seconds, with no warm-up
+  --refusals 0               1 to count 'too many requests' errors separately instead of as failures; for put, get,
+                             mixed, txn-* and range
+  --deadline S               with --rate: cancel calls after S seconds, and skip calls while all streams are busy;
+                             both are counted separately from failures
+  --seconds 10               length of the measurement, after a warm-up of a fifth of that
+  --seed 1                   seed for the key order
+  --histogram FILE           write the latencies in ns to FILE, in HdrHistogram V2 format
   --keys 1000000             (--key-space-size, --nodes, --leases)
-  --sequential-keys 0        1 for keys in order
+  --sequential-keys 0        1 to use the keys in order
   --value-bytes 256          (--val-size)
-  --consistency l            of gets and lists: l linearizable, s serializable
-  --read-share 50            of mixed and txn-mixed, in percent (--rw-ratio)
-  --limit 0, --paginate 0, --prefix-digits 0, --stream 0 (1: RangeStream), --keys-only 0, --count-only 0    of lists
+  --consistency l            for gets and lists: l linearizable, s serializable
+  --read-share 50            percentage of reads in mixed and txn-mixed (--rw-ratio: reads per write)
+  --limit 0, --paginate 0, --prefix-digits 0, --stream 0 (1: RangeStream), --keys-only 0, --count-only 0    for lists
   --txn-ops 1, --keys-per-txn 2, --txn-wr-percent 50
-and beside any of them:
-  --watchers N               watches of all keys with previous values; every change has to reach each of them
-  --lists N                  clients that list all keys, as lists are asked for by the flags above
-  --put-rate R               puts of random keys a second
-  --renewal-rate R           renewals of a thousand leases a second, on a connection of their own
-  --compact-interval S       a compaction every S seconds, or as 5m
-  --compact-index-delta 1000 so many revisions behind the newest
-Exits with 1 when a call failed or the revision did not rise by exactly the changes.";
+background load for any scenario:
+  --watchers N               watches on all keys with prev_kv; each must receive every change
+  --lists N                  clients that repeatedly list all keys, using the list flags above
+  --put-rate R               puts of random keys per second
+  --renewal-rate R           renewals per second among 1000 leases, on a separate connection
+  --compact-interval S       compact every S seconds; also accepts a duration such as 5m
+  --compact-index-delta 1000 revisions that each compaction retains
+Exits with 1 if a call failed or the revision did not increase by exactly the acknowledged writes.";
 
-/// Of the renewals beside a load.
+/// The number of leases that background renewals use.
 const RENEWED_LEASES: u64 = 1000;
-/// Of an apiserver's lists.
+/// The page size of an apiserver's lists.
 const APISERVER_PAGE: u64 = 500;
 
 pub struct Scenario {
     pub options: Options,
-    /// By thread. Of each the first is measured; the others go on beside it, on the first thread.
-    pub threads: Vec<Vec<Part>>,
+    /// The groups of each thread. The first of each is measured; the others are background load, on the first thread.
+    pub threads: Vec<Vec<GroupSpec>>,
     pub histogram: Option<PathBuf>,
 }
 
-/// What the arguments ask for.
 pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, String> {
-    let name = arguments.next().ok_or("the scenario is missing")?;
-    let mut flags = usual(&name).read(arguments)?;
+    let name = arguments.next().ok_or("missing scenario")?;
+    let mut flags = defaults(&name).read(arguments)?;
     let measured = Duration::from_secs_f64(flags.seconds);
     let until = match name.as_str() {
         "fill" | "lease-flood" => {
@@ -95,39 +94,39 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
         },
     };
     if name == "lease-flood" && flags.watchers > 0 {
-        return Err("lease-flood: no watchers beside it, since what they get comes after its end".into());
+        return Err("lease-flood does not support --watchers: its expiry events arrive after the run".into());
     }
     let points = ["put", "get", "mixed", "txn-put", "txn-mixed"];
-    let bears = points.contains(&name.as_str()) || name == "range" && !flags.paginate;
-    if (flags.refusals || flags.deadline.is_some()) && !bears {
+    let has_independent_calls = points.contains(&name.as_str()) || name == "range" && !flags.paginate;
+    if (flags.refusals || flags.deadline.is_some()) && !has_independent_calls {
         return Err(format!(
-            "--refusals, --deadline: what comes next of {name} depends on each call's answer"
+            "{name} does not support --refusals or --deadline: its calls depend on earlier responses"
         ));
     }
     if flags.deadline.is_some() && flags.rate.is_none() {
-        return Err("--deadline: calls are due at a --rate, and given up so long after".into());
+        return Err("--deadline requires --rate".into());
     }
     if flags.threads > 1 && (!points.contains(&name.as_str()) || flags.total.is_some() || flags.watchers > 0) {
         let named = points.join(", ");
-        return Err(format!("--threads: for {named}, without --total and --watchers"));
+        return Err(format!("--threads is only supported for {named}, without --total or --watchers"));
     }
     if name == "heartbeats" && flags.every > 0.0 {
         flags.rate = Some(flags.keys as f64 / flags.every);
     }
     let part = |_| {
-        Ok(vec![Part {
+        Ok(vec![GroupSpec {
             name: "",
             workload: workload(&name, &flags)?,
             connections: flags.connections / flags.threads,
             streams: flags.streams,
             rate: flags.rate.map(|rate| rate / flags.threads as f64),
             total: flags.total,
-            bears_refusals: flags.refusals,
+            tolerates_refusals: flags.refusals,
             deadline: flags.deadline.map(Duration::from_secs_f64),
         }])
     };
     let mut threads = (0..flags.threads).map(part).collect::<Result<Vec<_>, String>>()?;
-    threads[0].extend(beside(&flags));
+    threads[0].extend(background(&flags));
     Ok(Scenario {
         options: Options {
             address: flags.address,
@@ -141,8 +140,8 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
     })
 }
 
-/// What a scenario does without flags.
-fn usual(name: &str) -> Flags {
+/// A scenario's default flags.
+fn defaults(name: &str) -> Flags {
     let mut flags = Flags::default();
     match name {
         "churn" => flags.watchers = 10,
@@ -159,27 +158,27 @@ fn usual(name: &str) -> Flags {
 fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
     let (keys, value_bytes) = (flags.keys, flags.value_bytes);
     let slots = flags.connections * flags.streams;
-    let mix = |recipes: Vec<Recipe>, operations: usize| -> Box<dyn Workload> {
+    let mix = |templates: Vec<Template>, operations: usize| -> Box<dyn Workload> {
         Box::new(Mix {
-            second_share: if recipes.len() > 1 { flags.read_share } else { 0 },
-            recipes,
+            second_share: if templates.len() > 1 { flags.read_share } else { 0 },
+            templates,
             keys: keys - (operations as u64 - 1),
             next: flags.sequential.then_some(0),
         })
     };
-    let get = || Recipe::get(flags.list.serializable, value_bytes);
-    let txn_put = || Recipe::txn_put(flags.txn_ops, value_bytes);
+    let get = || Template::get(flags.list.serializable, value_bytes);
+    let txn_put = || Template::txn_put(flags.txn_ops, value_bytes);
     Ok(match name {
         "fill" => Box::new(Fill {
-            recipes: vec![Recipe::put(value_bytes)],
+            templates: vec![Template::put(value_bytes)],
             keys,
             next: 0,
         }),
-        "put" => mix(vec![Recipe::put(value_bytes)], 1),
+        "put" => mix(vec![Template::put(value_bytes)], 1),
         "get" => mix(vec![get()], 1),
-        "mixed" => mix(vec![Recipe::put(value_bytes), get()], 1),
+        "mixed" => mix(vec![Template::put(value_bytes), get()], 1),
         "txn-put" => mix(vec![txn_put()], flags.txn_ops),
-        "txn-mixed" => mix(vec![txn_put(), Recipe::txn_get(flags.list.limit)], flags.txn_ops),
+        "txn-mixed" => mix(vec![txn_put(), Template::txn_get(flags.list.limit)], flags.txn_ops),
         "stm" => {
             flags.check_stm()?;
             let (per_txn, write_percent) = (flags.keys_per_txn, flags.write_percent);
@@ -197,48 +196,48 @@ fn workload(name: &str, flags: &Flags) -> Result<Box<dyn Workload>, String> {
             let resources = flags.streams as u64;
             if !keys.is_multiple_of(resources) {
                 return Err(format!(
-                    "apiserver-restart: {resources} resources can't share {keys} keys evenly"
+                    "apiserver-restart: {keys} keys can't be divided evenly among {resources} resources"
                 ));
             }
             Box::new(Relist::new(flags.connections, flags.streams, keys, flags.list, true))
         }
-        _ => return Err(format!("there is no scenario {name:?}")),
+        _ => return Err(format!("unknown scenario {name:?}")),
     })
 }
 
-/// One list after the other.
+/// The workload of unpaginated lists.
 fn lists(flags: &Flags) -> Result<Lists, String> {
     let part = match flags.prefix_digits {
         0 => flags.list.limit,
         digits => 10_u64.pow(digits),
     };
     if part > flags.keys {
-        return Err(format!("{part} keys are asked for, and there are {}", flags.keys));
+        return Err(format!("a list of {part} keys exceeds --keys {}", flags.keys));
     }
     let rows = if part == 0 { flags.keys } else { part };
     let list = List {
-        ends: flags.prefix_digits > 0,
+        has_end: flags.prefix_digits > 0,
         ..flags.list
     };
     Ok(Lists {
-        recipes: vec![Recipe::list(list, rows)],
+        templates: vec![Template::list(list, rows)],
         keys: flags.keys,
         part,
     })
 }
 
-/// What goes on beside the load.
-fn beside(flags: &Flags) -> Vec<Part> {
+/// The background load.
+fn background(flags: &Flags) -> Vec<GroupSpec> {
     let mut parts = Vec::new();
     let mut add = |name, workload: Box<dyn Workload>, connections, streams, rate| {
-        parts.push(Part {
+        parts.push(GroupSpec {
             name,
             workload,
             connections,
             streams,
             rate,
             total: None,
-            bears_refusals: false,
+            tolerates_refusals: false,
             deadline: None,
         });
     };
@@ -248,7 +247,7 @@ fn beside(flags: &Flags) -> Vec<Part> {
     }
     if flags.put_rate > 0.0 {
         let puts = Mix {
-            recipes: vec![Recipe::put(flags.value_bytes)],
+            templates: vec![Template::put(flags.value_bytes)],
             keys: flags.keys,
             second_share: 0,
             next: None,

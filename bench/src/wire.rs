@@ -1,8 +1,8 @@
-//! One HTTP/2 connection as seen by the clients of this package: a socket, frames in and out, the decoder of header
-//! blocks, and the connection's window for what is received. What frames mean is the clients' own.
+//! The HTTP/2 framing shared by this package's clients: the socket, its buffers, the HPACK decoder and the connection's
+//! receive window. The clients interpret the frames.
 //!
-//! Windows are large and given back as they are used, so that no server ever waits for this client. An error ends the
-//! run: a connection is not used after one.
+//! Windows are large and replenished as they are used, so flow control never blocks the server. Any error aborts the
+//! run, so a connection is not used after one.
 
 use crate::channel::Channel;
 use ringd::http::HeaderList;
@@ -11,32 +11,32 @@ use ringd::http::hpack::Decoder;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-/// Bytes of a gRPC message's prefix: not compressed, then the length.
+/// The length of a gRPC message prefix: the compression flag and the message length.
 pub const PREFIX_LENGTH: usize = 5;
-/// The window a connection starts with, RFC 9113 §6.9.2.
+/// The initial flow-control window, RFC 9113 §6.9.2.
 pub const INITIAL_WINDOW: u32 = 65_535;
-/// The table of header fields that a connection starts with, RFC 7541 §4.2.
+/// The initial size of the HPACK dynamic table, RFC 7541 §4.2.
 pub const TABLE_BYTES: usize = 4096;
-/// Stream numbers end at 2^31; a run that gets near is stopped.
+/// Stream IDs end at 2^31; a run that gets close is aborted.
 pub const LAST_STREAM: u32 = 0x7fff_fff0;
-/// What all streams may receive before the next WINDOW_UPDATE is due.
+/// The connection's receive window.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const LIST_BYTES: usize = 16 << 10;
 
 pub struct Wire {
     channel: Channel,
     input: Input,
-    /// What waits to be sent; frames are appended.
+    /// The send buffer; callers append frames to it.
     pub output: Vec<u8>,
     written: usize,
     decoder: Decoder,
     /// The header list decoded last.
     pub list: HeaderList,
-    /// Bytes of DATA that were not given back to the connection's window yet.
+    /// DATA bytes received since the last connection-level WINDOW_UPDATE.
     received: u32,
 }
 
-/// Bytes that came, cut into frames.
+/// The receive buffer, which yields frames.
 #[derive(Default)]
 pub struct Input {
     bytes: Box<[u8]>,
@@ -45,20 +45,20 @@ pub struct Input {
 }
 
 impl Input {
-    /// The next frame that is whole.
+    /// The next complete frame.
     #[inline]
     pub fn next(&mut self) -> Option<(FrameHeader, &[u8])> {
         let rest = &self.bytes[self.start..self.end];
-        let (header, behind) = rest.split_first_chunk::<HEADER_LENGTH>()?;
+        let (header, after) = rest.split_first_chunk::<HEADER_LENGTH>()?;
         let header = FrameHeader::parse(header);
-        let payload = behind.get(..header.length)?;
+        let payload = after.get(..header.length)?;
         self.start += HEADER_LENGTH + header.length;
         Some((header, payload))
     }
 }
 
 impl Wire {
-    /// Connects, and queues preface, settings and a large window. The socket blocks.
+    /// Connects in blocking mode, and queues the preface, SETTINGS and a WINDOW_UPDATE.
     pub fn connect(address: SocketAddr, input_bytes: usize, stream_window: u32) -> io::Result<Wire> {
         let mut wire = Wire {
             channel: Channel::connect(address)?,
@@ -100,7 +100,7 @@ impl Wire {
         header.write(&mut self.output);
     }
 
-    /// Gives bytes back to the window of a stream, or of the connection (0).
+    /// Queues a WINDOW_UPDATE for a stream, or for the connection (0).
     pub fn grant(&mut self, stream: u32, bytes: u32) {
         self.frame(kind::WINDOW_UPDATE, 0, stream, 4);
         self.output.extend_from_slice(&bytes.to_be_bytes());
@@ -116,12 +116,10 @@ impl Wire {
         }
     }
 
-    /// Answers the server's settings.
     pub fn acknowledge_settings(&mut self) {
         self.frame(kind::SETTINGS, flag::ACK, 0, 0);
     }
 
-    /// Answers a PING.
     pub fn answer_ping(&mut self, payload: &[u8]) {
         self.frame(kind::PING, flag::ACK, 0, payload.len());
         self.output.extend_from_slice(payload);
@@ -133,7 +131,7 @@ impl Wire {
         Ok(())
     }
 
-    /// The header list decoded last, to be shown.
+    /// The last decoded header list, formatted for error messages.
     pub fn fields(&self) -> String {
         let fields = self.list.iter();
         fields
@@ -141,12 +139,12 @@ impl Wire {
             .collect()
     }
 
-    /// Whether bytes wait for the socket to take them.
+    /// Whether any output is unsent.
     pub fn has_output(&self) -> bool {
         self.written < self.output.len()
     }
 
-    /// Writes what the socket takes.
+    /// Writes until the output is sent or the socket would block.
     pub fn flush(&mut self) -> io::Result<()> {
         while self.has_output() {
             match self.channel.write(&self.output[self.written..]) {
@@ -161,7 +159,7 @@ impl Wire {
         Ok(())
     }
 
-    /// Reads once. The input goes back with `put_back` when its frames are handled; `None` if nothing came.
+    /// Reads once; `None` if there was no data. Return the input with `put_back` after handling its frames.
     pub fn read(&mut self) -> io::Result<Option<Input>> {
         let Input { bytes, end, .. } = &mut self.input;
         loop {
@@ -181,7 +179,7 @@ impl Wire {
         }
     }
 
-    /// Keeps the part of a frame that is not whole for the next `read`.
+    /// Keeps any incomplete frame for the next `read`.
     pub fn put_back(&mut self, mut input: Input) {
         input.bytes.copy_within(input.start..input.end, 0);
         input.end -= input.start;
@@ -190,14 +188,14 @@ impl Wire {
     }
 }
 
-/// Appends what a gRPC message of `length` bytes begins with.
+/// Appends the prefix of a gRPC message of `length` bytes.
 #[inline]
 pub fn write_prefix(out: &mut Vec<u8>, length: usize) {
     out.push(0);
     out.extend_from_slice(&(length as u32).to_be_bytes());
 }
 
-/// The length of the message behind a prefix.
+/// The message length in a gRPC prefix.
 #[inline]
 pub fn message_length(prefix: &[u8; PREFIX_LENGTH]) -> usize {
     u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize

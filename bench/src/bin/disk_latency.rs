@@ -1,9 +1,9 @@
-//! Latency of durable writes by each way the log core knows, one in flight, into a preallocated and zeroed file.
+//! Latency of durable writes with each WAL write method, one in flight, into a preallocated and zeroed file.
 //!
 //! `disk_latency DIRECTORY [WRITES] [BYTES] [CPU]`: prints microseconds at p50, p90 and p99, and the CPU time that this
 //! process (kernel workers included) spent per write. Methods are interleaved in rounds, because machines drift.
 //!
-//! The last row is a server that does nothing but receive, write and send, as seen by a client on `CPU`.
+//! The last row is a minimal server that only receives, writes and replies, as seen by a client on `CPU`.
 
 use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, FileId, OpenMode, Operation, Outcome};
@@ -21,7 +21,7 @@ const ROUNDS: usize = 4;
 const FILE_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy)]
-enum Way {
+enum WritePath {
     ThisThread,
     Reactor(Writer),
     Socket,
@@ -29,7 +29,7 @@ enum Way {
 
 struct Method {
     name: &'static str,
-    way: Way,
+    write_path: WritePath,
     samples: Vec<Duration>,
     cpu: Duration,
 }
@@ -47,35 +47,35 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(cpu) => CpuSet::of(&[cpu.parse()?]),
         None => CpuSet::of_this_thread()?,
     };
-    let method = |name, way| Method {
+    let method = |name, write_path| Method {
         name,
-        way,
+        write_path,
         samples: Vec::new(),
         cpu: Duration::ZERO,
     };
     let mut methods = [
-        method("pwritev2(RWF_DSYNC), calling thread", Way::ThisThread),
-        method("threads: pwritev2(RWF_DSYNC)", Way::Reactor(Writer::Threads)),
-        method("ring: write RWF_DSYNC", Way::Reactor(Writer::Ring(WriteMethod::Dsync))),
+        method("pwritev2(RWF_DSYNC), calling thread", WritePath::ThisThread),
+        method("threads: pwritev2(RWF_DSYNC)", WritePath::Reactor(Writer::Threads)),
+        method("ring: write RWF_DSYNC", WritePath::Reactor(Writer::Ring(WriteMethod::Dsync))),
         method(
             "ring: write, linked fdatasync",
-            Way::Reactor(Writer::Ring(WriteMethod::LinkedSync)),
+            WritePath::Reactor(Writer::Ring(WriteMethod::LinkedSync)),
         ),
         method(
             "ring, durable writes on a thread",
-            Way::Reactor(Writer::Ring(WriteMethod::Thread)),
+            WritePath::Reactor(Writer::Ring(WriteMethod::Thread)),
         ),
-        method("calling thread, asked over a socket", Way::Socket),
+        method("calling thread, requested over a socket", WritePath::Socket),
     ];
     for _ in 0..ROUNDS {
         for method in &mut methods {
             let path = directory.join("disk_latency.tmp");
             let cpu = cpu_time();
             let (writes, samples) = (writes / ROUNDS, &mut method.samples);
-            match method.way {
-                Way::ThisThread => samples.extend(timed(writes, blocking_writer(&path, bytes)?)?),
-                Way::Reactor(writer) => through_reactor(writer, &path, writes, bytes, samples)?,
-                Way::Socket => samples.extend(over_a_socket(writes, &client_cpus, blocking_writer(&path, bytes)?)?),
+            match method.write_path {
+                WritePath::ThisThread => samples.extend(timed(writes, blocking_writer(&path, bytes)?)?),
+                WritePath::Reactor(writer) => through_reactor(writer, &path, writes, bytes, samples)?,
+                WritePath::Socket => samples.extend(over_a_socket(writes, &client_cpus, blocking_writer(&path, bytes)?)?),
             }
             method.cpu += cpu_time().saturating_sub(cpu);
             std::fs::remove_file(&path)?;
@@ -161,7 +161,7 @@ fn prepare(disk: &mut dyn Disk, file: FileId) -> Result<(), Box<dyn std::error::
     Ok(())
 }
 
-/// Makes the durable write of a number. No thread is woken but the calling one, by the disk.
+/// Returns a function that performs the n-th durable write on the calling thread, waking no other thread.
 fn blocking_writer(
     path: &std::path::Path,
     bytes: usize,
@@ -188,7 +188,7 @@ fn blocking_writer(
     })
 }
 
-/// How long each of `count` calls takes.
+/// The latency of each of `count` calls.
 fn timed(count: usize, mut call: impl FnMut(usize) -> io::Result<()>) -> io::Result<Vec<Duration>> {
     let time = |number| {
         let began = Instant::now();
@@ -197,7 +197,7 @@ fn timed(count: usize, mut call: impl FnMut(usize) -> io::Result<()>) -> io::Res
     (0..count).map(time).collect()
 }
 
-/// How long a client waits for each write that it asks for by one byte over loopback.
+/// The latency of each write as seen by a client that requests it with one byte over loopback.
 fn over_a_socket(
     writes: usize,
     client_cpus: &CpuSet,
@@ -208,7 +208,7 @@ fn over_a_socket(
     std::thread::scope(|scope| {
         // Closed before the scope waits for the client, so that a failure ends both.
         let (mut server, _) = listener.accept()?;
-        let asking = scope.spawn(move || {
+        let client_thread = scope.spawn(move || {
             client_cpus.pin_this_thread();
             timed(writes, |_| {
                 client.write_all(&[0])?;
@@ -220,6 +220,6 @@ fn over_a_socket(
             write(number)?;
             server.write_all(&[0])?;
         }
-        asking.join().map_err(|_| io::Error::other("the client panicked"))?
+        client_thread.join().map_err(|_| io::Error::other("the client panicked"))?
     })
 }

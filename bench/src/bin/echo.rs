@@ -1,8 +1,8 @@
-//! A gRPC server on one serve core that answers every message with itself: what connections cost, without a database.
+//! A gRPC echo server on one serve core, to measure the cost of connection handling without a database.
 //!
 //! `echo ADDRESS [CPU]`; load it with h2load and a framed message, for example
 //! `h2load -n 500000 -c 16 -m 32 -d message -H 'content-type: application/grpc' -H 'te: trailers' http://ADDRESS/e/E`.
-//! Each second with work prints requests, CPU time per request and requests per send.
+//! Every second with traffic, it prints the request count, CPU time per request and requests per send.
 
 use bytes::Bytes;
 use ringd::grpc::{Config, Request, Status};
@@ -78,12 +78,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         listeners: std::sync::Arc::new([]),
     };
     let name = "serve-0".to_string();
-    let options_of_core = CoreOptions {
+    let core_options = CoreOptions {
         name,
         cpus,
         ..CoreOptions::default()
     };
-    let core = ServeCore::start(options_of_core, move || async move {
+    let core = ServeCore::start(core_options, move || async move {
         let core = Connections::new(Echo(core_counters), options);
         let received = run_blocking(move || passed.recv()).await;
         if let Ok(accepted) = received {

@@ -1,4 +1,4 @@
-//! The floor under `ringd-bench objects`: a server that only receives, writes and sends the same bytes.
+//! A baseline for `ringd-bench objects`: a server that only receives, writes and sends the same bytes.
 //!
 //! It receives fixed-size requests on 3 connections with 64 in flight each, straight into aligned buffers, and
 //! group-commits them to a preallocated file with `O_DIRECT | O_DSYNC`. A second thread acknowledges each batch and

@@ -1,7 +1,7 @@
-//! Round trip between a serve core and the log core through mailboxes, both asleep in between.
+//! Mailbox round-trip latency between a serve core and the log core, with both sleeping between messages.
 //!
-//! `wake_latency [ROUNDS] [DISTANCE]`: pins the two to the first CPU and the one `DISTANCE` behind it, and prints
-//! microseconds at p50, p90 and p99 and the CPU time per round trip.
+//! `wake_latency [ROUNDS] [DISTANCE]`: pins them to the first CPU and the CPU `DISTANCE` after it, and prints p50, p90
+//! and p99 in microseconds and the CPU time per round trip.
 
 use ringd::reactor::Doorbell;
 use ringd::reactor::disk::DiskOptions;
@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let log_cpu = CpuSet::of(&[cpus[distance % cpus.len()]]);
     let (log_bell, serve_bell) = (Doorbell::new("log")?, Doorbell::new("serve")?);
     let (mut requests, mut at_log) = mailbox::<u64, 2>([1024, 1024], &log_bell, &serve_bell);
-    let (mut answers, mut at_serve) = mailbox::<u64, 2>([1024, 1024], &serve_bell, &log_bell);
+    let (mut replies, mut at_serve) = mailbox::<u64, 2>([1024, 1024], &serve_bell, &log_bell);
     let log = std::thread::spawn(move || {
         log_cpu.pin_this_thread();
         let Ok(mut reactor) = LogReactor::new(Writer::default(), DiskOptions::default(), &log_bell) else {
@@ -27,9 +27,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         };
         while !at_log.is_closed() {
             while let Some(number) = at_log.pop() {
-                let _ = answers.push(1, number);
+                let _ = replies.push(1, number);
             }
-            answers.ring();
+            replies.ring();
             reactor.wait(None, || at_log.is_closed() || !at_log.is_empty());
         }
     });

@@ -1,12 +1,11 @@
-//! The client's half of one HTTP/2 connection that carries nothing but gRPC calls: unary ones, one-way streams of
-//! replies, and long streams on which each message has one answer.
+//! The client side of an HTTP/2 connection for gRPC calls: unary, server-streaming, and long-lived bidirectional
+//! streams with one response per request.
 //!
-//! Obeys the server's windows and settings, and answers its pings. Allocates while it is set up and not per call, large
-//! messages aside. What no gRPC server of ours sends (padding, CONTINUATION, pushes) ends the run with an error that
-//! names it.
+//! It obeys the server's windows and settings, and acknowledges pings. It does not allocate per call, except for large
+//! messages. Frames that the benchmarked servers never send (padding, CONTINUATION, push) abort the run with an error.
 
 use super::fields::Fields;
-use super::recipe::{Accept, Call, Recipe};
+use super::template::{Expected, Call, Template};
 use super::reply::Reply;
 use crate::wire::{INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, Wire, message_length, write_prefix};
 use ringd::http::ErrorCode;
@@ -18,39 +17,39 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const INPUT_BYTES: usize = 256 << 10;
-/// What a reply may have.
+/// The maximum window, which also limits the size of a response.
 const STREAM_WINDOW: u32 = 0x7fff_ffff;
-/// The longest DATA frame every server takes, §6.5.2.
+/// The largest DATA frame that every server accepts, RFC 9113 §6.5.2.
 const FRAME_BYTES: usize = 16_384;
-/// How etcd refuses what would wait too long.
+/// etcd's error when it is overloaded.
 pub const TOO_MANY: &[u8] = b"etcdserver: too many requests";
-const COMPLAINTS_SHOWN: usize = 3;
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const FAILURES_PRINTED_MAX: usize = 3;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A place for one call at a time. A long stream keeps its place.
+/// Holds one in-flight call. A long-lived stream keeps its slot between calls.
 #[derive(Clone, Default)]
 struct Slot {
-    /// 0 while there is none.
+    /// The stream ID, or 0 if there is no stream.
     stream: u32,
     call: Call,
     began: Option<Instant>,
     streaming: bool,
-    accept: Option<Accept>,
-    /// Bytes of DATA that arrived, and what they said first.
+    accept: Option<Expected>,
+    /// DATA bytes received; `reply` is parsed from the first of them.
     bytes: u64,
     reply: Reply,
-    /// The start of an answer while not enough of it has come to be read.
+    /// The start of a response, buffered until there is enough to parse.
     head: Vec<u8>,
-    /// Bytes of the answer on a long stream, its prefix included.
+    /// The length of the response, including its prefix.
     length: u64,
-    /// Bytes the server takes on the stream.
+    /// The stream's send window.
     window: i64,
-    /// The rest of a message too large for one frame.
+    /// The unsent part of a message that is too large for one frame.
     rest: Vec<u8>,
 }
 
 impl Slot {
-    /// Takes a part of an answer, and reads it once its start is there: all of it, or as much as a frame holds.
+    /// Handles a chunk of a response, and parses the response once all of it, or a full frame, has arrived.
     #[inline]
     fn begin_reply(&mut self, payload: &[u8]) {
         if self.bytes > 0 && self.head.is_empty() {
@@ -76,15 +75,15 @@ impl Slot {
     }
 }
 
-/// How a call ended.
+/// The result of a call.
 pub struct Finished {
     pub slot: usize,
     pub call: Call,
     pub began: Instant,
     pub ended: Instant,
-    /// grpc-status was 0, and the reply said what it has to.
-    pub good: bool,
-    /// The server said that it has too much to do and did nothing: a call to be made again.
+    /// grpc-status was 0, and the response passed the template's check.
+    pub ok: bool,
+    /// The server rejected the call with "too many requests", without executing it.
     pub refused: bool,
     pub reply: Reply,
     pub bytes: u64,
@@ -92,30 +91,30 @@ pub struct Finished {
 
 pub struct Connection {
     pub wire: Wire,
-    /// Trailers that said OK and only read the decoder's table; forgotten when the table is written.
-    known_good: Vec<u8>,
+    /// A cached block of OK trailers that only references the HPACK table; cleared when the table may change.
+    known_ok: Vec<u8>,
     fields: Fields,
     started: bool,
-    settled: bool,
+    settings_received: bool,
     send_window: i64,
     stream_window: i64,
     streams_max: usize,
     table_bytes: u32,
     next_stream: u32,
     slots: Vec<Slot>,
-    /// The slot of each stream that lives, at its number's place.
-    places: Vec<Option<usize>>,
+    /// The slot of each open stream, indexed by stream ID / 2 modulo the length.
+    slot_by_stream: Vec<Option<usize>>,
     free: Vec<usize>,
     in_flight: usize,
-    /// The trailers read last were a refusal.
+    /// Whether the last trailers were "too many requests".
     refused: bool,
 }
 
-/// The token that all calls of this process show.
+/// The auth token sent with all calls of this process.
 static TOKEN: OnceLock<String> = OnceLock::new();
 
-/// From now on calls show this token; the first one counts.
-pub fn show_token(token: &str) {
+/// Sets the auth token. Only the first call has an effect.
+pub fn set_token(token: &str) {
     TOKEN.get_or_init(|| token.to_string());
 }
 
@@ -124,29 +123,29 @@ fn token() -> Option<&'static str> {
 }
 
 impl Connection {
-    /// Connects, and waits for the server's settings. `methods` is how many recipes its calls may have.
+    /// Connects and waits for the server's SETTINGS. `methods` is the number of templates that its calls use.
     pub fn open(address: SocketAddr, methods: usize, streams: usize) -> io::Result<Self> {
         let wire = Wire::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
-        wire.socket().set_read_timeout(Some(HANDSHAKE))?;
+        wire.socket().set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let mut connection = Self {
             wire,
-            known_good: Vec::with_capacity(64),
+            known_ok: Vec::with_capacity(64),
             fields: Fields::new(address.to_string(), token(), methods, TABLE_BYTES as u32),
             started: false,
-            settled: false,
+            settings_received: false,
             send_window: INITIAL_WINDOW.into(),
             stream_window: INITIAL_WINDOW.into(),
             streams_max: streams,
             table_bytes: TABLE_BYTES as u32,
             next_stream: 1,
             slots: vec![Slot::default(); streams],
-            places: vec![None; (2 * streams).next_power_of_two()],
+            slot_by_stream: vec![None; (2 * streams).next_power_of_two()],
             free: (0..streams).rev().collect(),
             in_flight: 0,
             refused: false,
         };
         connection.wire.flush()?;
-        while !connection.settled {
+        while !connection.settings_received {
             connection.receive(&mut |_| ())?;
             connection.wire.flush()?;
         }
@@ -157,15 +156,15 @@ impl Connection {
         Ok(connection)
     }
 
-    /// The slot that the next call gets, if it may start now, by the streams and the windows.
-    pub fn free_slot(&self, recipe_bytes_max: usize) -> Option<usize> {
+    /// The slot for the next call, if the stream limit and the send windows allow one now.
+    pub fn free_slot(&self, message_bytes_max: usize) -> Option<usize> {
         let slot = *self.free.last()?;
-        self.has_room(slot, recipe_bytes_max).then_some(slot)
+        self.can_start(slot, message_bytes_max).then_some(slot)
     }
 
     /// Whether a call may start in a free slot now.
-    pub fn has_room(&self, slot: usize, recipe_bytes_max: usize) -> bool {
-        let needs = (recipe_bytes_max + PREFIX_LENGTH).min(FRAME_BYTES) as i64;
+    pub fn can_start(&self, slot: usize, message_bytes_max: usize) -> bool {
+        let needs = (message_bytes_max + PREFIX_LENGTH).min(FRAME_BYTES) as i64;
         let window = if self.slots[slot].stream == 0 {
             self.stream_window
         } else {
@@ -174,22 +173,23 @@ impl Connection {
         self.in_flight < self.streams_max && self.send_window >= needs && window >= needs
     }
 
-    /// Queues a call in `slot`, which is free and has room; its stream. Its latency counts from `began`.
+    /// Queues a call in `slot`, for which `can_start` must hold, and returns its stream ID. Latency counts from
+    /// `began`.
     #[inline]
-    pub fn start(&mut self, slot: usize, recipe: &Recipe, call: Call, stamp: u64, began: Instant) -> u32 {
-        // The slot that was freed last, nearly always.
-        let place = self.free.iter().rposition(|free| *free == slot);
-        self.free.remove(place.expect("the slot is free"));
-        if self.slots[slot].stream != 0 && !recipe.streaming {
+    pub fn start(&mut self, slot: usize, template: &Template, call: Call, stamp: u64, began: Instant) -> u32 {
+        // Almost always the most recently freed slot.
+        let position = self.free.iter().rposition(|free| *free == slot);
+        self.free.remove(position.expect("the slot is free"));
+        if self.slots[slot].stream != 0 && !template.streaming {
             self.cancel(slot);
         }
         let fresh = self.slots[slot].stream == 0;
         if fresh {
-            self.take_number(slot);
+            self.assign_stream_id(slot);
             let output = &mut self.wire.output;
             let start = output.len();
             output.resize(start + HEADER_LENGTH, 0);
-            self.fields.write(output, call.recipe, recipe.path);
+            self.fields.write(output, call.template, template.path);
             let header = FrameHeader {
                 length: output.len() - start - HEADER_LENGTH,
                 kind: kind::HEADERS,
@@ -198,108 +198,108 @@ impl Connection {
             };
             output[start..start + HEADER_LENGTH].copy_from_slice(&header.bytes());
         }
-        let place = &mut self.slots[slot];
-        (place.call, place.began, place.bytes) = (call, Some(began), 0);
-        (place.reply, place.length) = (Reply::default(), 0);
-        place.head.clear();
-        (place.streaming, place.accept) = (recipe.streaming, Some(recipe.accept));
+        let state = &mut self.slots[slot];
+        (state.call, state.began, state.bytes) = (call, Some(began), 0);
+        (state.reply, state.length) = (Reply::default(), 0);
+        state.head.clear();
+        (state.streaming, state.accept) = (template.streaming, Some(template.accept));
         self.started = true;
         self.in_flight += 1;
-        let length = PREFIX_LENGTH + recipe.length();
+        let length = PREFIX_LENGTH + template.length();
         if length > FRAME_BYTES {
-            write_message(&mut place.rest, recipe, &call, stamp);
+            write_message(&mut state.rest, template, &call, stamp);
             self.send_rest(slot);
             return self.slots[slot].stream;
         }
-        let flags = if recipe.streaming { 0 } else { flag::END_STREAM };
-        self.wire.frame(kind::DATA, flags, place.stream, length);
-        write_message(&mut self.wire.output, recipe, &call, stamp);
-        place.window -= length as i64;
+        let flags = if template.streaming { 0 } else { flag::END_STREAM };
+        self.wire.frame(kind::DATA, flags, state.stream, length);
+        write_message(&mut self.wire.output, template, &call, stamp);
+        state.window -= length as i64;
         self.send_window -= length as i64;
-        place.stream
+        state.stream
     }
 
-    /// Gives the slot's next call a stream. Numbers whose place a long stream has are left out.
+    /// Assigns a stream ID to the slot, skipping IDs that collide with an open stream in `slot_by_stream`.
     #[inline]
-    fn take_number(&mut self, slot: usize) {
-        let count = self.places.len();
-        let place_of = |stream: u32| stream as usize / 2 % count;
-        while let Some(living) = self.places[place_of(self.next_stream)]
-            && self.slots[living].stream != 0
-            && place_of(self.slots[living].stream) == place_of(self.next_stream)
+    fn assign_stream_id(&mut self, slot: usize) {
+        let count = self.slot_by_stream.len();
+        let bucket_of = |stream: u32| stream as usize / 2 % count;
+        while let Some(occupant) = self.slot_by_stream[bucket_of(self.next_stream)]
+            && self.slots[occupant].stream != 0
+            && bucket_of(self.slots[occupant].stream) == bucket_of(self.next_stream)
         {
             self.next_stream += 2;
         }
-        self.places[place_of(self.next_stream)] = Some(slot);
+        self.slot_by_stream[bucket_of(self.next_stream)] = Some(slot);
         self.slots[slot].stream = self.next_stream;
         self.slots[slot].window = self.stream_window;
         self.next_stream += 2;
     }
 
-    /// The slot of a stream that lives.
+    /// The slot of an open stream.
     #[inline]
     fn slot_of(&self, stream: u32) -> Option<usize> {
-        let slot = self.places[stream as usize / 2 % self.places.len()]?;
+        let slot = self.slot_by_stream[stream as usize / 2 % self.slot_by_stream.len()]?;
         (self.slots[slot].stream == stream).then_some(slot)
     }
 
-    /// Gives a call up that is on its way: its client waits no longer. Whether it was still the one on this stream.
-    pub fn give_up(&mut self, slot: usize, stream: u32) -> bool {
-        let place = &mut self.slots[slot];
-        if place.stream != stream || place.began.take().is_none() {
+    /// Cancels a call that has timed out. Returns `false` if it has already completed.
+    pub fn time_out(&mut self, slot: usize, stream: u32) -> bool {
+        let state = &mut self.slots[slot];
+        if state.stream != stream || state.began.take().is_none() {
             return false;
         }
-        place.rest.clear();
+        state.rest.clear();
         self.reset(slot);
         self.free.push(slot);
         self.in_flight -= 1;
         true
     }
 
-    /// Gives a long stream up that has no call on its way.
+    /// Cancels an idle long-lived stream.
     fn cancel(&mut self, slot: usize) {
-        let place = &mut self.slots[slot];
-        assert!(place.streaming && place.began.is_none());
+        let state = &mut self.slots[slot];
+        assert!(state.streaming && state.began.is_none());
         self.reset(slot);
     }
 
     fn reset(&mut self, slot: usize) {
-        let place = &mut self.slots[slot];
-        self.wire.frame(kind::RST_STREAM, 0, place.stream, 4);
+        let state = &mut self.slots[slot];
+        self.wire.frame(kind::RST_STREAM, 0, state.stream, 4);
         self.wire.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
-        place.stream = 0;
+        state.stream = 0;
     }
 
-    /// Sends as much of a large message as the windows take.
+    /// Sends as much of a large message as the windows allow.
     fn send_rest(&mut self, slot: usize) {
-        let place = &mut self.slots[slot];
-        let mut rest = &place.rest[..];
+        let state = &mut self.slots[slot];
+        let mut rest = &state.rest[..];
         while !rest.is_empty() {
             let length = rest
                 .len()
                 .min(FRAME_BYTES)
-                .min(self.send_window.min(place.window).max(0) as usize);
+                .min(self.send_window.min(state.window).max(0) as usize);
             if length == 0 {
                 break;
             }
-            let (part, behind) = rest.split_at(length);
-            let last = behind.is_empty() && !place.streaming;
+            let (part, remaining) = rest.split_at(length);
+            let last = remaining.is_empty() && !state.streaming;
             let flags = if last { flag::END_STREAM } else { 0 };
-            self.wire.frame(kind::DATA, flags, place.stream, length);
+            self.wire.frame(kind::DATA, flags, state.stream, length);
             self.wire.output.extend_from_slice(part);
-            place.window -= length as i64;
+            state.window -= length as i64;
             self.send_window -= length as i64;
-            rest = behind;
+            rest = remaining;
         }
-        let sent = place.rest.len() - rest.len();
-        place.rest.drain(..sent);
+        let sent = state.rest.len() - rest.len();
+        state.rest.drain(..sent);
     }
 
-    /// Reads once and tells `done` of every call that ended.
+    /// Reads once and calls `done` for every completed call.
     pub fn receive(&mut self, done: &mut impl FnMut(Finished)) -> io::Result<()> {
         let Some(mut input) = self.wire.read()? else {
-            // While the connection is opened the socket blocks, and this is its time that ran out.
-            return match self.settled {
+            // During the handshake the socket is blocking, so no data means that the read timed out.
+            return match self.settings_received {
                 true => Ok(()),
                 false => Err(io::Error::new(ErrorKind::TimedOut, "the server sent no settings")),
             };
@@ -325,9 +325,9 @@ impl Connection {
                 Ok(())
             }
             kind::HEADERS if header.flags & !flag::END_STREAM == flag::END_HEADERS => {
-                let good = self.headers(payload, header.has(flag::END_STREAM))?;
+                let ok = self.headers(payload, header.has(flag::END_STREAM))?;
                 if header.has(flag::END_STREAM) {
-                    self.finish(header.stream, good, now, done)?;
+                    self.finish(header.stream, ok, now, done)?;
                 }
                 Ok(())
             }
@@ -340,11 +340,11 @@ impl Connection {
             kind::WINDOW_UPDATE => self.window_update(header.stream, i64::from(number(payload)? & 0x7fff_ffff)),
             kind::SETTINGS | kind::PING => Ok(()),
             kind::GOAWAY => Err(io::Error::other(format!(
-                "the server says goodbye: {}",
+                "the server sent GOAWAY: {}",
                 payload.escape_ascii()
             ))),
             _ => Err(io::Error::other(format!(
-                "a frame this client does not know: {header:?}"
+                "unsupported HTTP/2 frame: {header:?}"
             ))),
         }
     }
@@ -370,83 +370,83 @@ impl Connection {
         let Some(slot) = self.slot_of(stream) else {
             return;
         };
-        let place = &mut self.slots[slot];
-        place.begin_reply(payload);
-        place.bytes += payload.len() as u64;
-        if place.streaming && place.began.is_some() && place.length > 0 && place.bytes >= place.length {
+        let state = &mut self.slots[slot];
+        state.begin_reply(payload);
+        state.bytes += payload.len() as u64;
+        if state.streaming && state.began.is_some() && state.length > 0 && state.bytes >= state.length {
             self.end(slot, true, now, done);
         }
     }
 
-    /// Takes note of a header block; of trailers, returns whether they say OK.
+    /// Handles a header block. For trailers, returns whether the status is OK.
     #[inline]
     fn headers(&mut self, block: &[u8], trailers: bool) -> io::Result<bool> {
         let reads_only = block.iter().all(|byte| (0x81..0xff).contains(byte));
-        if reads_only && (!trailers || block == self.known_good) {
+        if reads_only && (!trailers || block == self.known_ok) {
             return Ok(true);
         }
-        self.known_good.clear();
+        self.known_ok.clear();
         self.wire.decode(block)?;
-        let good = self.wire.list.get("grpc-status") == Some(b"0");
-        if trailers && reads_only && good {
-            self.known_good.extend_from_slice(block);
+        let ok = self.wire.list.get("grpc-status") == Some(b"0");
+        if trailers && reads_only && ok {
+            self.known_ok.extend_from_slice(block);
         }
-        if trailers && !good {
+        if trailers && !ok {
             self.refused = self.wire.list.get("grpc-message") == Some(TOO_MANY);
             if !self.refused {
-                self.complain();
+                self.print_failure();
             }
         }
-        Ok(good)
+        Ok(ok)
     }
 
-    /// Shows the first trailers of a run that say something else than OK.
-    fn complain(&self) {
-        static COMPLAINTS: AtomicUsize = AtomicUsize::new(0);
-        if COMPLAINTS.fetch_add(1, Ordering::Relaxed) < COMPLAINTS_SHOWN {
+    /// Prints the trailers of the first few failed calls.
+    fn print_failure(&self) {
+        static PRINTED: AtomicUsize = AtomicUsize::new(0);
+        if PRINTED.fetch_add(1, Ordering::Relaxed) < FAILURES_PRINTED_MAX {
             eprintln!("ringd-bench: a call failed:{}", self.wire.fields());
         }
     }
 
     #[inline]
-    fn finish(&mut self, stream: u32, good: bool, now: Instant, done: &mut impl FnMut(Finished)) -> io::Result<()> {
+    fn finish(&mut self, stream: u32, ok: bool, now: Instant, done: &mut impl FnMut(Finished)) -> io::Result<()> {
         let Some(slot) = self.slot_of(stream) else {
             // RST_STREAM(NO_ERROR) may follow a whole reply.
             return Ok(());
         };
         if self.slots[slot].streaming {
-            return Err(io::Error::other("the server ended a stream that was to go on"));
+            return Err(io::Error::other("the server unexpectedly closed a long-lived stream"));
         }
         self.slots[slot].stream = 0;
         self.slots[slot].rest.clear();
-        self.end(slot, good, now, done);
+        self.end(slot, ok, now, done);
         if self.next_stream > LAST_STREAM {
-            return Err(io::Error::other("out of stream numbers: make the run shorter"));
+            return Err(io::Error::other("out of HTTP/2 stream IDs; use a shorter run or more connections"));
         }
         Ok(())
     }
 
-    /// The call in `slot` has its answer.
+    /// Completes the call in `slot`.
     #[inline]
-    fn end(&mut self, slot: usize, good: bool, now: Instant, done: &mut impl FnMut(Finished)) {
-        let place = &mut self.slots[slot];
-        let Some(began) = place.began.take() else { return };
-        let accepted = match place.accept {
-            Some(Accept::Bytes(least)) => place.bytes >= u64::from(least),
-            Some(Accept::Succeeded) => place.reply.second == 1,
-            Some(Accept::Decided) => place.bytes > 0,
-            Some(Accept::Alive) => place.reply.third > 0,
+    fn end(&mut self, slot: usize, ok: bool, now: Instant, done: &mut impl FnMut(Finished)) {
+        let state = &mut self.slots[slot];
+        let Some(began) = state.began.take() else { return };
+        let accepted = match state.accept {
+            Some(Expected::Bytes(least)) => state.bytes >= u64::from(least),
+            Some(Expected::Succeeded) => state.reply.second == 1,
+            Some(Expected::Decided) => state.bytes > 0,
+            Some(Expected::Alive) => state.reply.third > 0,
             None => false,
         };
         let finished = Finished {
             slot,
-            call: place.call,
+            call: state.call,
             began,
             ended: now,
-            good: good && accepted,
+            ok: ok && accepted,
             refused: std::mem::take(&mut self.refused),
-            reply: place.reply,
-            bytes: place.bytes,
+            reply: state.reply,
+            bytes: state.bytes,
         };
         self.free.push(slot);
         self.in_flight -= 1;
@@ -465,10 +465,10 @@ impl Connection {
         }
         if self.started && self.table_bytes < TABLE_BYTES as u32 {
             return Err(io::Error::other(
-                "the server shrank the header table while calls were on their way",
+                "the server shrank the HPACK table after calls had started",
             ));
         }
-        self.settled = true;
+        self.settings_received = true;
         self.wire.acknowledge_settings();
         Ok(())
     }
@@ -477,15 +477,15 @@ impl Connection {
 fn number(bytes: &[u8]) -> io::Result<u32> {
     let bytes = bytes
         .first_chunk()
-        .ok_or_else(|| io::Error::other("a frame of four bytes is shorter"))?;
+        .ok_or_else(|| io::Error::other("truncated frame: expected a 4-byte field"))?;
     Ok(u32::from_be_bytes(*bytes))
 }
 
 /// Appends a gRPC message.
 #[inline]
-fn write_message(out: &mut Vec<u8>, recipe: &Recipe, call: &Call, stamp: u64) {
-    write_prefix(out, recipe.length());
-    recipe.write(out, call, stamp);
+fn write_message(out: &mut Vec<u8>, template: &Template, call: &Call, stamp: u64) {
+    write_prefix(out, template.length());
+    template.write(out, call, stamp);
 }
 
 #[cfg(test)]
@@ -495,7 +495,7 @@ mod tests {
     use ringd::proto::etcdserverpb::{ResponseHeader, TxnResponse};
 
     #[test]
-    fn an_answer_in_pieces_is_read_once_it_is_there() {
+    fn fragmented_response_is_parsed_when_complete() {
         let response = TxnResponse {
             header: Some(ResponseHeader {
                 revision: 77,

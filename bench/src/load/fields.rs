@@ -1,19 +1,19 @@
-//! The header blocks of calls, HPACK by hand (RFC 7541 §6).
+//! A minimal HPACK encoder for request headers (RFC 7541 §6).
 //!
-//! The first call of a method on a connection puts its fields into the server's dynamic table, as real clients do, and
-//! every later call names them by index: six bytes, or seven with a token. A server that announces a smaller table than
-//! the usual gets literals each time.
+//! The first call of a method on a connection adds its fields to the server's dynamic table, as real clients do. Later
+//! calls refer to them by index, which takes six bytes, or seven with a token. A server that announces a table smaller
+//! than the default gets literals every time.
 
-/// The dynamic table that HTTP/2 starts with; our few fields fit it well.
+/// The default size of the dynamic table, which easily holds these few fields.
 const TABLE_BYTES: u32 = 4096;
 /// Index of the newest entry of the dynamic table.
 const NEWEST: usize = 62;
-/// The entry of the first call's :path, between them since it comes before fields without a colon.
+/// The entry of the first call's :path. It precedes the regular fields because pseudo-headers must come first.
 const FIRST_PATH: usize = 1;
 
 pub struct Fields {
     authority: String,
-    /// The fields without a colon, which all methods share: the names' places in the static table, or the names.
+    /// The regular fields shared by all methods: static table index (or 0), literal name (or empty), and value.
     shared: Vec<(u8, &'static str, String)>,
     indexed: bool,
     /// Entries in the table.
@@ -25,7 +25,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// For a server that announced a table of `table_bytes`, in the name of who has `token`.
+    /// For a server that announced a table of `table_bytes`. `token` is the auth token, if any.
     pub fn new(authority: String, token: Option<&str>, paths: usize, table_bytes: u32) -> Self {
         let mut shared = vec![
             (31, "", "application/grpc".to_string()),
@@ -42,17 +42,17 @@ impl Fields {
         }
     }
 
-    /// Appends the block of a call of `path`, the one numbered `which`.
+    /// Appends the header block for a call to `path`, whose index is `which`.
     #[inline]
     pub fn write(&mut self, out: &mut Vec<u8>, which: usize, path: &str) {
         if self.entries[which].is_some() {
             out.extend_from_slice(&self.blocks[which]);
         } else {
-            self.introduce(out, which, path);
+            self.write_literals(out, which, path);
         }
     }
 
-    fn introduce(&mut self, out: &mut Vec<u8>, which: usize, path: &str) {
+    fn write_literals(&mut self, out: &mut Vec<u8>, which: usize, path: &str) {
         let first = self.inserted == 0;
         out.extend_from_slice(&[0x83, 0x86]);
         if first {
@@ -62,8 +62,8 @@ impl Fields {
         push_name(out, 4, self.indexed);
         push_string(out, path);
         if first {
-            for (place, name, value) in &self.shared {
-                push_name(out, *place, self.indexed);
+            for (static_index, name, value) in &self.shared {
+                push_name(out, *static_index, self.indexed);
                 if !name.is_empty() {
                     push_string(out, name);
                 }
@@ -75,7 +75,7 @@ impl Fields {
         }
         self.entries[which] = Some(if first { FIRST_PATH } else { self.inserted });
         self.inserted += if first { self.shared.len() + 2 } else { 1 };
-        // :authority, then those behind the first :path.
+        // :authority, then the entries after the first :path.
         let shared = [0]
             .into_iter()
             .chain(FIRST_PATH + 1..FIRST_PATH + 1 + self.shared.len());
@@ -91,14 +91,14 @@ impl Fields {
     }
 }
 
-/// The byte that names an entry of a table of `inserted` entries.
+/// Encodes a reference to `entry` in a table of `inserted` entries.
 fn index(inserted: usize, entry: usize) -> u8 {
     let index = NEWEST + (inserted - 1 - entry);
     assert!(index < 127, "an index of one byte");
     0x80 | index as u8
 }
 
-/// A literal's first byte or bytes: `name` is an entry of the static table, 0 for a name that follows.
+/// Appends the start of a literal field. `name` is a static table index, or 0 if a literal name follows.
 fn push_name(block: &mut Vec<u8>, name: u8, index: bool) {
     match (index, name) {
         (true, _) => block.push(0x40 | name),
@@ -120,7 +120,7 @@ mod tests {
     use ringd::http::hpack::Decoder;
 
     #[test]
-    fn blocks_decode_to_what_was_asked() {
+    fn header_blocks_round_trip() {
         for (table, token) in [(4096, None), (0, None), (4096, Some("abc.1")), (0, Some("abc.1"))] {
             let mut fields = Fields::new("127.0.0.1:2379".into(), token, 3, table);
             let mut decoder = Decoder::new(table as usize);

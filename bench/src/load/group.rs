@@ -1,11 +1,11 @@
-//! A group of connections with one workload, its arrivals and its counts: the load that is measured is one, and each
-//! thing that goes on beside it.
+//! A group of connections that share a workload, a schedule and counters. The measured load is one group, and each
+//! background load is another.
 
 use super::connection::{Connection, Finished};
-use super::ready::Ready;
-use super::recipe::{Call, Recipe};
+use super::ready::Poller;
+use super::template::{Call, Template};
 use super::series;
-use super::workload::{Counts, Turn, Workload};
+use super::workload::{CountsAs, FreeSlot, Workload};
 use hdrhistogram::Histogram;
 use std::collections::VecDeque;
 use std::io;
@@ -14,51 +14,51 @@ use std::ops::AddAssign;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// What a group is made of.
-pub struct Part {
+/// The configuration of a group.
+pub struct GroupSpec {
     pub name: &'static str,
     pub workload: Box<dyn Workload>,
     pub connections: usize,
-    /// Calls in flight on each connection, at most.
+    /// The maximum number of calls in flight per connection.
     pub streams: usize,
     /// Calls due per second; closed loop if None.
     pub rate: Option<f64>,
-    /// Calls after which it has none any more.
+    /// The number of calls after which the group stops.
     pub total: Option<u64>,
-    /// Whether refused calls are counted apart and no failure. The workload does not hear of them.
-    pub bears_refusals: bool,
-    /// How long a call's client waits from when it was due; of an open loop alone. Calls given up are counted apart,
-    /// and the workload does not hear of them.
+    /// Whether "too many requests" errors are counted separately instead of as failures. The workload is not notified.
+    pub tolerates_refusals: bool,
+    /// The timeout of a call, from when it was due; open loop only. Timeouts are counted separately, and the workload
+    /// is not notified.
     pub deadline: Option<Duration>,
 }
 
-/// Of the whole run.
+/// Counters for the whole run.
 #[derive(Clone, Copy, Default)]
-pub struct Tally {
+pub struct Counters {
     pub started: u64,
-    pub good: u64,
+    pub ok: u64,
     pub failed: u64,
-    /// Calls that the server refused for having too much to do, and the load is to bear.
+    /// Tolerated "too many requests" errors.
     pub refused: u64,
-    /// Calls on their way that their clients gave up, and those that were never made.
-    pub given_up: u64,
-    pub never_made: u64,
-    /// What counts as calls.
+    /// Calls that timed out in flight; `skipped` ones were never sent.
+    pub timed_out: u64,
+    pub skipped: u64,
+    /// Completed operations; one may consist of several calls.
     pub measured: u64,
     pub bytes: u64,
-    /// By how much the store's revision has to have risen, and how many keys were changed.
+    /// The expected increase of the store's revision, and the number of key changes.
     pub expected: u64,
     pub changes: u64,
 }
 
-impl AddAssign for Tally {
-    fn add_assign(&mut self, other: Tally) {
+impl AddAssign for Counters {
+    fn add_assign(&mut self, other: Counters) {
         self.started += other.started;
-        self.good += other.good;
+        self.ok += other.ok;
         self.failed += other.failed;
         self.refused += other.refused;
-        self.given_up += other.given_up;
-        self.never_made += other.never_made;
+        self.timed_out += other.timed_out;
+        self.skipped += other.skipped;
         self.measured += other.measured;
         self.bytes += other.bytes;
         self.expected += other.expected;
@@ -69,112 +69,110 @@ impl AddAssign for Tally {
 pub struct Group {
     pub name: &'static str,
     pub connections: Vec<Connection>,
-    /// Calls in flight on each of them, at most.
+    /// The maximum number of calls in flight per connection.
     streams: usize,
     pub ledger: Ledger,
-    /// Connections that may take calls, or have something to send.
+    /// Connections that may have free slots or unsent output.
     touched: Vec<usize>,
-    pace: Pace,
+    schedule: Schedule,
     message_bytes_max: usize,
     random: u64,
     total: u64,
-    /// New calls that the workload began; not those it goes on with.
+    /// New calls started by the workload, excluding follow-ups.
     begun: u64,
-    /// The workload has no call, and waits for none.
+    /// The workload has no more calls, and none is in flight.
     pub exhausted: bool,
 }
 
-/// What is called, and what came of it.
+/// A group's workload and its results.
 pub struct Ledger {
     pub workload: Box<dyn Workload>,
-    recipes: Vec<Recipe>,
-    /// Calls of the workload that are due, for want of room not started.
+    templates: Vec<Template>,
+    /// Follow-up calls that are waiting to start.
     pending: VecDeque<(usize, Call)>,
-    bears_refusals: bool,
-    pub counts: Tally,
+    tolerates_refusals: bool,
+    pub counts: Counters,
     pub latency_ns: Histogram<u64>,
-    /// The newest revision that an answer named.
+    /// The highest revision seen in a response.
     pub newest: i64,
 }
 
 /// When calls are due.
-struct Pace {
-    /// Between two calls of an open loop.
+struct Schedule {
+    /// The time between calls of an open loop.
     interval: Option<Duration>,
     due: Instant,
-    /// No calls are due from then on.
+    /// No calls are due after this time.
     end: Option<Instant>,
-    /// The connection that is asked first for room.
+    /// The connection to try first for the next call.
     turn: usize,
-    /// How long clients wait for their calls, and those on their way, in order: when, connection, slot and stream.
+    /// The call timeout. `awaited` has the started calls in order: expiry, connection, slot and stream.
     deadline: Option<Duration>,
     awaited: VecDeque<(Instant, usize, usize, u32)>,
-    /// No call can start before something comes.
+    /// No call can start until a socket event or a timeout occurs.
     blocked: bool,
 }
 
 impl Ledger {
-    /// Counts a call in `slot` of the group that has ended. Returns how long it took, or the whole that it ended, if
-    /// that counts as a call.
+    /// Records a completed call. Returns the latency of the operation that it completes, if any.
     #[inline]
     fn ended(&mut self, slot: usize, call: &Finished) -> Option<Duration> {
-        if !call.good {
-            let refused = call.refused && self.bears_refusals;
+        if !call.ok {
+            let refused = call.refused && self.tolerates_refusals;
             self.counts.refused += u64::from(refused);
             self.counts.failed += u64::from(!refused);
             return None;
         }
-        self.counts.good += 1;
+        self.counts.ok += 1;
         self.counts.bytes += call.bytes;
         self.newest = self.newest.max(call.reply.revision);
-        let recipe = &self.recipes[call.call.recipe];
-        if recipe.has_changed(&call.reply) {
-            self.counts.expected += recipe.revisions;
-            self.counts.changes += recipe.changes;
+        let template = &self.templates[call.call.template];
+        if template.has_changed(&call.reply) {
+            self.counts.expected += template.revisions;
+            self.counts.changes += template.changes;
         }
         let counts = self.workload.done(slot, &call.call, &call.reply);
-        self.gather();
+        self.collect_follow_ups();
         let began = match counts {
-            Counts::Part => return None,
-            Counts::Call => call.began,
-            Counts::Since(began) => began,
+            CountsAs::Step => return None,
+            CountsAs::Call => call.began,
+            CountsAs::Since(began) => began,
         };
         self.counts.measured += 1;
         Some(call.ended.saturating_duration_since(began))
     }
 
-    /// Takes the calls that the workload goes on with.
+    /// Collects the workload's follow-up calls.
     #[inline]
-    fn gather(&mut self) {
-        while let Some(next) = self.workload.at_once() {
+    fn collect_follow_ups(&mut self) {
+        while let Some(next) = self.workload.next_follow_up() {
             self.pending.push_back(next);
         }
     }
 }
 
 impl Group {
-    /// Connects.
-    pub fn open(part: Part, address: SocketAddr, seed: u64) -> io::Result<Self> {
-        let recipes = part.workload.recipes().to_vec();
+    pub fn open(part: GroupSpec, address: SocketAddr, seed: u64) -> io::Result<Self> {
+        let templates = part.workload.templates().to_vec();
         let connections = (0..part.connections)
-            .map(|_| Connection::open(address, recipes.len(), part.streams))
+            .map(|_| Connection::open(address, templates.len(), part.streams))
             .collect::<io::Result<Vec<_>>>()?;
         Ok(Self {
             name: part.name,
             touched: (0..connections.len()).collect(),
             connections,
             streams: part.streams,
-            message_bytes_max: recipes.iter().map(Recipe::length).max().unwrap_or_default(),
+            message_bytes_max: templates.iter().map(Template::length).max().unwrap_or_default(),
             ledger: Ledger {
                 workload: part.workload,
-                recipes,
+                templates,
                 pending: VecDeque::new(),
-                bears_refusals: part.bears_refusals,
-                counts: Tally::default(),
+                tolerates_refusals: part.tolerates_refusals,
+                counts: Counters::default(),
                 latency_ns: series::histogram()?,
                 newest: 0,
             },
-            pace: Pace {
+            schedule: Schedule {
                 interval: part.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)),
                 due: Instant::now(),
                 end: None,
@@ -192,75 +190,76 @@ impl Group {
 
     pub fn in_flight(&self) -> u64 {
         let counts = &self.ledger.counts;
-        counts.started - counts.good - counts.failed - counts.refused - counts.given_up
+        counts.started - counts.ok - counts.failed - counts.refused - counts.timed_out
     }
 
     /// Whether calls are due at a rate.
     pub fn is_open_loop(&self) -> bool {
-        self.pace.interval.is_some()
+        self.schedule.interval.is_some()
     }
 
-    /// Makes no more calls, but for those of an open loop that are due already.
+    /// Stops new calls, except those of an open loop that are already due.
     pub fn end(&mut self, now: Instant) {
-        self.pace.end = Some(now);
+        self.schedule.end = Some(now);
     }
 
-    /// Whether it has ended, and all of its calls have.
+    /// Whether the group was stopped and all of its calls have completed.
     pub fn has_ended(&self) -> bool {
-        let Some(end) = self.pace.end else { return false };
-        let may_start = self.is_call_due(end) && !self.pace.blocked;
+        let Some(end) = self.schedule.end else { return false };
+        let may_start = self.is_call_due(end) && !self.schedule.blocked;
         let has_more = self.is_open_loop() && (may_start || !self.ledger.pending.is_empty());
         self.in_flight() == 0 && !has_more
     }
 
-    /// Of an open loop: whether a call is due that was not made.
+    /// Whether an open loop has a due call that has not been sent.
     fn is_call_due(&self, now: Instant) -> bool {
-        self.begun < self.total && self.pace.due <= self.pace.end.map_or(now, |end| end.min(now))
+        self.begun < self.total && self.schedule.due <= self.schedule.end.map_or(now, |end| end.min(now))
     }
 
-    /// Makes none of the calls that are due any more, and counts them as if they had been answered now.
-    pub fn give_up(&mut self, now: Instant) {
+    /// Drops all overdue calls, and records their latency as if they had completed now.
+    pub fn drop_overdue(&mut self, now: Instant) {
         while self.is_open_loop() && self.is_call_due(now) {
-            let waited = now.saturating_duration_since(self.pace.due);
+            let waited = now.saturating_duration_since(self.schedule.due);
             self.ledger.latency_ns.saturating_record(waited.as_nanos() as u64);
-            self.pace.due += self.pace.interval.unwrap_or_default();
+            self.schedule.due += self.schedule.interval.unwrap_or_default();
         }
     }
 
-    /// Everything was prepared; an open loop's first call is due after its first interval.
+    /// Starts the schedule after preparation. An open loop's first call is due after one interval.
     pub fn begin(&mut self, now: Instant) {
-        self.pace.due = now + self.pace.interval.unwrap_or_default();
+        self.schedule.due = now + self.schedule.interval.unwrap_or_default();
         self.touched = (0..self.connections.len()).collect();
     }
 
-    /// When it has something to do though nothing comes; None if only what comes can bring that about.
+    /// When the next call or timeout is due; `None` if only a socket event can create work.
     pub fn next_due(&self) -> Option<Instant> {
-        let due = (self.pace.interval.is_some() && !self.pace.blocked).then_some(self.pace.due);
-        let late = self.pace.awaited.front().map(|(at, ..)| *at);
+        let due = (self.schedule.interval.is_some() && !self.schedule.blocked).then_some(self.schedule.due);
+        let late = self.schedule.awaited.front().map(|(at, ..)| *at);
         due.into_iter().chain(late).min()
     }
 
-    /// Gives up the calls whose clients wait no longer.
+    /// Cancels the calls that have timed out.
     pub fn expire(&mut self, now: Instant) {
-        while let Some(&(at, which, slot, stream)) = self.pace.awaited.front()
+        while let Some(&(at, which, slot, stream)) = self.schedule.awaited.front()
             && at <= now
         {
-            self.pace.awaited.pop_front();
-            if self.connections[which].give_up(slot, stream) {
-                self.ledger.counts.given_up += 1;
+            self.schedule.awaited.pop_front();
+            if self.connections[which].time_out(slot, stream) {
+                self.ledger.counts.timed_out += 1;
                 self.touch(which);
             }
         }
     }
 
-    /// Notes that a connection was heard of or has room.
+    /// Records that a connection had an event or has a free slot.
     pub fn touch(&mut self, which: usize) {
-        self.pace.blocked = false;
+        self.schedule.blocked = false;
         self.touched.push(which);
     }
 
-    /// Sends what is queued. `full` says of each connection, numbered from `first` on, whether `ready` tells of room.
-    pub fn flush(&mut self, first: usize, full: &mut [bool], ready: &Ready) -> io::Result<()> {
+    /// Sends queued output. `full` records, by epoll token, whether a socket is polled for writability; this group's
+    /// tokens begin at `first`.
+    pub fn flush(&mut self, first: usize, full: &mut [bool], ready: &Poller) -> io::Result<()> {
         self.touched.sort_unstable();
         self.touched.dedup();
         for which in self.touched.drain(..) {
@@ -274,14 +273,15 @@ impl Group {
         Ok(())
     }
 
-    /// Starts what may start now. `began` says whether everything is prepared, `newest` is the newest revision known.
+    /// Starts all calls that can start now. `began` is whether preparation is complete; `newest` is the latest
+    /// revision.
     pub fn start_calls(&mut self, began: bool, newest: i64, now: Instant) {
-        let is_over = self.pace.end.is_some() && !self.is_open_loop();
+        let is_over = self.schedule.end.is_some() && !self.is_open_loop();
         if is_over || !began && self.ledger.workload.is_prepared() {
             return;
         }
         self.start_pending(now);
-        if self.pace.interval.is_some() && began {
+        if self.schedule.interval.is_some() && began {
             self.start_due(newest, now);
         } else {
             self.start_free(newest, now);
@@ -290,7 +290,7 @@ impl Group {
         self.exhausted &= self.in_flight() == 0 && self.ledger.pending.is_empty();
     }
 
-    /// Of a closed loop: on each connection that was heard of as many as there is room for.
+    /// Closed loop: fills the free slots of each touched connection.
     fn start_free(&mut self, newest: i64, now: Instant) {
         self.exhausted = false;
         for at in 0..self.touched.len() {
@@ -304,34 +304,33 @@ impl Group {
         }
     }
 
-    /// Of an open loop: on the next connection with room, in turn; what finds none stays due.
+    /// Open loop: starts due calls round-robin on connections with a free slot. The others remain due.
     fn start_due(&mut self, newest: i64, now: Instant) {
         self.exhausted = self.begun == self.total;
-        self.pace.blocked = self.exhausted;
-        while self.is_call_due(now) && !self.pace.blocked {
-            let (count, turn) = (self.connections.len(), self.pace.turn);
+        self.schedule.blocked = self.exhausted;
+        while self.is_call_due(now) && !self.schedule.blocked {
+            let (count, turn) = (self.connections.len(), self.schedule.turn);
             let started = (turn..turn + count).map(|which| which % count).find(|&which| {
                 let slot = self.connections[which].free_slot(self.message_bytes_max);
-                slot.is_some_and(|slot| self.start_new(which, slot, newest, self.pace.due))
+                slot.is_some_and(|slot| self.start_new(which, slot, newest, self.schedule.due))
             });
             let Some(which) = started else {
-                self.pace.blocked = true;
-                self.leave_out(now);
+                self.schedule.blocked = true;
+                self.skip_due(now);
                 break;
             };
-            self.pace.turn = (which + 1) % count;
-            self.pace.due += self.pace.interval.unwrap_or_default();
-            self.pace.blocked = self.begun == self.total;
+            self.schedule.turn = (which + 1) % count;
+            self.schedule.due += self.schedule.interval.unwrap_or_default();
+            self.schedule.blocked = self.begun == self.total;
             self.touched.push(which);
         }
     }
 
-    /// Clients that give calls up do not keep others for later, either: what is due while all streams are taken is not
-    /// made.
-    fn leave_out(&mut self, now: Instant) {
-        while self.pace.deadline.is_some() && self.is_call_due(now) {
-            self.ledger.counts.never_made += 1;
-            self.pace.due += self.pace.interval.unwrap_or_default();
+    /// With a deadline, calls that become due while all streams are busy are skipped instead of queued.
+    fn skip_due(&mut self, now: Instant) {
+        while self.schedule.deadline.is_some() && self.is_call_due(now) {
+            self.ledger.counts.skipped += 1;
+            self.schedule.due += self.schedule.interval.unwrap_or_default();
         }
     }
 
@@ -341,7 +340,7 @@ impl Group {
         if self.begun == self.total {
             return false;
         }
-        let turn = Turn {
+        let turn = FreeSlot {
             slot: which * self.streams + slot,
             random: self.next_random(),
             due,
@@ -350,21 +349,21 @@ impl Group {
         let Some(call) = self.ledger.workload.next(turn) else {
             return false;
         };
-        self.ledger.gather();
+        self.ledger.collect_follow_ups();
         self.begun += 1;
         self.start(which, slot, call, due);
         true
     }
 
-    /// Starts the calls that the workload goes on with, as far as there is room.
+    /// Starts the follow-up calls whose slots can send.
     fn start_pending(&mut self, now: Instant) {
         for _ in 0..self.ledger.pending.len() {
             let Some((slot, call)) = self.ledger.pending.pop_front() else {
                 return;
             };
-            let (which, place) = (slot / self.streams, slot % self.streams);
-            if self.connections[which].has_room(place, self.message_bytes_max) {
-                self.start(which, place, call, now);
+            let (which, local_slot) = (slot / self.streams, slot % self.streams);
+            if self.connections[which].can_start(local_slot, self.message_bytes_max) {
+                self.start(which, local_slot, call, now);
                 self.touched.push(which);
             } else {
                 self.ledger.pending.push_back((slot, call));
@@ -375,9 +374,9 @@ impl Group {
     #[inline]
     fn start(&mut self, which: usize, slot: usize, call: Call, began: Instant) {
         self.ledger.counts.started += 1;
-        let stream = self.connections[which].start(slot, &self.ledger.recipes[call.recipe], call, self.random, began);
-        if let Some(deadline) = self.pace.deadline {
-            self.pace.awaited.push_back((began + deadline, which, slot, stream));
+        let stream = self.connections[which].start(slot, &self.ledger.templates[call.template], call, self.random, began);
+        if let Some(deadline) = self.schedule.deadline {
+            self.schedule.awaited.push_back((began + deadline, which, slot, stream));
         }
     }
 
@@ -391,7 +390,8 @@ impl Group {
         mixed ^ (mixed >> 31)
     }
 
-    /// Reads once from a connection. `latency` hears of each call that counts; without it none is recorded.
+    /// Reads once from a connection. `latency` is called for each completed operation; if `None`, no latency is
+    /// recorded.
     pub fn receive(&mut self, which: usize, mut latency: Option<impl FnMut(u64)>) -> io::Result<()> {
         let (ledger, first_slot) = (&mut self.ledger, which * self.streams);
         self.connections[which].receive(&mut |call: Finished| {

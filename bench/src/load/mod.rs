@@ -1,29 +1,29 @@
-//! The load: many connections on one thread, or on each of several, calls from workloads.
+//! The load generator: many connections per thread, with calls supplied by workloads.
 //!
-//! Closed loop: a call that ends is followed by the next on the same connection, and latency counts from the moment a
-//! call is made. Open loop: calls are due at a fixed rate, whatever the server does, and latency counts from the moment
-//! a call was due, so that a server that stalls is charged for every call that had to wait (no coordinated omission);
-//! also for those that wait when the measured time ends, which are all made and awaited, for as long again at most.
+//! In a closed loop, each completed call is followed by the next on the same connection, and latency counts from when a
+//! call is sent. In an open loop, calls are due at a fixed rate, and latency counts from when a call was due, so a
+//! stalled server is charged for every call that had to wait (no coordinated omission). Calls that are overdue when the
+//! measurement ends are still sent, for at most the length of the measurement.
 //!
-//! The measured time of a closed loop begins and ends with the end of a call, so that a few long ones give a true rate.
+//! A closed-loop measurement begins and ends at a call's completion, so that the rate is accurate with few long calls.
 
 pub mod connection;
 pub mod fields;
 pub mod group;
 pub mod process;
 pub mod ready;
-pub mod recipe;
+pub mod template;
 mod reply;
 pub mod series;
 mod watchers;
 pub mod workload;
 
 use connection::Connection;
-use group::{Group, Part, Tally};
+use group::{Group, GroupSpec, Counters};
 use hdrhistogram::Histogram;
 use process::cpu_time;
-use ready::Ready;
-use recipe::Recipe;
+use ready::Poller;
+use template::Template;
 use series::{Second, Series};
 use std::io;
 use std::net::SocketAddr;
@@ -31,19 +31,19 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 use watchers::Watchers;
 
-/// A server that answers nothing for so long has failed.
-const SILENCE: Duration = Duration::from_secs(30);
-/// The slowest call the histogram tells from others.
+/// A server that does not respond for this long has failed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The highest latency that the histogram can distinguish.
 const LATENCY_NS_MAX: u64 = 600_000_000_000;
-/// Between two looks at what a server does by itself after a run.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often the revision is polled while leases expire after a run.
+const REVISION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// When a run ends.
 #[derive(Clone, Copy, Debug)]
 pub enum Until {
-    /// After this long, of which the first part is not measured.
+    /// After a warm-up and a measurement of these lengths.
     Elapsed { warm_up: Duration, measured: Duration },
-    /// When the workload has no more calls and all have ended.
+    /// When the workload has no more calls and all have completed.
     Exhausted,
 }
 
@@ -54,11 +54,11 @@ pub struct Options {
     pub seed: u64,
     /// The server's process.
     pub process: Option<process::Processes>,
-    /// Watches of all keys, held meanwhile.
+    /// The number of background watches on all keys.
     pub watchers: usize,
 }
 
-/// What a run showed. Times are of the measured part; `finished`, `failed` and `expected` count the whole run.
+/// The results of a run. Times cover the measurement; `finished`, `failed` and `expected` cover the whole run.
 pub struct Report {
     pub measured: u64,
     /// Bytes of the replies.
@@ -70,38 +70,37 @@ pub struct Report {
     pub client_cpu: Duration,
     pub finished: u64,
     pub failed: u64,
-    /// Calls of the whole run that the server refused, if those are borne, and that their clients gave up.
+    /// Tolerated "too many requests" errors in the whole run; `given_up` counts timed-out and skipped calls.
     pub refused: u64,
     pub given_up: u64,
-    /// The store's revision before and after, and by how much it has to have risen.
+    /// The store's revision before and after the run; `expected` is its expected increase.
     pub revisions: (i64, i64),
     pub expected: u64,
-    /// Calls on their way that were given up: what they were to change may have been changed.
+    /// Calls that timed out in flight, whose writes may or may not have been applied.
     pub unknown: u64,
-    /// What else the workload tells.
-    pub told: Option<(&'static str, u64)>,
-    /// What went on beside it.
-    pub beside: Vec<Beside>,
-    /// Events that watches got.
+    /// An additional field from the workload.
+    pub extra_metric: Option<(&'static str, u64)>,
+    pub background: Vec<BackgroundReport>,
+    /// Events received by the background watches.
     pub events: u64,
-    /// How long the server went on by itself after the run.
+    /// How long lease expiry continued after the run.
     pub drained: Option<Duration>,
 }
 
-/// What went on beside a load, in the measured part.
-pub struct Beside {
+/// The results of a background load during the measurement.
+pub struct BackgroundReport {
     pub name: &'static str,
     pub measured: u64,
     pub bytes: u64,
     pub latency_ns: Histogram<u64>,
 }
 
-/// Where a run stood at one moment.
+/// The counters at one instant.
 #[derive(Clone)]
-struct Mark {
+struct Sample {
     at: Instant,
     /// By group.
-    counts: Vec<Tally>,
+    counts: Vec<Counters>,
     events: u64,
     server_cpu: Option<Duration>,
     client_cpu: Duration,
@@ -109,23 +108,23 @@ struct Mark {
 
 struct Run<'a> {
     options: &'a Options,
-    /// The first is the one that is measured.
+    /// The first group is the measured one.
     groups: Vec<Group>,
     watchers: Watchers,
-    /// The group and the connection behind each number of `ready`; watchers come behind the last group.
-    places: Vec<(usize, usize)>,
-    ready: Ready,
-    /// Whether room to write is waited for, by number.
+    /// The group and connection of each epoll token. Watchers use the index after the last group.
+    sockets_by_token: Vec<(usize, usize)>,
+    ready: Poller,
+    /// Whether each socket is polled for writability, by token.
     full: Vec<bool>,
     series: Series,
     newest: i64,
     began: Option<Instant>,
-    /// When the measured part ended.
+    /// When the measurement ended.
     ended: Option<Instant>,
 }
 
-/// Runs the first part of each thread, which count as one, and what the first thread has beside it.
-pub fn run(options: &Options, threads: Vec<Vec<Part>>) -> io::Result<Report> {
+/// Runs the load. The first groups of all threads are measured together; the first thread also runs background groups.
+pub fn run(options: &Options, threads: Vec<Vec<GroupSpec>>) -> io::Result<Report> {
     let before = revision(options.address)?;
     let open = |(thread, parts)| Run::open(options, parts, options.seed + ((thread as u64) << 48), before);
     let runs = threads
@@ -137,34 +136,34 @@ pub fn run(options: &Options, threads: Vec<Vec<Part>>) -> io::Result<Report> {
         let threads: Vec<_> = runs.into_iter().map(|run| scope.spawn(|| run.drive())).collect();
         let ended = threads
             .into_iter()
-            .map(|thread| thread.join().expect("a thread of the load"));
+            .map(|thread| thread.join().expect("a load thread panicked"));
         ended.collect::<io::Result<Vec<_>>>()
     })?;
     let mut driven = driven.into_iter();
-    let (mut run, mut from, mut to) = driven.next().expect("a thread at least");
+    let (mut run, mut from, mut to) = driven.next().expect("there is at least one thread");
     for (other, other_from, other_to) in driven {
-        run.absorb(other)?;
+        run.merge(other)?;
         from.counts[0] += other_from.counts[0];
         to.counts[0] += other_to.counts[0];
     }
-    let sum = |count: fn(&Tally) -> u64| run.groups.iter().map(|group| count(&group.ledger.counts)).sum::<u64>();
-    let rises_after = run
+    let sum = |count: fn(&Counters) -> u64| run.groups.iter().map(|group| count(&group.ledger.counts)).sum::<u64>();
+    let expiry_revisions = run
         .groups
         .iter()
-        .map(|group| group.ledger.workload.rises_after())
+        .map(|group| group.ledger.workload.expiry_revisions())
         .sum::<u64>();
-    let expected = sum(|counts| counts.expected) + rises_after;
-    let drained = match rises_after {
+    let expected = sum(|counts| counts.expected) + expiry_revisions;
+    let drained = match expiry_revisions {
         0 => None,
         _ => Some(await_revision(options.address, before + expected as i64, to.at)?),
     };
     let after = revision(options.address)?;
-    let (finished, failed) = (sum(|counts| counts.good + counts.failed), sum(|counts| counts.failed));
+    let (finished, failed) = (sum(|counts| counts.ok + counts.failed), sum(|counts| counts.failed));
     let refused = sum(|counts| counts.refused);
-    let (unknown, never_made) = (sum(|counts| counts.given_up), sum(|counts| counts.never_made));
+    let (unknown, skipped) = (sum(|counts| counts.timed_out), sum(|counts| counts.skipped));
     let mut groups = run.groups.into_iter();
-    let main = groups.next().expect("the part that is measured");
-    let beside = groups.enumerate().map(|(at, group)| Beside {
+    let main = groups.next().expect("the measured group exists");
+    let background = groups.enumerate().map(|(at, group)| BackgroundReport {
         name: group.name,
         measured: to.counts[at + 1].measured - from.counts[at + 1].measured,
         bytes: to.counts[at + 1].bytes - from.counts[at + 1].bytes,
@@ -179,17 +178,17 @@ pub fn run(options: &Options, threads: Vec<Vec<Part>>) -> io::Result<Report> {
             .zip(from.server_cpu)
             .map(|(to, from)| to.saturating_sub(from)),
         client_cpu: to.client_cpu.saturating_sub(from.client_cpu),
-        told: main.ledger.workload.told(),
+        extra_metric: main.ledger.workload.extra_metric(),
         latency_ns: main.ledger.latency_ns,
         series: run.series.seconds,
         finished,
         failed,
         refused,
-        given_up: unknown + never_made,
+        given_up: unknown + skipped,
         revisions: (before, after),
         expected,
         unknown,
-        beside: beside.collect(),
+        background: background.collect(),
         events: to.events - from.events,
         drained,
     })
@@ -197,81 +196,82 @@ pub fn run(options: &Options, threads: Vec<Vec<Part>>) -> io::Result<Report> {
 
 /// The store's revision, from the header of a get.
 pub fn revision(address: SocketAddr) -> io::Result<i64> {
-    let recipe = Recipe::count();
+    let template = Template::count();
     let mut connection = Connection::open(address, 1, 1)?;
-    let mut ready = Ready::new()?;
+    let mut ready = Poller::new()?;
     ready.add(connection.wire.socket().as_fd(), 0)?;
-    connection.start(0, &recipe, recipe::Call::default(), 0, Instant::now());
+    connection.start(0, &template, template::Call::default(), 0, Instant::now());
     connection.wire.flush()?;
-    let mut answer = None;
-    while answer.is_none() {
+    let mut response = None;
+    while response.is_none() {
         let mut events = Vec::new();
-        ready.wait(SILENCE, &mut events)?;
+        ready.wait(STALL_TIMEOUT, &mut events)?;
         if events.is_empty() {
-            return Err(silence());
+            return Err(stall_error());
         }
-        connection.receive(&mut |call| answer = Some(call))?;
+        connection.receive(&mut |call| response = Some(call))?;
     }
-    match answer {
-        Some(call) if call.good => Ok(call.reply.revision),
-        _ => Err(io::Error::other("a get for the store's revision failed")),
+    match response {
+        Some(call) if call.ok => Ok(call.reply.revision),
+        _ => Err(io::Error::other("failed to read the store's revision")),
     }
 }
 
-/// Waits until the store has come to a revision by itself; how long that took from `since`. It has to go on rising.
+/// Waits for the store to reach revision `wanted`, and returns the time elapsed from `since`. Fails if the revision
+/// stalls.
 fn await_revision(address: SocketAddr, wanted: i64, since: Instant) -> io::Result<Duration> {
-    let (mut last, mut rose) = (0, Instant::now());
+    let (mut last, mut advanced_at) = (0, Instant::now());
     loop {
         let now = revision(address)?;
         if now >= wanted {
             return Ok(since.elapsed());
         }
         if now > last {
-            (last, rose) = (now, Instant::now());
+            (last, advanced_at) = (now, Instant::now());
         }
-        if rose.elapsed() > SILENCE {
-            let said = format!("the revision has stood at {now} for {SILENCE:?}, and {wanted} was expected");
-            return Err(io::Error::new(io::ErrorKind::TimedOut, said));
+        if advanced_at.elapsed() > STALL_TIMEOUT {
+            let message = format!("the revision has been stuck at {now} for {STALL_TIMEOUT:?}; expected {wanted}");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(REVISION_POLL_INTERVAL);
     }
 }
 
-/// How much later a mark is made that no call's end allows.
-fn grace(may_mark: bool) -> Duration {
-    if may_mark { Duration::ZERO } else { SILENCE }
+/// How long to delay a measurement boundary while waiting for a call to complete.
+fn grace(may_sample: bool) -> Duration {
+    if may_sample { Duration::ZERO } else { STALL_TIMEOUT }
 }
 
-fn silence() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("no answer for {SILENCE:?}"))
+fn stall_error() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no response for {STALL_TIMEOUT:?}"))
 }
 
 impl<'a> Run<'a> {
-    fn open(options: &'a Options, parts: Vec<Part>, seed: u64, newest: i64) -> io::Result<Run<'a>> {
+    fn open(options: &'a Options, parts: Vec<GroupSpec>, seed: u64, newest: i64) -> io::Result<Run<'a>> {
         let opened = parts
             .into_iter()
             .enumerate()
             .map(|(at, part)| Group::open(part, options.address, seed + ((at as u64) << 32)));
         let groups = opened.collect::<io::Result<Vec<_>>>()?;
         let watchers = Watchers::open(options.address, options.watchers)?;
-        let ready = Ready::new()?;
-        let mut places = Vec::new();
+        let ready = Poller::new()?;
+        let mut sockets_by_token = Vec::new();
         let sockets = groups.iter().enumerate().flat_map(|(group, each)| {
             let connections = each.connections.iter().enumerate();
             connections.map(move |(which, connection)| ((group, which), connection.wire.socket()))
         });
         let watching = watchers.connections.iter().enumerate();
         let watching = watching.map(|(which, connection)| ((groups.len(), which), connection.wire.socket()));
-        for (place, socket) in sockets.chain(watching) {
-            ready.add(socket.as_fd(), places.len())?;
-            places.push(place);
+        for (owner, socket) in sockets.chain(watching) {
+            ready.add(socket.as_fd(), sockets_by_token.len())?;
+            sockets_by_token.push(owner);
         }
         Ok(Run {
             options,
-            full: vec![false; places.len()],
+            full: vec![false; sockets_by_token.len()],
             groups,
             watchers,
-            places,
+            sockets_by_token,
             ready,
             series: Series::new(options.process)?,
             newest,
@@ -280,52 +280,52 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Takes what another thread counted of the same load.
-    fn absorb(&mut self, other: Run<'_>) -> io::Result<()> {
+    /// Merges another thread's results.
+    fn merge(&mut self, other: Run<'_>) -> io::Result<()> {
         let (ours, theirs) = (&mut self.groups[0].ledger, &other.groups[0].ledger);
         ours.counts += theirs.counts;
         ours.latency_ns.add(&theirs.latency_ns).map_err(io::Error::other)?;
         for (second, other) in self.series.seconds.iter_mut().zip(&other.series.seconds) {
-            second.absorb(other);
+            second.merge(other);
         }
         Ok(())
     }
 
-    /// Keeps the connections busy until the end, then lets the calls on their way end. Returns the measured part.
-    fn drive(mut self) -> io::Result<(Run<'a>, Mark, Mark)> {
+    /// Runs the load, then drains the calls in flight. Returns the samples at the start and end of the measurement.
+    fn drive(mut self) -> io::Result<(Run<'a>, Sample, Sample)> {
         let (mut from, mut to) = (None, None);
         let mut events = Vec::new();
-        let mut heard = Instant::now();
+        let mut last_activity = Instant::now();
         let mut measured = 0;
         loop {
             let now = Instant::now();
             let main = &self.groups[0];
-            let may_mark = main.is_open_loop() || main.ledger.counts.measured > measured;
+            let may_sample = main.is_open_loop() || main.ledger.counts.measured > measured;
             measured = main.ledger.counts.measured;
             if self.began.is_none() && self.groups.iter().all(|group| group.ledger.workload.is_prepared()) {
                 self.began = Some(now);
                 self.groups.iter_mut().for_each(|group| group.begin(now));
             }
-            if from.is_none() && self.has_warmed_up(now, may_mark) {
+            if from.is_none() && self.has_warmed_up(now, may_sample) {
                 self.groups.iter_mut().for_each(|group| group.ledger.latency_ns.reset());
-                from = Some(self.mark(now)?);
+                from = Some(self.sample(now)?);
                 self.series.begin(now)?;
             }
             if let (Some(from), None) = (&from, &to) {
                 self.series.tick(now)?;
-                if self.is_measured(from, now, may_mark) {
-                    to = Some(self.mark(now)?);
+                if self.is_measured(from, now, may_sample) {
+                    to = Some(self.sample(now)?);
                     self.ended = Some(now);
                     self.groups.iter_mut().for_each(|group| group.end(now));
                 }
             }
             if let (Some(from), Some(to)) = (&from, &to) {
-                if self.groups.iter().all(Group::has_ended) && self.watchers.have(self.changes())? {
+                if self.groups.iter().all(Group::has_ended) && self.watchers.received_all(self.changes())? {
                     let (from, to) = (from.clone(), to.clone());
                     return Ok((self, from, to));
                 }
                 if now - to.at > to.at - from.at {
-                    self.groups.iter_mut().for_each(|group| group.give_up(now));
+                    self.groups.iter_mut().for_each(|group| group.drop_overdue(now));
                 }
             }
             let in_flight = self.in_flight();
@@ -343,12 +343,12 @@ impl<'a> Run<'a> {
             self.flush()?;
             events.clear();
             self.ready.wait(self.wait(), &mut events)?;
-            // Without calls on their way nothing has to come, but for the last events of watches.
+            // With no calls in flight, no response is expected, except for the watches' final events.
             let may_be_silent = in_flight == 0 && (self.watchers.count == 0 || self.ended.is_none());
             if !events.is_empty() || may_be_silent {
-                heard = Instant::now();
-            } else if heard.elapsed() > SILENCE {
-                return Err(silence());
+                last_activity = Instant::now();
+            } else if last_activity.elapsed() > STALL_TIMEOUT {
+                return Err(stall_error());
             }
             self.receive(&events)?;
         }
@@ -362,22 +362,22 @@ impl<'a> Run<'a> {
         self.groups.iter().map(|group| group.ledger.counts.changes).sum()
     }
 
-    /// Whether what is measured begins, if a mark may be made now; after a long silence it has to be.
-    fn has_warmed_up(&self, now: Instant, may_mark: bool) -> bool {
+    /// Whether the warm-up is over. Unless `may_sample` is set, it is extended by up to `STALL_TIMEOUT`.
+    fn has_warmed_up(&self, now: Instant, may_sample: bool) -> bool {
         let Some(began) = self.began else { return false };
         match self.options.until {
-            Until::Elapsed { warm_up, .. } => now - began >= warm_up + grace(may_mark),
+            Until::Elapsed { warm_up, .. } => now - began >= warm_up + grace(may_sample),
             Until::Exhausted => true,
         }
     }
 
-    /// Whether so much was measured as is to be, by the same rule. A run that lies wholly within a stall of the server
-    /// goes on until a call has ended.
-    fn is_measured(&self, from: &Mark, now: Instant, may_mark: bool) -> bool {
-        let ended = |counts: &Tally| counts.measured + counts.failed + counts.refused + counts.given_up;
-        let may_mark = may_mark && ended(&self.groups[0].ledger.counts) > ended(&from.counts[0]);
+    /// Whether the measurement is over, by the same rule. If the server was stalled throughout, it continues until a
+    /// call completes.
+    fn is_measured(&self, from: &Sample, now: Instant, may_sample: bool) -> bool {
+        let ended = |counts: &Counters| counts.measured + counts.failed + counts.refused + counts.timed_out;
+        let may_sample = may_sample && ended(&self.groups[0].ledger.counts) > ended(&from.counts[0]);
         match self.options.until {
-            Until::Elapsed { measured, .. } => now - from.at >= measured + grace(may_mark),
+            Until::Elapsed { measured, .. } => now - from.at >= measured + grace(may_sample),
             Until::Exhausted => self.groups[0].exhausted,
         }
     }
@@ -389,7 +389,7 @@ impl<'a> Run<'a> {
             group.flush(first, &mut self.full, &self.ready)?;
             first += group.connections.len();
         }
-        // Their windows and acknowledgements always find room.
+        // Watchers send only window updates and acknowledgements, which always fit in the socket buffer.
         for connection in &mut self.watchers.connections {
             connection.wire.flush()?;
         }
@@ -398,7 +398,7 @@ impl<'a> Run<'a> {
 
     fn receive(&mut self, events: &[(usize, bool)]) -> io::Result<()> {
         for &(number, readable) in events {
-            let (at, which) = self.places[number];
+            let (at, which) = self.sockets_by_token[number];
             if at == self.groups.len() {
                 self.watchers.receive(which)?;
                 continue;
@@ -420,7 +420,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// How long to sleep if no connection stirs.
+    /// How long to wait for socket events.
     fn wait(&self) -> Duration {
         let longest = match (self.in_flight(), self.watchers.count, self.began) {
             (0, 0, _) | (0, _, None) => Duration::ZERO,
@@ -438,8 +438,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn mark(&self, at: Instant) -> io::Result<Mark> {
-        Ok(Mark {
+    fn sample(&self, at: Instant) -> io::Result<Sample> {
+        Ok(Sample {
             at,
             counts: self.groups.iter().map(|group| group.ledger.counts).collect(),
             events: self.watchers.events,

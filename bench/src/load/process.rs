@@ -1,10 +1,10 @@
-//! What the kernel knows of a process, or of several together: proc_pid_stat(5) and proc_pid_status(5).
+//! CPU, memory and disk usage of one or more processes, from proc_pid_stat(5) and proc_pid_status(5).
 
 use std::io;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Members of a cluster whose figures are added up, at most.
+/// The maximum number of processes whose usage is summed.
 const PROCESSES_MAX: usize = 8;
 
 /// A server's process, or those of a cluster's members: `12` or `12,13,14`.
@@ -31,11 +31,11 @@ impl FromStr for Processes {
             count: 0,
         };
         for word in text.split(',') {
-            let place = processes.ids.get_mut(processes.count);
-            let place = place.ok_or_else(|| format!("more than {PROCESSES_MAX} processes in {text:?}"))?;
-            *place = word
+            let slot = processes.ids.get_mut(processes.count);
+            let slot = slot.ok_or_else(|| format!("more than {PROCESSES_MAX} processes in {text:?}"))?;
+            *slot = word
                 .parse()
-                .map_err(|_| format!("{word:?} in {text:?} is no process id"))?;
+                .map_err(|_| format!("{word:?} in {text:?} is not a process ID"))?;
             processes.count += 1;
         }
         Ok(processes)
@@ -48,10 +48,10 @@ impl Processes {
     }
 }
 
-/// The unit of times in /proc/PID/stat, USER_HZ: 100 a second on every machine Linux lets user space see.
+/// The unit of times in /proc/PID/stat: USER_HZ, which is 100 for user space on Linux.
 const TICK: Duration = Duration::from_millis(10);
 
-/// User and system time of processes with all their threads, those that ended too.
+/// User and system time of the processes, including threads that have exited.
 pub fn cpu_time(processes: impl Into<Processes>) -> io::Result<Duration> {
     processes.into().ids().iter().copied().map(cpu_time_of).sum()
 }
@@ -62,14 +62,14 @@ fn cpu_time_of(process: u32) -> io::Result<Duration> {
         .ok_or_else(|| io::Error::other(format!("cannot read the times in /proc/{process}/stat: {text:?}")))
 }
 
-/// utime and stime: fields 14 and 15, the third is the first behind the name in parentheses.
+/// Sums utime and stime, fields 14 and 15. Field 3 is the first after the parenthesized name.
 fn parse_stat(text: &str) -> Option<Duration> {
     let (_, fields) = text.rsplit_once(')')?;
     let mut times = fields.split_ascii_whitespace().skip(11).map(str::parse::<u32>);
     Some(TICK * (times.next()?.ok()? + times.next()?.ok()?))
 }
 
-/// Resident bytes of processes: all of them, and those without a file behind them.
+/// Resident memory of the processes in bytes: total and anonymous.
 pub fn resident_bytes(processes: impl Into<Processes>) -> io::Result<(u64, u64)> {
     let mut sum = (0, 0);
     for process in processes.into().ids() {
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_found_behind_any_name() {
+    fn stat_is_parsed_despite_parentheses_in_the_name() {
         let text = "12 (a) b (c)) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 3 0 100";
         assert_eq!(parse_stat(text), Some(Duration::from_secs(3)));
         assert_eq!(parse_stat("12 (name) S 1 2"), None);
     }
 
     #[test]
-    fn several_processes_count_together() {
+    fn usage_of_several_processes_is_summed() {
         let own = std::process::id();
         assert_eq!(own.to_string().parse(), Ok(Processes::from(own)));
         let twice: Processes = format!("{own},{own}").parse().unwrap();

@@ -1,4 +1,4 @@
-//! Which connections have something to read, or room to write: epoll(7), level-triggered.
+//! A level-triggered epoll(7) wrapper.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 const EVENTS: usize = 256;
 
-pub struct Ready {
+pub struct Poller {
     epoll: OwnedFd,
     events: Vec<libc::epoll_event>,
 }
 
-impl Ready {
+impl Poller {
     pub fn new() -> io::Result<Self> {
         // SAFETY: no pointers; the result is checked.
         let epoll = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
@@ -19,18 +19,18 @@ impl Ready {
             return Err(io::Error::last_os_error());
         }
         Ok(Self {
-            // SAFETY: a descriptor just made, which nothing else owns.
+            // SAFETY: the descriptor was just created, and nothing else owns it.
             epoll: unsafe { OwnedFd::from_raw_fd(epoll) },
             events: vec![libc::epoll_event { events: 0, u64: 0 }; EVENTS],
         })
     }
 
-    /// Watches a socket as number `which`.
+    /// Registers a socket for reading, with the token `which`.
     pub fn add(&self, socket: BorrowedFd<'_>, which: usize) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_ADD, socket, which, false)
     }
 
-    /// Says whether room to write is waited for too.
+    /// Sets whether to also wait for the socket to become writable.
     pub fn change(&self, socket: BorrowedFd<'_>, which: usize, writing: bool) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_MOD, socket, which, writing)
     }
@@ -49,7 +49,7 @@ impl Ready {
         }
     }
 
-    /// Waits, and appends what is ready: its number, and whether there is something to read.
+    /// Waits for events, and appends each ready socket's token and whether it is readable.
     pub fn wait(&mut self, timeout: Duration, ready: &mut Vec<(usize, bool)>) -> io::Result<()> {
         let timeout = libc::timespec {
             tv_sec: timeout.as_secs() as libc::time_t,

@@ -1,28 +1,27 @@
-//! What the load needs to know of a reply, found without decoding it: enough to notice an answer that is not what was
-//! asked for.
+//! Extracts the few response fields that workloads and their checks need, without decoding the whole message.
 
 /// The start of a reply message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reply {
     /// The header's revision; 0 if there is none.
     pub revision: i64,
-    /// Fields 2 and 3 where they are varints: a Txn's verdict, a lease's id and its time to live.
+    /// Fields 2 and 3, if they are varints: a Txn's `succeeded`, or a lease's ID and TTL.
     pub second: u64,
     pub third: u64,
-    /// The revision of the last change of a get's key; 0 if there is no key, or its value did not come with it.
-    pub changed: i64,
+    /// The `mod_revision` of a get's key; 0 if the key is missing or extends beyond the parsed bytes.
+    pub mod_revision: i64,
 }
 
 impl Reply {
-    /// Reads the fields that lie within `message`, which may be the first part of one.
+    /// Parses the complete fields in `message`, which may be truncated.
     pub fn parse(message: &[u8]) -> Self {
         let mut reply = Self::default();
         let mut rest = message;
         while let Some((field, after)) = field(rest) {
             match field {
                 (1, Value::Bytes(header)) => reply.revision = revision(header),
-                // Of `header` and of a `KeyValue` it is the same field.
-                (2, Value::Bytes(kv)) => reply.changed = revision(kv),
+                // `ResponseHeader.revision` and `KeyValue.mod_revision` have the same field number.
+                (2, Value::Bytes(kv)) => reply.mod_revision = revision(kv),
                 (2, Value::Number(number)) => reply.second = number,
                 (3, Value::Number(number)) => reply.third = number,
                 (4.., _) => break,
@@ -34,7 +33,7 @@ impl Reply {
     }
 }
 
-/// Field 3 of a response header, or of a key and its value.
+/// Field 3 of a `ResponseHeader` or a `KeyValue`.
 fn revision(header: &[u8]) -> i64 {
     let mut rest = header;
     while let Some((field, after)) = field(rest) {
@@ -51,7 +50,7 @@ enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The first field and what follows it; None at the end, in the middle of a field, and at kinds no reply of ours has.
+/// The first field and the remaining bytes; `None` at the end, for a truncated field, or for an unused wire type.
 fn field(bytes: &[u8]) -> Option<((u64, Value<'_>), &[u8])> {
     let (tag, rest) = varint(bytes)?;
     let (value, rest) = match tag & 7 {
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_txn_tells_its_revision_and_verdict() {
+    fn txn_response_yields_revision_and_succeeded() {
         for succeeded in [true, false] {
             let response = TxnResponse {
                 header: header(123_456),
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_lease_tells_its_time_to_live() {
+    fn keep_alive_response_yields_id_and_ttl() {
         let response = LeaseKeepAliveResponse {
             header: header(3),
             id: 99,
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_get_tells_when_its_key_was_changed() {
+    fn range_response_yields_mod_revision() {
         let mut response = RangeResponse {
             header: header(77),
             kvs: vec![KeyValue {
@@ -136,13 +135,13 @@ mod tests {
             count: 1,
         };
         let reply = Reply::parse(&response.encode_to_vec());
-        assert_eq!((reply.revision, reply.changed), (77, 60));
+        assert_eq!((reply.revision, reply.mod_revision), (77, 60));
         response.kvs.clear();
-        assert_eq!(Reply::parse(&response.encode_to_vec()).changed, 0);
+        assert_eq!(Reply::parse(&response.encode_to_vec()).mod_revision, 0);
     }
 
     #[test]
-    fn part_of_a_message_is_read_as_far_as_it_goes() {
+    fn truncated_message_yields_its_complete_fields() {
         let response = TxnResponse {
             header: header(5),
             succeeded: true,

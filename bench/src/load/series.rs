@@ -1,4 +1,4 @@
-//! How a run went, second by second.
+//! Per-second statistics and latency distributions.
 
 use super::LATENCY_NS_MAX;
 use super::process::{Processes, cpu_time, resident_bytes};
@@ -12,20 +12,20 @@ use std::time::{Duration, Instant};
 
 /// One second of a run.
 pub struct Second {
-    /// Since the measured part began.
+    /// The time since the measurement began.
     pub at: Duration,
     pub calls: u64,
     pub p50_ns: u64,
     pub p99_ns: u64,
     pub max_ns: u64,
-    /// The server's, if its process is known.
+    /// The server's CPU time, if its process is known.
     pub server_cpu: Option<Duration>,
     pub resident_bytes: Option<u64>,
 }
 
 impl Second {
-    /// Adds the same second of another thread. Percentiles are then those of the thread that waited longer.
-    pub fn absorb(&mut self, other: &Second) {
+    /// Merges the same second of another thread. Each percentile becomes the higher of the two.
+    pub fn merge(&mut self, other: &Second) {
         self.calls += other.calls;
         self.p50_ns = self.p50_ns.max(other.p50_ns);
         self.p99_ns = self.p99_ns.max(other.p99_ns);
@@ -45,13 +45,12 @@ impl Second {
     }
 }
 
-/// What latencies are counted in: from a nanosecond on, three digits.
+/// A latency histogram in nanoseconds, with three significant digits.
 pub fn histogram() -> io::Result<Histogram<u64>> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).map_err(io::Error::other)
 }
 
-/// About sixty points of a distribution, ever denser towards its end: share of calls, and their latency in
-/// microseconds.
+/// About sixty points of a distribution, denser towards the tail: quantile and latency in microseconds.
 pub fn distribution(latency_ns: &Histogram<u64>) -> Vec<(f64, f64)> {
     let at = |share: f64| (share, latency_ns.value_at_quantile(share) as f64 / 1e3);
     let mut points = vec![at(0.0)];
@@ -63,7 +62,7 @@ pub fn distribution(latency_ns: &Histogram<u64>) -> Vec<(f64, f64)> {
     points
 }
 
-/// Writes all latencies to a file: HdrHistogram's format, V2.
+/// Writes the histogram to a file in HdrHistogram V2 format.
 pub fn store(latency_ns: &Histogram<u64>, path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     let mut serializer = V2Serializer::new();
@@ -94,7 +93,7 @@ impl Series {
         })
     }
 
-    /// The measured part begins.
+    /// Starts the measurement.
     pub fn begin(&mut self, now: Instant) -> io::Result<()> {
         self.latency_ns.reset();
         self.server_cpu = self.process.map(cpu_time).transpose()?;
@@ -107,7 +106,7 @@ impl Series {
         self.latency_ns.saturating_record(latency_ns);
     }
 
-    /// Ends a second if one has passed.
+    /// Records a sample if a second has passed since the last one.
     #[inline]
     pub fn tick(&mut self, now: Instant) -> io::Result<()> {
         if now - self.ticked < Duration::from_secs(1) {
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_distribution_reaches_from_the_least_to_the_rare() {
+    fn distribution_spans_minimum_to_far_tail() {
         let mut latencies = histogram().unwrap();
         for latency in 1..=100_000 {
             latencies.record(latency * 1000).unwrap();
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_are_counted_apart() {
+    fn each_second_is_counted_separately() {
         let mut series = Series::new(Some(std::process::id().into())).unwrap();
         let began = Instant::now();
         series.record(5);

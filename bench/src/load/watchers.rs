@@ -1,8 +1,8 @@
-//! Watches held beside a load, on all of its keys and with previous values, each on a stream of its own. Every change
-//! has to reach each of them, once and in order.
+//! Background watches on all keys with `prev_kv`, each on its own stream. Each must receive every change exactly once
+//! and in order.
 
-use super::recipe::{KEYS_END, key_of};
-use super::{SILENCE, ready::Ready, silence};
+use super::template::{KEYS_END, key_of};
+use super::{STALL_TIMEOUT, ready::Poller, stall_error};
 use crate::watch::streams::Streams;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
 use std::io;
@@ -21,7 +21,7 @@ pub struct Watchers {
 impl Watchers {
     /// Connects, and waits until all are created.
     pub fn open(address: SocketAddr, count: usize) -> io::Result<Self> {
-        let mut ready = Ready::new()?;
+        let mut ready = Poller::new()?;
         let mut connections = Vec::new();
         for which in 0..count.div_ceil(STREAMS) {
             let mut connection = Streams::open(address)?;
@@ -47,9 +47,9 @@ impl Watchers {
                 connection.wire.flush()?;
             }
             let mut events = Vec::new();
-            ready.wait(SILENCE, &mut events)?;
+            ready.wait(STALL_TIMEOUT, &mut events)?;
             if events.is_empty() {
-                return Err(silence());
+                return Err(stall_error());
             }
             for (which, _) in events {
                 watchers.receive(which)?;
@@ -64,12 +64,12 @@ impl Watchers {
         self.connections[which].receive(&mut |_| *events += 1)
     }
 
-    /// Whether all of so many changes have reached all of them; an error when there are more.
-    pub fn have(&self, changes: u64) -> io::Result<bool> {
+    /// Whether every watch has received `changes` events. Extra events are an error.
+    pub fn received_all(&self, changes: u64) -> io::Result<bool> {
         let wanted = changes * self.count as u64;
         if self.events > wanted {
-            let said = format!("{} events of {changes} changes for {} watches", self.events, self.count);
-            return Err(io::Error::other(said));
+            let message = format!("too many events: {} for {changes} changes and {} watches", self.events, self.count);
+            return Err(io::Error::other(message));
         }
         Ok(self.events == wanted)
     }

@@ -3,7 +3,7 @@
 use super::scan::{Method, Response, Scanner};
 use crate::load::connection::TOO_MANY;
 use crate::load::fields::Fields;
-use crate::load::ready::Ready;
+use crate::load::ready::Poller;
 use crate::wire::{INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES, Wire};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, flag, kind, setting};
@@ -244,7 +244,7 @@ impl<T> Stream<T> {
 /// Connections that one thread polls.
 pub struct Pool<T> {
     pub clients: Vec<Client<T>>,
-    ready: Ready,
+    ready: Poller,
     /// By client: whether epoll also waits for it to become writable.
     awaits_writable: Vec<bool>,
     events: Vec<(usize, bool)>,
@@ -254,7 +254,7 @@ pub struct Pool<T> {
 impl<T: Copy> Pool<T> {
     /// Opens `count` connections, to the endpoints in turn.
     pub fn connect(endpoints: &[SocketAddr], count: usize) -> io::Result<Self> {
-        let ready = Ready::new()?;
+        let ready = Poller::new()?;
         let mut clients = Vec::new();
         for (index, &address) in endpoints.iter().cycle().take(count).enumerate() {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));

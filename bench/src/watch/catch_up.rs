@@ -1,7 +1,7 @@
-//! Watches that start at the first revision: how fast a server reads its history back to them.
+//! Measures how fast a server replays its history to watches that start at revision 1.
 
 use super::streams::Streams;
-use super::{Options, SILENCE, await_any};
+use super::{Options, STALL_TIMEOUT, await_any};
 use crate::load::process::{self, cpu_time};
 use crate::load::revision;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
@@ -9,7 +9,7 @@ use serde_json::json;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// Runs it, and prints what was seen.
+/// Runs the scenario and prints the results.
 pub(super) fn run(options: &Options) -> io::Result<()> {
     let newest = revision(options.address)? as u64;
     let server_cpu = || options.process.map(cpu_time).transpose();
@@ -30,14 +30,14 @@ pub(super) fn run(options: &Options) -> io::Result<()> {
         watching.push(connection);
     }
     let watches = options.connections * options.streams * options.watches;
-    // The first revision is 2, and each is a put.
+    // The first write has revision 2, and each revision is one put.
     let expected = (newest - 1) * watches as u64;
     let (mut events, mut bytes, mut first) = (0, 0, None);
     while events < expected {
         for connection in &mut watching {
             connection.wire.flush()?;
         }
-        let polled = await_any(watching.iter().map(|connection| &connection.wire), SILENCE)?;
+        let polled = await_any(watching.iter().map(|connection| &connection.wire), STALL_TIMEOUT)?;
         for (connection, _) in watching
             .iter_mut()
             .zip(&polled)

@@ -1,5 +1,5 @@
-//! A `WatchResponse` as far as counting needs it, read without decoding the rest: field numbers from etcd's `rpc.proto`
-//! and `kv.proto`.
+//! Parses only the fields of a `WatchResponse` that counting needs. Field numbers are from etcd's `rpc.proto` and
+//! `kv.proto`.
 
 /// An event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,7 +8,7 @@ pub struct Event<'a> {
     pub value: &'a [u8],
 }
 
-/// What a response says beside its events.
+/// The fields of a response other than its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     pub watch_id: u64,
@@ -16,7 +16,7 @@ pub struct Head {
     pub canceled: bool,
 }
 
-/// A value that is no Protocol Buffers message, or not this one.
+/// The bytes are not a valid `WatchResponse`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -25,9 +25,9 @@ enum Field<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Takes one field off a message.
+/// Consumes the next field of a message.
 #[inline]
-fn take<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, Malformed> {
+fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, Malformed> {
     if rest.is_empty() {
         return Ok(None);
     }
@@ -36,8 +36,8 @@ fn take<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, Malformed> 
         0 => Field::Number(varint(rest)?),
         2 => {
             let length = varint(rest)? as usize;
-            let (bytes, behind) = rest.split_at_checked(length).ok_or(Malformed)?;
-            *rest = behind;
+            let (bytes, after) = rest.split_at_checked(length).ok_or(Malformed)?;
+            *rest = after;
             Field::Bytes(bytes)
         }
         _ => return Err(Malformed),
@@ -48,20 +48,20 @@ fn take<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Field<'a>)>, Malformed> 
 #[inline]
 fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
     let mut value = 0;
-    for (place, byte) in rest.iter().enumerate().take(10) {
-        value |= u64::from(byte & 0x7f) << (7 * place);
+    for (index, byte) in rest.iter().enumerate().take(10) {
+        value |= u64::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
-            *rest = &rest[place + 1..];
+            *rest = &rest[index + 1..];
             return Ok(value);
         }
     }
     Err(Malformed)
 }
 
-/// Reads a response and tells of every event.
+/// Parses a response and calls `event` for each event.
 pub fn read(mut message: &[u8], mut event: impl FnMut(Event<'_>)) -> Result<Head, Malformed> {
     let mut head = Head::default();
-    while let Some(field) = take(&mut message)? {
+    while let Some(field) = next_field(&mut message)? {
         match field {
             (2, Field::Number(id)) => head.watch_id = id,
             (3, Field::Number(created)) => head.created = created != 0,
@@ -78,9 +78,9 @@ fn read_event(mut message: &[u8]) -> Result<Event<'_>, Malformed> {
         mod_revision: 0,
         value: &[],
     };
-    while let Some(field) = take(&mut message)? {
+    while let Some(field) = next_field(&mut message)? {
         let (2, Field::Bytes(mut kv)) = field else { continue };
-        while let Some(field) = take(&mut kv)? {
+        while let Some(field) = next_field(&mut kv)? {
             match field {
                 (3, Field::Number(revision)) => event.mod_revision = revision,
                 (5, Field::Bytes(value)) => event.value = value,
@@ -99,7 +99,7 @@ mod tests {
     use ringd::proto::mvccpb;
 
     #[test]
-    fn events_are_found() {
+    fn events_are_parsed_and_malformed_input_is_rejected() {
         let kv = |mod_revision, value: &str| mvccpb::KeyValue {
             key: "key".into(),
             create_revision: 3,

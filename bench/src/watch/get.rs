@@ -1,11 +1,11 @@
-//! Gets while watches catch up, as etcd's `benchmark watch-get` makes them: watches of one key start at the first of a
-//! few events, and meanwhile a client makes serializable gets, one at a time, until each watch has every event.
+//! Gets while watches catch up, like etcd's `benchmark watch-get`. Watches on one key start at the first of a few
+//! events, while a client sends serializable gets, one at a time, until every watch has every event.
 
 use super::streams::Streams;
-use super::{Options, SILENCE, await_any};
+use super::{Options, STALL_TIMEOUT, await_any};
 use crate::load::connection::Connection;
 use crate::load::process::cpu_time;
-use crate::load::recipe::{Call, Recipe, key_of};
+use crate::load::template::{Call, Template, key_of};
 use crate::load::revision;
 use crate::load::series;
 use crate::wire::Wire;
@@ -15,13 +15,12 @@ use serde_json::json;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// Watches of a connection asked for and not created, at most: what they take of the windows fits the smallest.
+/// The maximum stream_id of pending watch creations per connection, chosen to fit the smallest flow-control window.
 const CREATING: usize = 500;
 const PUT: usize = 0;
 const GET: usize = 1;
 
-/// What was seen.
-struct Seen {
+struct Results {
     events: u64,
     elapsed: Duration,
     server_cpu: Option<Duration>,
@@ -29,29 +28,29 @@ struct Seen {
     latency_ns: Histogram<u64>,
 }
 
-/// Runs it, and prints what was seen.
+/// Runs the scenario and prints the results.
 pub(super) fn run(options: &Options) -> io::Result<()> {
     let mut client = Connection::open(options.address, 2, 1)?;
-    let recipes = [Recipe::put(options.value_bytes), Recipe::get(true, options.value_bytes)];
+    let templates = [Template::put(options.value_bytes), Template::get(true, options.value_bytes)];
     let before = revision(options.address)?;
     for _ in 0..options.events {
-        put(&mut client, &recipes)?;
+        put(&mut client, &templates)?;
     }
-    let seen = catch_up(options, &mut client, &recipes, before + 1)?;
-    println!("{}", describe(&seen, revision(options.address)? - before));
+    let results = catch_up(options, &mut client, &templates, before + 1)?;
+    println!("{}", describe(&results, revision(options.address)? - before));
     match &options.histogram {
-        Some(path) => series::store(&seen.latency_ns, path),
+        Some(path) => series::store(&results.latency_ns, path),
         None => Ok(()),
     }
 }
 
-/// Gets while watches from a revision on catch up.
+/// Sends gets while the watches catch up from `start_revision`.
 fn catch_up(
     options: &Options,
     client: &mut Connection,
-    recipes: &[Recipe; 2],
+    templates: &[Template; 2],
     start_revision: i64,
-) -> io::Result<Seen> {
+) -> io::Result<Results> {
     let expected = options.events * (options.connections * options.streams * options.watches) as u64;
     let server_cpu = || options.process.map(cpu_time).transpose();
     let (began, server_began, client_began) = (Instant::now(), server_cpu()?, cpu_time(std::process::id())?);
@@ -59,11 +58,11 @@ fn catch_up(
         .map(|_| Watching::open(options, start_revision))
         .collect::<io::Result<Vec<_>>>()?;
     let (mut events, mut latency_ns) = (0, series::histogram()?);
-    start(client, recipes, GET);
+    start(client, templates, GET);
     while events < expected {
         client.wire.flush()?;
         for connection in &mut watching {
-            connection.ask();
+            connection.request_more();
             connection.streams.wire.flush()?;
         }
         let polled = await_all(client, &watching)?;
@@ -71,11 +70,11 @@ fn catch_up(
             let mut ended = None;
             client.receive(&mut |call| ended = Some(call))?;
             if let Some(call) = ended {
-                if !call.good {
+                if !call.ok {
                     return Err(io::Error::other("a get failed"));
                 }
                 latency_ns.saturating_record((call.ended - call.began).as_nanos() as u64);
-                start(client, recipes, GET);
+                start(client, templates, GET);
             }
         }
         for (connection, polled) in watching.iter_mut().zip(polled.iter().skip(1)) {
@@ -85,9 +84,9 @@ fn catch_up(
         }
     }
     if events > expected {
-        return Err(io::Error::other(format!("{events} events, and {expected} were made")));
+        return Err(io::Error::other(format!("received {events} events, expected {expected}")));
     }
-    Ok(Seen {
+    Ok(Results {
         events,
         elapsed: began.elapsed(),
         server_cpu: server_cpu()?
@@ -98,36 +97,36 @@ fn catch_up(
     })
 }
 
-fn describe(seen: &Seen, revision_rose: i64) -> serde_json::Value {
-    let seconds = seen.elapsed.as_secs_f64();
-    let per_event = |cpu: Duration| cpu.as_secs_f64() * 1e6 / seen.events.max(1) as f64;
-    let at = |share: f64| seen.latency_ns.value_at_quantile(share) as f64 / 1e3;
+fn describe(results: &Results, revision_increase: i64) -> serde_json::Value {
+    let seconds = results.elapsed.as_secs_f64();
+    let per_event = |cpu: Duration| cpu.as_secs_f64() * 1e6 / results.events.max(1) as f64;
+    let at = |share: f64| results.latency_ns.value_at_quantile(share) as f64 / 1e3;
     json!({
-        "calls": seen.latency_ns.len(),
+        "calls": results.latency_ns.len(),
         "seconds": seconds,
-        "rate": seen.latency_ns.len() as f64 / seconds,
-        "event_rate": seen.events as f64 / seconds,
-        "events": seen.events,
+        "rate": results.latency_ns.len() as f64 / seconds,
+        "event_rate": results.events as f64 / seconds,
+        "events": results.events,
         "p50_us": at(0.5),
         "p90_us": at(0.9),
         "p99_us": at(0.99),
         "p999_us": at(0.999),
-        "max_us": seen.latency_ns.max() as f64 / 1e3,
-        "server_cpu_us": seen.server_cpu.map(per_event),
-        "client_cpu_us": per_event(seen.client_cpu),
-        "client_busy": seen.client_cpu.as_secs_f64() / seconds,
+        "max_us": results.latency_ns.max() as f64 / 1e3,
+        "server_cpu_us": results.server_cpu.map(per_event),
+        "client_cpu_us": per_event(results.client_cpu),
+        "client_busy": results.client_cpu.as_secs_f64() / seconds,
         "failed": 0,
-        "revision_rose": revision_rose,
-        "latency": series::distribution(&seen.latency_ns),
+        "revision_rose": revision_increase,
+        "latency": series::distribution(&results.latency_ns),
     })
 }
 
-/// A connection and the watches it has still to ask for.
+/// A connection and the watches that it has yet to request.
 struct Watching {
     streams: Streams,
-    numbers: Vec<u32>,
+    stream_ids: Vec<u32>,
     watch: WatchCreateRequest,
-    asked: usize,
+    requested: usize,
     wanted: usize,
 }
 
@@ -135,7 +134,7 @@ impl Watching {
     fn open(options: &Options, start_revision: i64) -> io::Result<Watching> {
         let mut streams = Streams::open(options.address)?;
         Ok(Watching {
-            numbers: (0..options.streams).map(|_| streams.open_stream()).collect(),
+            stream_ids: (0..options.streams).map(|_| streams.open_stream()).collect(),
             streams,
             watch: WatchCreateRequest {
                 key: key_of(0).into(),
@@ -143,40 +142,40 @@ impl Watching {
                 prev_kv: options.prev_kv,
                 ..Default::default()
             },
-            asked: 0,
+            requested: 0,
             wanted: options.streams * options.watches,
         })
     }
 
-    /// Asks for more, as far as a server is sure to take it.
-    fn ask(&mut self) {
-        let most = self.streams.created + CREATING;
-        while self.asked < self.wanted.min(most) {
-            let number = self.numbers[self.asked % self.numbers.len()];
-            self.streams.add(number, self.watch.clone());
-            self.asked += 1;
+    /// Requests more watches, up to `CREATING` pending ones.
+    fn request_more(&mut self) {
+        let limit = self.streams.created + CREATING;
+        while self.requested < self.wanted.min(limit) {
+            let stream_id = self.stream_ids[self.requested % self.stream_ids.len()];
+            self.streams.add(stream_id, self.watch.clone());
+            self.requested += 1;
         }
     }
 }
 
-fn start(client: &mut Connection, recipes: &[Recipe; 2], recipe: usize) {
+fn start(client: &mut Connection, templates: &[Template; 2], template: usize) {
     let call = Call {
-        recipe,
+        template,
         ..Call::default()
     };
-    client.start(0, &recipes[recipe], call, 1, Instant::now());
+    client.start(0, &templates[template], call, 1, Instant::now());
 }
 
-/// Puts once, to its end.
-fn put(client: &mut Connection, recipes: &[Recipe; 2]) -> io::Result<()> {
-    start(client, recipes, PUT);
-    let mut good = None;
-    while good.is_none() {
+/// Sends one put and waits for its response.
+fn put(client: &mut Connection, templates: &[Template; 2]) -> io::Result<()> {
+    start(client, templates, PUT);
+    let mut ok = None;
+    while ok.is_none() {
         client.wire.flush()?;
         await_all(client, &[])?;
-        client.receive(&mut |call| good = Some(call.good))?;
+        client.receive(&mut |call| ok = Some(call.ok))?;
     }
-    match good {
+    match ok {
         Some(true) => Ok(()),
         _ => Err(io::Error::other("a put failed")),
     }
@@ -185,5 +184,5 @@ fn put(client: &mut Connection, recipes: &[Recipe; 2]) -> io::Result<()> {
 fn await_all(client: &Connection, watching: &[Watching]) -> io::Result<Vec<libc::pollfd>> {
     let watching = watching.iter().map(|connection| &connection.streams.wire);
     let wires: Vec<&Wire> = std::iter::once(&client.wire).chain(watching).collect();
-    await_any(wires.into_iter(), SILENCE)
+    await_any(wires.into_iter(), STALL_TIMEOUT)
 }

@@ -1,8 +1,8 @@
-//! `ringd-bench watch`, `watch-latency` and `watch-get`: one writer and many watches. Each put stamps its value
-//! with the time at which it was made, so that an event tells how long it took from the put's start to its receipt.
+//! `ringd-bench watch`, `watch-latency` and `watch-get`: one writer and many watches. Each put writes its start time
+//! into the value, so every event yields the latency from the put to the event's receipt.
 //!
-//! Closed loop: no more than `depth` puts are on their way whose events have not all arrived. With a rate the puts
-//! start at even distances instead, `depth` or not, and the time counts from when a put was due.
+//! In a closed loop, at most `depth` puts have undelivered events. With a rate, puts start at even intervals regardless
+//! of `depth`, and latency counts from when a put was due.
 
 mod catch_up;
 mod event;
@@ -11,7 +11,7 @@ pub mod streams;
 
 use crate::load::connection::Connection;
 use crate::load::process::{self, Processes, cpu_time};
-use crate::load::recipe::{Call, Recipe, key_of};
+use crate::load::template::{Call, Template, key_of};
 use crate::load::series;
 use crate::wire::Wire;
 use hdrhistogram::Histogram;
@@ -26,34 +26,33 @@ use std::time::{Duration, Instant};
 use streams::Streams;
 
 pub const USAGE: &str = "usage: ringd-bench watch|watch-latency|watch-get [FLAG VALUE]...
-  watch           one writer and many watches, each on one key; every watch's events are counted and looked at
-  watch-latency   the same with a hundred puts a second, and ten streams with ten watches each
-  watch-get       watches that start at the first of --events events of a key, and serializable gets, one at a time,
-                  until each has them all; the gets are measured
-flags, with etcd's names for them:
+  watch           one writer and many single-key watches; all events are counted and checked
+  watch-latency   the same with 100 puts per second, and ten streams of ten watches each
+  watch-get       measures serializable gets, one at a time, while watches catch up on --events events of one key
+flags, with their defaults and (aliases from etcd's benchmark tool):
   --address 127.0.0.1:2379   the server (--endpoints)
-  --process PID[,PID...]     the server's process, or its members', for their CPU time and memory
-  --connections 16           that watch (--conns); of watch-latency 1, of watch-get 1
-  --streams 64               on each connection; of watch-latency 10, of watch-get 1
-  --watches 1                on each stream (--watch-per-stream, --watchers-per-stream; --watchers: on all of them);
-                             of watch-latency 10, of watch-get 10000
-  --keys 1                   watched evenly and put in turn (--watched-key-total)
-  --prev-kv 0                1 to ask for previous values (--prevkv)
-  --depth 4                  puts whose events have not all arrived
-  --rate 0                   puts a second, at even distances; 0 for as many as go with the depth (--put-rate)
+  --process PID[,PID...]     the server processes whose CPU time and memory are reported
+  --connections 16           watch connections (--conns); 1 for watch-latency and watch-get
+  --streams 64               streams per connection; 10 for watch-latency, 1 for watch-get
+  --watches 1                watches per stream (--watch-per-stream, --watchers-per-stream; --watchers: in total);
+                             10 for watch-latency, 10000 for watch-get
+  --keys 1                   keys, watched evenly and written round-robin (--watched-key-total)
+  --prev-kv 0                1 to request previous values (--prevkv)
+  --depth 4                  maximum puts with undelivered events
+  --rate 0                   puts per second, evenly spaced; 0 for a closed loop limited by --depth (--put-rate)
   --value-bytes 256          (--val-size)
-  --events 8                 of watch-get
-  --catch-up 0               1 to put nothing: each watch gets the whole history of every key, which has to be of
-                             puts alone; --keys, --depth, --rate and --seconds mean nothing then
-  --seconds 10               measured, after a fifth as long to warm up
-  --histogram FILE           the latencies in ns, HdrHistogram V2; none of --catch-up
-Exits with 1 when a put failed, or an event was lost, repeated or out of order.";
+  --events 8                 for watch-get
+  --catch-up 0               1 to write nothing and replay the whole history, which must contain only puts, to each
+                             watch; ignores --keys, --depth, --rate and --seconds
+  --seconds 10               length of the measurement, after a warm-up of a fifth of that
+  --histogram FILE           write the latencies in ns to FILE, in HdrHistogram V2 format; not with --catch-up
+Exits with 1 if a put failed, or an event was lost, duplicated or out of order.";
 
-/// A server that sends nothing for so long has failed.
-const SILENCE: Duration = Duration::from_secs(30);
-/// Calls that the writing connection may have on their way.
+/// A server that sends nothing for this long has failed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of puts in flight.
 const WRITES: usize = 4096;
-/// Watches asked for before some must have been created: a server takes requests only as fast as it answers them.
+/// The maximum number of pending watch creations: a server reads requests only as fast as it responds.
 const CREATING: usize = 2000;
 
 struct Options {
@@ -73,8 +72,8 @@ struct Options {
     histogram: Option<PathBuf>,
 }
 
-/// What a scenario does without flags.
-fn usual(scenario: &str) -> Options {
+/// A scenario's default options.
+fn defaults(scenario: &str) -> Options {
     let options = Options {
         address: ([127, 0, 0, 1], 2379).into(),
         process: None,
@@ -132,7 +131,7 @@ fn parse(mut options: Options, mut arguments: impl Iterator<Item = String>) -> R
                 let seconds = number(&flag, &value)?;
                 options.measured = Duration::try_from_secs_f64(seconds).map_err(|error| format!("{flag}: {error}"))?;
             }
-            _ => return Err(format!("there is no flag {flag}")),
+            _ => return Err(format!("unknown flag {flag}")),
         }
     }
     if let Some(watchers) = watchers {
@@ -157,20 +156,20 @@ fn check(options: &Options) -> Result<(), String> {
         ));
     }
     if !(1..=WRITES as u64).contains(&options.depth) || !(8..=16_000).contains(&options.value_bytes) {
-        return Err(format!("depth is 1 to {WRITES}, and values have 8 to 16000 bytes"));
+        return Err(format!("--depth must be 1 to {WRITES}, and --value-bytes 8 to 16000"));
     }
     if options.events == 0 {
-        return Err("a watch gets an event at least".into());
+        return Err("--events must be at least 1".into());
     }
     Ok(())
 }
 
-/// Does what the command line says, if it is about watches.
+/// Runs a watch scenario; `None` if the command line names another scenario.
 pub fn main() -> Option<ExitCode> {
     let mut arguments = std::env::args().skip(1);
     let names = ["watch", "watch-latency", "watch-get"];
     let scenario = arguments.next().filter(|command| names.contains(&command.as_str()))?;
-    let options = match parse(usual(&scenario), arguments) {
+    let options = match parse(defaults(&scenario), arguments) {
         Ok(options) => options,
         Err(error) => {
             eprintln!("ringd-bench: {error}\n{USAGE}");
@@ -191,12 +190,12 @@ pub fn main() -> Option<ExitCode> {
     })
 }
 
-/// Runs the load and prints what it saw.
+/// Runs the load and prints the results.
 fn run(options: &Options) -> io::Result<()> {
     let mut load = Load::open(options)?;
     let (from, to) = load.drive()?;
     if load.latency_ns.is_empty() {
-        return Err(io::Error::other("not a single event came"));
+        return Err(io::Error::other("no event was received"));
     }
     println!("{}", load.describe(from, to)?);
     if let Some(path) = &options.histogram {
@@ -209,9 +208,9 @@ fn number<T: std::str::FromStr<Err: std::fmt::Display>>(flag: &str, value: &str)
     value.parse().map_err(|error| format!("{flag} {value:?}: {error}"))
 }
 
-/// Where a run stood at one moment.
+/// The counters at one instant.
 #[derive(Clone, Copy)]
-struct Mark {
+struct Sample {
     at: Instant,
     puts: u64,
     events: u64,
@@ -221,13 +220,13 @@ struct Mark {
 
 struct Load<'a> {
     options: &'a Options,
-    put: Recipe,
+    put: Template,
     writer: Connection,
     watching: Vec<Streams>,
     /// Watches of each key.
     fan_out: u64,
     began: Instant,
-    /// Puts that were made, and that were acknowledged.
+    /// Puts sent; `done` counts the acknowledged ones.
     started: u64,
     done: u64,
     events: u64,
@@ -240,7 +239,7 @@ impl Load<'_> {
         let watches = options.connections * options.streams * options.watches;
         let mut load = Load {
             options,
-            put: Recipe::put(options.value_bytes),
+            put: Template::put(options.value_bytes),
             writer: Connection::open(options.address, 1, WRITES)?,
             watching: Vec::new(),
             fan_out: watches as u64 / options.keys,
@@ -253,17 +252,17 @@ impl Load<'_> {
         for _ in 0..options.connections {
             load.watching.push(Streams::open(options.address)?);
         }
-        let mut asked = 0;
+        let mut requested = 0;
         for _ in 0..options.streams {
             for connection in 0..options.connections {
                 let watches = (0..options.watches).map(|watch| WatchCreateRequest {
-                    key: key_of((asked + watch) as u64 % options.keys).into(),
+                    key: key_of((requested + watch) as u64 % options.keys).into(),
                     prev_kv: options.prev_kv,
                     ..Default::default()
                 });
                 load.watching[connection].watch(watches.collect());
-                asked += options.watches;
-                load.await_created(asked.saturating_sub(CREATING))?;
+                requested += options.watches;
+                load.await_created(requested.saturating_sub(CREATING))?;
             }
         }
         load.await_created(watches)?;
@@ -276,44 +275,46 @@ impl Load<'_> {
 
     fn await_created(&mut self, count: usize) -> io::Result<()> {
         while self.created() < count {
-            self.turn(SILENCE)?;
+            self.poll(STALL_TIMEOUT)?;
         }
         Ok(())
     }
 
-    /// Puts until the time is over, then waits for every event. Returns the measured part.
-    fn drive(&mut self) -> io::Result<(Mark, Mark)> {
+    /// Sends puts until the time is up, then waits for all events. Returns the samples at the start and end of the
+    /// measurement.
+    fn drive(&mut self) -> io::Result<(Sample, Sample)> {
         self.began = Instant::now();
         let warm_up = self.options.measured / 5;
-        let (mut from, mut to): (Option<Mark>, Option<Mark>) = (None, None);
+        let (mut from, mut to): (Option<Sample>, Option<Sample>) = (None, None);
         loop {
             let now = Instant::now();
             if from.is_none() && now - self.began >= warm_up {
                 self.latency_ns.reset();
-                from = Some(self.mark(now)?);
+                from = Some(self.sample(now)?);
             }
-            // From when it was begun: on a busy machine that may be late. It outlasts a stall of the server.
+            // Count from the measurement's actual start, which may be late on a busy machine. Extend it if the server
+            // has been stalled throughout.
             let has_events = !self.latency_ns.is_empty();
-            let length = self.options.measured + if has_events { Duration::ZERO } else { SILENCE };
+            let length = self.options.measured + if has_events { Duration::ZERO } else { STALL_TIMEOUT };
             if to.is_none() && from.is_some_and(|from| now - from.at >= length) {
-                to = Some(self.mark(now)?);
+                to = Some(self.sample(now)?);
             }
-            let all_came = self.done == self.started && self.events == self.started * self.fan_out;
-            if let (Some(from), Some(to), true) = (from, to, all_came) {
+            let all_received = self.done == self.started && self.events == self.started * self.fan_out;
+            if let (Some(from), Some(to), true) = (from, to, all_received) {
                 return Ok((from, to));
             }
-            let wait = if to.is_none() { self.start(now)? } else { SILENCE };
-            self.turn(wait)?;
+            let wait = if to.is_none() { self.start(now)? } else { STALL_TIMEOUT };
+            self.poll(wait)?;
             if self.events > self.started * self.fan_out {
                 return Err(io::Error::other(format!(
-                    "{} events of {} puts",
+                    "too many events: {} for {} puts",
                     self.events, self.started
                 )));
             }
         }
     }
 
-    /// Starts the puts that are due. Returns how long there is nothing to start.
+    /// Starts the puts that are due. Returns how long to wait before the next one.
     fn start(&mut self, now: Instant) -> io::Result<Duration> {
         let elapsed = now - self.began;
         loop {
@@ -322,14 +323,14 @@ impl Load<'_> {
                 false => elapsed,
             };
             if due > elapsed {
-                return Ok((due - elapsed).min(SILENCE));
+                return Ok((due - elapsed).min(STALL_TIMEOUT));
             }
             let outstanding = (self.started * self.fan_out)
                 .saturating_sub(self.events)
                 .div_ceil(self.fan_out);
-            let is_deep = self.options.rate == 0.0 && outstanding >= self.options.depth;
-            let slot = self.writer.free_slot(self.put.length()).filter(|_| !is_deep);
-            let Some(slot) = slot else { return Ok(SILENCE) };
+            let at_depth_limit = self.options.rate == 0.0 && outstanding >= self.options.depth;
+            let slot = self.writer.free_slot(self.put.length()).filter(|_| !at_depth_limit);
+            let Some(slot) = slot else { return Ok(STALL_TIMEOUT) };
             let call = Call {
                 key: self.started % self.options.keys,
                 ..Call::default()
@@ -339,8 +340,8 @@ impl Load<'_> {
         }
     }
 
-    /// Sends what there is to send, waits for something to come, and takes it.
-    fn turn(&mut self, wait: Duration) -> io::Result<()> {
+    /// Flushes output, waits for socket events, and handles the input.
+    fn poll(&mut self, wait: Duration) -> io::Result<()> {
         self.writer.wire.flush()?;
         for connection in &mut self.watching {
             connection.wire.flush()?;
@@ -349,12 +350,12 @@ impl Load<'_> {
         let polled = await_any(std::iter::once(&self.writer.wire).chain(watching), wait)?;
         let readable = |polled: &libc::pollfd| polled.revents & !libc::POLLOUT != 0;
         if polled.first().is_some_and(readable) {
-            let (mut good, mut bad) = (0, 0);
-            self.writer.receive(&mut |put| match put.good {
-                true => good += 1,
+            let (mut ok, mut bad) = (0, 0);
+            self.writer.receive(&mut |put| match put.ok {
+                true => ok += 1,
                 false => bad += 1,
             })?;
-            self.done += good;
+            self.done += ok;
             if bad > 0 {
                 return Err(io::Error::other(format!("{bad} puts failed")));
             }
@@ -376,8 +377,8 @@ impl Load<'_> {
         Ok(())
     }
 
-    fn mark(&self, at: Instant) -> io::Result<Mark> {
-        Ok(Mark {
+    fn sample(&self, at: Instant) -> io::Result<Sample> {
+        Ok(Sample {
             at,
             puts: self.done,
             events: self.events,
@@ -386,7 +387,7 @@ impl Load<'_> {
         })
     }
 
-    fn describe(&self, from: Mark, to: Mark) -> io::Result<serde_json::Value> {
+    fn describe(&self, from: Sample, to: Sample) -> io::Result<serde_json::Value> {
         let seconds = (to.at - from.at).as_secs_f64();
         let events = to.events - from.events;
         let per_event = |cpu: Duration| cpu.as_secs_f64() * 1e6 / events.max(1) as f64;
@@ -414,7 +415,7 @@ impl Load<'_> {
     }
 }
 
-/// Waits until a connection has something, takes something if it is to, or the time is over.
+/// Waits until a connection is readable, or writable if it has output, or until `wait` has passed.
 fn await_any<'a>(wires: impl Iterator<Item = &'a Wire>, wait: Duration) -> io::Result<Vec<libc::pollfd>> {
     let polled = wires.map(|wire| libc::pollfd {
         fd: wire.socket().as_raw_fd(),
@@ -426,12 +427,12 @@ fn await_any<'a>(wires: impl Iterator<Item = &'a Wire>, wait: Duration) -> io::R
         tv_sec: wait.as_secs() as i64,
         tv_nsec: i64::from(wait.subsec_nanos()),
     };
-    // SAFETY: `polled` is an array of that many entries, which outlives the call, as does the time.
+    // SAFETY: `polled` has that many entries, and both it and `timeout` outlive the call.
     let ready = unsafe { libc::ppoll(polled.as_mut_ptr(), polled.len() as u64, &timeout, std::ptr::null()) };
     match ready {
-        0 if wait >= SILENCE => Err(io::Error::new(
+        0 if wait >= STALL_TIMEOUT => Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("nothing came for {SILENCE:?}"),
+            format!("no response for {STALL_TIMEOUT:?}"),
         )),
         -1 => match io::Error::last_os_error() {
             error if error.kind() == io::ErrorKind::Interrupted => Ok(Vec::new()),
@@ -446,7 +447,7 @@ mod tests {
     use super::*;
 
     fn options(text: &str) -> Result<Options, String> {
-        parse(usual("watch"), text.split_whitespace().map(str::to_string))
+        parse(defaults("watch"), text.split_whitespace().map(str::to_string))
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The client's half of one HTTP/2 connection that carries Watch streams.
+//! The client side of an HTTP/2 connection for Watch streams.
 //!
-//! Every message is taken at once. A watch that ends, ends the run.
+//! Messages are consumed immediately. A watch that is closed or canceled aborts the run.
 
 use super::event::{self, Event, Head};
 use crate::load::fields::Fields;
@@ -17,15 +17,15 @@ const STREAM_WINDOW: u32 = 16 << 20;
 
 /// One stream with its watches.
 struct Stream {
-    /// A message that has not come whole.
+    /// An incomplete message.
     partial: Vec<u8>,
-    /// Bytes received and not given back to the window.
+    /// Bytes received since the stream's last WINDOW_UPDATE.
     received: u32,
-    /// The newest event of each watch, by its id.
+    /// The revision of each watch's latest event, by watch ID.
     newest: Vec<u64>,
 }
 
-/// A connection with its streams, the first of which has number 1.
+/// A connection and its streams, whose IDs start at 1.
 pub struct Streams {
     pub wire: Wire,
     fields: Fields,
@@ -35,13 +35,12 @@ pub struct Streams {
 }
 
 impl Streams {
-    /// Connects.
     pub fn open(address: SocketAddr) -> io::Result<Streams> {
         let wire = Wire::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
         wire.socket().set_nonblocking(true)?;
         Ok(Streams {
             wire,
-            // Nothing is known of the server's table yet, so nothing goes into it.
+            // The size of the server's HPACK table is not known yet, so do not use it.
             fields: Fields::new(address.to_string(), None, 1, 0),
             streams: Vec::new(),
             created: 0,
@@ -50,40 +49,40 @@ impl Streams {
 
     /// Queues a stream with these watches.
     pub fn watch(&mut self, watches: Vec<WatchCreateRequest>) {
-        let number = self.open_stream();
+        let stream_id = self.open_stream();
         for create in watches {
-            self.add(number, create);
+            self.add(stream_id, create);
         }
     }
 
-    /// Queues a stream without watches. Returns its number.
+    /// Queues a stream without watches, and returns its ID.
     pub fn open_stream(&mut self) -> u32 {
-        let number = 2 * self.streams.len() as u32 + 1;
+        let stream_id = 2 * self.streams.len() as u32 + 1;
         let mut block = Vec::new();
         self.fields.write(&mut block, 0, "/etcdserverpb.Watch/Watch");
-        self.wire.frame(kind::HEADERS, flag::END_HEADERS, number, block.len());
+        self.wire.frame(kind::HEADERS, flag::END_HEADERS, stream_id, block.len());
         self.wire.output.extend_from_slice(&block);
         self.streams.push(Stream {
             partial: Vec::new(),
             received: 0,
             newest: Vec::new(),
         });
-        number
+        stream_id
     }
 
-    /// Queues one more watch of a stream. How much the server takes at a time is the caller's to see to.
-    pub fn add(&mut self, number: u32, create: WatchCreateRequest) {
+    /// Queues another watch on a stream. The caller must stay within the server's flow-control windows.
+    pub fn add(&mut self, stream_id: u32, create: WatchCreateRequest) {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let message = request.encode_to_vec();
-        self.wire.frame(kind::DATA, 0, number, PREFIX_LENGTH + message.len());
+        self.wire.frame(kind::DATA, 0, stream_id, PREFIX_LENGTH + message.len());
         write_prefix(&mut self.wire.output, message.len());
         self.wire.output.extend_from_slice(&message);
-        self.streams[number as usize / 2].newest.push(0);
+        self.streams[stream_id as usize / 2].newest.push(0);
     }
 
-    /// Reads once and tells of every event.
+    /// Reads once and calls `event` for each event.
     pub fn receive(&mut self, event: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
         let Some(mut input) = self.wire.read()? else {
             return Ok(());
@@ -103,7 +102,7 @@ impl Streams {
             kind::HEADERS if header.flags & !flag::END_STREAM == flag::END_HEADERS => {
                 self.wire.decode(payload)?;
                 match header.has(flag::END_STREAM) {
-                    true => Err(io::Error::other(format!("a watch ended:{}", self.wire.fields()))),
+                    true => Err(io::Error::other(format!("the server closed a watch stream:{}", self.wire.fields()))),
                     false => Ok(()),
                 }
             }
@@ -117,19 +116,19 @@ impl Streams {
             }
             kind::WINDOW_UPDATE | kind::SETTINGS | kind::PING => Ok(()),
             _ => Err(io::Error::other(format!(
-                "a watch ended, or a frame this client does not know: {header:?}"
+                "unexpected frame on a watch connection: {header:?}"
             ))),
         }
     }
 
     #[inline]
-    fn data(&mut self, number: u32, payload: &[u8], event: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let stream = (self.streams.get_mut(number as usize / 2))
-            .ok_or_else(|| io::Error::other(format!("DATA for stream {number}, which was never opened")))?;
+    fn data(&mut self, stream_id: u32, payload: &[u8], event: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
+        let stream = (self.streams.get_mut(stream_id as usize / 2))
+            .ok_or_else(|| io::Error::other(format!("DATA for stream {stream_id}, which was never opened")))?;
         stream.received += payload.len() as u32;
         self.created += stream.take(payload, event)?;
         if stream.received > STREAM_WINDOW / 2 {
-            self.wire.grant(number, std::mem::take(&mut stream.received));
+            self.wire.grant(stream_id, std::mem::take(&mut stream.received));
         }
         self.wire.take_from_window(payload.len());
         Ok(())
@@ -137,7 +136,7 @@ impl Streams {
 }
 
 impl Stream {
-    /// Takes a piece of the stream. Returns how many watches it says are created.
+    /// Handles a chunk of the stream. Returns the stream_id of watches that it reports as created.
     fn take(&mut self, payload: &[u8], event: &mut impl FnMut(Event<'_>)) -> io::Result<usize> {
         let mut created = 0;
         let joined;
@@ -148,12 +147,12 @@ impl Stream {
             joined = std::mem::take(&mut self.partial);
             &joined[..]
         };
-        while let Some((prefix, behind)) = rest.split_first_chunk::<PREFIX_LENGTH>() {
-            let Some((message, behind)) = behind.split_at_checked(message_length(prefix)) else {
+        while let Some((prefix, after)) = rest.split_first_chunk::<PREFIX_LENGTH>() {
+            let Some((message, after)) = after.split_at_checked(message_length(prefix)) else {
                 break;
             };
             created += usize::from(self.message(message, event)?);
-            rest = behind;
+            rest = after;
         }
         self.partial.extend_from_slice(rest);
         Ok(created)
@@ -163,8 +162,8 @@ impl Stream {
         let (mut first, mut last) = (u64::MAX, 0);
         let read = event::read(message, |found| {
             // The changes of one revision come in one message.
-            let rises = found.mod_revision >= last;
-            first = if rises { first.min(found.mod_revision) } else { 0 };
+            let is_ordered = found.mod_revision >= last;
+            first = if is_ordered { first.min(found.mod_revision) } else { 0 };
             last = found.mod_revision;
             event(found);
         });
@@ -172,10 +171,10 @@ impl Stream {
             watch_id,
             created,
             canceled,
-        } = read.map_err(|_| io::Error::other("a message that is no WatchResponse"))?;
+        } = read.map_err(|_| io::Error::other("received a malformed WatchResponse"))?;
         let newest = self.newest.get_mut(watch_id as usize);
         let newest =
-            newest.ok_or_else(|| io::Error::other(format!("a message for watch {watch_id}, which is not ours")))?;
+            newest.ok_or_else(|| io::Error::other(format!("received a response for unknown watch {watch_id}")))?;
         if canceled || first <= *newest {
             let problem = if canceled {
                 "was canceled"

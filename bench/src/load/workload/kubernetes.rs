@@ -1,75 +1,75 @@
-//! What Kubernetes' nodes and pods do to a server.
+//! Workloads that imitate Kubernetes nodes and pods.
 
-use super::{Counts, Turn, Workload, since_epoch};
-use crate::load::recipe::{Call, KEYS_MAX, Recipe};
+use super::{CountsAs, FreeSlot, Workload, since_epoch};
+use crate::load::template::{Call, KEYS_MAX, Template};
 use crate::load::reply::Reply;
 
-/// Nodes that renew their lease objects, each in turn, as kubelets do: a Txn that puts if nobody else did. The objects
-/// are made first.
+/// Nodes that renew their Lease objects round-robin with a compare-and-swap Txn, as kubelets do. The objects are
+/// created first.
 pub struct Heartbeats {
-    recipes: [Recipe; 2],
-    /// The revision of each node's last change; 0 before its first and while one is on its way.
+    templates: [Template; 2],
+    /// Each node's `mod_revision`; 0 before its object is created and while an update is in flight.
     revisions: Vec<i64>,
-    made: u64,
-    known: u64,
+    sent: u64,
+    created: u64,
     turn: usize,
 }
 
 impl Heartbeats {
     pub fn new(nodes: u64, value_bytes: usize) -> Self {
         Self {
-            recipes: [Recipe::put(value_bytes), Recipe::put_if_unchanged(value_bytes)],
+            templates: [Template::put(value_bytes), Template::put_if_unchanged(value_bytes)],
             revisions: vec![0; nodes as usize],
-            made: 0,
-            known: 0,
+            sent: 0,
+            created: 0,
             turn: 0,
         }
     }
 }
 
 impl Workload for Heartbeats {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, _turn: Turn) -> Option<Call> {
+    fn next(&mut self, _turn: FreeSlot) -> Option<Call> {
         let nodes = self.revisions.len();
-        if self.made < nodes as u64 {
-            self.made += 1;
-            let key = self.made - 1;
+        if self.sent < nodes as u64 {
+            self.sent += 1;
+            let key = self.sent - 1;
             return Some(Call { key, ..Call::default() });
         }
         if !self.is_prepared() {
             return None;
         }
-        // A node whose last update is still on its way is passed over.
+        // Skip nodes whose last update is still in flight.
         let node = (0..nodes)
             .map(|step| (self.turn + step) % nodes)
             .find(|node| self.revisions[*node] != 0)?;
         self.turn = (node + 1) % nodes;
         Some(Call {
-            recipe: 1,
+            template: 1,
             key: node as u64,
             number: std::mem::take(&mut self.revisions[node]),
             ..Call::default()
         })
     }
 
-    fn done(&mut self, _slot: usize, call: &Call, reply: &Reply) -> Counts {
+    fn done(&mut self, _slot: usize, call: &Call, reply: &Reply) -> CountsAs {
         self.revisions[call.key as usize] = reply.revision;
-        self.known += u64::from(self.known < self.made);
-        Counts::Call
+        self.created += u64::from(self.created < self.sent);
+        CountsAs::Call
     }
 
     fn is_prepared(&self) -> bool {
-        self.known == self.revisions.len() as u64
+        self.created == self.revisions.len() as u64
     }
 }
 
-/// Pods that come and go, one per slot at a time: created, changed `UPDATES` times, deleted, each by a Txn on the
-/// revision of the change before, and read in between.
+/// One pod per slot at a time: created, updated `UPDATES` times and deleted, each by a Txn on its `mod_revision`, with
+/// gets in between.
 pub struct Churn {
-    recipes: [Recipe; 3],
+    templates: [Template; 3],
     pods: Vec<Pod>,
     /// The first pod's key.
     first: u64,
@@ -82,10 +82,10 @@ struct Pod {
     revision: i64,
 }
 
-/// Keys of pods are above this, and where a run begins depends on the clock: a pod must not be there when it is
-/// created, and runs end with pods that live.
+/// Pod keys start here, at an offset taken from the clock: a pod must not exist when it is created, and earlier runs
+/// leave pods behind.
 const PODS_FROM: u64 = KEYS_MAX / 2;
-/// Status updates of a pod that starts.
+/// Status updates of a starting pod.
 const UPDATES: usize = 3;
 const PUT: usize = 0;
 const DELETE: usize = 1;
@@ -94,10 +94,10 @@ const GET: usize = 2;
 impl Churn {
     pub fn new(slots: usize, value_bytes: usize) -> Self {
         Self {
-            recipes: [
-                Recipe::put_if_unchanged(value_bytes),
-                Recipe::delete_if_unchanged(),
-                Recipe::get(false, value_bytes),
+            templates: [
+                Template::put_if_unchanged(value_bytes),
+                Template::delete_if_unchanged(),
+                Template::get(false, value_bytes),
             ],
             pods: vec![Pod::default(); slots],
             first: PODS_FROM + since_epoch().as_secs() % 4000 * 100_000,
@@ -105,7 +105,7 @@ impl Churn {
     }
 
     /// Create, then a get before each update, then delete.
-    fn recipe(step: usize) -> usize {
+    fn template(step: usize) -> usize {
         match step {
             0 => PUT,
             step if step > 2 * UPDATES => DELETE,
@@ -116,39 +116,39 @@ impl Churn {
 }
 
 impl Workload for Churn {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         let slot = turn.slot;
         let pod = self.pods[slot];
         let number = pod.cycle * self.pods.len() as u64 + slot as u64;
         Some(Call {
-            recipe: Self::recipe(pod.step),
+            template: Self::template(pod.step),
             key: PODS_FROM + (self.first - PODS_FROM + number) % (KEYS_MAX - PODS_FROM),
             number: pod.revision,
             ..Call::default()
         })
     }
 
-    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> Counts {
+    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> CountsAs {
         let pod = &mut self.pods[slot];
-        match call.recipe {
+        match call.template {
             DELETE => {
                 *pod = Pod {
                     cycle: pod.cycle + 1,
                     ..Pod::default()
                 }
             }
-            recipe => {
+            template => {
                 pod.step += 1;
-                if recipe == PUT {
+                if template == PUT {
                     pod.revision = reply.revision;
                 }
             }
         }
-        Counts::Call
+        CountsAs::Call
     }
 }
 
@@ -158,12 +158,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_is_made_read_and_changed_and_goes() {
+    fn pod_is_created_read_updated_and_deleted() {
         let mut churn = Churn::new(2, 64);
         let mut seen = Vec::new();
         for revision in 10..18 {
             let call = churn.next(turn(1, 0)).unwrap();
-            seen.push((call.recipe, call.key - churn.first, call.number));
+            seen.push((call.template, call.key - churn.first, call.number));
             churn.done(1, &call, &reply(revision));
         }
         let expected = [
@@ -178,12 +178,12 @@ mod tests {
         ];
         assert_eq!(seen, expected);
         let next = churn.next(turn(1, 0)).unwrap();
-        assert_eq!((next.recipe, next.key - churn.first, next.number), (PUT, 3, 0));
+        assert_eq!((next.template, next.key - churn.first, next.number), (PUT, 3, 0));
         assert_eq!(churn.next(turn(0, 0)).unwrap().key, churn.first);
     }
 
     #[test]
-    fn nodes_beat_with_the_revision_of_their_last_beat() {
+    fn heartbeat_compares_the_previous_revision() {
         let mut beats = Heartbeats::new(2, 64);
         let first = beats.next(turn(0, 0)).unwrap();
         let second = beats.next(turn(1, 0)).unwrap();
@@ -195,7 +195,7 @@ mod tests {
         let beat = beats.next(turn(0, 0)).unwrap();
         assert_eq!((beat.key, beat.number), (0, 4));
         assert_eq!(beats.next(turn(1, 0)).unwrap().number, 5);
-        assert!(beats.next(turn(2, 0)).is_none(), "both are on their way");
+        assert!(beats.next(turn(2, 0)).is_none(), "both updates are in flight");
         beats.done(0, &beat, &reply(6));
         assert_eq!(beats.next(turn(0, 0)).unwrap().number, 6);
     }

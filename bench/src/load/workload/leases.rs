@@ -1,26 +1,26 @@
 //! Leases: granted, renewed, used and revoked, or left to expire.
 
-use super::{Counts, Turn, Workload, since_epoch};
-use crate::load::recipe::{Call, KEYS_MAX, LEASE_TTL, Recipe};
+use super::{CountsAs, FreeSlot, Workload, since_epoch};
+use crate::load::template::{Call, KEYS_MAX, LEASE_TTL, Template};
 use crate::load::reply::Reply;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::time::Instant;
 
-/// Leases that are granted, get a key and are revoked with it, one per slot at a time.
+/// Each slot repeatedly grants a lease, attaches a key and revokes the lease.
 pub struct LeaseCycles {
-    recipes: [Recipe; 3],
-    /// Per slot: which lease, and what comes next for it.
+    templates: [Template; 3],
+    /// Per slot: the lease ID and the next step.
     slots: Vec<(i64, usize)>,
 }
 
 impl LeaseCycles {
     pub fn new(slots: usize, value_bytes: usize) -> Self {
         Self {
-            recipes: [
-                Recipe::lease_grant(LEASE_TTL),
-                Recipe::put_with_lease(value_bytes),
-                Recipe::lease_revoke(true),
+            templates: [
+                Template::lease_grant(LEASE_TTL),
+                Template::put_with_lease(value_bytes),
+                Template::lease_revoke(true),
             ],
             slots: (0..slots).map(|slot| (lease_id(slot as u64), 0)).collect(),
         }
@@ -28,68 +28,68 @@ impl LeaseCycles {
 }
 
 impl Workload for LeaseCycles {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         let slot = turn.slot;
-        let (number, recipe) = self.slots[slot];
+        let (number, template) = self.slots[slot];
         Some(Call {
-            recipe,
+            template,
             key: CYCLES_FROM + slot as u64,
             number,
             ..Call::default()
         })
     }
 
-    fn done(&mut self, slot: usize, _call: &Call, _reply: &Reply) -> Counts {
+    fn done(&mut self, slot: usize, _call: &Call, _reply: &Reply) -> CountsAs {
         let slots = self.slots.len() as i64;
         let (number, step) = &mut self.slots[slot];
         *step = (*step + 1) % 3;
         if *step == 0 {
             *number += slots;
         }
-        Counts::Call
+        CountsAs::Call
     }
 }
 
-/// Leases granted once, each with an id of its own; with `renew`, that is the preparation and they are renewed after.
+/// Grants leases with distinct IDs. With `renewed`, the grants are setup and the renewals are measured.
 pub struct Leases {
-    recipes: Vec<Recipe>,
+    templates: Vec<Template>,
     leases: u64,
     granted: u64,
-    answered: u64,
+    acknowledged: u64,
 }
 
 impl Leases {
     /// Renewals of `leases` leases, at random.
     pub fn renewed(leases: u64) -> Self {
         Self {
-            recipes: vec![Recipe::lease_grant(LEASE_TTL), Recipe::lease_keep_alive()],
+            templates: vec![Template::lease_grant(LEASE_TTL), Template::lease_keep_alive()],
             leases,
             granted: 0,
-            answered: 0,
+            acknowledged: 0,
         }
     }
 
-    /// New leases without end.
+    /// Grants new leases indefinitely.
     pub fn granted() -> Self {
         Self {
-            recipes: vec![Recipe::lease_grant(LEASE_TTL)],
+            templates: vec![Template::lease_grant(LEASE_TTL)],
             leases: u64::MAX,
             granted: 0,
-            answered: 0,
+            acknowledged: 0,
         }
     }
 }
 
 impl Workload for Leases {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         if self.granted < self.leases {
             self.granted += 1;
             return Some(Call {
@@ -98,45 +98,44 @@ impl Workload for Leases {
             });
         }
         self.is_prepared().then(|| Call {
-            recipe: 1,
+            template: 1,
             number: lease_id(1 + turn.random % self.leases),
             ..Call::default()
         })
     }
 
-    fn done(&mut self, _slot: usize, call: &Call, _reply: &Reply) -> Counts {
-        self.answered += u64::from(call.recipe == 0);
-        Counts::Call
+    fn done(&mut self, _slot: usize, call: &Call, _reply: &Reply) -> CountsAs {
+        self.acknowledged += u64::from(call.template == 0);
+        CountsAs::Call
     }
 
     fn is_prepared(&self) -> bool {
-        self.recipes.len() == 1 || self.answered == self.leases
+        self.templates.len() == 1 || self.acknowledged == self.leases
     }
 }
 
-/// Many leases of the shortest time to live, each granted and given a key, which counts as one call; the server ends
-/// them.
+/// Many leases with the minimum TTL, left to expire. A grant and its put count as one operation.
 pub struct Flood {
-    recipes: [Recipe; 2],
+    templates: [Template; 2],
     leases: u64,
     granted: u64,
-    /// Per slot, when its lease was due.
+    /// Per slot, when its grant was due.
     began: Vec<Instant>,
     queue: VecDeque<(usize, Call)>,
 }
 
-/// Of a flood's leases. No server grants less: an election's time and half of it, in whole seconds.
+/// The minimum TTL that servers grant: 1.5 election timeouts, rounded up to whole seconds.
 const FLOOD_TTL: i64 = 2;
-/// The keys of a flood's leases are above this, where no other load has its keys.
+/// The first key of `Flood`, in a range that no other workload uses.
 const FLOOD_FROM: u64 = KEYS_MAX / 4;
 const FLOOD_KEYS: u64 = KEYS_MAX / 8;
-/// And those of leases that are revoked above this.
+/// The first key of `LeaseCycles`.
 const CYCLES_FROM: u64 = FLOOD_FROM + FLOOD_KEYS;
 
 impl Flood {
     pub fn new(slots: usize, leases: u64, value_bytes: usize) -> Self {
         Self {
-            recipes: [Recipe::lease_grant(FLOOD_TTL), Recipe::put_with_lease(value_bytes)],
+            templates: [Template::lease_grant(FLOOD_TTL), Template::put_with_lease(value_bytes)],
             leases,
             granted: 0,
             began: vec![Instant::now(); slots],
@@ -146,11 +145,11 @@ impl Flood {
 }
 
 impl Workload for Flood {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         if self.granted == self.leases {
             return None;
         }
@@ -163,24 +162,24 @@ impl Workload for Flood {
         })
     }
 
-    fn done(&mut self, slot: usize, call: &Call, _reply: &Reply) -> Counts {
-        if call.recipe == 1 {
-            return Counts::Since(self.began[slot]);
+    fn done(&mut self, slot: usize, call: &Call, _reply: &Reply) -> CountsAs {
+        if call.template == 1 {
+            return CountsAs::Since(self.began[slot]);
         }
-        self.queue.push_back((slot, Call { recipe: 1, ..*call }));
-        Counts::Part
+        self.queue.push_back((slot, Call { template: 1, ..*call }));
+        CountsAs::Step
     }
 
-    fn at_once(&mut self) -> Option<(usize, Call)> {
+    fn next_follow_up(&mut self) -> Option<(usize, Call)> {
         self.queue.pop_front()
     }
 
-    fn rises_after(&self) -> u64 {
+    fn expiry_revisions(&self) -> u64 {
         self.granted
     }
 }
 
-/// Ids of a run's leases: apart from those of runs before it on the same server, by the clock.
+/// A lease ID, offset by the clock to avoid those of earlier runs on the same server.
 fn lease_id(number: u64) -> i64 {
     static BASE: OnceLock<i64> = OnceLock::new();
     let base = BASE.get_or_init(|| (since_epoch().as_millis() as i64 & 0xff_ffff_ffff) << 20);
@@ -199,7 +198,7 @@ mod tests {
             .map(|_| {
                 let call = cycles.next(turn(2, 0)).unwrap();
                 cycles.done(2, &call, &reply(1));
-                (call.recipe, call.number - lease_id(0))
+                (call.template, call.number - lease_id(0))
             })
             .collect();
         assert_eq!(calls, [(0, 2), (1, 2), (2, 2), (0, 5)]);
@@ -214,7 +213,7 @@ mod tests {
         assert_eq!(
             leases.next(turn(0, 77)).unwrap(),
             Call {
-                recipe: 1,
+                template: 1,
                 number: grant.number,
                 ..Call::default()
             }
@@ -222,15 +221,15 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_ends_and_its_leases_too() {
+    fn flood_stops_after_its_leases_and_expects_their_expiry() {
         let mut flood = Flood::new(2, 1, 8);
         let due = turn(1, 0);
         let grant = flood.next(due).unwrap();
         assert!(flood.next(turn(0, 0)).is_none());
-        assert_eq!(flood.done(1, &grant, &reply(0)), Counts::Part);
-        let (slot, put) = flood.at_once().unwrap();
-        assert_eq!((slot, put.recipe, put.number), (1, 1, grant.number));
-        assert_eq!(flood.done(1, &put, &reply(0)), Counts::Since(due.due));
-        assert_eq!(flood.rises_after(), 1);
+        assert_eq!(flood.done(1, &grant, &reply(0)), CountsAs::Step);
+        let (slot, put) = flood.next_follow_up().unwrap();
+        assert_eq!((slot, put.template, put.number), (1, 1, grant.number));
+        assert_eq!(flood.done(1, &put, &reply(0)), CountsAs::Since(due.due));
+        assert_eq!(flood.expiry_revisions(), 1);
     }
 }

@@ -1,25 +1,25 @@
-//! Lists: one call each, or page by page, or as an apiserver that has started anew reads them and then watches.
+//! List workloads: single calls, paginated lists, and the list-then-watch of a restarted apiserver.
 
-use super::{Counts, Turn, Workload};
-use crate::load::recipe::{Call, List, Recipe};
+use super::{CountsAs, FreeSlot, Workload};
+use crate::load::template::{Call, List, Template};
 use crate::load::reply::Reply;
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// The same list again and again: from the first key, or, of a part of the keys, from where a random part starts.
+/// Repeatedly lists all keys, or a randomly chosen partition of them.
 pub struct Lists {
-    pub recipes: Vec<Recipe>,
+    pub templates: Vec<Template>,
     pub keys: u64,
-    /// Keys of a part; 0 for the whole list.
+    /// Keys per partition; 0 to list all keys.
     pub part: u64,
 }
 
 impl Workload for Lists {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         let parts = self.keys.checked_div(self.part).unwrap_or(1).max(1);
         let key = turn.random % parts * self.part;
         Some(Call {
@@ -30,12 +30,12 @@ impl Workload for Lists {
     }
 }
 
-/// Groups of slots that go through all keys again and again, each slot through its part, page by page at the revision
-/// of its first page; and, to `watch`, then ask for what comes behind that revision. A group counts as one call, which
-/// has ended when all of its slots have. Watches live until their slot begins anew.
+/// Groups of slots that repeatedly list all keys. Each slot pages through its partition at the revision of its first
+/// page and, if `watch` is set, then watches from the next revision. A group counts as one operation, which completes
+/// when all of its slots have. A watch stays open until its slot starts again.
 pub struct Relist {
-    recipes: Vec<Recipe>,
-    /// Slots of a group, and keys of a slot's part.
+    templates: Vec<Template>,
+    /// Slots per group; `part` is the number of keys per slot.
     slots: usize,
     part: u64,
     page: u64,
@@ -49,30 +49,30 @@ pub struct Relist {
 #[derive(Clone, Copy)]
 struct Group {
     began: Instant,
-    /// Slots that have not ended.
+    /// Slots that have not completed.
     left: usize,
 }
 
 const PAGE: usize = 0;
-/// The last page of a part, which may be shorter.
+/// The last page of a partition, which may be shorter.
 const LAST_PAGE: usize = 1;
 const WATCH: usize = 2;
 
 impl Relist {
-    /// `keys` have to be a multiple of `slots`, the slots of one of `groups` groups.
+    /// `keys` must be a multiple of `slots`, the number of slots per group.
     pub fn new(groups: usize, slots: usize, keys: u64, list: List, watch: bool) -> Self {
         let part = keys / slots as u64;
         let page = if list.limit == 0 { part } else { list.limit.min(part) };
         let list = List {
-            ends: true,
-            dated: true,
+            has_end: true,
+            at_revision: true,
             ..list
         };
         Self {
-            recipes: vec![
-                Recipe::list(list, page),
-                Recipe::list(list, (part - 1) % page + 1),
-                Recipe::watch(),
+            templates: vec![
+                Template::list(list, page),
+                Template::list(list, (part - 1) % page + 1),
+                Template::watch(),
             ],
             slots,
             part,
@@ -90,11 +90,11 @@ impl Relist {
         }
     }
 
-    /// The page of a slot that begins with this key.
+    /// The request for a slot's page that starts at `key`.
     fn page(&self, slot: usize, key: u64) -> Call {
         let end = (slot % self.slots + 1) as u64 * self.part;
         Call {
-            recipe: if key + self.page < end { PAGE } else { LAST_PAGE },
+            template: if key + self.page < end { PAGE } else { LAST_PAGE },
             key,
             end,
             number: self.revisions[slot],
@@ -109,11 +109,11 @@ impl Relist {
 }
 
 impl Workload for Relist {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         let group = turn.slot / self.slots;
         if self.groups[group].left > 0 {
             return None;
@@ -129,14 +129,14 @@ impl Workload for Relist {
         Some(self.first_page(turn.slot))
     }
 
-    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> Counts {
+    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> CountsAs {
         if self.revisions[slot] == 0 {
             self.revisions[slot] = reply.revision;
         }
-        let next = match call.recipe {
+        let next = match call.template {
             PAGE => Some(self.page(slot, call.key + self.page)),
             LAST_PAGE if self.watch => Some(Call {
-                recipe: WATCH,
+                template: WATCH,
                 key: call.end - self.part,
                 end: call.end,
                 number: self.revisions[slot] + 1,
@@ -146,17 +146,17 @@ impl Workload for Relist {
         };
         if let Some(call) = next {
             self.queue.push_back((slot, call));
-            return Counts::Part;
+            return CountsAs::Step;
         }
         let group = &mut self.groups[slot / self.slots];
         group.left -= 1;
         match group.left {
-            0 => Counts::Since(group.began),
-            _ => Counts::Part,
+            0 => CountsAs::Since(group.began),
+            _ => CountsAs::Step,
         }
     }
 
-    fn at_once(&mut self) -> Option<(usize, Call)> {
+    fn next_follow_up(&mut self) -> Option<(usize, Call)> {
         self.queue.pop_front()
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_has_ended_when_its_last_slot_has() {
+    fn group_completes_with_its_last_slot() {
         let list = List {
             limit: 4,
             ..List::default()
@@ -175,17 +175,17 @@ mod tests {
         let mut relist = Relist::new(2, 2, 20, list, true);
         let due = turn(2, 0);
         let first = relist.next(due).unwrap();
-        assert_eq!((first.recipe, first.key, first.end, first.number), (PAGE, 0, 10, 0));
-        assert!(relist.next(turn(3, 0)).is_none(), "its group is on its way");
-        let (slot, other) = relist.at_once().unwrap();
-        assert_eq!((slot, other.recipe, other.key, other.end), (3, PAGE, 10, 20));
+        assert_eq!((first.template, first.key, first.end, first.number), (PAGE, 0, 10, 0));
+        assert!(relist.next(turn(3, 0)).is_none(), "its group is in flight");
+        let (slot, other) = relist.next_follow_up().unwrap();
+        assert_eq!((slot, other.template, other.key, other.end), (3, PAGE, 10, 20));
         let mut seen = Vec::new();
         let mut calls = vec![(2, first), (3, other)];
         let mut ends = Vec::new();
         while let Some((slot, call)) = calls.pop() {
             ends.push(relist.done(slot, &call, &reply(70 + slot as i64)));
-            while let Some((slot, call)) = relist.at_once() {
-                seen.push((slot, call.recipe, call.key, call.number));
+            while let Some((slot, call)) = relist.next_follow_up() {
+                seen.push((slot, call.template, call.key, call.number));
                 calls.push((slot, call));
             }
         }
@@ -198,16 +198,16 @@ mod tests {
             (2, WATCH, 0, 73),
         ];
         assert_eq!(seen, expected);
-        assert_eq!(ends.pop(), Some(Counts::Since(due.due)));
-        assert!(ends.iter().all(|counts| *counts == Counts::Part));
+        assert_eq!(ends.pop(), Some(CountsAs::Since(due.due)));
+        assert!(ends.iter().all(|counts| *counts == CountsAs::Step));
         assert_eq!(relist.next(turn(3, 0)).unwrap().number, 0);
     }
 
     #[test]
-    fn a_part_of_one_page_has_only_a_last_page() {
+    fn single_page_partition_uses_the_last_page_template() {
         let mut relist = Relist::new(1, 1, 10, List::default(), false);
         let call = relist.next(turn(0, 0)).unwrap();
-        assert_eq!((call.recipe, call.key, call.end), (LAST_PAGE, 0, 10));
-        assert!(matches!(relist.done(0, &call, &reply(5)), Counts::Since(_)));
+        assert_eq!((call.template, call.key, call.end), (LAST_PAGE, 0, 10));
+        assert!(matches!(relist.done(0, &call, &reply(5)), CountsAs::Since(_)));
     }
 }

@@ -1,7 +1,7 @@
-//! What is called: for each slot, a call's place on a connection, which call comes next.
+//! Workloads choose the next call for each slot. A slot holds one in-flight call on a connection.
 //!
-//! A workload knows what its calls depend on (the revision of a key's last change, the lease a slot holds) and nothing
-//! of connections and time.
+//! A workload tracks the state that its calls depend on, such as a key's `mod_revision` or a slot's lease. It knows
+//! nothing about connections or scheduling.
 
 mod kubernetes;
 mod leases;
@@ -15,63 +15,63 @@ pub use lists::{Lists, Relist};
 pub use points::{Compactions, Fill, Mix};
 pub use stm::Stm;
 
-use super::recipe::{Call, Recipe};
+use super::template::{Call, Template};
 use super::reply::Reply;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A free slot that may make a call.
 #[derive(Clone, Copy, Debug)]
-pub struct Turn {
+pub struct FreeSlot {
     pub slot: usize,
-    /// Uniform.
+    /// A uniformly distributed random number.
     pub random: u64,
     /// When the call is due.
     pub due: Instant,
-    /// The newest revision that any answer of the run named.
+    /// The highest revision seen in any response of the run.
     pub newest: i64,
 }
 
-/// What a call that ended well counts as.
+/// How a successful call counts in the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Counts {
-    /// One call.
+pub enum CountsAs {
+    /// As one operation.
     Call,
-    /// A part of something that goes on.
-    Part,
-    /// The last part of something that began then, which counts as one call.
+    /// As an intermediate step of an operation, which is not counted.
+    Step,
+    /// As the last step of an operation that began at this time.
     Since(Instant),
 }
 
 /// A source of calls.
 pub trait Workload: Send {
-    /// The kinds of calls it makes; `Call::recipe` is an index into it.
-    fn recipes(&self) -> &[Recipe];
+    /// The request templates, indexed by `Call::template`.
+    fn templates(&self) -> &[Template];
 
-    /// The next call of a free slot. None if there is none now: after the last one, or while others have to end first.
-    fn next(&mut self, turn: Turn) -> Option<Call>;
+    /// The next call for a free slot; `None` after the last call, or while other calls must complete first.
+    fn next(&mut self, turn: FreeSlot) -> Option<Call>;
 
-    /// A call of that slot ended well.
-    fn done(&mut self, _slot: usize, _call: &Call, _reply: &Reply) -> Counts {
-        Counts::Call
+    /// Handles a successful call in a slot.
+    fn done(&mut self, _slot: usize, _call: &Call, _reply: &Reply) -> CountsAs {
+        CountsAs::Call
     }
 
-    /// A call that is due at once, in a slot that is free; asked for after `next` and `done` until there is none.
-    fn at_once(&mut self) -> Option<(usize, Call)> {
+    /// A follow-up call to start at once in a free slot. Polled after `next` and `done` until it returns `None`.
+    fn next_follow_up(&mut self) -> Option<(usize, Call)> {
         None
     }
 
-    /// Whether what is to be measured may begin. Calls before that prepare it.
+    /// Whether the measurement may begin. Earlier calls are setup.
     fn is_prepared(&self) -> bool {
         true
     }
 
-    /// By how much the store's revision rises by itself after the run, as leases expire.
-    fn rises_after(&self) -> u64 {
+    /// How many revisions lease expiry will add after the run.
+    fn expiry_revisions(&self) -> u64 {
         0
     }
 
-    /// What else is to be told of the run.
-    fn told(&self) -> Option<(&'static str, u64)> {
+    /// An additional field for the JSON report.
+    fn extra_metric(&self) -> Option<(&'static str, u64)> {
         None
     }
 }
@@ -84,8 +84,8 @@ fn since_epoch() -> Duration {
 mod tests {
     use super::*;
 
-    pub fn turn(slot: usize, random: u64) -> Turn {
-        Turn {
+    pub fn turn(slot: usize, random: u64) -> FreeSlot {
+        FreeSlot {
             slot,
             random,
             due: Instant::now(),

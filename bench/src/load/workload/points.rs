@@ -1,31 +1,31 @@
-//! Calls of single keys, at random or in order.
+//! Single-key workloads, in random or sequential order, and compactions.
 
-use super::{Turn, Workload};
-use crate::load::recipe::{Call, Recipe};
+use super::{FreeSlot, Workload};
+use crate::load::template::{Call, Template};
 
 /// One or two kinds of calls.
 pub struct Mix {
-    pub recipes: Vec<Recipe>,
+    pub templates: Vec<Template>,
     pub keys: u64,
-    /// Of a hundred calls, how many are of the second kind.
+    /// The percentage of calls that are of the second kind.
     pub second_share: u64,
-    /// The next key of calls that go in order; None for random ones.
+    /// The next sequential key; `None` for random keys.
     pub next: Option<u64>,
 }
 
 impl Workload for Mix {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         let second = self.second_share > 0 && (turn.random >> 32) % 100 < self.second_share;
         let key = match &mut self.next {
             Some(next) => std::mem::replace(next, (*next + 1) % self.keys),
             None => turn.random % self.keys,
         };
         Some(Call {
-            recipe: usize::from(second),
+            template: usize::from(second),
             key,
             ..Call::default()
         })
@@ -34,52 +34,52 @@ impl Workload for Mix {
 
 /// Every key once, in order.
 pub struct Fill {
-    pub recipes: Vec<Recipe>,
+    pub templates: Vec<Template>,
     pub keys: u64,
     pub next: u64,
 }
 
 impl Workload for Fill {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, _turn: Turn) -> Option<Call> {
+    fn next(&mut self, _turn: FreeSlot) -> Option<Call> {
         let key = self.next;
         self.next += 1;
         (key < self.keys).then_some(Call { key, ..Call::default() })
     }
 }
 
-/// Compactions at so many revisions behind the newest; while there is nothing to compact, gets.
+/// Compacts to `retained` revisions before the latest. Sends a count request instead while there is nothing to compact.
 pub struct Compactions {
-    recipes: [Recipe; 2],
-    behind: i64,
+    templates: [Template; 2],
+    retained: i64,
     /// The revision compacted last.
     last: i64,
 }
 
 impl Compactions {
-    pub fn new(behind: i64) -> Self {
+    pub fn new(retained: i64) -> Self {
         Self {
-            recipes: [Recipe::compact(), Recipe::count()],
-            behind,
+            templates: [Template::compact(), Template::count()],
+            retained,
             last: 0,
         }
     }
 }
 
 impl Workload for Compactions {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
-        let revision = turn.newest - self.behind;
-        let rises = revision > self.last;
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
+        let revision = turn.newest - self.retained;
+        let advances = revision > self.last;
         self.last = self.last.max(revision);
         Some(Call {
-            recipe: usize::from(!rises),
+            template: usize::from(!advances),
             number: revision.max(0),
             ..Call::default()
         })
@@ -92,9 +92,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_in_order_begin_again() {
+    fn sequential_keys_wrap_around() {
         let mut mix = Mix {
-            recipes: vec![Recipe::put(8)],
+            templates: vec![Template::put(8)],
             keys: 2,
             second_share: 0,
             next: Some(0),
@@ -104,11 +104,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_compacted_rises() {
+    fn compacts_only_when_the_revision_advances() {
         let mut compactions = Compactions::new(100);
         let mut at = |newest| {
-            let call = compactions.next(Turn { newest, ..turn(0, 0) }).unwrap();
-            (call.recipe, call.number)
+            let call = compactions.next(FreeSlot { newest, ..turn(0, 0) }).unwrap();
+            (call.template, call.number)
         };
         assert_eq!([at(50), at(150), at(150), at(151)], [(1, 0), (0, 50), (1, 50), (0, 51)]);
     }

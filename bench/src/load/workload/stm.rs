@@ -1,8 +1,8 @@
-//! Software transactions, as etcd's `concurrency.STM` makes them with its isolation "repeatable reads": keys are read
-//! one by one, then a Txn writes if none of them was changed. One that was changed meanwhile is tried again.
+//! Software transactions like etcd's `concurrency.STM` with repeatable-read isolation: keys are read one by one, then a
+//! Txn writes if none of them has mod_revision. On a conflict the transaction is retried.
 
-use super::{Counts, Turn, Workload};
-use crate::load::recipe::{Call, NUMBERS_PER_CALL, Recipe};
+use super::{CountsAs, FreeSlot, Workload};
+use crate::load::template::{Call, NUMBERS_PER_CALL, Template};
 use crate::load::reply::Reply;
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -11,7 +11,7 @@ const GET: usize = 0;
 const COMMIT: usize = 1;
 
 pub struct Stm {
-    recipes: [Recipe; 2],
+    templates: [Template; 2],
     keys: u64,
     keys_per_txn: usize,
     slots: Vec<Txn>,
@@ -23,14 +23,14 @@ pub struct Stm {
 #[derive(Clone, Copy)]
 struct Txn {
     began: Instant,
-    /// Its keys are this one and those behind it.
+    /// The first of its consecutive keys.
     key: u64,
     read: usize,
     revisions: [i64; NUMBERS_PER_CALL],
 }
 
 impl Stm {
-    /// Transactions of `keys_per_txn` of the keys, of which `write_percent` of a hundred are written.
+    /// Each transaction reads `keys_per_txn` keys and writes `write_percent` percent of them.
     pub fn new(slots: usize, keys: u64, keys_per_txn: usize, write_percent: usize, value_bytes: usize) -> Self {
         assert!((1..=NUMBERS_PER_CALL).contains(&keys_per_txn) && keys_per_txn as u64 <= keys);
         let txn = Txn {
@@ -41,10 +41,10 @@ impl Stm {
         };
         let writes = keys_per_txn * write_percent / 100;
         Self {
-            // Of a key that is not there the answer is short.
-            recipes: [
-                Recipe::get(false, 1),
-                Recipe::stm_commit(keys_per_txn, writes, value_bytes),
+            // Expect no minimum size: the key may not exist.
+            templates: [
+                Template::get(false, 1),
+                Template::stm_commit(keys_per_txn, writes, value_bytes),
             ],
             keys,
             keys_per_txn,
@@ -54,18 +54,18 @@ impl Stm {
         }
     }
 
-    /// What a slot's transaction does next.
+    /// The next call of a slot's transaction.
     fn step(&self, slot: usize) -> Call {
         let txn = &self.slots[slot];
         let [number, others @ ..] = txn.revisions;
         match txn.read < self.keys_per_txn {
             true => Call {
-                recipe: GET,
+                template: GET,
                 key: txn.key + txn.read as u64,
                 ..Call::default()
             },
             false => Call {
-                recipe: COMMIT,
+                template: COMMIT,
                 key: txn.key,
                 number,
                 others,
@@ -76,11 +76,11 @@ impl Stm {
 }
 
 impl Workload for Stm {
-    fn recipes(&self) -> &[Recipe] {
-        &self.recipes
+    fn templates(&self) -> &[Template] {
+        &self.templates
     }
 
-    fn next(&mut self, turn: Turn) -> Option<Call> {
+    fn next(&mut self, turn: FreeSlot) -> Option<Call> {
         self.slots[turn.slot] = Txn {
             began: turn.due,
             key: turn.random % (self.keys - self.keys_per_txn as u64 + 1),
@@ -90,27 +90,27 @@ impl Workload for Stm {
         Some(self.step(turn.slot))
     }
 
-    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> Counts {
+    fn done(&mut self, slot: usize, call: &Call, reply: &Reply) -> CountsAs {
         let txn = &mut self.slots[slot];
-        if call.recipe == COMMIT {
+        if call.template == COMMIT {
             if reply.second == 1 {
-                return Counts::Since(txn.began);
+                return CountsAs::Since(txn.began);
             }
             self.conflicts += 1;
             txn.read = 0;
         } else {
-            txn.revisions[txn.read] = reply.changed;
+            txn.revisions[txn.read] = reply.mod_revision;
             txn.read += 1;
         }
         self.queue.push_back((slot, self.step(slot)));
-        Counts::Part
+        CountsAs::Step
     }
 
-    fn at_once(&mut self) -> Option<(usize, Call)> {
+    fn next_follow_up(&mut self) -> Option<(usize, Call)> {
         self.queue.pop_front()
     }
 
-    fn told(&self) -> Option<(&'static str, u64)> {
+    fn extra_metric(&self) -> Option<(&'static str, u64)> {
         Some(("conflicts", self.conflicts))
     }
 }
@@ -121,26 +121,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_conflict_reads_again() {
+    fn conflict_retries_from_the_first_read() {
         let mut stm = Stm::new(1, 100, 2, 50, 8);
         let due = turn(0, 42);
         let mut call = stm.next(due).unwrap();
-        let mut step = |stm: &mut Stm, changed, second| {
+        let mut step = |stm: &mut Stm, mod_revision, second| {
             let reply = Reply {
-                changed,
+                mod_revision,
                 second,
                 ..Reply::default()
             };
             let counts = stm.done(0, &call, &reply);
-            call = stm.at_once().map_or(call, |(_, call)| call);
-            (counts, call.recipe, call.key, call.number, call.others[0])
+            call = stm.next_follow_up().map_or(call, |(_, call)| call);
+            (counts, call.template, call.key, call.number, call.others[0])
         };
-        assert_eq!(step(&mut stm, 7, 0), (Counts::Part, GET, 43, 0, 0));
-        assert_eq!(step(&mut stm, 8, 0), (Counts::Part, COMMIT, 42, 7, 8));
-        assert_eq!(step(&mut stm, 0, 0), (Counts::Part, GET, 42, 0, 0));
-        assert_eq!(step(&mut stm, 9, 0), (Counts::Part, GET, 43, 0, 0));
-        assert_eq!(step(&mut stm, 8, 0), (Counts::Part, COMMIT, 42, 9, 8));
-        assert_eq!(step(&mut stm, 0, 1).0, Counts::Since(due.due));
-        assert_eq!(stm.told(), Some(("conflicts", 1)));
+        assert_eq!(step(&mut stm, 7, 0), (CountsAs::Step, GET, 43, 0, 0));
+        assert_eq!(step(&mut stm, 8, 0), (CountsAs::Step, COMMIT, 42, 7, 8));
+        assert_eq!(step(&mut stm, 0, 0), (CountsAs::Step, GET, 42, 0, 0));
+        assert_eq!(step(&mut stm, 9, 0), (CountsAs::Step, GET, 43, 0, 0));
+        assert_eq!(step(&mut stm, 8, 0), (CountsAs::Step, COMMIT, 42, 9, 8));
+        assert_eq!(step(&mut stm, 0, 1).0, CountsAs::Since(due.due));
+        assert_eq!(stm.extra_metric(), Some(("conflicts", 1)));
     }
 }

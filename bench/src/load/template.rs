@@ -1,7 +1,7 @@
-//! The messages of the load, encoded once, with the places that change from call to call.
+//! Request templates: messages that are encoded once and patched for each call.
 //!
-//! A message is built by prost with marks in it: keys from 0 on, a last key, a stamp, numbers of nine bytes. Where the
-//! marks lie, each call writes its own.
+//! prost encodes each message with placeholders: keys numbered from 0, a range end, a value stamp and nine-byte
+//! varints. Each call overwrites them in offset.
 
 use super::reply::Reply;
 use crate::noise::Noise;
@@ -14,80 +14,80 @@ use ringd::proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 
-/// What every key starts with; a decimal number of `KEY_DIGITS` digits follows.
+/// The prefix of every key, followed by a decimal number of `KEY_DIGITS` digits.
 pub const KEY_PREFIX: &[u8] = b"/bench/key/";
 pub const KEY_DIGITS: usize = 9;
-/// Numbers that have so many digits.
+/// The number of distinct keys.
 pub const KEYS_MAX: u64 = 1_000_000_000;
-/// The first key behind all of ours.
+/// The range end that covers all benchmark keys.
 pub const KEYS_END: &[u8] = b"/bench/key0";
-/// The key that marks where an interval's end goes.
+/// The placeholder key for a range end.
 const END_MARK: u64 = KEYS_MAX - 1;
-/// Keys that one call may name one behind the other, and numbers it may have.
+/// The maximum number of consecutive keys in one call; `NUMBERS_PER_CALL` is the same for integers.
 pub const KEYS_PER_CALL: usize = 128;
 pub const NUMBERS_PER_CALL: usize = 4;
 /// The start of a value, which makes successive values differ.
 const STAMP: &[u8; 8] = b"\x01stamp\x02\x03";
-/// Marks the rest of a value. No field that can follow a value starts with this byte.
+/// The placeholder for the rest of a value. No field that can follow a value starts with this byte.
 const PADDING: u8 = b'v';
-/// A number whose varint has nine bytes, as every number of up to 63 bits can be written; those below it are marks too.
+/// The first integer placeholder; the others count down from it. Its nine-byte varint has space for any 63-bit number.
 const NUMBER: i64 = 0x5a5a_5a5a_5a5a_5a5a;
 const NUMBER_LENGTH: usize = 9;
 /// Seconds; longer than any run.
 pub const LEASE_TTL: i64 = 36_000;
 
-/// What changes from call to call.
+/// A field that is overwritten for each call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Patch {
-    /// So many keys behind the call's.
+    /// The key at this offset from the call's key.
     Key(u64),
     End,
-    /// A value of so many bytes: the stamp, then text.
+    /// A value of this many bytes: the stamp, then random text.
     Value(usize),
-    /// Which of the call's numbers.
+    /// The call's integer with this index.
     Number(usize),
 }
 
-/// What a reply has to say, status 0 aside.
+/// The check that a response must pass, in addition to status OK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Accept {
-    /// At least so many bytes.
+pub enum Expected {
+    /// At least this many bytes.
     Bytes(u32),
-    /// A Txn whose comparisons held.
+    /// A Txn that succeeded.
     Succeeded,
-    /// A Txn, whether they held or not; it changes nothing if not.
+    /// A Txn with either outcome; its failure branch writes nothing.
     Decided,
-    /// A lease that lives, or a watch that was created.
+    /// A lease with a positive TTL, or a created watch.
     Alive,
 }
 
-/// A kind of call.
+/// A pre-encoded request.
 #[derive(Clone, Debug)]
-pub struct Recipe {
+pub struct Template {
     /// The method's path.
     pub path: &'static str,
     message: Vec<u8>,
     patches: Vec<(usize, Patch)>,
-    /// Whether calls are messages of one long stream, each with one message as its answer.
+    /// Whether calls are messages on one long-lived stream, each with one response message.
     pub streaming: bool,
-    pub accept: Accept,
-    /// By how much a call raises the store's revision.
+    pub accept: Expected,
+    /// How many revisions a call creates.
     pub revisions: u64,
     /// How many keys it changes.
     pub changes: u64,
 }
 
-/// What one call puts in.
+/// The parameters of one call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Call {
-    /// Which recipe.
-    pub recipe: usize,
+    /// The index of the template.
+    pub template: usize,
     pub key: u64,
-    /// The first key behind the interval, of recipes that ask for one.
+    /// The range end, for templates that have one.
     pub end: u64,
-    /// A revision or a lease, by recipe.
+    /// A revision or a lease ID, depending on the template.
     pub number: i64,
-    /// More of them.
+    /// The revisions for further compares.
     pub others: [i64; NUMBERS_PER_CALL - 1],
 }
 
@@ -100,15 +100,15 @@ impl Call {
     }
 }
 
-impl Recipe {
+impl Template {
     fn new(path: &'static str, message: &impl Message) -> Self {
         let message = message.encode_to_vec();
-        let places = |mark: Vec<u8>| {
-            let places = message.windows(mark.len()).enumerate();
-            places.filter_map(move |(place, part)| (part == mark).then_some(place))
+        let offsets = |mark: Vec<u8>| {
+            let offsets = message.windows(mark.len()).enumerate();
+            offsets.filter_map(move |(offset, part)| (part == mark).then_some(offset))
         };
-        let keys = places(KEY_PREFIX.to_vec()).filter_map(|place| {
-            let digits = place + KEY_PREFIX.len();
+        let keys = offsets(KEY_PREFIX.to_vec()).filter_map(|offset| {
+            let digits = offset + KEY_PREFIX.len();
             let digits_end = digits + KEY_DIGITS;
             match std::str::from_utf8(message.get(digits..digits_end)?)
                 .ok()?
@@ -119,21 +119,21 @@ impl Recipe {
                 key => Some((digits, Patch::Key(key))),
             }
         });
-        let stamps = places(STAMP.to_vec()).map(|place| {
-            let padding = message[place + STAMP.len()..]
+        let stamps = offsets(STAMP.to_vec()).map(|offset| {
+            let padding = message[offset + STAMP.len()..]
                 .iter()
                 .take_while(|byte| **byte == PADDING);
-            (place, Patch::Value(STAMP.len() + padding.count()))
+            (offset, Patch::Value(STAMP.len() + padding.count()))
         });
         let numbers = (0..NUMBERS_PER_CALL)
-            .flat_map(|which| places(number_mark(which)).map(move |place| (place, Patch::Number(which))));
+            .flat_map(|which| offsets(number_mark(which)).map(move |offset| (offset, Patch::Number(which))));
         let patches = keys.chain(stamps).chain(numbers).collect();
         Self {
             path,
             message,
             patches,
             streaming: false,
-            accept: Accept::Bytes(1),
+            accept: Expected::Bytes(1),
             revisions: 0,
             changes: 0,
         }
@@ -152,7 +152,7 @@ impl Recipe {
         }
     }
 
-    fn accept(self, accept: Accept) -> Self {
+    fn accept(self, accept: Expected) -> Self {
         Self { accept, ..self }
     }
 
@@ -173,10 +173,10 @@ impl Recipe {
             serializable,
             ..Default::default()
         };
-        Self::new("/etcdserverpb.KV/Range", &request).accept(Accept::Bytes(value_bytes as u32))
+        Self::new("/etcdserverpb.KV/Range", &request).accept(Expected::Bytes(value_bytes as u32))
     }
 
-    /// How many keys there are, 0 or 1, with the call's name: a reply that is short whatever the values are.
+    /// A count-only get of the call's key, whose response is small regardless of the value.
     pub fn count() -> Self {
         let request = RangeRequest {
             count_only: true,
@@ -185,20 +185,20 @@ impl Recipe {
         Self::new("/etcdserverpb.KV/Range", &request)
     }
 
-    /// A list of keys from the call's on, which has so many rows at least.
+    /// A range from the call's key that must return at least `rows` keys.
     pub fn list(list: List, rows: u64) -> Self {
-        let end = match list.ends {
+        let end = match list.has_end {
             true => key_of(END_MARK),
             false => KEYS_END.to_vec(),
         };
         let request = RangeRequest {
             key: key_of(0).into(),
             range_end: end.into(),
-            revision: if list.dated { NUMBER } else { 0 },
+            revision: if list.at_revision { NUMBER } else { 0 },
             serializable: list.serializable,
             limit: list.limit as i64,
-            keys_only: list.shows == Shows::Keys,
-            count_only: list.shows == Shows::Count,
+            keys_only: list.projection == Projection::Keys,
+            count_only: list.projection == Projection::Count,
             ..Default::default()
         };
         let path = if list.stream {
@@ -207,11 +207,11 @@ impl Recipe {
             "/etcdserverpb.KV/Range"
         };
         let least = (rows * list.row_bytes).clamp(1, u64::from(u32::MAX));
-        Self::new(path, &request).accept(Accept::Bytes(least as u32))
+        Self::new(path, &request).accept(Expected::Bytes(least as u32))
     }
 
-    /// A watch of the keys from the call's to its end, from revision `number` on, as an apiserver asks for it. It stays
-    /// when it is created, and its events are not looked at.
+    /// A watch on the call's key range from revision `number`, with an apiserver's options. It stays open once created,
+    /// and its events are ignored.
     pub fn watch() -> Self {
         let create = WatchCreateRequest {
             key: key_of(0).into(),
@@ -226,19 +226,19 @@ impl Recipe {
         };
         Self {
             streaming: true,
-            ..Self::new("/etcdserverpb.Watch/Watch", &request).accept(Accept::Alive)
+            ..Self::new("/etcdserverpb.Watch/Watch", &request).accept(Expected::Alive)
         }
     }
 
-    /// A Txn without comparisons that puts so many keys from the call's on.
+    /// A Txn without compares that puts `operations` consecutive keys.
     pub fn txn_put(operations: usize, value_bytes: usize) -> Self {
         let puts = (0..operations as u64).map(|at| Request::RequestPut(put(at, value_bytes, 0)));
         Self::new("/etcdserverpb.KV/Txn", &txn(vec![], puts.collect(), vec![]))
-            .accept(Accept::Succeeded)
+            .accept(Expected::Succeeded)
             .writes_keys(operations as u64)
     }
 
-    /// A Txn without comparisons that reads the call's key, or so many from it on.
+    /// A Txn without compares that reads the call's key, or `limit` keys starting there.
     pub fn txn_get(limit: u64) -> Self {
         let get = match limit {
             0 | 1 => get(0),
@@ -252,17 +252,17 @@ impl Recipe {
             "/etcdserverpb.KV/Txn",
             &txn(vec![], vec![Request::RequestRange(get)], vec![]),
         )
-        .accept(Accept::Succeeded)
+        .accept(Expected::Succeeded)
     }
 
-    /// The end of a software transaction, as etcd's `concurrency.STM` commits it: if none of `keys` keys from the
-    /// call's on was changed behind the revisions in its numbers, the first `writes` are put; else all are read.
+    /// The commit of a software transaction, as in etcd's `concurrency.STM`: if `keys` consecutive keys still have the
+    /// call's revisions, it puts the first `writes` of them; otherwise it reads them all.
     pub fn stm_commit(keys: usize, writes: usize, value_bytes: usize) -> Self {
         let compares = (0..keys).map(unchanged).collect();
         let puts = (0..writes as u64).map(|at| Request::RequestPut(put(at, value_bytes, 0)));
         let gets = (0..keys as u64).map(|at| Request::RequestRange(get(at)));
         Self::new("/etcdserverpb.KV/Txn", &txn(compares, puts.collect(), gets.collect()))
-            .accept(Accept::Decided)
+            .accept(Expected::Decided)
             .writes_keys(writes as u64)
     }
 
@@ -275,17 +275,17 @@ impl Recipe {
         Self::new("/etcdserverpb.KV/Compact", &request)
     }
 
-    /// As Kubernetes writes: put the call's key if its last change was at revision `number` (0: if there is none), else
-    /// read it.
+    /// Kubernetes' write: puts the call's key if its `mod_revision` is `number` (0 if it must not exist), otherwise
+    /// reads it.
     pub fn put_if_unchanged(value_bytes: usize) -> Self {
         let put = Request::RequestPut(put(0, value_bytes, 0));
         let request = txn(vec![unchanged(0)], vec![put], vec![Request::RequestRange(get(0))]);
         Self::new("/etcdserverpb.KV/Txn", &request)
-            .accept(Accept::Succeeded)
+            .accept(Expected::Succeeded)
             .writes()
     }
 
-    /// As Kubernetes deletes: only if the last change was at revision `number`.
+    /// Kubernetes' delete: deletes the call's key if its `mod_revision` is `number`.
     pub fn delete_if_unchanged() -> Self {
         let delete = Request::RequestDeleteRange(DeleteRangeRequest {
             key: key_of(0).into(),
@@ -293,37 +293,37 @@ impl Recipe {
         });
         let request = txn(vec![unchanged(0)], vec![delete], vec![Request::RequestRange(get(0))]);
         Self::new("/etcdserverpb.KV/Txn", &request)
-            .accept(Accept::Succeeded)
+            .accept(Expected::Succeeded)
             .writes()
     }
 
-    /// Grants the lease `number`, for so many seconds.
+    /// Grants the lease `number` with a TTL in seconds.
     pub fn lease_grant(ttl_s: i64) -> Self {
         let request = LeaseGrantRequest { ttl: ttl_s, id: NUMBER };
-        Self::new("/etcdserverpb.Lease/LeaseGrant", &request).accept(Accept::Alive)
+        Self::new("/etcdserverpb.Lease/LeaseGrant", &request).accept(Expected::Alive)
     }
 
-    /// Revokes the lease `number`; `keys` says whether one is attached.
+    /// Revokes the lease `number`; `keys` is whether it has a key attached.
     pub fn lease_revoke(keys: bool) -> Self {
-        let recipe = Self::new("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: NUMBER });
-        if keys { recipe.writes() } else { recipe }
+        let template = Self::new("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: NUMBER });
+        if keys { template.writes() } else { template }
     }
 
     /// Renews the lease `number`, on a stream.
     pub fn lease_keep_alive() -> Self {
-        let recipe = Self::new(
+        let template = Self::new(
             "/etcdserverpb.Lease/LeaseKeepAlive",
             &LeaseKeepAliveRequest { id: NUMBER },
         );
         Self {
             streaming: true,
-            ..recipe.accept(Accept::Alive)
+            ..template.accept(Expected::Alive)
         }
     }
 
-    /// Whether a good answer to it means that its keys were changed.
+    /// Whether a successful response means that the writes were applied.
     pub fn has_changed(&self, reply: &Reply) -> bool {
-        self.accept != Accept::Decided || reply.second == 1
+        self.accept != Expected::Decided || reply.second == 1
     }
 
     /// Bytes of a call's message.
@@ -336,16 +336,16 @@ impl Recipe {
     pub fn write(&self, out: &mut Vec<u8>, call: &Call, stamp: u64) {
         let start = out.len();
         out.extend_from_slice(&self.message);
-        for &(place, patch) in &self.patches {
-            let part = &mut out[start + place..];
+        for &(offset, patch) in &self.patches {
+            let part = &mut out[start + offset..];
             match patch {
-                Patch::Key(behind) => write_digits(&mut part[..KEY_DIGITS], call.key + behind),
+                Patch::Key(delta) => write_digits(&mut part[..KEY_DIGITS], call.key + delta),
                 Patch::End => write_digits(&mut part[..KEY_DIGITS], call.end),
                 Patch::Value(length) => {
                     part[..STAMP.len()].copy_from_slice(&stamp.to_le_bytes());
                     write_text(
                         &mut part[STAMP.len()..length],
-                        Noise::of(&[stamp, call.key, place as u64]),
+                        Noise::of(&[stamp, call.key, offset as u64]),
                     );
                 }
                 Patch::Number(which) => write_number(&mut part[..NUMBER_LENGTH], call.number(which)),
@@ -354,26 +354,26 @@ impl Recipe {
     }
 }
 
-/// What a list asks for.
+/// The options of a list request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct List {
     pub serializable: bool,
-    /// At most so many keys; 0 for all.
+    /// The maximum number of keys; 0 for no limit.
     pub limit: u64,
-    /// By RangeStream.
+    /// Whether to use RangeStream.
     pub stream: bool,
-    /// Whether it goes to the call's end, and not to the end of all keys.
-    pub ends: bool,
-    /// Whether it is of the revision `number`, where 0 is the newest.
-    pub dated: bool,
-    pub shows: Shows,
-    /// Bytes that an answer has for each row at least.
+    /// Whether it stops at the call's range end instead of covering all keys.
+    pub has_end: bool,
+    /// Whether it reads at revision `number`, where 0 is the latest.
+    pub at_revision: bool,
+    pub projection: Projection,
+    /// The minimum response size per key.
     pub row_bytes: u64,
 }
 
-/// What of the keys a list shows.
+/// The parts of each key-value pair that a list returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Shows {
+pub enum Projection {
     #[default]
     All,
     Keys,
@@ -406,7 +406,7 @@ fn get(key: u64) -> RangeRequest {
     }
 }
 
-/// That the key so many behind the call's was last changed at that one of its numbers.
+/// Compares the `mod_revision` of the call's n-th key with its n-th integer.
 fn unchanged(which: usize) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
@@ -429,7 +429,7 @@ fn txn(compare: Vec<Compare>, then: Vec<Request>, otherwise: Vec<Request>) -> Tx
     }
 }
 
-/// The number of a key as its digits.
+/// The key with this number.
 pub fn key_of(number: u64) -> Vec<u8> {
     let mut key = KEY_PREFIX.to_vec();
     key.resize(KEY_PREFIX.len() + KEY_DIGITS, b'0');
@@ -453,7 +453,7 @@ fn write_digits(digits: &mut [u8], mut number: u64) {
     }
 }
 
-/// A varint made long with zeros, so that it takes the mark's place.
+/// Writes a varint padded to the length of the placeholder.
 fn write_number(bytes: &mut [u8], number: i64) {
     debug_assert!(number >= 0);
     let last = bytes.len() - 1;
@@ -466,7 +466,7 @@ fn write_number(bytes: &mut [u8], number: i64) {
 mod tests {
     use super::*;
 
-    fn written(recipe: &Recipe, key: u64, number: i64) -> Vec<u8> {
+    fn written(template: &Template, key: u64, number: i64) -> Vec<u8> {
         let mut out = Vec::new();
         let call = Call {
             key,
@@ -475,35 +475,35 @@ mod tests {
             others: [1, 2, 3].map(|more| number.saturating_add(more)),
             ..Call::default()
         };
-        recipe.write(&mut out, &call, 7);
-        assert_eq!(out.len(), recipe.length());
+        template.write(&mut out, &call, 7);
+        assert_eq!(out.len(), template.length());
         out
     }
 
     #[test]
-    fn a_put_has_its_key_its_stamp_and_its_lease() {
-        let request = PutRequest::decode(&written(&Recipe::put(256), 123_456, 0)[..]).unwrap();
+    fn put_is_patched_with_key_stamp_and_lease() {
+        let request = PutRequest::decode(&written(&Template::put(256), 123_456, 0)[..]).unwrap();
         assert_eq!(request.key, "/bench/key/000123456");
         assert_eq!(
             (request.value.len(), &request.value[..8]),
             (256, &7u64.to_le_bytes()[..])
         );
-        let request = PutRequest::decode(&written(&Recipe::put_with_lease(8), 1, i64::MAX)[..]).unwrap();
+        let request = PutRequest::decode(&written(&Template::put_with_lease(8), 1, i64::MAX)[..]).unwrap();
         assert_eq!((request.value.len(), request.lease), (8, i64::MAX));
     }
 
     #[test]
     fn values_are_reproducible_and_barely_compress() {
-        let recipe = Recipe::txn_put(4, 1000);
-        assert_eq!(written(&recipe, 1, 0), written(&recipe, 1, 0));
-        let requests: Vec<u8> = (0..16).flat_map(|key| written(&recipe, key, 0)).collect();
+        let template = Template::txn_put(4, 1000);
+        assert_eq!(written(&template, 1, 0), written(&template, 1, 0));
+        let requests: Vec<u8> = (0..16).flat_map(|key| written(&template, key, 0)).collect();
         let compressed = zstd::bulk::compress(&requests, 1).unwrap();
         assert!(compressed.len() * 3 > requests.len() * 2, "{} bytes", compressed.len());
     }
 
     #[test]
-    fn a_conditional_put_has_its_key_everywhere() {
-        let request = TxnRequest::decode(&written(&Recipe::put_if_unchanged(64), 999_999_999, 300)[..]).unwrap();
+    fn conditional_put_is_patched_in_compare_and_both_branches() {
+        let request = TxnRequest::decode(&written(&Template::put_if_unchanged(64), 999_999_999, 300)[..]).unwrap();
         let key = key_of(999_999_999);
         assert_eq!(request.compare[0].key, key);
         assert_eq!(request.compare[0].target_union, Some(TargetUnion::ModRevision(300)));
@@ -517,42 +517,42 @@ mod tests {
     }
 
     #[test]
-    fn leases_have_their_number() {
-        let grant = LeaseGrantRequest::decode(&written(&Recipe::lease_grant(LEASE_TTL), 0, 5)[..]).unwrap();
+    fn lease_requests_are_patched_with_the_id() {
+        let grant = LeaseGrantRequest::decode(&written(&Template::lease_grant(LEASE_TTL), 0, 5)[..]).unwrap();
         assert_eq!((grant.id, grant.ttl), (5, LEASE_TTL));
-        let renewal = LeaseKeepAliveRequest::decode(&written(&Recipe::lease_keep_alive(), 0, 1 << 40)[..]).unwrap();
+        let renewal = LeaseKeepAliveRequest::decode(&written(&Template::lease_keep_alive(), 0, 1 << 40)[..]).unwrap();
         assert_eq!(renewal.id, 1 << 40);
     }
 
     #[test]
-    fn a_list_ends_behind_the_last_key() {
+    fn list_range_covers_the_last_key() {
         let list = List {
             serializable: true,
             limit: 500,
             ..List::default()
         };
-        let request = RangeRequest::decode(&written(&Recipe::list(list, 0), 0, 0)[..]).unwrap();
+        let request = RangeRequest::decode(&written(&Template::list(list, 0), 0, 0)[..]).unwrap();
         assert!(request.range_end[..] > key_of(999_999_999)[..] && request.range_end.len() == KEY_PREFIX.len());
         assert_eq!((request.limit, request.serializable, request.revision), (500, true, 0));
     }
 
     #[test]
-    fn a_page_has_its_end_and_its_revision_and_a_watch_too() {
+    fn page_and_watch_are_patched_with_range_end_and_revision() {
         let list = List {
-            ends: true,
-            dated: true,
-            shows: Shows::Keys,
+            has_end: true,
+            at_revision: true,
+            projection: Projection::Keys,
             ..List::default()
         };
         for revision in [0, 77] {
-            let request = RangeRequest::decode(&written(&Recipe::list(list, 0), 20, revision)[..]).unwrap();
+            let request = RangeRequest::decode(&written(&Template::list(list, 0), 20, revision)[..]).unwrap();
             assert_eq!(
                 (&request.key[..], &request.range_end[..]),
                 (&key_of(20)[..], &key_of(520)[..])
             );
             assert_eq!((request.revision, request.keys_only), (revision, true));
         }
-        let request = WatchRequest::decode(&written(&Recipe::watch(), 20, 78)[..]).unwrap();
+        let request = WatchRequest::decode(&written(&Template::watch(), 20, 78)[..]).unwrap();
         let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
             panic!("{request:?}");
         };
@@ -564,17 +564,17 @@ mod tests {
     }
 
     #[test]
-    fn transactions_of_many_keys_name_one_behind_the_other() {
-        let recipe = Recipe::txn_put(128, 8);
-        let request = TxnRequest::decode(&written(&recipe, 1000, 0)[..]).unwrap();
+    fn multi_key_transactions_use_consecutive_keys() {
+        let template = Template::txn_put(128, 8);
+        let request = TxnRequest::decode(&written(&template, 1000, 0)[..]).unwrap();
         for (at, operation) in request.success.iter().enumerate() {
             let Some(Request::RequestPut(put)) = &operation.request else {
                 panic!("{operation:?}");
             };
             assert_eq!(put.key, key_of(1000 + at as u64));
         }
-        assert_eq!((request.success.len(), recipe.revisions, recipe.changes), (128, 1, 128));
-        let request = TxnRequest::decode(&written(&Recipe::stm_commit(4, 2, 8), 7, 300)[..]).unwrap();
+        assert_eq!((request.success.len(), template.revisions, template.changes), (128, 1, 128));
+        let request = TxnRequest::decode(&written(&Template::stm_commit(4, 2, 8), 7, 300)[..]).unwrap();
         for (at, compare) in request.compare.iter().enumerate() {
             assert_eq!(compare.key, key_of(7 + at as u64));
             assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(300 + at as i64)));
