@@ -108,7 +108,9 @@ pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Scenario, St
     }
     if flags.threads > 1 && (!points.contains(&name.as_str()) || flags.total.is_some() || flags.watchers > 0) {
         let named = points.join(", ");
-        return Err(format!("--threads is only supported for {named}, without --total or --watchers"));
+        return Err(format!(
+            "--threads is only supported for {named}, without --total or --watchers"
+        ));
     }
     if name == "heartbeats" && flags.every > 0.0 {
         flags.rate = Some(flags.keys as f64 / flags.every);

@@ -52,7 +52,7 @@ pub enum DatabaseError {
     Page {
         /// The page file.
         path: PathBuf,
-        /// What is rejected.
+        /// What is wrong.
         failure: ReadFailure,
     },
     /// The visitor rejected a pair.
@@ -64,7 +64,7 @@ pub enum DatabaseError {
         bucket: Vec<u8>,
         /// The key.
         key: Vec<u8>,
-        /// What is rejected.
+        /// What is wrong.
         reason: String,
     },
 }

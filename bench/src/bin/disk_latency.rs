@@ -56,7 +56,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut methods = [
         method("pwritev2(RWF_DSYNC), calling thread", WritePath::ThisThread),
         method("threads: pwritev2(RWF_DSYNC)", WritePath::Reactor(Writer::Threads)),
-        method("ring: write RWF_DSYNC", WritePath::Reactor(Writer::Ring(WriteMethod::Dsync))),
+        method(
+            "ring: write RWF_DSYNC",
+            WritePath::Reactor(Writer::Ring(WriteMethod::Dsync)),
+        ),
         method(
             "ring: write, linked fdatasync",
             WritePath::Reactor(Writer::Ring(WriteMethod::LinkedSync)),
@@ -75,7 +78,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             match method.write_path {
                 WritePath::ThisThread => samples.extend(timed(writes, blocking_writer(&path, bytes)?)?),
                 WritePath::Reactor(writer) => through_reactor(writer, &path, writes, bytes, samples)?,
-                WritePath::Socket => samples.extend(over_a_socket(writes, &client_cpus, blocking_writer(&path, bytes)?)?),
+                WritePath::Socket => {
+                    samples.extend(over_a_socket(writes, &client_cpus, blocking_writer(&path, bytes)?)?)
+                }
             }
             method.cpu += cpu_time().saturating_sub(cpu);
             std::fs::remove_file(&path)?;
@@ -220,6 +225,8 @@ fn over_a_socket(
             write(number)?;
             server.write_all(&[0])?;
         }
-        client_thread.join().map_err(|_| io::Error::other("the client panicked"))?
+        client_thread
+            .join()
+            .map_err(|_| io::Error::other("the client panicked"))?
     })
 }

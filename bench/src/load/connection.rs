@@ -5,8 +5,8 @@
 //! messages. Frames that the benchmarked servers never send (padding, CONTINUATION, push) abort the run with an error.
 
 use super::fields::Fields;
-use super::template::{Expected, Call, Template};
 use super::reply::Reply;
+use super::template::{Call, Expected, Template};
 use crate::wire::{INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, Wire, message_length, write_prefix};
 use ringd::http::ErrorCode;
 use ringd::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind, setting};
@@ -343,9 +343,7 @@ impl Connection {
                 "the server sent GOAWAY: {}",
                 payload.escape_ascii()
             ))),
-            _ => Err(io::Error::other(format!(
-                "unsupported HTTP/2 frame: {header:?}"
-            ))),
+            _ => Err(io::Error::other(format!("unsupported HTTP/2 frame: {header:?}"))),
         }
     }
 
@@ -421,7 +419,9 @@ impl Connection {
         self.slots[slot].rest.clear();
         self.end(slot, ok, now, done);
         if self.next_stream > LAST_STREAM {
-            return Err(io::Error::other("out of HTTP/2 stream IDs; use a shorter run or more connections"));
+            return Err(io::Error::other(
+                "out of HTTP/2 stream IDs; use a shorter run or more connections",
+            ));
         }
         Ok(())
     }

@@ -3,8 +3,8 @@
 
 use super::connection::{Connection, Finished};
 use super::ready::Poller;
-use super::template::{Call, Template};
 use super::series;
+use super::template::{Call, Template};
 use super::workload::{CountsAs, FreeSlot, Workload};
 use hdrhistogram::Histogram;
 use std::collections::VecDeque;
@@ -374,7 +374,8 @@ impl Group {
     #[inline]
     fn start(&mut self, which: usize, slot: usize, call: Call, began: Instant) {
         self.ledger.counts.started += 1;
-        let stream = self.connections[which].start(slot, &self.ledger.templates[call.template], call, self.random, began);
+        let stream =
+            self.connections[which].start(slot, &self.ledger.templates[call.template], call, self.random, began);
         if let Some(deadline) = self.schedule.deadline {
             self.schedule.awaited.push_back((began + deadline, which, slot, stream));
         }

@@ -12,23 +12,23 @@ pub mod fields;
 pub mod group;
 pub mod process;
 pub mod ready;
-pub mod template;
 mod reply;
 pub mod series;
+pub mod template;
 mod watchers;
 pub mod workload;
 
 use connection::Connection;
-use group::{Group, GroupSpec, Counters};
+use group::{Counters, Group, GroupSpec};
 use hdrhistogram::Histogram;
 use process::cpu_time;
 use ready::Poller;
-use template::Template;
 use series::{Second, Series};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
+use template::Template;
 use watchers::Watchers;
 
 /// A server that does not respond for this long has failed.

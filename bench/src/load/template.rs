@@ -1,7 +1,7 @@
 //! Request templates: messages that are encoded once and patched for each call.
 //!
 //! prost encodes each message with placeholders: keys numbered from 0, a range end, a value stamp and nine-byte
-//! varints. Each call overwrites them in offset.
+//! varints. Each call overwrites them in place.
 
 use super::reply::Reply;
 use crate::noise::Noise;
@@ -573,7 +573,10 @@ mod tests {
             };
             assert_eq!(put.key, key_of(1000 + at as u64));
         }
-        assert_eq!((request.success.len(), template.revisions, template.changes), (128, 1, 128));
+        assert_eq!(
+            (request.success.len(), template.revisions, template.changes),
+            (128, 1, 128)
+        );
         let request = TxnRequest::decode(&written(&Template::stm_commit(4, 2, 8), 7, 300)[..]).unwrap();
         for (at, compare) in request.compare.iter().enumerate() {
             assert_eq!(compare.key, key_of(7 + at as u64));

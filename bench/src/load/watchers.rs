@@ -68,7 +68,10 @@ impl Watchers {
     pub fn received_all(&self, changes: u64) -> io::Result<bool> {
         let wanted = changes * self.count as u64;
         if self.events > wanted {
-            let message = format!("too many events: {} for {changes} changes and {} watches", self.events, self.count);
+            let message = format!(
+                "too many events: {} for {changes} changes and {} watches",
+                self.events, self.count
+            );
             return Err(io::Error::other(message));
         }
         Ok(self.events == wanted)

@@ -5,9 +5,9 @@ use super::streams::Streams;
 use super::{Options, STALL_TIMEOUT, await_any};
 use crate::load::connection::Connection;
 use crate::load::process::cpu_time;
-use crate::load::template::{Call, Template, key_of};
 use crate::load::revision;
 use crate::load::series;
+use crate::load::template::{Call, Template, key_of};
 use crate::wire::Wire;
 use hdrhistogram::Histogram;
 use ringd::proto::etcdserverpb::WatchCreateRequest;
@@ -15,7 +15,7 @@ use serde_json::json;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The maximum stream_id of pending watch creations per connection, chosen to fit the smallest flow-control window.
+/// The maximum number of pending watch creations per connection, chosen to fit the smallest flow-control window.
 const CREATING: usize = 500;
 const PUT: usize = 0;
 const GET: usize = 1;
@@ -31,7 +31,10 @@ struct Results {
 /// Runs the scenario and prints the results.
 pub(super) fn run(options: &Options) -> io::Result<()> {
     let mut client = Connection::open(options.address, 2, 1)?;
-    let templates = [Template::put(options.value_bytes), Template::get(true, options.value_bytes)];
+    let templates = [
+        Template::put(options.value_bytes),
+        Template::get(true, options.value_bytes),
+    ];
     let before = revision(options.address)?;
     for _ in 0..options.events {
         put(&mut client, &templates)?;
@@ -84,7 +87,9 @@ fn catch_up(
         }
     }
     if events > expected {
-        return Err(io::Error::other(format!("received {events} events, expected {expected}")));
+        return Err(io::Error::other(format!(
+            "received {events} events, expected {expected}"
+        )));
     }
     Ok(Results {
         events,

@@ -11,8 +11,8 @@ pub mod streams;
 
 use crate::load::connection::Connection;
 use crate::load::process::{self, Processes, cpu_time};
-use crate::load::template::{Call, Template, key_of};
 use crate::load::series;
+use crate::load::template::{Call, Template, key_of};
 use crate::wire::Wire;
 use hdrhistogram::Histogram;
 use ringd::proto::etcdserverpb::WatchCreateRequest;

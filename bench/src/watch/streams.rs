@@ -60,7 +60,8 @@ impl Streams {
         let stream_id = 2 * self.streams.len() as u32 + 1;
         let mut block = Vec::new();
         self.fields.write(&mut block, 0, "/etcdserverpb.Watch/Watch");
-        self.wire.frame(kind::HEADERS, flag::END_HEADERS, stream_id, block.len());
+        self.wire
+            .frame(kind::HEADERS, flag::END_HEADERS, stream_id, block.len());
         self.wire.output.extend_from_slice(&block);
         self.streams.push(Stream {
             partial: Vec::new(),
@@ -102,7 +103,10 @@ impl Streams {
             kind::HEADERS if header.flags & !flag::END_STREAM == flag::END_HEADERS => {
                 self.wire.decode(payload)?;
                 match header.has(flag::END_STREAM) {
-                    true => Err(io::Error::other(format!("the server closed a watch stream:{}", self.wire.fields()))),
+                    true => Err(io::Error::other(format!(
+                        "the server closed a watch stream:{}",
+                        self.wire.fields()
+                    ))),
                     false => Ok(()),
                 }
             }
@@ -136,7 +140,7 @@ impl Streams {
 }
 
 impl Stream {
-    /// Handles a chunk of the stream. Returns the stream_id of watches that it reports as created.
+    /// Handles a chunk of the stream. Returns the number of watches that it reports as created.
     fn take(&mut self, payload: &[u8], event: &mut impl FnMut(Event<'_>)) -> io::Result<usize> {
         let mut created = 0;
         let joined;

@@ -1,8 +1,8 @@
 //! Workloads that imitate Kubernetes nodes and pods.
 
 use super::{CountsAs, FreeSlot, Workload, since_epoch};
-use crate::load::template::{Call, KEYS_MAX, Template};
 use crate::load::reply::Reply;
+use crate::load::template::{Call, KEYS_MAX, Template};
 
 /// Nodes that renew their Lease objects round-robin with a compare-and-swap Txn, as kubelets do. The objects are
 /// created first.

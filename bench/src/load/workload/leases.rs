@@ -1,8 +1,8 @@
 //! Leases: granted, renewed, used and revoked, or left to expire.
 
 use super::{CountsAs, FreeSlot, Workload, since_epoch};
-use crate::load::template::{Call, KEYS_MAX, LEASE_TTL, Template};
 use crate::load::reply::Reply;
+use crate::load::template::{Call, KEYS_MAX, LEASE_TTL, Template};
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::time::Instant;

@@ -1,8 +1,8 @@
 //! List workloads: single calls, paginated lists, and the list-then-watch of a restarted apiserver.
 
 use super::{CountsAs, FreeSlot, Workload};
-use crate::load::template::{Call, List, Template};
 use crate::load::reply::Reply;
+use crate::load::template::{Call, List, Template};
 use std::collections::VecDeque;
 use std::time::Instant;
 

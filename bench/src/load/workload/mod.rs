@@ -15,8 +15,8 @@ pub use lists::{Lists, Relist};
 pub use points::{Compactions, Fill, Mix};
 pub use stm::Stm;
 
-use super::template::{Call, Template};
 use super::reply::Reply;
+use super::template::{Call, Template};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A free slot that may make a call.

@@ -1,9 +1,9 @@
 //! Software transactions like etcd's `concurrency.STM` with repeatable-read isolation: keys are read one by one, then a
-//! Txn writes if none of them has mod_revision. On a conflict the transaction is retried.
+//! Txn writes if none of them has changed. On a conflict the transaction is retried.
 
 use super::{CountsAs, FreeSlot, Workload};
-use crate::load::template::{Call, NUMBERS_PER_CALL, Template};
 use crate::load::reply::Reply;
+use crate::load::template::{Call, NUMBERS_PER_CALL, Template};
 use std::collections::VecDeque;
 use std::time::Instant;
 

@@ -45,7 +45,7 @@ enum Stage {
     Scheduled,
     Starting,
     Running,
-    Poller,
+    Ready,
     Annotated,
     Restarted,
     Terminated,
@@ -56,7 +56,7 @@ const STAGES: [Stage; 8] = [
     Stage::Scheduled,
     Stage::Starting,
     Stage::Running,
-    Stage::Poller,
+    Stage::Ready,
     Stage::Annotated,
     Stage::Restarted,
     Stage::Terminated,
@@ -252,7 +252,7 @@ impl Pod<'_> {
             self.condition("PodScheduled", Stage::Scheduled, out);
         }
         if self.stage >= Stage::Starting {
-            let since = [Stage::Running, Stage::Starting, Stage::Poller, Stage::Poller];
+            let since = [Stage::Running, Stage::Starting, Stage::Ready, Stage::Ready];
             for (name, since) in CONDITIONS.into_iter().zip(since) {
                 self.condition(name, since, out);
             }
@@ -337,7 +337,7 @@ impl Pod<'_> {
                 id(7, Stage::Running, out);
             });
         }
-        out.number(4, u64::from((Stage::Poller..Stage::Terminated).contains(&self.stage)));
+        out.number(4, u64::from((Stage::Ready..Stage::Terminated).contains(&self.stage)));
         out.number(5, u64::from(restarted));
         out.bytes(6, &container.image);
         if self.stage >= Stage::Running {
