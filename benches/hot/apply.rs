@@ -1,5 +1,5 @@
-//! The state machine: 64 entries applied and published, as a batch under load is; per entry. `put`: 256 bytes to random
-//! keys of 100 000. `update`: the transaction by which Kubernetes updates, whose comparison holds.
+//! The state machine: applies and publishes 64 entries, like a batch under load; reported per entry. `put` writes 256
+//! bytes to random keys out of 100 000. `update` is Kubernetes' update transaction, with a compare that succeeds.
 
 use super::calls::kubernetes_update;
 use super::clock::ThreadTime;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const KEYS: u64 = 100_000;
 const BATCH: u64 = 64;
-/// As `limits` has it for the server; here it only has to be enough.
+/// The work budget per `apply` call; it only has to be large enough to finish an entry.
 const BUDGET: usize = 1000;
 const WINDOW_BYTES: usize = 32 << 20;
 
@@ -45,7 +45,7 @@ impl Member {
         member
     }
 
-    /// Returns the revision after it.
+    /// Returns the store revision after the entry.
     fn apply(&mut self, request: &InternalRaftRequest) -> i64 {
         self.index += 1;
         let entry = Entry {

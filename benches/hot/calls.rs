@@ -1,10 +1,10 @@
 //! Request parsing.
 //!
-//! `call`: what one unary call costs in the HTTP/2 and gRPC machines alone: bytes in, events, answer, bytes out. Three
-//! clients: one that repeats its header block (as load generators do), one that indexes a new `grpc-timeout` each time
-//! (as grpc-go does), and one that sends its whole list as Huffman strings each time (the worst).
+//! `call`: the cost of one unary call in the HTTP/2 and gRPC state machines alone, from request bytes to response
+//! bytes. There are three clients: one repeats its header block (as load generators do), one indexes a new
+//! `grpc-timeout` each time (as grpc-go does), and one sends all headers as Huffman strings each time (the worst case).
 //!
-//! `request`: from the message's bytes to a request that was found valid.
+//! `request`: decoding and validating a request message.
 
 use super::clock::ThreadTime;
 use bytes::Bytes;
@@ -96,7 +96,7 @@ fn range() -> RangeRequest {
     }
 }
 
-/// As an apiserver updates: put if unchanged, else read.
+/// kube-apiserver's update: put if unchanged, else read.
 pub fn kubernetes_update() -> TxnRequest {
     let operation = |request| RequestOp { request: Some(request) };
     TxnRequest {
@@ -112,7 +112,7 @@ pub fn kubernetes_update() -> TxnRequest {
     }
 }
 
-/// One connection's life.
+/// Runs one connection from start to end.
 fn connection(batches: &[Bytes]) {
     let now = Duration::from_secs(1);
     let http = http::Connection::new(Arc::new(http::Config::default()), now);
@@ -123,7 +123,7 @@ fn connection(batches: &[Bytes]) {
     let mut connection = grpc::Connection::new(http, Arc::new(config));
     let mut spare = Vec::with_capacity(65_536);
     let reply = [7; MESSAGE];
-    let mut answered = 0;
+    let mut replies = 0;
     for batch in batches {
         connection.receive(batch.clone(), now);
         while let Some(event) = connection.next_event() {
@@ -135,7 +135,7 @@ fn connection(batches: &[Bytes]) {
                     black_box(&message);
                     let sent = connection.reply(call, reply.len(), |out| out.extend_from_slice(&reply));
                     assert_eq!(sent, Ok(()));
-                    answered += 1;
+                    replies += 1;
                 }
                 other => panic!("{other:?}"),
             }
@@ -144,10 +144,10 @@ fn connection(batches: &[Bytes]) {
         black_box(&spare);
         spare.clear();
     }
-    assert_eq!(answered, BATCHES * CALLS_PER_BATCH);
+    assert_eq!(replies, BATCHES * CALLS_PER_BATCH);
 }
 
-/// What a client sends in one go: at first its preface, later what it gives back to the window; then calls.
+/// One write of a client: the preface in the first batch or a WINDOW_UPDATE in later ones, then the calls.
 fn wire(batch: u32, block: fn(u32) -> Vec<u8>) -> Bytes {
     let mut out = Vec::new();
     let mut put_frame = |kind, flags, stream, payload: &[&[u8]]| {
@@ -203,7 +203,7 @@ pub fn repeated(number: u32) -> Vec<u8> {
     block
 }
 
-/// The table holds the six fields, then one timeout more per call, and so on until the six fall out and enter again.
+/// The dynamic table holds the six fields plus one more timeout per call; the six are reinserted periodically.
 pub fn with_timeout(number: u32) -> Vec<u8> {
     const PERIOD: u32 = 40;
     let mut block = vec![0x83, 0x86];

@@ -1,4 +1,4 @@
-//! The CPU time of the thread, which other work on the machine lengthens far less than the wall's.
+//! Measures thread CPU time, which other load on the machine affects far less than wall time.
 
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Measurement for ThreadTime {
 
 fn now() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid place for the result.
+    // SAFETY: `time` is valid for writes.
     let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
     assert_eq!(result, 0, "clock_gettime: {}", std::io::Error::last_os_error());
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

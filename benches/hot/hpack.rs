@@ -1,5 +1,5 @@
-//! HPACK alone: 32 header blocks of a gRPC client decoded, by the same three clients as in `calls`; and the two blocks
-//! of a unary answer encoded, after the connection's first.
+//! HPACK alone: decodes 32 header blocks from each of the three clients in `calls`, and encodes the two blocks of a
+//! unary response on an established connection.
 
 use super::calls::{literal, repeated, with_timeout};
 use super::clock::ThreadTime;

@@ -1,8 +1,8 @@
-//! The index with 200 000 keys, which is more than the caches of a core hold.
+//! The index with 200 000 keys, which exceeds a core's CPU caches.
 //!
-//! `get`: one key at the newest revision, pinned anew each time. `range-100`: a hundred keys from a random one on.
-//! `count`: of all keys. `put`: one more version of a random key, a state published after every 64. `create-delete`: a
-//! new key, and its deletion.
+//! `get` reads one key at the newest revision, with a new pin each time. `range-100` reads 100 keys from a random
+//! start. `count` counts all keys. `put` adds a version of a random key, publishing after every 64. `create-delete`
+//! creates a key and deletes it.
 
 use super::clock::ThreadTime;
 use super::{Random, key};
@@ -18,7 +18,7 @@ const KEYS: u64 = 200_000;
 const BATCH: i64 = 64;
 const ROWS: u64 = 100;
 
-/// An index in which every key was put once, and what changes it.
+/// An index writer in which every key has been put once.
 struct Filled {
     writer: IndexWriter<()>,
     main: i64,

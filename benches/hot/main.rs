@@ -1,8 +1,8 @@
-//! `cargo bench`: the parts of a call that cost most, each alone, in one thread and without a disk or a socket, so that
-//! a change that makes one slower is seen. `scripts/bench-commits` compares two commits by them.
+//! `cargo bench`: microbenchmarks of the most expensive parts of a request, each in one thread without a disk or a
+//! socket, to detect regressions. `scripts/bench-commits` uses them to compare two commits.
 //!
-//! Times are of the thread's CPU (`clock`). Each bench says in its module what it measures; those that work on many
-//! things at once also give the time of one of them ("thrpt").
+//! Times are thread CPU time (`clock`). Each module describes what it measures; batched benchmarks also report
+//! per-element throughput ("thrpt").
 
 mod apply;
 mod calls;
@@ -18,7 +18,7 @@ use clock::ThreadTime;
 use criterion::{Criterion, criterion_group, criterion_main};
 use std::time::Duration;
 
-/// What all benches are run with; the flags of `cargo bench` win.
+/// Default settings; command-line flags override them.
 fn criterion() -> Criterion<ThreadTime> {
     Criterion::default()
         .with_measurement(ThreadTime)
@@ -27,7 +27,7 @@ fn criterion() -> Criterion<ThreadTime> {
         .sample_size(30)
 }
 
-/// Numbers that look drawn at random and are the same in every run: splitmix64.
+/// A deterministic pseudo-random generator (splitmix64).
 struct Random(u64);
 
 impl Random {
@@ -40,7 +40,7 @@ impl Random {
     }
 }
 
-/// Keys as Kubernetes has them: a long common start.
+/// Kubernetes-style keys with a long common prefix.
 fn key(number: u64) -> String {
     format!("/registry/pods/namespace-{:03}/pod-{number:09}", number % 100)
 }

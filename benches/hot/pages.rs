@@ -1,7 +1,7 @@
-//! The page store on a disk in memory, with 50 000 records of 256 bytes.
+//! The page store on an in-memory disk, with 50 000 records of 256 bytes.
 //!
-//! `checkpoint-1000`: a thousand new records and the deletion of the thousand oldest, down to the new meta page; per
-//! record. `lookup`: a random record whose pages are in the cache. `scan-500`: the heads of 500 records, per record.
+//! `checkpoint-1000` commits 1000 new records and deletes the 1000 oldest; reported per record. `lookup` reads a random
+//! cached record. `scan-500` scans the heads of 500 records; reported per record.
 
 use super::clock::ThreadTime;
 use super::{Random, key};
@@ -54,13 +54,13 @@ impl Store {
         cut.records = Box::new((self.next..self.next + new).map(record));
         let deleted = self.first..self.first + deleted;
         cut.deletes = deleted.clone().map(|main| RecordId::new(main, 0)).collect();
-        let commit = self.pages.run(&mut self.disk, cut).expect("a sound store");
-        let commit = commit.expect("a disk with room");
+        let commit = self.pages.run(&mut self.disk, cut).expect("a valid store");
+        let commit = commit.expect("enough disk space");
         assert!(commit.remaining_deletes.is_empty());
         (self.first, self.next) = (deleted.end, self.next + new);
     }
 
-    /// Loads what a read says is missing until it answers.
+    /// Retries a read, loading each missing page, until it completes.
     fn load<T>(
         &mut self,
         root: &Root,
@@ -69,12 +69,12 @@ impl Store {
     ) -> T {
         loop {
             match read(cache) {
-                Ok(answer) => return answer,
+                Ok(value) => return value,
                 Err(ReadFailure::Missing(address)) => {
                     let (bytes, length) = (self.disk)
                         .read(self.pages.file(), address.offset(), address.length())
                         .expect("a page");
-                    root.insert(cache, &address, &bytes[..length]).expect("a sound page");
+                    root.insert(cache, &address, &bytes[..length]).expect("a valid page");
                 }
                 Err(failure) => panic!("{failure}"),
             }

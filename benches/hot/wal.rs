@@ -1,5 +1,5 @@
-//! The log's encoding: entries of 300 bytes gathered, framed, checksummed and written as one batch to a disk that keeps
-//! nothing of it; per entry. `batch-1`: a batch of one, `batch-64`: of 64.
+//! WAL encoding: 300-byte entries are gathered, framed, checksummed and written as one batch to a disk that discards
+//! them; reported per entry. `batch-1` and `batch-64` differ in the entries per batch.
 
 use super::clock::ThreadTime;
 use bytes::Bytes;
@@ -12,13 +12,13 @@ use std::time::Duration;
 
 const ENTRY_BYTES: usize = 300;
 
-/// Takes writes and forgets them; files, names and the rest are a disk in memory's.
-struct Forgetful {
+/// Discards writes, and passes all other operations to an in-memory disk.
+struct DiscardingDisk {
     rest: MemoryDisk,
     written: Vec<Completion>,
 }
 
-impl Disk for Forgetful {
+impl Disk for DiscardingDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         match operation {
             Operation::Write { buffer, .. } => self.written.push(Completion {
@@ -40,14 +40,14 @@ impl Disk for Forgetful {
 }
 
 struct Log {
-    disk: Forgetful,
+    disk: DiscardingDisk,
     writer: Writer,
     completions: Vec<Completion>,
 }
 
 impl Log {
     fn new() -> Log {
-        let mut disk = Forgetful {
+        let mut disk = DiscardingDisk {
             rest: MemoryDisk::new(),
             written: Vec::new(),
         };
@@ -60,7 +60,7 @@ impl Log {
         }
     }
 
-    /// Until all of it is durable, as far as the disk says. Segments that are full go.
+    /// Appends the entries and waits until the disk reports them durable. Full segments are released.
     fn append(&mut self, entries: &[Entry]) {
         let commit = self.writer.last_index();
         let state = HardState {

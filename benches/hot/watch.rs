@@ -1,8 +1,8 @@
 //! The watch hub of a serve core, with messages copied as a connection copies them.
 //!
-//! `fan-out-1000`: one put of 256 bytes to a key that a thousand streams watch; per event. `one-of-10000`: a put to a
-//! key that one of ten thousand watches is about, half of which are on ranges. `catch-up`: a watch that starts a
-//! thousand puts ago, in the window; per event.
+//! `fan-out-1000`: one put of 256 bytes to a key that 1000 streams watch; reported per event. `one-of-10000`: a put
+//! that matches one of 10 000 watches, half of which are on ranges. `catch-up`: a watch that starts 1000 puts ago,
+//! within the event window; reported per event.
 
 use super::clock::ThreadTime;
 use super::key;
@@ -32,7 +32,7 @@ struct World {
     sink: Sink,
 }
 
-/// What every stream's socket would get.
+/// Stands in for the sockets of all streams.
 #[derive(Default)]
 struct Sink {
     out: BytesMut,
@@ -67,7 +67,7 @@ impl History for Reader<'_> {
         self.0
     }
 
-    fn damage(&self, _address: &PageAddress) -> Option<Corrupt> {
+    fn corruption(&self, _address: &PageAddress) -> Option<Corrupt> {
         None
     }
 
@@ -139,7 +139,7 @@ impl World {
         self.window.trim(self.revision, WINDOW_BYTES);
     }
 
-    /// Gives the watches what is new; how many messages that were.
+    /// Delivers all pending events. Returns the number of messages.
     fn settle(&mut self) -> u64 {
         let (view, before) = (self.view(), self.sink.messages);
         let mut reader = Reader(&mut self.cache);
@@ -162,7 +162,7 @@ pub fn bench(criterion: &mut Criterion<ThreadTime>) {
     group.throughput(Throughput::Elements(1));
     let mut world = World::new();
     for watch in 0..WATCHES {
-        // Up to the key that follows, which is in no order with the next watch's.
+        // A range that covers only this key, so that it does not overlap another watch.
         let end = key(watch) + "\0";
         let end = if watch % 2 == 0 { "" } else { &end };
         world.watch(watch, &key(watch), end, 0);

@@ -30,7 +30,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     // Pages that a commit frees become reusable two commits later, so a single round may make no progress.
     while idle_rounds < DEFRAGMENT_NO_PROGRESS_MAX {
         let cut = Cut {
-            shortens: true,
+            shrink: true,
             ..Cut::new(store.root().fields().clone(), 0)
         };
         store.run(&mut disk, cut)??;

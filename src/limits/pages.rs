@@ -1,22 +1,22 @@
-//! Bounds of the page store.
+//! Limits of the page store.
 
 use std::time::Duration;
 
 /// Size of a page, the unit of allocation and of every tree node. Part of the file format.
 pub const PAGE_BYTES: usize = 8192;
-/// Longest key of a small tree; a record's user key up to this length lies in the leaf.
+/// Longest key of a small tree. A record's user key is stored in the leaf up to this length.
 pub const KEY_MAX_BYTES: usize = 1024;
-/// Longest value that lies in the leaf; longer ones lie in an extent.
+/// Longest value stored in a leaf; longer ones go into an extent.
 pub const INLINE_VALUE_MAX_BYTES: usize = 512;
 /// Values up to half of this share an extent of up to this size.
 pub const EXTENT_PACK_BYTES: usize = 32 << 10;
-/// A shared extent ends here when its pages are well filled: reading one value reads the whole extent.
+/// A shared extent is closed at this size if its pages are well filled: reading one value reads the whole extent.
 pub const EXTENT_TARGET_BYTES: usize = 16 << 10;
-/// Largest value the store takes; requests are bounded far below.
+/// Largest value the store accepts; the request size limit is far lower.
 pub const VALUE_MAX_BYTES: usize = 1 << 30;
-/// Levels of a tree, leaves included. A tree as high as this would not fit into a file.
+/// Maximum tree height, including leaves. A tree this high would not fit in a file.
 pub const HEIGHT_MAX: u8 = 12;
-/// Opaque bytes of conf state and membership within a meta page.
+/// Maximum size of the opaque conf state and membership in a meta page.
 pub const MEMBERSHIP_MAX_BYTES: usize = 4096;
 
 /// Longest compression dictionary, which is LZ4's window. Longer values are not sampled. Part of the file format.
@@ -72,15 +72,15 @@ pub const PRELOAD_READS: usize = 4;
 
 /// Consecutive pages a checkpoint reserves at once and writes with one operation.
 pub const CHUNK_PAGES: u32 = 32;
-/// Bytes of a checkpoint that wait for the disk or are being written.
+/// Bytes of a checkpoint that are queued or being written.
 pub const IN_FLIGHT_BYTES: usize = 4 << 20;
-/// Of these, bytes being written. With more, the longest waits for the WAL doubled.
+/// The part of those that is submitted to the disk. Higher values doubled the WAL's tail latency.
 pub const WRITING_BYTES: usize = 512 << 10;
-/// Bytes of one write of a long extent.
+/// Size of one write of a long extent.
 pub const WRITE_BYTES: usize = 256 << 10;
-/// Operations a checkpoint has in flight.
+/// Disk operations a checkpoint has in flight.
 pub const OPERATIONS: usize = 64;
-/// Units of work (a leaf merged, some records appended) of one step: a few hundred microseconds.
+/// Units of work (merging a leaf, appending some records) per step: a few hundred microseconds.
 pub const STEP_UNITS: usize = 8;
 /// Records appended by one unit of work.
 pub const APPEND_UNIT_RECORDS: usize = 32;
@@ -88,81 +88,82 @@ pub const APPEND_UNIT_RECORDS: usize = 32;
 pub const RECLAIM_UNIT_RUNS: usize = 32;
 /// Pages read ahead by a checkpoint.
 pub const READ_AHEAD: usize = 32;
-/// Bytes of the checkpoint's own page cache unless options say otherwise, and at least.
+/// Default and minimum size of the checkpoint's own page cache.
 pub const WRITER_CACHE_BYTES: usize = 8 << 20;
 pub const WRITER_CACHE_BYTES_MIN: usize = 4 * READ_AHEAD * PAGE_BYTES;
-/// Entries a page cache keeps beyond its capacity, so that a reader makes progress: a path of a tree and two extents.
+/// Entries a page cache keeps even above its capacity, so that a reader makes progress: a tree path and two extents.
 pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
 /// Of these, extents larger than [`EXTENT_PACK_BYTES`]: a record and its previous version.
 pub const CACHE_MIN_LARGE_EXTENTS: usize = 2;
-/// What a cache may hold beyond the pages in use, beside a quarter of these, before it drops as much as is too much.
+/// A cache is shrunk once it exceeds the store's used size by a quarter plus this many bytes.
 pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
-/// Pages that it drops at a time: under 1 ms of work.
+/// Pages evicted per shrink step: under 1 ms of work.
 pub const CACHE_SHED_ENTRIES: usize = 2048;
 
-/// Records that one step of thinning a cache judges: about 200 µs of work.
-pub const THIN_STEP_RECORDS: usize = 384;
-/// The pause behind a step that drops at least one in [`THIN_STEP_PART`] of its records.
-pub const THIN_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Behind each other step it doubles, up to this.
-pub const THIN_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// So about this many records are judged at most for each that goes.
-pub const THIN_STEP_PART: usize = 4;
-/// A leaf is copied if at least one in so many of its records' bytes goes.
-pub const THIN_LEAF_PART: usize = 8;
-/// The unit of time for thinning. A version stays for at least so long after it was replaced.
-pub const THIN_PERIOD: Duration = Duration::from_secs(1);
-/// Periods that begin before a page is thinned that was loaded or scanned.
-pub const THIN_SPARED_PERIODS: u32 = 2;
-/// The same for a leaf that had to be loaded again because it was thin. One that had no live record is forgotten, so a
-/// watch from far back reads the disk each time.
-pub const THIN_SPARED_AGAIN_PERIODS: u32 = 60;
-/// Periods for which, at least, the versions stay that a read in the past can show: a list's next page comes sooner.
-pub const THIN_OLD_READ_PERIODS: u32 = 10;
-/// What a thin leaf is counted for beside its bytes, which may be fewer than those of its place in the cache.
-pub const THIN_OVERHEAD_BYTES: usize = 160;
-/// Memory goes back to the system, once a period at most, when a cache has shrunk by so much. The core stands still
-/// meanwhile: for 300 MiB at once it would be 50 ms.
-pub const THIN_GIVE_BACK_BYTES: usize = 16 << 20;
+/// Records examined by one step of version eviction: about 200 µs of work.
+pub const EVICTION_STEP_RECORDS: usize = 384;
+/// Pause after a step that evicts at least one in [`EVICTION_STEP_DIVISOR`] of its records.
+pub const EVICTION_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// After any other step the pause doubles, up to this.
+pub const EVICTION_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Roughly the maximum number of records examined per record evicted.
+pub const EVICTION_STEP_DIVISOR: usize = 4;
+/// A leaf is rebuilt only if that evicts at least 1/N of its records' bytes.
+pub const EVICTION_LEAF_DIVISOR: usize = 8;
+/// Time unit of version eviction. A superseded version stays cached for at least this long.
+pub const EVICTION_PERIOD: Duration = Duration::from_secs(1);
+/// Periods for which a page is exempt from version eviction after it was loaded or scanned.
+pub const EVICTION_GRACE_PERIODS: u32 = 2;
+/// The same for a partial leaf that had to be reloaded. A leaf without live records is dropped entirely and not
+/// remembered, so a watch on old history reads the disk each time.
+pub const EVICTION_RELOAD_GRACE_PERIODS: u32 = 60;
+/// Minimum periods for which versions visible to a historical read stay cached: enough to request a list's next page.
+pub const EVICTION_OLD_READ_PERIODS: u32 = 10;
+/// Bytes charged for a partial leaf's cache entry, which can be larger than the leaf itself.
+pub const PARTIAL_LEAF_OVERHEAD_BYTES: usize = 160;
+/// Memory is returned to the OS, at most once per period, when a cache has shrunk by this much. That stalls the core:
+/// 300 MiB at once would take 50 ms.
+pub const EVICTION_RELEASE_BYTES: usize = 16 << 20;
 
-/// Pages that deletes may write in one checkpoint; what is left over is handed back to the caller.
+/// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
 pub const DELETE_PAGES: u32 = 4096;
-/// Pages kept free for the checkpoint and the compaction that run when the disk is full, unless options say otherwise.
+/// Default number of pages reserved for the checkpoint and the compaction that run when the disk is full.
 pub const RESERVE_PAGES: u32 = 2048;
-/// The most of the reserve that is for unstored writes.
+/// Maximum part of the reserve that covers writes not yet checkpointed.
 pub const RESERVE_WRITES_BYTES_MAX: u64 = 80 << 20;
-/// The most that is added to it for the tombstones of live keys, since deletions are accepted on a full disk.
+/// Maximum extra reserve for the tombstones of live keys, since deletions are accepted on a full disk.
 pub const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
 /// A key takes at least this much more in the index than its tombstone does in a leaf.
 pub const INDEX_OVER_TOMBSTONE_BYTES: usize = 48;
-/// Free pages beyond the reserve that are allocated ahead, so that a small checkpoint needs no growth.
+/// Free pages preallocated beyond the reserve, so that a small checkpoint does not grow the file.
 pub const HEADROOM_PAGES: u32 = 256;
-/// Pages moved towards the file's start by one checkpoint.
+/// Pages relocated towards the start of the file by one checkpoint.
 pub const RELOCATE_PAGES: u32 = 512;
-/// Free pages below the highest page in use, in percent of it, from which on pages are moved.
+/// Relocation starts when this percentage of the pages below the highest used page is free.
 pub const RELOCATE_FREE_PERCENT: u32 = 20;
-/// Shortest free run whose blocks are given back to the file system.
+/// Shortest free run that is worth punching a hole for.
 pub const PUNCH_MIN_PAGES: u32 = 128;
 /// No space is released after a checkpoint that added this many bytes of values: the next ones would allocate it again.
 pub const PUNCH_SKIP_BYTES: usize = 16 << 20;
-/// Pages whose blocks are given back after one checkpoint.
+/// Maximum pages punched after one checkpoint.
 pub const PUNCH_PAGES: u32 = 8192;
-/// Operations that give space back after one checkpoint.
+/// Maximum hole punches after one checkpoint.
 pub const PUNCH_OPERATIONS: usize = 16;
 
-/// Leaves read at once when the index is rebuilt at startup: the default, and the least for a small memory budget.
+/// Leaves per batch when the index is rebuilt at startup: the default, and the minimum for a small memory budget.
 pub const BOOT_LEAVES: usize = 1024;
 pub const BOOT_LEAVES_MIN: usize = 64;
-/// Longest read at boot.
+/// Longest read of the startup scan.
 pub const BOOT_READ_BYTES: usize = 1 << 20;
-/// Reads in flight at boot.
+/// Reads that the startup scan has in flight.
 pub const BOOT_READS: usize = 64;
-/// The same when a member goes on with a state that it was sent. Its cluster works meanwhile, perhaps on the same disk.
-pub const BOOT_READS_BESIDE_OTHERS: usize = 2;
-/// Turns without any work after which startup sleeps between turns, and for how long: it is waiting for a retry timer.
+/// The same after a snapshot was received, when other members may be serving from the same disk.
+pub const BOOT_READS_AFTER_SNAPSHOT: usize = 2;
+/// Idle loop iterations after which startup sleeps between iterations, and for how long: it is waiting for a retry
+/// timer.
 pub const BOOT_IDLE_TURNS: u32 = 16;
 pub const BOOT_IDLE_SLEEP: Duration = Duration::from_millis(10);
-/// Pages not wanted that a read at boot may carry along to join two that are.
+/// Longest gap of unneeded pages that the startup scan reads in order to merge two reads.
 pub const BOOT_GAP_PAGES: u32 = 4;
 
 const _: () = assert!(PAGE_BYTES.is_multiple_of(4096));

@@ -1,7 +1,7 @@
-//! Bounds of `mvcc::watch`: one call of a hub's `advance`, and what a batch of events may hold. A batch ends at a main
-//! revision; an oversized revision is streamed in parts instead.
+//! Limits of `mvcc::watch`: the work of one `Hub::advance` call, and the size of a batch of events. A batch ends at a
+//! main revision boundary; an oversized revision is streamed in parts instead.
 
-/// Records that a batch looks at.
+/// Records scanned per batch.
 pub const WATCH_BATCH_RECORDS: usize = 2048;
 /// Events of a batch, counted per watch.
 pub const WATCH_BATCH_EVENTS: usize = 4096;
@@ -9,10 +9,10 @@ pub const WATCH_BATCH_EVENTS: usize = 4096;
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 /// A batch with `prev_kv` ends at this fraction of that, second encodings included, so that it stays in the CPU cache.
 pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;
-/// Main revisions in a batch: etcd's number for one message to a watch that catches up.
+/// Main revisions in a batch: etcd's limit for one message to an unsynced watch.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
-/// Encoded events, `prev_kv` included, above which a batch takes no further one. A revision that does not fit is
-/// oversized.
+/// Size of the encoded events, including `prev_kv`, above which a batch accepts no more. A revision that does not fit
+/// is oversized.
 pub const WATCH_OVERSIZED_BYTES: usize = 2 << 20;
 /// The same in events counted per watch, beyond an allowance for each watch of the group.
 pub const WATCH_OVERSIZED_EVENTS: usize = 32_768;
@@ -20,23 +20,24 @@ pub const WATCH_OVERSIZED_EVENTS: usize = 32_768;
 pub const WATCH_OVERSIZED_EVENTS_PER_WATCH: usize = 128;
 /// Records of an oversized revision that are read in one step.
 pub const WATCH_TRANSFER_RECORDS: usize = 256;
-/// Bytes from which a part of its message takes no further event.
+/// Size at which a part of its message is complete.
 pub const WATCH_TRANSFER_PART_BYTES: usize = 64 << 10;
 /// Bytes of it that count as one unit of `WATCH_ADVANCE_WORK`.
 pub const WATCH_TRANSFER_BYTES_PER_WORK: usize = 512;
 /// Bytes of a watch's key and range end that do not count against the memory budget.
 pub const WATCH_KEY_BYTES_FREE: usize = 1024;
-/// Records, events and messages that one call works on for the watches in step, and again for those that lag.
+/// Records, events and messages that one call processes for the synced watches, and again for the unsynced ones.
 pub const WATCH_ADVANCE_WORK: usize = 4096;
-/// Bytes of events in one slice for watches that lag: as long to send as a few calls. A message is never cut for it.
+/// Bytes of events in one slice for unsynced watches; sending one costs about as much as a few RPCs. Messages are never
+/// split to fit.
 pub const WATCH_SLICE_BYTES: usize = 32 << 10;
-/// They get a slice for each wait of this length, which is more than the sockets need to take one.
+/// Unsynced watches earn one slice per wait of this length, which is longer than the sockets need to drain one.
 pub const WATCH_SLICE_WAIT: std::time::Duration = std::time::Duration::from_micros(100);
-/// After so many turns without other work they get one more slice in each.
+/// They get one more slice per iteration for every this many loop iterations without other work.
 pub const WATCH_SLICE_GROWTH_TURNS: usize = 4;
 /// Watches that one call moves from one set to another.
 pub const WATCH_MOVES: usize = 1024;
-/// Pages of the page store that a batch asks for at once.
+/// Missing pages that a batch requests at once.
 pub const WATCH_MISSING_PAGES: usize = 32;
 /// Bytes of those pages that are read ahead, and at most this fraction of the page cache.
 pub const WATCH_MISSING_BYTES: usize = 1 << 20;
@@ -51,7 +52,7 @@ pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_mi
 pub const WATCH_BACKLOG_GROUPS: usize = 64;
 /// Bytes of a stored value that count as one unit of `WATCH_ADVANCE_WORK`, since it may have to be decompressed.
 pub const WATCH_STORED_BYTES_PER_WORK: usize = 1024;
-/// Progress requests of one stream that wait for an answer; more are dropped, as etcd's full channel does.
+/// Progress requests of one stream that wait for a response; more are dropped, as etcd's full channel does.
 pub const WATCH_PROGRESS_REQUESTS: u32 = 128;
 /// Shortest interval of progress notifications; a shorter one is raised to it, as in etcd.
 pub const WATCH_PROGRESS_INTERVAL_MIN: std::time::Duration = std::time::Duration::from_millis(100);
@@ -62,7 +63,7 @@ pub const WATCH_SHARED_BYTES_MIN: usize = 4096;
 /// A message that shares the bytes of its batch keeps at most this many times its own length alive.
 pub const WATCH_SHARED_FACTOR: usize = 8;
 
-/// Time after which a page that the disk did not give is asked for again by watches that wait for it.
+/// Delay before watches retry a failed page read.
 pub const WATCH_READ_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
 const _: () = assert!(WATCH_BATCH_RECORDS <= WATCH_ADVANCE_WORK);

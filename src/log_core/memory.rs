@@ -5,7 +5,7 @@ use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, CHECKPOINT_QUOTA_MARGIN, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
     RAFT_CATCHUP_BYTES_MAX, RAFT_UNAPPLIED_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
-use crate::pages::CacheUse;
+use crate::pages::CacheUsage;
 
 /// The memory budget is divided into this many parts.
 pub const BUDGET_PARTS: u64 = 32;
@@ -103,11 +103,11 @@ pub struct MemoryUse {
     /// Index and leases.
     pub index: usize,
     /// Both page caches.
-    pub cache: CacheUse,
+    pub cache: CacheUsage,
     /// The resident set of pages, which all cores read.
-    pub resident: CacheUse,
+    pub resident: CacheUsage,
     /// Compression dictionaries.
-    pub dictionaries: CacheUse,
+    pub dictionaries: CacheUsage,
     /// The limit of each share.
     pub limits: Memory,
 }

@@ -1,9 +1,9 @@
-//! Reading all records' heads at boot, to rebuild the index: leaves only, in few and long reads.
+//! The startup scan: reads the heads of all records to rebuild the index, using few large reads of leaves only.
 //!
-//! Leaves come in batches, in key order; within a batch they are read in the order in which they lie in the file,
-//! with several reads in flight, so that an aged file is read nearly as fast as a fresh one. While one batch is used
-//! the next is being read. A batch is verified and decoded on any thread. Memory: two batches, and what the caller
-//! keeps of them.
+//! Leaves are returned in batches, in key order. Within a batch they are read in file order with several reads in
+//! flight, so a fragmented file is read nearly as fast as a fresh one. The next batch is read while the current one is
+//! processed, and a batch can be verified and decoded on any thread. Memory use is two batches, plus any that the
+//! caller keeps.
 
 use super::cache::Block;
 use super::failure::StoreFailure;
@@ -21,22 +21,22 @@ use std::collections::VecDeque;
 
 const RECORDS: u8 = TreeId::Records as u8;
 
-/// A walk over the leaves of all records of one root.
+/// A scan over the record leaves of one root.
 pub struct BootScan {
     root: Root,
-    /// Nodes above the parents of leaves on the way to the next leaf: level, node, next child.
+    /// The path to the next leaf, above the leaves' parents: level, node, next child.
     path: Vec<(u8, Block, usize)>,
-    /// Parents of leaves, read together, and the next child of the first.
+    /// Parents of leaves, which are read together. `next_child` indexes the first one.
     parents: VecDeque<Block>,
     next_child: usize,
-    /// A tree of one leaf, not yet read.
+    /// The root of a single-leaf tree, until it is read.
     single: Option<PageAddress>,
-    reading: Option<Reading>,
-    spare: Spare,
+    reading: Option<BatchRead>,
+    spare: BufferPool,
     migration: Migration,
 }
 
-/// Some leaves as they were read, in key order.
+/// A batch of unverified leaves, in key order.
 pub struct LeafBatch {
     addresses: Vec<PageAddress>,
     pages: ReadPages,
@@ -44,13 +44,14 @@ pub struct LeafBatch {
     migration: Cell<Migration>,
 }
 
-/// What a decoded batch holds.
+/// The result of decoding a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// All of it was visited.
-    Whole,
-    /// A user key lies outside its leaf: visit the batch anew with [`BootScan::heads`]. What was visited is void.
-    KeysOutside,
+    /// All records were visited.
+    Complete,
+    /// A user key is stored in an extent. Discard the visited records and visit the batch again with
+    /// [`BootScan::heads`].
+    OverflowKeys,
 }
 
 impl LeafBatch {
@@ -61,15 +62,15 @@ impl LeafBatch {
             let leaf = self.leaf(index, address)?;
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| not_a_record(address))?;
-                if outside_extent(&entry, &parsed).is_some() {
-                    return Ok(Decoded::KeysOutside);
+                if overflow_key_extent(&entry, &parsed).is_some() {
+                    return Ok(Decoded::OverflowKeys);
                 }
                 migration.note(&parsed.head);
                 visit(parsed.head);
             }
         }
         self.migration.set(migration);
-        Ok(Decoded::Whole)
+        Ok(Decoded::Complete)
     }
 
     fn leaf(&self, index: usize, address: &PageAddress) -> Result<Node<'_>, Corrupt> {
@@ -79,13 +80,13 @@ impl LeafBatch {
     }
 }
 
-fn outside_extent(entry: &LeafEntry<'_>, parsed: &Parsed<'_>) -> Option<ExtentRef> {
-    let outside = entry.outside.filter(|_| parsed.key_outside > 0)?;
-    Some(outside.extent)
+fn overflow_key_extent(entry: &LeafEntry<'_>, parsed: &Parsed<'_>) -> Option<ExtentRef> {
+    let overflow = entry.overflow.filter(|_| parsed.key_overflow > 0)?;
+    Some(overflow.extent)
 }
 
 impl BootScan {
-    /// A scan of the newest commit from its first record on. Until its end nothing else may use the disk.
+    /// Starts a scan of the newest commit. Nothing else may use the disk until the scan ends.
     pub fn new(store: &PageStore, disk: &mut dyn Disk) -> Result<BootScan, StoreFailure> {
         let root = store.root().clone();
         let start = root.inner.trees[TreeId::Records as usize];
@@ -96,9 +97,9 @@ impl BootScan {
             next_child: 0,
             single: None,
             reading: None,
-            spare: Spare {
+            spare: BufferPool {
                 bytes_max: 2 * store.options.boot_leaves * PAGE_BYTES,
-                ..Spare::default()
+                ..BufferPool::default()
             },
             migration: Migration::default(),
         };
@@ -114,18 +115,18 @@ impl BootScan {
                 }
             }
         }
-        scan.read_on(store, disk)?;
+        scan.read_next_batch(store, disk)?;
         Ok(scan)
     }
 
-    /// The next leaves; `None` at the end. Those that follow are being read when this returns.
+    /// Returns the next batch, or `None` at the end, and starts reading the following one.
     pub fn next(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<Option<LeafBatch>, StoreFailure> {
         self.await_reads(store, disk);
         let Some(reading) = self.reading.take() else {
             return Ok(None);
         };
         let (addresses, pages) = reading.finish()?;
-        self.read_on(store, disk)?;
+        self.read_next_batch(store, disk)?;
         Ok(Some(LeafBatch {
             addresses,
             pages,
@@ -139,7 +140,7 @@ impl BootScan {
         self.migration
     }
 
-    /// Takes back the memory of a batch that has been visited. Batches come back in order.
+    /// Reuses the buffers of a visited batch. Batches must be recycled in order.
     pub fn recycle(&mut self, batch: LeafBatch) {
         self.migration.append(batch.migration.into_inner());
         for (buffer, _) in batch.pages.buffers {
@@ -147,8 +148,8 @@ impl BootScan {
         }
     }
 
-    /// Visits the records of a batch in order, those too whose user key lies outside the leaf: slower, as it reads
-    /// values beside which such keys lie, one after the other.
+    /// Visits the records of a batch in order, including those whose user key is in an extent. Slower than
+    /// [`LeafBatch::heads`], because it reads those extents one at a time.
     pub fn heads<E: From<StoreFailure>>(
         &mut self,
         store: &PageStore,
@@ -164,7 +165,7 @@ impl BootScan {
             for entry in (0..leaf.count()).map(|index| leaf.leaf_entry(index)) {
                 let parsed = parse(&entry).ok_or_else(|| corrupt(store, not_a_record(address)))?;
                 migration.note(&parsed.head);
-                let (Some(extent), Some(outside)) = (outside_extent(&entry, &parsed), entry.outside) else {
+                let (Some(extent), Some(overflow)) = (overflow_key_extent(&entry, &parsed), entry.overflow) else {
                     visit(parsed.head)?;
                     continue;
                 };
@@ -172,7 +173,7 @@ impl BootScan {
                     Some((page, block)) if page == extent.page => block,
                     _ => read(store, disk, &extent.address())?,
                 };
-                visit(parsed.head_with(block.outside(&outside)))?;
+                visit(parsed.head_with(block.overflow(&overflow)))?;
                 last = Some((extent.page, block));
             }
         }
@@ -180,8 +181,8 @@ impl BootScan {
         Ok(())
     }
 
-    /// Begins to read the next leaves, if there are any.
-    fn read_on(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
+    /// Starts reading the next batch, if any.
+    fn read_next_batch(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
         assert!(self.reading.is_none());
         assert_eq!(
             self.root.generation(),
@@ -190,7 +191,7 @@ impl BootScan {
         );
         let addresses = self.collect(store, disk)?;
         if !addresses.is_empty() {
-            let mut reading = Reading::new(addresses, store);
+            let mut reading = BatchRead::new(addresses, store);
             reading.start(store, disk, &mut self.spare);
             self.reading = Some(reading);
         }
@@ -221,7 +222,7 @@ impl BootScan {
         Ok(addresses)
     }
 
-    /// Whether there are more leaves; then their parent is in memory.
+    /// Whether there are more leaves. If so, their parent is loaded into `parents`.
     fn has_parent(&mut self, store: &PageStore, disk: &mut dyn Disk) -> Result<bool, StoreFailure> {
         while self.parents.is_empty() {
             let Some((level, block, next)) = self.path.last_mut() else {
@@ -232,7 +233,7 @@ impl BootScan {
                 self.path.pop();
             } else if level == 1 {
                 let addresses = (0..node.count()).map(|index| node.child(index).1.address(RECORDS, 1));
-                let mut reading = Reading::new(addresses.collect(), store);
+                let mut reading = BatchRead::new(addresses.collect(), store);
                 *next = node.count();
                 reading.run(store, disk, &mut self.spare);
                 let (addresses, pages) = reading.finish()?;
@@ -272,24 +273,24 @@ fn corrupt(store: &PageStore, source: Corrupt) -> StoreFailure {
     }
 }
 
-/// Pages that one read brings.
+/// Consecutive pages covered by one read.
 struct Run {
     first: u32,
     pages: u32,
 }
 
-/// Pages read, by the order in which they were asked for.
+/// The pages that were read, indexed in request order.
 struct ReadPages {
-    /// One for each run, and how much of it was filled.
+    /// One buffer per run, with the number of bytes read.
     buffers: Vec<(AlignedBuffer, usize)>,
-    /// Of each page the run and the place in it, in bytes.
-    places: Vec<(u32, u32)>,
+    /// For each page, its run and its byte offset in that run.
+    locations: Vec<(u32, u32)>,
 }
 
 impl ReadPages {
-    /// A page, or what there is of it.
+    /// The page's bytes; truncated after a short read.
     fn page(&self, index: usize) -> &[u8] {
-        let (run, from) = self.places[index];
+        let (run, from) = self.locations[index];
         let (buffer, length) = &self.buffers[run as usize];
         let filled = &buffer[..*length];
         let page = filled.get(from as usize..).unwrap_or(&[]);
@@ -297,11 +298,11 @@ impl ReadPages {
     }
 }
 
-/// Single pages being read.
-struct Reading {
+/// The in-progress read of a set of pages.
+struct BatchRead {
     addresses: Vec<PageAddress>,
     runs: Vec<Run>,
-    places: Vec<(u32, u32)>,
+    locations: Vec<(u32, u32)>,
     buffers: Vec<Option<(AlignedBuffer, usize)>>,
     submitted: usize,
     completed: usize,
@@ -311,13 +312,13 @@ struct Reading {
     failure: Option<DiskError>,
 }
 
-impl Reading {
-    fn new(addresses: Vec<PageAddress>, store: &PageStore) -> Reading {
-        let (runs, places) = runs(&addresses);
+impl BatchRead {
+    fn new(addresses: Vec<PageAddress>, store: &PageStore) -> BatchRead {
+        let (runs, locations) = runs(&addresses);
         let in_flight_max = store.options.boot_reads.clamp(1, store.slots.len());
-        Reading {
+        BatchRead {
             addresses,
-            places,
+            locations,
             buffers: runs.iter().map(|_| None).collect(),
             runs,
             submitted: 0,
@@ -328,8 +329,8 @@ impl Reading {
         }
     }
 
-    /// Hands as many reads to the disk as may be in flight.
-    fn submit(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut Spare) {
+    /// Submits reads up to the in-flight limit.
+    fn submit(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut BufferPool) {
         while self.submitted < self.runs.len() && self.failure.is_none() {
             let Some(token) = self.free_tokens.pop() else {
                 break;
@@ -346,17 +347,17 @@ impl Reading {
         }
     }
 
-    /// Has the disk begin, so that it works while its user does something else.
-    fn start(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut Spare) {
+    /// Starts the reads, so that they overlap with the caller's work.
+    fn start(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut BufferPool) {
         self.submit(store, disk, spare);
-        // What was submitted may wait for this before the kernel hears of it.
+        // Submitted operations may not reach the kernel until the next poll.
         let mut completions = Vec::new();
         disk.poll(&mut completions);
         self.take(store, &mut completions);
     }
 
-    /// Brings it to its end.
-    fn run(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut Spare) {
+    /// Blocks until all reads have completed.
+    fn run(&mut self, store: &PageStore, disk: &mut dyn Disk, spare: &mut BufferPool) {
         let mut completions: Vec<Completion> = Vec::new();
         loop {
             self.submit(store, disk, spare);
@@ -387,18 +388,18 @@ impl Reading {
         let buffers: Option<Vec<_>> = self.buffers.into_iter().collect();
         let pages = ReadPages {
             buffers: buffers.expect("every read has completed"),
-            places: self.places,
+            locations: self.locations,
         };
         Ok((self.addresses, pages))
     }
 }
 
-/// Joins pages that lie close together into runs, and says where each page is.
+/// Merges nearby pages into runs. Also returns each page's run and offset.
 fn runs(addresses: &[PageAddress]) -> (Vec<Run>, Vec<(u32, u32)>) {
     let mut order: Vec<usize> = (0..addresses.len()).collect();
     order.sort_unstable_by_key(|&index| addresses[index].number);
     let mut runs: Vec<Run> = Vec::new();
-    let mut places = vec![(0, 0); addresses.len()];
+    let mut locations = vec![(0, 0); addresses.len()];
     for index in order {
         let page = addresses[index].number;
         match runs.last_mut() {
@@ -406,20 +407,20 @@ fn runs(addresses: &[PageAddress]) -> (Vec<Run>, Vec<(u32, u32)>) {
                 if page <= run.first.saturating_add(run.pages + BOOT_GAP_PAGES)
                     && ((page - run.first + 1) as usize) * PAGE_BYTES <= BOOT_READ_BYTES =>
             {
-                // A damaged parent may name a page twice.
+                // A corrupt parent may reference a page twice.
                 run.pages = run.pages.max(page - run.first + 1);
             }
             _ => runs.push(Run { first: page, pages: 1 }),
         }
         let run = runs.len() - 1;
-        places[index] = (run as u32, (page - runs[run].first) * PAGE_BYTES as u32);
+        locations[index] = (run as u32, (page - runs[run].first) * PAGE_BYTES as u32);
     }
-    (runs, places)
+    (runs, locations)
 }
 
-/// Buffers to use again, by the power of two of pages that they hold.
+/// Reusable buffers, in power-of-two size classes.
 #[derive(Default)]
-struct Spare {
+struct BufferPool {
     classes: [Vec<AlignedBuffer>; CLASSES],
     bytes: usize,
     bytes_max: usize,
@@ -427,7 +428,7 @@ struct Spare {
 
 const CLASSES: usize = (BOOT_READ_BYTES / PAGE_BYTES).ilog2() as usize + 1;
 
-impl Spare {
+impl BufferPool {
     fn take(&mut self, pages: u32) -> AlignedBuffer {
         let class = pages.next_power_of_two().trailing_zeros() as usize;
         let capacity = PAGE_BYTES << class;

@@ -1,21 +1,21 @@
-//! Builds a tree from the left to the right: entries and whole subtrees come in key order, full nodes go out.
+//! Builds a tree from left to right: it takes entries and whole subtrees in key order, and writes full nodes.
 //!
-//! Each level holds up to two nodes' worth of entries, so that the last two can be of even size. Values that lie in a
-//! shared extent stay in one leaf with it: an extent has exactly one owner, and is freed with it.
+//! Each level buffers up to two nodes' worth of entries, so that the last two nodes can be balanced. All entries that
+//! share an extent stay in one leaf: an extent has exactly one owner, and is freed with it.
 
 use super::free::LimitReached;
-use super::node::{self, CAPACITY, OUTSIDE_BYTES, Outside, SLOT_BYTES, decode_leaf_entry};
+use super::node::{self, CAPACITY, OVERFLOW_REF_BYTES, Overflow, SLOT_BYTES, decode_leaf_entry};
 use super::output::Output;
 use super::page::{EXTENT_REF_BYTES, ExtentRef, Kind, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
 use super::root::TreeRef;
 use crate::limits::pages::{EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES};
 
-/// What is known of an entry that waits for its node.
+/// Metadata of a buffered entry.
 #[derive(Clone, Copy)]
 struct Item {
     length: usize,
     extent: Option<ExtentRef>,
-    /// The highest page it leads to.
+    /// The highest page reachable from it.
     highest: u32,
 }
 
@@ -25,16 +25,16 @@ impl Item {
     }
 }
 
-/// Entries that wait for their node.
+/// Buffered entries that are not yet in a node.
 #[derive(Default)]
 struct Entries {
     items: Vec<Item>,
-    /// One after the other, as they will lie in the page.
+    /// The encoded entries, concatenated as in a page.
     bytes: Vec<u8>,
 }
 
 impl Entries {
-    /// What they take in nodes.
+    /// Bytes needed in nodes, including slots.
     fn size(&self) -> usize {
         self.bytes.len() + self.items.len() * SLOT_BYTES
     }
@@ -64,7 +64,8 @@ impl Entries {
         self.bytes.drain(..length);
     }
 
-    /// How many items go into the next node: as many as fit into `limit` bytes, but no cut within a shared extent.
+    /// How many items go into the next node: as many as fit in `limit` bytes without splitting a shared extent's
+    /// entries.
     fn cut(&self, limit: usize) -> usize {
         let mut following = vec![None; self.items.len() + 1];
         for (index, item) in self.items.iter().enumerate().rev() {
@@ -90,7 +91,7 @@ impl Entries {
 pub(super) struct Builder {
     tree: TreeId,
     levels: Vec<Entries>,
-    /// Entries whose values wait in `packed`, and entries between them.
+    /// Entries whose values are buffered in `packed`, and the entries between them.
     group: Entries,
     packed: Vec<u8>,
 }
@@ -105,16 +106,21 @@ impl Builder {
         }
     }
 
-    /// Adds an entry of an old leaf, with its extent where it is or was moved to.
-    pub fn push_kept(&mut self, bytes: &[u8], outside: Option<Outside>, out: &mut Output) -> Result<(), LimitReached> {
-        if outside.is_some() {
+    /// Adds an entry of an old leaf. `overflow` is the current location of its extent, which may have moved.
+    pub fn push_kept(
+        &mut self,
+        bytes: &[u8],
+        overflow: Option<Overflow>,
+        out: &mut Output,
+    ) -> Result<(), LimitReached> {
+        if overflow.is_some() {
             self.close_group(out)?;
         }
-        self.push_leaf_entry(outside.map(|outside| outside.extent), out, |entries| {
+        self.push_leaf_entry(overflow.map(|overflow| overflow.extent), out, |entries| {
             let start = entries.len();
             entries.extend_from_slice(bytes);
-            if let Some(outside) = outside {
-                patch(&mut entries[start..], &outside);
+            if let Some(overflow) = overflow {
+                patch(&mut entries[start..], &overflow);
             }
         })
     }
@@ -133,13 +139,13 @@ impl Builder {
         let length = payload.len() as u32;
         if !self.tree.shares_extents() || payload.len() > EXTENT_PACK_BYTES / 2 {
             self.close_group(out)?;
-            let outside = Outside {
+            let overflow = Overflow {
                 extent: out.extent(payload)?,
                 offset: 0,
                 length,
             };
-            return self.push_leaf_entry(Some(outside.extent), out, |entries| {
-                node::encode_leaf_entry(entries, key, head, Some(&outside));
+            return self.push_leaf_entry(Some(overflow.extent), out, |entries| {
+                node::encode_leaf_entry(entries, key, head, Some(&overflow));
             });
         }
         let (packed, together) = (self.packed.len(), self.packed.len() + payload.len());
@@ -148,26 +154,26 @@ impl Builder {
         if full || self.group.size() > CAPACITY / 2 {
             self.close_group(out)?;
         }
-        // The extent is not there yet: any reference serves until `close_group` puts the right one in its place.
+        // A placeholder: `close_group` patches in the real reference once the extent is written.
         let extent = ExtentRef {
             page: u32::MAX,
             pages: 1,
             generation: 0,
             checksum: 0,
         };
-        let outside = Outside {
+        let overflow = Overflow {
             extent,
             offset: self.packed.len() as u32,
             length,
         };
         self.packed.extend_from_slice(payload);
         self.group.push(Some(extent), 0, |entries| {
-            node::encode_leaf_entry(entries, key, head, Some(&outside));
+            node::encode_leaf_entry(entries, key, head, Some(&overflow));
         });
         Ok(())
     }
 
-    /// Adds the entry that `write` appends, behind those that wait for their extent.
+    /// Adds the entry that `write` appends, after any entries that are waiting for their extent.
     fn push_leaf_entry(
         &mut self,
         extent: Option<ExtentRef>,
@@ -187,7 +193,7 @@ impl Builder {
         }
     }
 
-    /// Writes the values that wait and lets their entries go on.
+    /// Writes the buffered values as one extent and moves their entries to the leaf level.
     fn close_group(&mut self, out: &mut Output) -> Result<(), LimitReached> {
         if self.packed.is_empty() {
             return Ok(());
@@ -200,18 +206,18 @@ impl Builder {
             self.push_leaf_entry(extent, out, |entries| {
                 entries.extend_from_slice(bytes);
                 if extent.is_some() {
-                    let at = entries.len() - OUTSIDE_BYTES;
+                    let at = entries.len() - OVERFLOW_REF_BYTES;
                     entries[at..at + EXTENT_REF_BYTES].copy_from_slice(&written.encode());
                 }
             })?;
         }
-        // Kept for its room.
+        // Reuse the allocation.
         group.remove_first(group.items.len());
         self.group = group;
         Ok(())
     }
 
-    /// Adds a node of `level` and all below it as it is. Everything before it is closed first.
+    /// Adds an unchanged subtree whose root is at `level`, after closing everything before it.
     pub fn push_subtree(
         &mut self,
         level: u8,
@@ -235,7 +241,7 @@ impl Builder {
         })
     }
 
-    /// What waits on a level. There is always one above it.
+    /// The buffered entries of a level. Ensures that the level above exists too.
     fn level(&mut self, level: usize) -> &mut Entries {
         while self.levels.len() <= level + 1 {
             self.levels.push(Entries::default());
@@ -256,7 +262,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Writes out what waits on a level, in nodes of even size or the first ones full.
+    /// Writes all buffered entries of a level: in balanced nodes if `even`, otherwise filling the first ones.
     fn close(&mut self, level: usize, even: bool, out: &mut Output) -> Result<(), LimitReached> {
         while self.levels.get(level).is_some_and(|pending| pending.size() > 0) {
             let bytes = self.levels[level].size();
@@ -270,7 +276,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Writes one node of a level and hands its reference to the level above.
+    /// Writes one node of a level and adds its reference to the level above.
     fn emit(&mut self, level: usize, limit: usize, out: &mut Output) -> Result<(), LimitReached> {
         let pending = &mut self.levels[level];
         let count = pending.cut(limit);
@@ -299,7 +305,7 @@ impl Builder {
         self.push_child(level + 1, &key, &node, out)
     }
 
-    /// Closes everything; the tree's root.
+    /// Closes all levels and returns the root.
     pub fn finish(&mut self, out: &mut Output) -> Result<TreeRef, LimitReached> {
         self.close_group(out)?;
         // Records are only ever appended, so their nodes are best filled; other trees grow in the middle.
@@ -327,9 +333,9 @@ impl Builder {
     }
 }
 
-/// Puts another extent into a leaf entry that has one.
-fn patch(bytes: &mut [u8], outside: &Outside) {
-    debug_assert!(decode_leaf_entry(bytes).is_some_and(|entry| entry.outside.is_some()));
-    let at = bytes.len() - OUTSIDE_BYTES;
-    bytes[at..].copy_from_slice(&outside.encode());
+/// Replaces the extent reference of a leaf entry.
+fn patch(bytes: &mut [u8], overflow: &Overflow) {
+    debug_assert!(decode_leaf_entry(bytes).is_some_and(|entry| entry.overflow.is_some()));
+    let at = bytes.len() - OVERFLOW_REF_BYTES;
+    bytes[at..].copy_from_slice(&overflow.encode());
 }

@@ -1,16 +1,16 @@
 //! A cache of verified pages, bounded in bytes, for one thread.
 //!
-//! Keyed by page number and generation, so that a page written anew is another entry. A clock hand looks for what was
-//! not used since it last came by. The last few used stay even beyond the capacity, two large extents among them, so
-//! that a reader that loads its missing pages always makes progress. A leaf may be thin (see `thin`): then it counts as
-//! missing, but for the records that it still has.
+//! Entries are keyed by page number and generation, so a rewritten page is a different entry. Eviction uses CLOCK. The
+//! most recently used entries, including two large extents, stay even above the capacity, so that a reader that loads
+//! its missing pages always makes progress. A leaf may be partial (see `version_eviction`): it then counts as missing,
+//! except for the records that it still has.
 
-use super::node::{LeafEntry, Node, Outside, thin_leaf};
+use super::node::{LeafEntry, Node, Overflow, partial_leaf};
 use super::page::{Corrupt, Kind, PageAddress, TreeId, checksum};
-use super::prefetch::{TOGETHER, prefetch_all};
+use super::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::limits::pages::{
-    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EXTENT_PACK_BYTES, PAGE_BYTES,
-    THIN_OVERHEAD_BYTES, THIN_SPARED_AGAIN_PERIODS, THIN_SPARED_PERIODS,
+    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EVICTION_GRACE_PERIODS,
+    EVICTION_RELOAD_GRACE_PERIODS, EXTENT_PACK_BYTES, PAGE_BYTES, PARTIAL_LEAF_OVERHEAD_BYTES,
 };
 use rustc_hash::FxHashMap;
 use std::ops::Add;
@@ -21,10 +21,10 @@ use std::sync::Arc;
 pub(super) struct Block(Arc<[u8]>);
 
 impl Block {
-    /// Copies and verifies what was read from `address`.
+    /// Verifies and copies the bytes read from `address`.
     pub fn verified(address: &PageAddress, bytes: &[u8]) -> Result<Block, Corrupt> {
         if bytes.len() < address.length() {
-            let reason = format!("{} bytes of {} are there", bytes.len(), address.length());
+            let reason = format!("short read: got {} of {} bytes", bytes.len(), address.length());
             return Err(address.corrupt(reason));
         }
         let bytes = &bytes[..address.length()];
@@ -34,8 +34,9 @@ impl Block {
                 let computed = checksum(address.kind, bytes);
                 if computed != address.checksum && !cfg!(fuzzing) {
                     let expected = address.checksum;
-                    let reason =
-                        format!("checksum of values: computed {computed:#010x}, its leaf says {expected:#010x}");
+                    let reason = format!(
+                        "checksum mismatch in an extent of values: computed {computed:#010x}, expected {expected:#010x}"
+                    );
                     return Err(address.corrupt(reason));
                 }
             }
@@ -58,23 +59,23 @@ impl Block {
         &self.0
     }
 
-    /// Whether it is all of its page, and no thin leaf.
-    fn is_whole(&self) -> bool {
+    /// Whether this is a complete page or extent rather than a partial leaf.
+    fn is_complete(&self) -> bool {
         self.0.len() >= PAGE_BYTES
     }
 
-    /// The bytes of a leaf entry that lie in this extent.
-    pub fn outside(&self, outside: &Outside) -> &[u8] {
-        &self.0[outside.offset as usize..(outside.offset + outside.length) as usize]
+    /// A leaf entry's overflow bytes in this extent.
+    pub fn overflow(&self, overflow: &Overflow) -> &[u8] {
+        &self.0[overflow.offset as usize..(overflow.offset + overflow.length) as usize]
     }
 }
 
 type Key = (u32, u64, Kind);
 
-/// Where a page is: what a reader needs beside its place in the round, which a use only writes to.
-struct Held {
+/// The map's value. It has all that a reader needs, so a hit only writes to `entries` and never waits to read it.
+struct Slot {
     block: Block,
-    /// Its place in `entries`.
+    /// Index into `entries`.
     index: usize,
 }
 
@@ -83,38 +84,38 @@ struct Entry {
     length: usize,
     /// The cache's count of uses when this was last used.
     used_at: u64,
-    /// Used since the hand came by.
+    /// The CLOCK reference bit.
     referenced: bool,
-    /// The first period in which it may be thinned.
-    spared_until: u32,
+    /// The first period in which version eviction may process it.
+    grace_until: u32,
 }
 
 impl Entry {
-    fn note_use(&mut self, uses: &mut u64) {
+    fn mark_used(&mut self, uses: &mut u64) {
         *uses += 1;
         self.used_at = *uses;
         self.referenced = true;
     }
 }
 
-/// What a cache holds, in bytes, and how often a page was looked for since it was made.
+/// A cache's size and its hit counters since creation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CacheUse {
-    /// Of the pages in it.
+pub struct CacheUsage {
+    /// Size of the cached pages.
     pub bytes: usize,
-    /// What it may hold.
+    /// Maximum size in bytes.
     pub capacity: usize,
-    /// Pages that were there.
+    /// Lookups that found the page.
     pub hits: u64,
-    /// Pages that had to be read first.
+    /// Lookups that needed a disk read.
     pub misses: u64,
 }
 
-impl Add for CacheUse {
-    type Output = CacheUse;
+impl Add for CacheUsage {
+    type Output = CacheUsage;
 
-    fn add(self, other: CacheUse) -> CacheUse {
-        CacheUse {
+    fn add(self, other: CacheUsage) -> CacheUsage {
+        CacheUsage {
             bytes: self.bytes + other.bytes,
             capacity: self.capacity + other.capacity,
             hits: self.hits + other.hits,
@@ -127,13 +128,13 @@ impl Add for CacheUse {
 pub struct PageCache {
     capacity: usize,
     bytes: usize,
-    /// Pages found, and pages that came in.
+    /// Hits plus insertions.
     uses: u64,
     inserted: u64,
     misses: u64,
     resident_hits: u64,
     hand: usize,
-    map: FxHashMap<Key, Held>,
+    map: FxHashMap<Key, Slot>,
     entries: Vec<Entry>,
     is_shedding: bool,
     period: u32,
@@ -157,9 +158,9 @@ impl PageCache {
         }
     }
 
-    /// What it holds and did.
-    pub fn usage(&self) -> CacheUse {
-        CacheUse {
+    /// The current size and counters.
+    pub fn usage(&self) -> CacheUsage {
+        CacheUsage {
             bytes: self.bytes,
             capacity: self.capacity,
             hits: self.uses - self.inserted + self.resident_hits,
@@ -167,8 +168,8 @@ impl PageCache {
         }
     }
 
-    /// Whether so many bytes more would push nothing out.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    /// Whether `bytes` more fit without an eviction.
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes + bytes <= self.capacity
     }
 
@@ -186,62 +187,70 @@ impl PageCache {
         (address.number, address.generation, address.kind)
     }
 
-    /// The page, marked as just used.
+    /// Returns the complete page and marks it as used.
     pub(super) fn get(&mut self, address: &PageAddress) -> Option<&Block> {
-        let Some(held) = self.map.get(&Self::key(address)).filter(|held| held.block.is_whole()) else {
+        let Some(slot) = self
+            .map
+            .get(&Self::key(address))
+            .filter(|slot| slot.block.is_complete())
+        else {
             self.misses += 1;
             return None;
         };
-        let entry = &mut self.entries[held.index];
-        entry.note_use(&mut self.uses);
-        entry.spared_until = entry.spared_until.max(self.period + THIN_SPARED_PERIODS);
-        Some(&held.block)
+        let entry = &mut self.entries[slot.index];
+        entry.mark_used(&mut self.uses);
+        entry.grace_until = entry.grace_until.max(self.period + EVICTION_GRACE_PERIODS);
+        Some(&slot.block)
     }
 
-    /// A leaf, thin or whole, and the place of `key` in it, if that is there; marked as just used.
-    pub(super) fn get_part(&mut self, address: &PageAddress, key: &[u8]) -> Option<(Block, usize)> {
-        let held = self.map.get(&Self::key(address))?;
-        let index = Node::new(held.block.bytes()).position(key)?;
-        self.entries[held.index].note_use(&mut self.uses);
-        Some((held.block.clone(), index))
+    /// Returns a leaf (possibly partial) and the index of `key` in it, if present, and marks the leaf as used.
+    pub(super) fn get_partial(&mut self, address: &PageAddress, key: &[u8]) -> Option<(Block, usize)> {
+        let slot = self.map.get(&Self::key(address))?;
+        let index = Node::new(slot.block.bytes()).position(key)?;
+        self.entries[slot.index].mark_used(&mut self.uses);
+        Some((slot.block.clone(), index))
     }
 
-    /// Whether the page is there, thin or whole.
-    pub(super) fn contains_part(&self, address: &PageAddress) -> bool {
+    /// Whether the page is cached, even if only partially.
+    pub(super) fn contains_partial(&self, address: &PageAddress) -> bool {
         self.map.contains_key(&Self::key(address))
     }
 
-    /// The page, without a mark.
+    /// Like `get`, without marking the page as used.
     pub(super) fn peek(&self, address: &PageAddress) -> Option<&Block> {
-        Some(&self.map.get(&Self::key(address))?.block).filter(|block| block.is_whole())
+        Some(&self.map.get(&Self::key(address))?.block).filter(|block| block.is_complete())
     }
 
-    /// Up to [`TOGETHER`] pages, thin or whole, that will be used soon: the memory is asked for their marks.
-    pub(super) fn peek_all<'a>(&self, addresses: impl Iterator<Item = &'a PageAddress>) -> [Option<&Block>; TOGETHER] {
-        let mut found = [None; TOGETHER];
-        for (held, address) in found.iter_mut().zip(addresses) {
-            *held = self.map.get(&Self::key(address));
+    /// Looks up at most [`PREFETCH_BATCH`] pages (possibly partial) that will be used soon, and prefetches their CLOCK
+    /// entries.
+    pub(super) fn peek_all<'a>(
+        &self,
+        addresses: impl Iterator<Item = &'a PageAddress>,
+    ) -> [Option<&Block>; PREFETCH_BATCH] {
+        let mut found = [None; PREFETCH_BATCH];
+        for (slot, address) in found.iter_mut().zip(addresses) {
+            *slot = self.map.get(&Self::key(address));
         }
-        let marks = found.iter().flatten().map(|held| &raw const self.entries[held.index]);
+        let marks = found.iter().flatten().map(|slot| &raw const self.entries[slot.index]);
         prefetch_all(marks, 2);
-        found.map(|held| Some(&held?.block))
+        found.map(|slot| Some(&slot?.block))
     }
 
-    /// Whether the page is there.
+    /// Whether the complete page is cached.
     pub(crate) fn contains(&self, address: &PageAddress) -> bool {
         self.peek(address).is_some()
     }
 
-    /// Verifies the bytes read from `address` and keeps them.
+    /// Verifies and caches the bytes read from `address`.
     pub(super) fn insert(&mut self, address: &PageAddress, bytes: &[u8]) -> Result<(), Corrupt> {
         let block = Block::verified(address, bytes)?;
         let key = Self::key(address);
-        let spared = match self.map.get(&key) {
-            None => THIN_SPARED_PERIODS,
-            Some(held) if held.block.is_whole() => return Ok(()),
-            Some(thin) => {
-                self.remove(thin.index);
-                THIN_SPARED_AGAIN_PERIODS
+        let grace = match self.map.get(&key) {
+            None => EVICTION_GRACE_PERIODS,
+            Some(slot) if slot.block.is_complete() => return Ok(()),
+            Some(partial) => {
+                self.remove(partial.index);
+                EVICTION_RELOAD_GRACE_PERIODS
             }
         };
         let length = block.0.len();
@@ -254,14 +263,14 @@ impl PageCache {
         self.uses += 1;
         self.inserted += 1;
         let index = self.entries.len();
-        self.map.insert(key, Held { block, index });
+        self.map.insert(key, Slot { block, index });
         self.entries.push(Entry {
             key,
             length,
             used_at: self.uses,
-            // A page of a long scan is used once and goes first.
+            // Scan resistance: a page that is used only once is evicted first.
             referenced: false,
-            spared_until: self.period + spared,
+            grace_until: self.period + grace,
         });
         if evicted {
             self.move_behind_hand();
@@ -282,17 +291,17 @@ impl PageCache {
         (large.count() > CACHE_MIN_LARGE_EXTENTS).then_some(oldest.0)
     }
 
-    /// Puts the newest entry where the hand is and moves the hand on, so that it has a whole round to be used again.
+    /// Moves the newest entry just behind the CLOCK hand, so that it has a full revolution to be used again.
     fn move_behind_hand(&mut self) {
         let newest = self.entries.len() - 1;
         self.hand = self.hand.min(newest);
         self.entries.swap(self.hand, newest);
-        self.note_place(self.hand);
-        self.note_place(newest);
+        self.update_index(self.hand);
+        self.update_index(newest);
         self.hand += 1;
     }
 
-    /// Removes what the hand finds unused. There are more entries than those that were used last.
+    /// Evicts one unreferenced entry. Requires at least `CACHE_MIN_ENTRIES` entries.
     fn evict(&mut self) {
         loop {
             if self.hand >= self.entries.len() {
@@ -314,49 +323,50 @@ impl PageCache {
         self.bytes -= removed.length;
         self.map.remove(&removed.key);
         if index < self.entries.len() {
-            self.note_place(index);
+            self.update_index(index);
         }
     }
 
-    /// Time has passed. Nothing is thinned in a cache that is never told so.
+    /// Advances the clock of version eviction. Without this call no versions are evicted.
     pub fn next_period(&mut self) {
         self.period += 1;
     }
 
-    /// How many pages it has.
-    pub(super) fn places(&self) -> usize {
+    /// The number of cached pages.
+    pub(super) fn page_count(&self) -> usize {
         self.entries.len()
     }
 
-    /// The page at `place`, if it is a leaf of records that nobody has wanted whole of late.
-    pub(super) fn leaf_to_thin(&self, place: usize) -> Option<Block> {
-        let entry = &self.entries[place];
+    /// The page at index `position`, if it is a record leaf that has not recently been needed in full.
+    pub(super) fn eviction_candidate(&self, position: usize) -> Option<Block> {
+        let entry = &self.entries[position];
         let is_leaf = matches!(entry.key.2, Kind::Node { tree, level: 0 } if tree == TreeId::Records as u8);
-        (is_leaf && entry.spared_until <= self.period).then(|| self.map[&entry.key].block.clone())
+        (is_leaf && entry.grace_until <= self.period).then(|| self.map[&entry.key].block.clone())
     }
 
-    /// Keeps only these entries of the leaf at `place`, which are fewer than it has.
-    pub(super) fn thin(&mut self, place: usize, kept: &[LeafEntry<'_>]) {
+    /// Replaces the leaf at index `position` by a partial leaf with only the entries `kept`.
+    pub(super) fn retain_entries(&mut self, position: usize, kept: &[LeafEntry<'_>]) {
         if kept.is_empty() {
-            return self.remove(place);
+            return self.remove(position);
         }
-        let block = Block(thin_leaf(&mut [0; PAGE_BYTES], kept).into());
-        let entry = &mut self.entries[place];
-        let length = entry.length.min(block.0.len() + THIN_OVERHEAD_BYTES);
+        let block = Block(partial_leaf(&mut [0; PAGE_BYTES], kept).into());
+        let entry = &mut self.entries[position];
+        let length = entry.length.min(block.0.len() + PARTIAL_LEAF_OVERHEAD_BYTES);
         self.bytes -= entry.length - length;
         entry.length = length;
-        self.map.insert(entry.key, Held { block, index: place });
+        self.map.insert(entry.key, Slot { block, index: position });
     }
 
     /// Drops a page.
     pub(super) fn release(&mut self, address: &PageAddress) {
-        if let Some(held) = self.map.get(&Self::key(address)) {
-            self.remove(held.index);
+        if let Some(slot) = self.map.get(&Self::key(address)) {
+            self.remove(slot.index);
         }
     }
 
-    /// Drops a part of what is too much when only `in_use` bytes of pages can still be asked for: the others have been
-    /// freed or written anew, and it can't be told which. Those that were not used lately go. Whether that is done now.
+    /// Shrinks the cache by one step if it is much larger than `in_use`, the store's used size. The excess is freed or
+    /// rewritten pages, which cannot be identified, so pages not used recently are evicted. Returns true from the call
+    /// that finishes shrinking.
     pub fn shed(&mut self, in_use: usize) -> bool {
         self.is_shedding |= self.bytes > in_use + in_use / 4 + CACHE_EXCESS_BYTES;
         for _ in 0..CACHE_SHED_ENTRIES {
@@ -372,10 +382,10 @@ impl PageCache {
         false
     }
 
-    /// An entry was moved to `index`.
-    fn note_place(&mut self, index: usize) {
-        let held = self.map.get_mut(&self.entries[index].key);
-        held.expect("every entry is in the map").index = index;
+    /// Updates the map after an entry moved to `index`.
+    fn update_index(&mut self, index: usize) {
+        let slot = self.map.get_mut(&self.entries[index].key);
+        slot.expect("every entry is in the map").index = index;
     }
 }
 
@@ -397,12 +407,12 @@ mod tests {
     }
 
     #[test]
-    fn drops_what_was_not_used_and_stays_in_bounds() {
+    fn evicts_unused_pages_and_stays_within_capacity() {
         let bytes = vec![7; PAGE_BYTES];
         let mut cache = PageCache::new(40 * PAGE_BYTES);
         for page in 2..200 {
             cache.insert(&extent(page, &bytes), &bytes).unwrap();
-            assert!(cache.get(&extent(2, &bytes)).is_some(), "used all the time");
+            assert!(cache.get(&extent(2, &bytes)).is_some(), "the hot page stays cached");
             assert!(cache.usage().bytes <= 40 * PAGE_BYTES);
         }
         assert_eq!(cache.usage().bytes, 40 * PAGE_BYTES);
@@ -416,9 +426,9 @@ mod tests {
         assert_eq!(cache.usage().bytes, 0);
     }
 
-    /// What is used comes to stay, however much else is used between its first use and its second.
+    /// A new working set becomes cached, however many other hits occur between two uses of a page.
     #[test]
-    fn takes_up_what_is_used_now() {
+    fn new_working_set_becomes_cached() {
         let bytes = vec![7; PAGE_BYTES];
         let mut cache = PageCache::new(40 * PAGE_BYTES);
         let mut visit = |page: u32| {
@@ -446,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_a_path_however_small_it_is() {
+    fn tiny_cache_keeps_one_tree_path() {
         let bytes = vec![7; 4 * PAGE_BYTES];
         let mut cache = PageCache::new(1);
         for page in 0..50 {
@@ -470,9 +480,9 @@ mod tests {
         assert!((28..30).all(|page| cache.contains(&extent(64 * page, &large))));
     }
 
-    /// Pages that the file no longer has leave a large cache, and what is used stays.
+    /// Pages that the file no longer has are evicted from a large cache, while pages in use stay.
     #[test]
-    fn sheds_what_nobody_can_ask_for() {
+    fn shed_evicts_pages_beyond_the_used_size() {
         let bytes = vec![7; 8 * PAGE_BYTES];
         let mut cache = PageCache::new(1 << 30);
         let all = 4 * CACHE_EXCESS_BYTES / bytes.len();
@@ -494,11 +504,11 @@ mod tests {
             (cache.usage().bytes, steps),
             (in_use, 1 + (all - all / 4) / CACHE_SHED_ENTRIES)
         );
-        assert!(!cache.shed(in_use), "it is done once");
+        assert!(!cache.shed(in_use), "completion is reported once");
     }
 
     #[test]
-    fn damage_is_named() {
+    fn corrupt_page_error_has_page_and_offset() {
         let mut bytes = vec![7; PAGE_BYTES];
         let address = extent(3, &bytes);
         bytes[100] ^= 1;

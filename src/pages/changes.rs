@@ -1,4 +1,4 @@
-//! The changes a checkpoint makes to one tree, taken in key order.
+//! The changes that a checkpoint makes to one tree, consumed in key order.
 
 use super::page::TreeId;
 use super::record::{ID_BYTES, NewRecord, RecordId};
@@ -30,23 +30,23 @@ impl std::ops::Deref for Key {
     }
 }
 
-/// What happens to a key.
+/// A change to one key.
 pub(super) enum Change {
     Delete,
     /// A new record.
     Append(NewRecord),
-    /// An entry of a small tree: the head of its leaf entry, and what goes into an extent.
+    /// An entry of a small tree: the head of its leaf entry, and the bytes for an extent.
     Put {
         head: Vec<u8>,
         payload: Option<Bytes>,
     },
 }
 
-/// The changes not yet made.
+/// The changes not yet applied.
 pub(super) enum Changes {
     Records {
         deletes: Vec<RecordId>,
-        /// The first delete not yet made.
+        /// Index of the first delete not yet applied.
         at: usize,
         records: Peekable<Records>,
         last: Option<RecordId>,
@@ -58,7 +58,7 @@ pub(super) enum Changes {
 }
 
 impl Changes {
-    /// Changes of the records: `deletes` ascending.
+    /// Changes to the records tree. `deletes` must be ascending.
     pub fn records(deletes: Vec<RecordId>, records: Records) -> Changes {
         Changes::Records {
             deletes,
@@ -75,8 +75,8 @@ impl Changes {
         }
     }
 
-    /// Whether a change lies before `upper`; `None` is behind every key.
-    pub fn touch(&mut self, upper: Option<&[u8]>) -> bool {
+    /// Whether any change is below `upper`; `None` is unbounded.
+    pub fn any_below(&mut self, upper: Option<&[u8]>) -> bool {
         match self {
             Changes::Records {
                 deletes, at, records, ..
@@ -92,8 +92,8 @@ impl Changes {
         }
     }
 
-    /// Whether a change lies at `low` or behind, and before `upper`.
-    pub fn touch_range(&mut self, low: &[u8], upper: Option<&[u8]>) -> bool {
+    /// Whether any change is in `low..upper`.
+    pub fn any_in_range(&mut self, low: &[u8], upper: Option<&[u8]>) -> bool {
         match self {
             Changes::Records {
                 deletes, at, records, ..
@@ -113,7 +113,7 @@ impl Changes {
     }
 
     /// Whether exactly this key is changed.
-    pub fn touch_key(&self, key: &[u8]) -> bool {
+    pub fn contains_key(&self, key: &[u8]) -> bool {
         match self {
             Changes::Records { deletes, at, .. } => deletes[*at..]
                 .binary_search_by(|delete| delete.encode()[..].cmp(key))
@@ -143,9 +143,9 @@ impl Changes {
         }
     }
 
-    /// Takes the first change before `upper`; `None` is behind every key.
+    /// Takes the first change below `upper`; `None` is unbounded.
     pub fn next_before(&mut self, upper: Option<&[u8]>) -> Option<(Key, Change)> {
-        if !self.touch(upper) {
+        if !self.any_below(upper) {
             return None;
         }
         match self {
@@ -174,14 +174,14 @@ impl Changes {
         }
     }
 
-    /// Says that the tree holds a record of this key, its last: new ones must come behind it.
-    pub fn follow(&mut self, key: &[u8]) {
+    /// Records that the tree already contains `key`, so that new records are checked to sort after it.
+    pub fn set_last_stored(&mut self, key: &[u8]) {
         if let Changes::Records { last, .. } = self {
             *last = (*last).max(RecordId::decode(key));
         }
     }
 
-    /// Gives up the deletes not yet made.
+    /// Removes and returns the deletes not yet applied.
     pub fn stop_deletes(&mut self) -> Vec<RecordId> {
         match self {
             Changes::Records { deletes, at, .. } => {

@@ -1,6 +1,6 @@
 //! Little-endian integers and varints of the page format, read without panics.
 
-/// Takes `N` bytes off the front; `None` when fewer are left.
+/// Takes `length` bytes off the front; `None` if fewer are left.
 pub(super) fn take<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (taken, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
@@ -36,7 +36,7 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Takes a varint; `None` when it is cut short or longer than ten bytes.
+/// Takes a varint; `None` if it is truncated or longer than ten bytes.
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0u64;
     for shift in 0..10 {
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_round_trip_and_end() {
+    fn varints_round_trip_and_reject_truncation() {
         for value in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, value);

@@ -1,4 +1,4 @@
-//! What can go wrong with the store as a whole.
+//! Errors of the store as a whole.
 
 use super::page::{Corrupt, TreeId};
 use crate::io::corruption::REMEDY;
@@ -6,15 +6,15 @@ use crate::io::disk::DiskError;
 use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES};
 use std::path::PathBuf;
 
-/// The store can't be used, or not any more. None of these is to be retried on the same store.
+/// A fatal error: the store cannot be opened or used any more. The operation must not be retried on the same store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreFailure {
-    /// An operation failed whose failure leaves the state of the file unknown, or that the start needs.
-    #[error("page file: while {doing}: {source}")]
+    /// A disk operation failed during startup, or its failure leaves the state of the file unknown.
+    #[error("page file: disk error while {doing}: {source}")]
     Disk {
         /// What the store was doing.
         doing: &'static str,
-        /// The system's answer.
+        /// The disk's error.
         source: DiskError,
     },
     /// Neither meta page can be trusted.
@@ -24,62 +24,62 @@ pub enum StoreFailure {
         path: PathBuf,
         /// 0 or 1.
         page: usize,
-        /// Of the damaged sector.
+        /// Byte offset of the corrupt sector.
         offset: u64,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
-    /// A page that the start needs is damaged.
+    /// A page needed at startup is corrupt.
     #[error("page file {path}: {source}; {}", REMEDY)]
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// Which page, where, why.
+        /// The page and the problem.
         source: Corrupt,
     },
-    /// The file ends before its last page.
+    /// The file ends before its last used page.
     #[error(
-        "page file {path}: it has {length} bytes, its newest commit uses at least {needed}: the file was cut; {}",
+        "page file {path} is truncated: it has {length} bytes, but its newest commit needs at least {needed}; {}",
         REMEDY
     )]
-    Cut {
+    Truncated {
         /// The file.
         path: PathBuf,
         /// The file's length in bytes.
         length: u64,
-        /// Where its last used page ends.
+        /// The end offset of the last used page.
         needed: u64,
     },
     /// The store was used after a failure.
-    #[error("page file: the store failed before and takes no more work")]
+    #[error("page file: the store is unusable after an earlier fatal error")]
     Dead,
 }
 
-/// Why a checkpoint was given up. The store is as it was before it began.
+/// Why a checkpoint was aborted. The store is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum Aborted {
     /// The disk is full.
-    #[error("no room for a checkpoint: {0}")]
+    #[error("not enough space for a checkpoint: {0}")]
     DiskFull(DiskError),
-    /// The file would grow beyond its limit, or into the room kept for urgent checkpoints.
-    #[error("no room for a checkpoint: the page file has reached its limit of {limit_bytes} bytes")]
+    /// The file would grow beyond its limit, or use the reserve for urgent checkpoints.
+    #[error("not enough space for a checkpoint: the page file has reached its limit of {limit_bytes} bytes")]
     Limit {
         /// The limit.
         limit_bytes: u64,
     },
-    /// A page that the checkpoint had to read is damaged.
-    #[error("a checkpoint met a damaged page: {0}")]
+    /// A page that the checkpoint needs is corrupt.
+    #[error("checkpoint found a corrupt page: {0}")]
     Corrupt(Corrupt),
-    /// A page that the checkpoint had to read could not be read.
-    #[error("a checkpoint could not read a page: {0}")]
+    /// Reading a page that the checkpoint needs failed.
+    #[error("checkpoint failed to read a page: {0}")]
     Read(DiskError),
 }
 
-/// A cut that the format can't hold.
+/// A cut that the file format cannot represent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CutError {
     /// A key of a small tree is too long.
-    #[error("a key of the tree {tree:?} has {length} bytes, at most {KEY_MAX_BYTES} are possible")]
+    #[error("key of {length} bytes in the {tree:?} tree exceeds the limit of {KEY_MAX_BYTES}")]
     Key {
         /// Which tree.
         tree: TreeId,
@@ -90,7 +90,7 @@ pub enum CutError {
     #[error("records and dictionaries cannot be changed as updates of a tree")]
     Records,
     /// The membership bytes are too long.
-    #[error("the membership has {length} bytes, at most {MEMBERSHIP_MAX_BYTES} are possible")]
+    #[error("membership of {length} bytes exceeds the limit of {MEMBERSHIP_MAX_BYTES}")]
     Membership {
         /// Their length.
         length: usize,

@@ -1,66 +1,66 @@
-//! Free space: which pages a checkpoint may write, and when the pages it frees may be.
+//! Free space management: which pages a checkpoint may write, and when freed pages can be reused.
 //!
-//! A page freed by commit G lies in the tree of G-1. It is `pending` until the metas on disk are G and a later one, and
-//! no live root older than G holds it; then it is `available`. The free list stored with a commit has two parts: what
-//! both metas on disk leave free, and what this very commit freed.
+//! A page freed by commit G is still part of the tree of G-1. It is `pending` until the meta pages on disk are G and a
+//! later commit, and no live root older than G references it; then it becomes `available`. The free list stored with a
+//! commit has two parts: the pages that are free in both meta pages, and the pages that this commit freed.
 
 use super::codec::{put_varint, take_varint};
 use super::page::FIRST_DATA_PAGE;
 use super::runs::RunSet;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES};
 
-/// Page numbers end here: the highest file offset is 32 TiB.
+/// Page numbers are 32-bit, which limits the file to 32 TiB.
 const FILE_PAGES_MAX: u32 = u32::MAX - 1;
 
-/// Why a page could not be had.
+/// An allocation failed because the file may not grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LimitReached;
 
-/// Pages that were in use until a commit.
+/// A run of pages that a commit freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Freed {
     pub start: u32,
     pub length: u32,
-    /// The commit that wrote them: older roots don't hold them.
-    pub born: u64,
+    /// The commit that wrote them; older roots do not reference them.
+    pub written_in: u64,
 }
 
-/// What one commit freed.
+/// The pages that one commit freed.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub generation: u64,
     pub runs: Vec<Freed>,
 }
 
-/// How far pending pages were looked at.
+/// The position of an incremental pass over the pending pages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cursor {
     batch: usize,
     run: usize,
 }
 
-/// The room of the file.
+/// The free pages of the file.
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
-    /// Free in both metas and held by no reader.
+    /// Free in both meta pages and not pinned by any reader.
     pub available: RunSet,
     /// Freed, but still protected; ascending by generation.
     pub pending: Vec<Batch>,
     /// The file's length in pages.
     pub file_pages: u32,
-    /// Free pages that have no blocks, or may have none: writing there may need room on the disk.
+    /// Free pages that may have no disk blocks: writing them may need disk space.
     pub unbacked: RunSet,
-    /// Those of them that are known to have none.
+    /// The subset that is known to have no blocks.
     pub punched: RunSet,
     /// Pages that only an urgent checkpoint may use.
     pub reserve: u32,
     /// The file never gets longer than this many pages.
     pub limit: u32,
-    /// Whether the disk was full lately: room that has no blocks behind it does not count.
+    /// Whether the disk was recently full. Unbacked pages then do not count as usable.
     pub full: bool,
 }
 
-/// What a checkpoint took, to be given back if it is abandoned.
+/// A checkpoint's allocations, which are undone if it aborts.
 #[derive(Debug)]
 pub(super) struct Journal {
     taken: Vec<(u32, u32)>,
@@ -68,7 +68,7 @@ pub(super) struct Journal {
     /// Taken pages that probably have no blocks.
     holes: RunSet,
     urgent: bool,
-    /// While pages are moved down, lower pages than this are preferred.
+    /// During relocation, pages below this one are preferred.
     pub below: Option<u32>,
 }
 
@@ -91,7 +91,7 @@ impl FreeSpace {
         }
     }
 
-    /// Free pages that surely have blocks.
+    /// Free pages that are known to have disk blocks.
     pub fn backed_pages(&self) -> u32 {
         self.available.pages() - self.unbacked.pages()
     }
@@ -105,7 +105,7 @@ impl FreeSpace {
         }
     }
 
-    /// Takes free pages off the file's end.
+    /// Removes free pages from the end of the file.
     pub fn shorten(&mut self, pages: u32) {
         self.file_pages -= pages;
         let tail = self.file_pages..self.file_pages + pages;
@@ -114,14 +114,14 @@ impl FreeSpace {
         self.punched.subtract(tail);
     }
 
-    /// Notes that writing these pages failed for want of room.
-    pub fn note_unbacked(&mut self, start: u32, length: u32) {
+    /// Records that writing these pages failed with ENOSPC.
+    pub fn mark_unbacked(&mut self, start: u32, length: u32) {
         if self.available.contains(start, length) {
             self.unbacked.unite(start..start + length);
         }
     }
 
-    /// Pages in use by the newest commit, the metas included.
+    /// Pages used by the newest commit, including the meta pages.
     pub fn used_pages(&self) -> u32 {
         let pending: u32 = self
             .pending
@@ -137,7 +137,7 @@ impl FreeSpace {
         u64::from(self.used_pages()) * PAGE_BYTES as u64
     }
 
-    /// Takes exactly `pages` consecutive pages.
+    /// Allocates exactly `pages` consecutive pages.
     pub fn take(&mut self, journal: &mut Journal, pages: u32) -> Result<u32, LimitReached> {
         match self.fit(journal, pages) {
             Some(start) => {
@@ -148,7 +148,7 @@ impl FreeSpace {
         }
     }
 
-    /// Takes up to `pages` consecutive pages, fewer when there are holes to be filled before the file has to grow.
+    /// Allocates up to `pages` consecutive pages, preferring a shorter free run to growing the file.
     pub fn take_some(&mut self, journal: &mut Journal, pages: u32) -> Result<(u32, u32), LimitReached> {
         let halves = || std::iter::successors(Some(pages), |length| Some(length / 2)).take_while(|&length| length > 0);
         let below = journal.below.unwrap_or(0);
@@ -158,7 +158,7 @@ impl FreeSpace {
             self.take_at(journal, start, length);
             return Ok((start, length));
         }
-        let length = if self.room() >= pages { pages } else { 1 };
+        let length = if self.growth_left() >= pages { pages } else { 1 };
         self.grow(journal, length).map(|start| (start, length))
     }
 
@@ -185,7 +185,7 @@ impl FreeSpace {
         if !self.full {
             return self.available.fit(pages);
         }
-        // Room without blocks behind it may not be there.
+        // On a full disk, writing unbacked pages may fail.
         self.available.at_least(pages).find_map(|(start, length)| {
             let places = (start..=start + length - pages).step_by(pages as usize);
             places.into_iter().find(|&place| self.unbacked.disjoint(place, pages))
@@ -193,12 +193,12 @@ impl FreeSpace {
     }
 
     /// Pages by which the file may still grow.
-    pub fn room(&self) -> u32 {
+    pub fn growth_left(&self) -> u32 {
         self.limit.min(FILE_PAGES_MAX).saturating_sub(self.file_pages)
     }
 
     fn grow(&mut self, journal: &mut Journal, pages: u32) -> Result<u32, LimitReached> {
-        if self.room() < pages {
+        if self.growth_left() < pages {
             return Err(LimitReached);
         }
         let start = self.file_pages;
@@ -207,8 +207,8 @@ impl FreeSpace {
         Ok(start)
     }
 
-    /// Gives back pages taken in this checkpoint and not written.
-    pub fn give_back(&mut self, journal: &mut Journal, start: u32, length: u32) {
+    /// Returns pages that this checkpoint allocated but did not write.
+    pub fn release_unused(&mut self, journal: &mut Journal, start: u32, length: u32) {
         let whole = journal
             .taken
             .iter()
@@ -224,7 +224,7 @@ impl FreeSpace {
         }
     }
 
-    /// Undoes the allocations of an abandoned checkpoint; the file is to be cut back to its length before if it grew.
+    /// Undoes an aborted checkpoint's allocations. Returns true if the file grew and must be truncated again.
     pub fn undo(&mut self, journal: Journal) -> bool {
         for (start, length) in journal.taken {
             self.available.insert(start, length);
@@ -238,9 +238,9 @@ impl FreeSpace {
         grown
     }
 
-    /// Makes pages available that are neither in a meta on disk nor in a live root: looks at up to `budget` runs from
-    /// the cursor on. `older` is the generation of the older meta, `live` those of the live roots but the newest.
-    /// Whether all were looked at.
+    /// Makes pending pages available once neither a meta page on disk nor a live root references them. Examines up to
+    /// `budget` runs from `cursor`, and returns true when the pass is complete. `older` is the generation of the older
+    /// meta page; `live` has the generations of all live roots except the newest.
     pub fn reclaim(&mut self, cursor: &mut Cursor, older: u64, live: &[u64], budget: usize) -> bool {
         for _ in 0..budget {
             let Some(batch) = self
@@ -259,7 +259,10 @@ impl FreeSpace {
                 };
                 continue;
             };
-            if live.iter().any(|&root| freed.born <= root && root < batch.generation) {
+            if live
+                .iter()
+                .any(|&root| freed.written_in <= root && root < batch.generation)
+            {
                 cursor.run += 1;
             } else {
                 batch.runs.swap_remove(cursor.run);
@@ -272,11 +275,13 @@ impl FreeSpace {
     /// Pages that a live root of this generation keeps from being reused.
     pub fn held_pages(&self, root: u64) -> u64 {
         let batches = self.pending.iter().filter(|batch| root < batch.generation);
-        let held = batches.flat_map(|batch| &batch.runs).filter(|freed| freed.born <= root);
+        let held = batches
+            .flat_map(|batch| &batch.runs)
+            .filter(|freed| freed.written_in <= root);
         held.map(|freed| u64::from(freed.length)).sum()
     }
 
-    /// The free list as it is stored with a commit that frees `freed`: the file's length is stored beside it.
+    /// Encodes the free list of a commit that frees `freed`. The file's length is stored separately, in the meta page.
     pub fn encode(&self, freed: &[Freed]) -> Vec<u8> {
         let mut free: Vec<(u32, u32)> = self.available.iter().collect();
         let pending = self.pending.iter().flat_map(|batch| &batch.runs);
@@ -290,7 +295,7 @@ impl FreeSpace {
         out
     }
 
-    /// Reads a stored free list of commit `generation` in a file of `file_pages` pages. `None` when it is none.
+    /// Decodes the free list of commit `generation` in a file of `file_pages` pages. `None` if it is malformed.
     pub fn decode(mut bytes: &[u8], generation: u64, file_pages: u32) -> Option<FreeSpace> {
         let available = decode_runs(&mut bytes, file_pages)?;
         let freed = decode_runs(&mut bytes, file_pages)?;
@@ -299,14 +304,18 @@ impl FreeSpace {
         }
         let runs: Vec<Freed> = freed
             .iter()
-            .map(|(start, length)| Freed { start, length, born: 0 })
+            .map(|(start, length)| Freed {
+                start,
+                length,
+                written_in: 0,
+            })
             .collect();
         let pending = if runs.is_empty() {
             Vec::new()
         } else {
             vec![Batch { generation, runs }]
         };
-        // Which of them have blocks is not stored.
+        // The file does not record which free pages have blocks.
         let unbacked = available.clone();
         Some(FreeSpace {
             available,
@@ -319,7 +328,7 @@ impl FreeSpace {
     }
 }
 
-/// Runs as gaps and lengths; adjacent ones are joined.
+/// Encodes runs as gaps and lengths, merging adjacent ones.
 fn encode_runs(out: &mut Vec<u8>, mut runs: Vec<(u32, u32)>) {
     runs.sort_unstable();
     runs.dedup_by(|next, run| {
@@ -370,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_first_then_growth_then_the_limit() {
+    fn allocation_fills_holes_then_grows_up_to_the_limit() {
         let mut space = space(20);
         space.available.insert(5, 3);
         space.available.insert(12, 1);
@@ -400,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_come_back_when_no_meta_and_no_reader_holds_them() {
+    fn pages_are_reclaimed_once_no_meta_or_reader_references_them() {
         let mut space = space(20);
         space.pending.push(Batch {
             generation: 7,
@@ -408,23 +417,23 @@ mod tests {
                 Freed {
                     start: 5,
                     length: 1,
-                    born: 3,
+                    written_in: 3,
                 },
                 Freed {
                     start: 8,
                     length: 2,
-                    born: 6,
+                    written_in: 6,
                 },
             ],
         });
         assert!(space.reclaim(&mut Cursor::default(), 6, &[], 9));
-        assert_eq!(space.available.pages(), 0, "the older meta still holds them");
+        assert_eq!(space.available.pages(), 0, "the older meta page still references them");
         assert_eq!(space.held_pages(4), 1);
         assert!(space.reclaim(&mut Cursor::default(), 7, &[4], 9));
         assert_eq!(
             space.available.iter().collect::<Vec<_>>(),
             [(8, 2)],
-            "born after the reader's root"
+            "written after the reader's root"
         );
         assert!(space.reclaim(&mut Cursor::default(), 7, &[], 9));
         assert_eq!(space.available.pages(), 3);
@@ -432,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_round_trips_and_refuses_overlaps() {
+    fn free_list_round_trips_and_rejects_overlaps() {
         let mut space = space(20);
         space.available.insert(5, 3);
         space.pending.push(Batch {
@@ -440,13 +449,13 @@ mod tests {
             runs: vec![Freed {
                 start: 8,
                 length: 1,
-                born: 1,
+                written_in: 1,
             }],
         });
         let bytes = space.encode(&[Freed {
             start: 12,
             length: 2,
-            born: 2,
+            written_in: 2,
         }]);
         let again = FreeSpace::decode(&bytes, 4, 20).unwrap();
         assert_eq!(again.available.iter().collect::<Vec<_>>(), [(5, 4)]);
@@ -458,7 +467,7 @@ mod tests {
         let twice = space.encode(&[Freed {
             start: 6,
             length: 1,
-            born: 2,
+            written_in: 2,
         }]);
         assert!(FreeSpace::decode(&twice, 4, 20).is_none());
     }

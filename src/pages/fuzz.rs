@@ -1,4 +1,4 @@
-//! Entry points for fuzzers: arbitrary bytes as a file, as a page, as a free list. None may panic or take much memory.
+//! Fuzzing entry points: arbitrary bytes as a file, a page or a free list. None may panic or use much memory.
 
 use super::boot::{BootScan, Decoded};
 use super::compression::Dictionaries;
@@ -15,7 +15,7 @@ use crate::io::memory::MemoryDisk;
 use crate::limits::pages::PAGE_BYTES;
 use std::path::Path;
 
-/// Opens the bytes as a page file and walks everything it leads to. Whether the file was taken.
+/// Opens the bytes as a page file and reads everything reachable. Returns whether the file was accepted.
 pub fn file(bytes: &[u8]) -> bool {
     let path = Path::new("/fuzz.ringd");
     let mut disk = MemoryDisk::new();
@@ -43,7 +43,7 @@ pub fn file(bytes: &[u8]) -> bool {
         return false;
     };
     preload(&mut disk, &store);
-    // A damaged parent can lead to the same page again and again; the check refuses the second visit.
+    // A corrupt parent can reference the same page many times; the check rejects the second visit.
     if store.check(&mut disk).is_err() {
         return false;
     }
@@ -52,8 +52,8 @@ pub fn file(bytes: &[u8]) -> bool {
     };
     while let Ok(Some(batch)) = scan.next(&store, &mut disk) {
         let visited = match batch.heads(|_| {}) {
-            Ok(Decoded::Whole) => Ok(()),
-            Ok(Decoded::KeysOutside) => scan.heads(&store, &mut disk, &batch, |_| Ok::<(), StoreFailure>(())),
+            Ok(Decoded::Complete) => Ok(()),
+            Ok(Decoded::OverflowKeys) => scan.heads(&store, &mut disk, &batch, |_| Ok::<(), StoreFailure>(())),
             Err(_) => return false,
         };
         if visited.is_err() {
@@ -76,7 +76,7 @@ fn preload(disk: &mut MemoryDisk, store: &PageStore) {
     }
 }
 
-/// Takes the bytes for a node whose checksum is right, and reads every entry.
+/// Treats the bytes as a node with a valid checksum, and reads every entry.
 pub fn node(bytes: &[u8]) {
     let mut page = vec![0; PAGE_BYTES];
     let length = bytes.len().min(PAGE_BYTES);
@@ -108,14 +108,14 @@ pub fn node(bytes: &[u8]) {
         let entry = node.leaf_entry(index);
         assert_eq!(node.lower_bound(entry.key), index);
         if let Some(parsed) = parse(&entry)
-            && entry.outside.is_none()
+            && entry.overflow.is_none()
         {
             drop(parsed.decode(&[], &Dictionaries::default(), &address, &mut Vec::new()));
         }
     }
 }
 
-/// Takes the bytes for a meta page, and for a free list.
+/// Parses the bytes as a meta page, and as a free list.
 pub fn meta_page(bytes: &[u8]) {
     let mut page = vec![0; PAGE_BYTES];
     let length = bytes.len().min(PAGE_BYTES);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_file_is_walked_and_a_cut_one_is_not() {
+    fn valid_file_is_accepted_and_truncated_file_rejected() {
         let whole = a_file();
         assert!(file(&whole));
         for length in [0, 1, 4096, 8192, 16384, 40000] {
@@ -159,7 +159,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn a_changed_file_does_no_harm(
+        fn mutated_file_does_not_panic(
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         ) {
             static WHOLE: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(a_file);
@@ -171,14 +171,14 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..20_000)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..20_000)) {
             prop_assert!(!file(&bytes));
             node(&bytes);
             meta_page(&bytes);
         }
 
         #[test]
-        fn nearly_sound_nodes_do_no_harm(
+        fn nearly_valid_nodes_do_not_panic(
             count in 0u16..6, used in 0u16..200, level in 0u8..3, body in prop::collection::vec(0u8..40, 0..200),
         ) {
             let mut page = vec![0, 0, 0, 0, 1, 0, level, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];

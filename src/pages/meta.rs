@@ -1,8 +1,8 @@
-//! The meta page: which state the file holds. See `docs/pages.md` for the bytes.
+//! The meta page, which identifies the file's committed state. See `docs/pages.md` for the layout.
 //!
-//! A meta is written as 16 sectors of 512 bytes, each with its own checksum and the commit's generation. That tells a
-//! torn write (sound sectors of two commits) from damage (a sector that is not sound), and only the former lets the
-//! start fall back to the older meta.
+//! A meta page consists of 16 sectors of 512 bytes, each with its own checksum and the commit's generation. That
+//! distinguishes a torn write (valid sectors of two commits) from corruption (an invalid sector). Only a torn write
+//! lets startup fall back to the older meta page.
 
 use super::codec::{take, take_u8, take_u32, take_u64};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, NODE_REF_BYTES, NodeRef, TREE_COUNT};
@@ -19,14 +19,14 @@ const MAGIC: &[u8; 8] = b"ringdpgs";
 pub(super) const FORMAT_PLAIN: u32 = 1;
 /// The newest format.
 pub(super) const FORMAT_COMPRESSED: u32 = 2;
-/// No store makes so many commits, and counting on from here never overflows.
+/// Far above any real generation, and low enough that incrementing it never overflows.
 const GENERATION_MAX: u64 = u64::MAX / 2;
 
 const _: () =
     assert!(512 + EXTENT_BYTES + TREE_COUNT * (NODE_REF_BYTES + 1) + MEMBERSHIP_MAX_BYTES < SECTORS * PAYLOAD);
 const EXTENT_BYTES: usize = super::page::EXTENT_REF_BYTES;
 
-/// Whether a file that begins with these bytes, a sector at least, is a page file: for who is given files of any kind.
+/// Detects the file type: whether `start`, at least the first sector of a file, belongs to a page file.
 pub fn is_page_file(start: &[u8]) -> bool {
     start
         .get(SECTOR_HEADER..)
@@ -42,7 +42,7 @@ pub(super) struct Meta {
     pub fields: StateFields,
     /// The file's length in pages.
     pub file_pages: u32,
-    /// Where the free list lies, and its length in bytes.
+    /// The free list's extent, and its length in bytes.
     pub free_list: Option<(ExtentRef, u32)>,
 }
 
@@ -92,7 +92,7 @@ impl Meta {
 
     fn decode(generation: u64, mut bytes: &[u8]) -> Result<Meta, String> {
         let bytes = &mut bytes;
-        let short = || "its content is cut short".to_string();
+        let short = || "its content is truncated".to_string();
         if take(bytes, 8) != Some(MAGIC) {
             return Err("it is not a ringd page file".into());
         }
@@ -105,10 +105,10 @@ impl Meta {
         let page_bytes = take_u32(bytes).ok_or_else(short)?;
         if page_bytes as usize != PAGE_BYTES {
             return Err(format!(
-                "its pages have {page_bytes} bytes, this program's {PAGE_BYTES}"
+                "its page size is {page_bytes} bytes, but this program requires {PAGE_BYTES}"
             ));
         }
-        Self::decode_body(format, generation, bytes).ok_or_else(|| "its content is not consistent".into())
+        Self::decode_body(format, generation, bytes).ok_or_else(|| "its content is inconsistent".into())
     }
 
     fn decode_body(format: u32, generation: u64, bytes: &mut &[u8]) -> Option<Meta> {
@@ -163,41 +163,41 @@ impl Meta {
     }
 }
 
-/// What a meta page holds.
+/// The state of one of the two meta pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
     /// Zeros: never written.
     Empty,
     Valid(Box<Meta>),
-    /// Sound sectors of several writes; the newest is of this generation.
+    /// Valid sectors from different writes; `newest` is their highest generation.
     Torn {
         newest: u64,
     },
-    /// A sector that is not sound, or sound sectors that make no sense. `newest` is of the sound ones.
-    Damaged {
+    /// An invalid sector, or valid sectors with invalid content. `newest` is the highest generation of a valid sector.
+    Corrupt {
         newest: Option<u64>,
         sector: usize,
         reason: String,
     },
 }
 
-/// Looks at a meta page.
+/// Decodes and classifies a meta page.
 pub(super) fn inspect(page: &[u8]) -> Slot {
     let mut payload = Vec::with_capacity(SECTORS * PAYLOAD);
     let mut generations = Vec::with_capacity(SECTORS);
-    let mut damage = None;
+    let mut first_error = None;
     for (index, sector) in page.chunks_exact(SECTOR).enumerate() {
         match check_sector(index, sector) {
             Ok(generation) => generations.push(generation),
             Err(reason) => {
-                damage.get_or_insert((index, reason));
+                first_error.get_or_insert((index, reason));
             }
         }
         payload.extend_from_slice(&sector[SECTOR_HEADER..]);
     }
     let (newest, oldest) = (generations.iter().max().copied(), generations.iter().min().copied());
-    if let Some((sector, reason)) = damage {
-        return Slot::Damaged {
+    if let Some((sector, reason)) = first_error {
+        return Slot::Corrupt {
             newest: newest.filter(|&newest| newest > 0),
             sector,
             reason,
@@ -208,7 +208,7 @@ pub(super) fn inspect(page: &[u8]) -> Slot {
         (Some(newest), oldest) if oldest != Some(newest) => Slot::Torn { newest },
         (Some(generation), _) => match Meta::decode(generation, &payload) {
             Ok(meta) => Slot::Valid(Box::new(meta)),
-            Err(reason) => Slot::Damaged {
+            Err(reason) => Slot::Corrupt {
                 newest: Some(generation),
                 sector: 0,
                 reason,
@@ -226,47 +226,47 @@ fn check_sector(index: usize, sector: &[u8]) -> Result<u64, String> {
     let computed = crc32c::crc32c(&sector[4..]);
     if stored != computed && !cfg!(fuzzing) {
         return Err(format!(
-            "checksum: computed {computed:#010x}, the sector says {stored:#010x}"
+            "checksum mismatch: computed {computed:#010x}, stored {stored:#010x}"
         ));
     }
     if sector[4..8] != [index as u8, SECTORS as u8, 0, 0] {
-        return Err("the sector belongs elsewhere".into());
+        return Err("the sector header has the wrong sector number".into());
     }
     let mut generation = &sector[8..SECTOR_HEADER];
     match take_u64(&mut generation) {
-        Some(generation) if generation > GENERATION_MAX => Err(format!("there can be no commit {generation}")),
+        Some(generation) if generation > GENERATION_MAX => Err(format!("commit number {generation} is out of range")),
         Some(generation) if generation > 0 => Ok(generation),
         _ => Err("the sector has no generation".into()),
     }
 }
 
-/// The meta to start from.
+/// The meta page that startup uses.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Chosen {
+pub(super) struct SelectedMeta {
     pub meta: Box<Meta>,
     /// The page it was found in; the next commit writes the other.
     pub slot: usize,
-    /// The other meta, when it is whole.
+    /// The other meta page, if it is valid.
     pub older: Option<Box<Meta>>,
-    /// Higher than any generation on the file.
+    /// Higher than any generation in the file.
     pub next_generation: u64,
-    /// Why the other meta was passed over, when it was not simply the older one.
+    /// A warning to log if the other meta page was torn or corrupt.
     pub note: Option<String>,
 }
 
-/// Why no meta can be trusted: the page, the offset in the file, the reason.
+/// Why neither meta page can be trusted.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(super) struct MetaError {
     pub page: usize,
     pub offset: u64,
     pub reason: String,
 }
 
-/// Chooses the newest meta; the older one only when the newer is a torn write.
-pub(super) fn choose(slots: [Slot; 2]) -> Result<Chosen, Refused> {
+/// Chooses the newer meta page, or the older one if the newer is a torn write.
+pub(super) fn choose(slots: [Slot; 2]) -> Result<SelectedMeta, MetaError> {
     let chosen = |meta: Box<Meta>, slot, newest: u64, note| {
         let next_generation = newest.max(meta.generation) + 1;
-        Ok(Chosen {
+        Ok(SelectedMeta {
             meta,
             slot,
             older: None,
@@ -274,8 +274,8 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<Chosen, Refused> {
             note,
         })
     };
-    let refused = |page: usize, sector: usize, reason: String| {
-        Err(Refused {
+    let rejected = |page: usize, sector: usize, reason: String| {
+        Err(MetaError {
             page,
             offset: (page * PAGE_BYTES + sector * SECTOR) as u64,
             reason,
@@ -283,52 +283,56 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<Chosen, Refused> {
     };
     let (meta, slot, other) = match slots {
         [Slot::Valid(first), Slot::Valid(second)] if first.generation == second.generation => {
-            return refused(1, 0, format!("both metas say they are commit {}", first.generation));
+            return rejected(1, 0, format!("both meta pages have commit number {}", first.generation));
         }
         [Slot::Valid(first), Slot::Valid(second)] => {
             let newer = usize::from(second.generation > first.generation);
             let (older, meta) = if newer == 1 { (first, second) } else { (second, first) };
-            return Ok(Chosen {
+            return Ok(SelectedMeta {
                 older: Some(older),
                 ..chosen(meta, newer, 0, None)?
             });
         }
         [Slot::Valid(meta), other] => (meta, 0, other),
         [other, Slot::Valid(meta)] => (meta, 1, other),
-        [Slot::Damaged { sector, reason, .. }, _] => return refused(0, sector, reason),
-        [_, Slot::Damaged { sector, reason, .. }] => return refused(1, sector, reason),
-        [Slot::Empty, _] => return refused(0, 0, "both metas were never written".into()),
-        _ => return refused(0, 0, "no meta is whole".into()),
+        [Slot::Corrupt { sector, reason, .. }, _] => return rejected(0, sector, reason),
+        [_, Slot::Corrupt { sector, reason, .. }] => return rejected(1, sector, reason),
+        [Slot::Empty, _] => return rejected(0, 0, "no meta page has been completely written".into()),
+        _ => return rejected(0, 0, "neither meta page is valid".into()),
     };
     match other {
         Slot::Empty if meta.generation == 1 => chosen(meta, slot, 0, None),
-        Slot::Empty => refused(1 - slot, 0, "zeros where a meta was written before".into()),
+        Slot::Empty => rejected(
+            1 - slot,
+            0,
+            "the page is all zeros, although it was written before".into(),
+        ),
         Slot::Torn { newest } if newest > meta.generation => {
             let note = format!(
-                "meta page {} is a torn write of commit {newest}: commit {} is used, and what came after is in the log",
+                "meta page {} is a torn write of commit {newest}: falling back to commit {} and replaying the WAL",
                 1 - slot,
                 meta.generation
             );
             chosen(meta, slot, newest, Some(note))
         }
-        Slot::Torn { newest } => refused(
+        Slot::Torn { newest } => rejected(
             1 - slot,
             0,
-            format!("a torn write of commit {newest}, which had succeeded"),
+            format!("it looks like a torn write of commit {newest}, but that commit had completed"),
         ),
-        // The newer meta is whole, so the older one is only noted; the next commit overwrites it.
-        Slot::Damaged {
+        // The newer meta page is valid, so this is only a warning; the next commit overwrites the older one.
+        Slot::Corrupt {
             newest: Some(newest),
             sector,
             reason,
         } if newest < meta.generation => {
             let note = format!(
-                "the older meta, page {}, is damaged in sector {sector}: {reason}",
+                "ignoring the older meta page {}, which is corrupt in sector {sector}: {reason}",
                 1 - slot
             );
             chosen(meta, slot, 0, Some(note))
         }
-        Slot::Damaged { sector, reason, .. } => refused(1 - slot, sector, reason),
+        Slot::Corrupt { sector, reason, .. } => rejected(1 - slot, sector, reason),
         Slot::Valid(_) => unreachable!("handled above"),
     }
 }
@@ -380,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_is_chosen() {
+    fn newest_meta_page_is_chosen() {
         assert_eq!(inspect(&page(4)), Slot::Valid(Box::new(meta(4))));
         let chosen = choose([inspect(&page(4)), inspect(&page(5))]).unwrap();
         assert_eq!((chosen.meta.generation, chosen.slot, chosen.next_generation), (5, 1, 6));
@@ -391,9 +395,9 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_no_store_has_are_damage() {
-        let refused = choose([inspect(&page(4)), inspect(&page(u64::MAX))]).unwrap_err();
-        assert_eq!(refused.reason, "there can be no commit 18446744073709551615");
+    fn out_of_range_numbers_are_corruption() {
+        let rejected = choose([inspect(&page(4)), inspect(&page(u64::MAX))]).unwrap_err();
+        assert_eq!(rejected.reason, "commit number 18446744073709551615 is out of range");
         let mut bytes = page(5);
         for file_pages in 0..=FIRST_DATA_PAGE {
             let empty = Meta {
@@ -427,16 +431,16 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_the_newer_stops_the_start_and_of_the_older_is_noted() {
+    fn bit_flip_fails_startup_in_newer_meta_and_warns_in_older() {
         for bit in 0..PAGE_BYTES * 8 {
             if bit % 7 != 0 {
                 continue;
             }
             let mut newer = page(5);
             newer[bit / 8] ^= 1 << (bit % 8);
-            let refused = choose([inspect(&page(4)), inspect(&newer)]).unwrap_err();
+            let rejected = choose([inspect(&page(4)), inspect(&newer)]).unwrap_err();
             assert_eq!(
-                (refused.page, refused.offset),
+                (rejected.page, rejected.offset),
                 (1, (PAGE_BYTES + bit / 8 / SECTOR * SECTOR) as u64)
             );
             let mut older = page(3);

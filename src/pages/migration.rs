@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 struct Range {
     first: RecordId,
     last: RecordId,
-    /// About how much rewriting it reads.
+    /// Approximate bytes read to rewrite the range.
     bytes: usize,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn is_unencoded(head: &RecordHead<'_>) -> bool {
 }
 
 impl Migration {
-    /// Looks at the next record of a scan.
+    /// Records the next record of a scan.
     pub(super) fn note(&mut self, head: &RecordHead<'_>) {
         if !is_unencoded(head) {
             self.gap += 1;

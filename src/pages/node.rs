@@ -1,4 +1,4 @@
-//! A tree node: one page of sorted entries. See `docs/pages.md` for the bytes.
+//! A tree node: one page of sorted entries. See `docs/pages.md` for the layout.
 //!
 //! A node is checked as a whole when it is loaded (`Node::check`); after that its accessors rely on the structure.
 
@@ -15,33 +15,33 @@ pub(super) const CAPACITY: usize = PAGE_BYTES - HEADER_BYTES;
 /// Bytes of a slot.
 pub(super) const SLOT_BYTES: usize = 2;
 /// Bytes of a leaf entry's reference to bytes in an extent: the extent, offset, length.
-pub(super) const OUTSIDE_BYTES: usize = EXTENT_REF_BYTES + 8;
-/// Mark in the head's length of an entry with bytes in an extent.
-const OUTSIDE: u16 = 0x8000;
+pub(super) const OVERFLOW_REF_BYTES: usize = EXTENT_REF_BYTES + 8;
+/// Flag in the head length of an entry that has overflow bytes in an extent.
+const OVERFLOW: u16 = 0x8000;
 
-/// Bytes of a leaf entry that lie in an extent.
+/// The location of a leaf entry's overflow bytes in an extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Outside {
+pub(super) struct Overflow {
     pub extent: ExtentRef,
     pub offset: u32,
     pub length: u32,
 }
 
-impl Outside {
-    pub fn encode(&self) -> [u8; OUTSIDE_BYTES] {
-        let mut out = [0; OUTSIDE_BYTES];
+impl Overflow {
+    pub fn encode(&self) -> [u8; OVERFLOW_REF_BYTES] {
+        let mut out = [0; OVERFLOW_REF_BYTES];
         out[..EXTENT_REF_BYTES].copy_from_slice(&self.extent.encode());
         out[EXTENT_REF_BYTES..EXTENT_REF_BYTES + 4].copy_from_slice(&self.offset.to_le_bytes());
         out[EXTENT_REF_BYTES + 4..].copy_from_slice(&self.length.to_le_bytes());
         out
     }
 
-    fn decode(bytes: &[u8]) -> Option<Outside> {
+    fn decode(bytes: &[u8]) -> Option<Overflow> {
         let extent = ExtentRef::decode(bytes.get(..EXTENT_REF_BYTES)?)?;
         let mut rest = &bytes[EXTENT_REF_BYTES..];
         let (offset, length) = (take_u32(&mut rest)?, take_u32(&mut rest)?);
         let end = u64::from(offset) + u64::from(length);
-        (end <= u64::from(extent.pages) * PAGE_BYTES as u64).then_some(Outside { extent, offset, length })
+        (end <= u64::from(extent.pages) * PAGE_BYTES as u64).then_some(Overflow { extent, offset, length })
     }
 }
 
@@ -50,21 +50,21 @@ impl Outside {
 pub(super) struct LeafEntry<'a> {
     pub key: &'a [u8],
     pub head: &'a [u8],
-    pub outside: Option<Outside>,
-    /// The entry as it lies in the page.
+    pub overflow: Option<Overflow>,
+    /// The whole encoded entry.
     pub bytes: &'a [u8],
 }
 
-/// Appends a leaf entry; its `Outside` part, when it has one, are the last `OUTSIDE_BYTES`.
-pub(super) fn encode_leaf_entry(out: &mut Vec<u8>, key: &[u8], head: &[u8], outside: Option<&Outside>) {
-    assert!(key.len() <= KEY_MAX_BYTES && head.len() < usize::from(OUTSIDE));
-    let mark = if outside.is_some() { OUTSIDE } else { 0 };
+/// Appends a leaf entry. Its `Overflow` reference, if any, is the last `OVERFLOW_REF_BYTES`.
+pub(super) fn encode_leaf_entry(out: &mut Vec<u8>, key: &[u8], head: &[u8], overflow: Option<&Overflow>) {
+    assert!(key.len() <= KEY_MAX_BYTES && head.len() < usize::from(OVERFLOW));
+    let mark = if overflow.is_some() { OVERFLOW } else { 0 };
     out.extend_from_slice(&(key.len() as u16).to_le_bytes());
     out.extend_from_slice(&(head.len() as u16 | mark).to_le_bytes());
     out.extend_from_slice(key);
     out.extend_from_slice(head);
-    if let Some(outside) = outside {
-        out.extend_from_slice(&outside.encode());
+    if let Some(overflow) = overflow {
+        out.extend_from_slice(&overflow.encode());
     }
 }
 
@@ -74,17 +74,17 @@ pub(super) fn decode_leaf_entry(bytes: &[u8]) -> Option<LeafEntry<'_>> {
     let key_length = usize::from(take_u16(&mut lengths)?);
     let head_field = take_u16(&mut lengths)?;
     let key_end = 4 + key_length;
-    let head_end = key_end + usize::from(head_field & !OUTSIDE);
-    let (outside, end) = if head_field & OUTSIDE == 0 {
+    let head_end = key_end + usize::from(head_field & !OVERFLOW);
+    let (overflow, end) = if head_field & OVERFLOW == 0 {
         (None, head_end)
     } else {
-        let end = head_end + OUTSIDE_BYTES;
-        (Some(Outside::decode(bytes.get(head_end..end)?)?), end)
+        let end = head_end + OVERFLOW_REF_BYTES;
+        (Some(Overflow::decode(bytes.get(head_end..end)?)?), end)
     };
     Some(LeafEntry {
         key: bytes.get(4..key_end)?,
         head: bytes.get(key_end..head_end)?,
-        outside,
+        overflow,
         bytes: bytes.get(..end)?,
     })
 }
@@ -111,13 +111,13 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// A node over bytes that `check` accepted, or of a [`thin_leaf`].
+    /// Wraps bytes that `check` accepted, or a [`partial_leaf`].
     pub fn new(bytes: &'a [u8]) -> Node<'a> {
         debug_assert!(bytes.len() <= PAGE_BYTES);
         Node { bytes }
     }
 
-    /// Entries; at least one.
+    /// The number of entries; at least one.
     pub fn count(&self) -> usize {
         usize::from(self.u16_at(24))
     }
@@ -161,7 +161,7 @@ impl<'a> Node<'a> {
         &bytes[2..2 + usize::from(u16::from_le_bytes([bytes[0], bytes[1]]))]
     }
 
-    /// Index of the first entry of a leaf at or above `key`; `count` when there is none.
+    /// Index of the first entry of a leaf at or above `key`; `count` if there is none.
     pub fn lower_bound(&self, key: &[u8]) -> usize {
         match narrow(0..self.count(), key, |index| self.leaf_key(index)) {
             Ok(index) => index,
@@ -182,12 +182,12 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The last entry: with the first, it is where the search for a key begins.
+    /// The last entry. A search reads it and the first entry before any other.
     pub(super) fn last(&self) -> &'a [u8] {
         self.entry_bytes(self.count() - 1)
     }
 
-    /// The entry that the search for `key` probably ends at, in a node of this level.
+    /// The entry where a search for `key` will probably end. `level` is this node's level.
     pub(super) fn probable(&self, key: &[u8], level: u8) -> Option<&'a [u8]> {
         let index = match level {
             0 => guess(0..self.count(), leading_number(key)?, &|index| self.leaf_key(index))?,
@@ -196,13 +196,13 @@ impl<'a> Node<'a> {
         Some(self.entry_bytes(index))
     }
 
-    /// Whether the bytes are the node that `address` names. Nothing about them is believed before.
+    /// Verifies that the untrusted `bytes` are the node that `address` references.
     pub fn check(address: &PageAddress, bytes: &[u8]) -> Result<(), String> {
         let Kind::Node { tree, level } = address.kind else {
-            return Err("not a node's address".into());
+            return Err("the reference is not to a tree node".into());
         };
         if bytes.len() != PAGE_BYTES {
-            return Err(format!("{} bytes of {PAGE_BYTES} are there", bytes.len()));
+            return Err(format!("short read: got {} of {PAGE_BYTES} bytes", bytes.len()));
         }
         let (stored, computed) = (
             u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]),
@@ -210,7 +210,7 @@ impl<'a> Node<'a> {
         );
         if (stored != computed || stored != address.checksum) && !cfg!(fuzzing) {
             return Err(format!(
-                "checksum: computed {computed:#010x}, the page says {stored:#010x}, its parent {:#010x}",
+                "checksum mismatch: computed {computed:#010x}, stored {stored:#010x}, parent expects {:#010x}",
                 address.checksum
             ));
         }
@@ -226,14 +226,17 @@ impl<'a> Node<'a> {
         }
         let (number, generation) = (take_u64(&mut header), take_u64(&mut header));
         if number != Some(u64::from(address.number)) {
-            return Err(format!("the page says it is number {}", number.unwrap_or(0)));
+            return Err(format!("its header has the wrong page number {}", number.unwrap_or(0)));
         }
         if generation != Some(address.generation) {
-            return Err(format!("the page says it is of commit {}", generation.unwrap_or(0)));
+            return Err(format!(
+                "its header has the wrong commit number {}",
+                generation.unwrap_or(0)
+            ));
         }
         Node { bytes }
             .check_entries(level, address.generation)
-            .ok_or_else(|| "its entries are not in order".into())
+            .ok_or_else(|| "its entries are malformed or out of order".into())
     }
 
     fn check_entries(&self, level: u8, generation: u64) -> Option<()> {
@@ -251,8 +254,8 @@ impl<'a> Node<'a> {
             let (key, length) = if level == 0 {
                 let entry = decode_leaf_entry(rest)?;
                 if entry
-                    .outside
-                    .is_some_and(|outside| outside.extent.generation > generation)
+                    .overflow
+                    .is_some_and(|overflow| overflow.extent.generation > generation)
                 {
                     return None;
                 }
@@ -274,18 +277,18 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Guesses before a search by halves.
+/// Interpolation steps before falling back to binary search.
 const GUESSES: usize = 2;
 
-/// The first eight bytes of a key, which order as the key does.
+/// The first eight bytes of a key as a number, which preserves key order.
 fn leading_number(key: &[u8]) -> Option<u64> {
     key.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Narrows the search for `key` among sorted keys: its index if it was met, else where the first key above it is.
+/// Interpolation search among sorted keys. Returns the index of `key` if found, otherwise the range left to search.
 ///
-/// Keys that are numbers, as those of records, lie about evenly, so that a guess is nearly right, and each look at an
-/// entry is a wait for memory.
+/// Record keys are revisions and thus nearly uniform, so a guess is close. That matters because each probe is a CPU
+/// cache miss.
 fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [u8]) -> Result<usize, Range<usize>> {
     let Range {
         start: mut low,
@@ -298,12 +301,12 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
         let Some(guess) = guess(low..high, wanted, &key_at) else {
             break;
         };
-        // Among separators a key is seldom met, but lies between the guess and its neighbour.
+        // A key rarely equals a separator, but usually falls between the guess and its neighbour.
         let mut at = guess;
         for _ in 0..2 {
-            let there = key_at(at);
-            let by_number = leading_number(there).map_or(Ordering::Equal, |number| number.cmp(&wanted));
-            match by_number.then_with(|| there.cmp(key)) {
+            let probed = key_at(at);
+            let by_number = leading_number(probed).map_or(Ordering::Equal, |number| number.cmp(&wanted));
+            match by_number.then_with(|| probed.cmp(key)) {
                 Ordering::Equal => return Ok(at),
                 Ordering::Less => low = at + 1,
                 Ordering::Greater => high = at,
@@ -317,19 +320,19 @@ fn narrow<'k>(indices: Range<usize>, key: &[u8], key_at: impl Fn(usize) -> &'k [
     Err(low..high)
 }
 
-/// Where among `indices` a key that begins with the number `wanted` would be if the keys lay evenly; `None` if it is
-/// not between them, or they lie too far apart to be revisions.
+/// Interpolates the index of a key that begins with the number `wanted`. `None` if it is out of range, or the keys are
+/// too far apart to be revisions.
 fn guess<'k>(indices: Range<usize>, wanted: u64, key_at: &impl Fn(usize) -> &'k [u8]) -> Option<usize> {
     let last_index = indices.end.checked_sub(1).filter(|last| *last > indices.start)?;
     let first = leading_number(key_at(indices.start))?;
     let last = leading_number(key_at(last_index))?;
     let span = last.checked_sub(first).filter(|span| *span > 0)?;
     let into = wanted.checked_sub(first).filter(|into| *into <= span)?;
-    let places = (last_index - indices.start) as u64;
-    Some(indices.start + (into.checked_mul(places)? / span) as usize)
+    let steps = (last_index - indices.start) as u64;
+    Some(indices.start + (into.checked_mul(steps)? / span) as usize)
 }
 
-/// The first of `indices` for which `before` does not hold, given that it holds for those at their front.
+/// Binary search: the first of `indices` for which `before` is false.
 fn partition(indices: Range<usize>, before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (indices.start, indices.end);
     while low < high {
@@ -360,8 +363,8 @@ pub(super) fn build<'a>(
     checksum
 }
 
-/// Writes a leaf of some entries of another, for a cache alone: it ends with its last entry, and has no checksum.
-pub(super) fn thin_leaf<'p>(page: &'p mut [u8; PAGE_BYTES], entries: &[LeafEntry<'_>]) -> &'p [u8] {
+/// Builds a partial leaf, which exists only in a cache: it ends after its last entry and has no checksum.
+pub(super) fn partial_leaf<'p>(page: &'p mut [u8; PAGE_BYTES], entries: &[LeafEntry<'_>]) -> &'p [u8] {
     put_entries(page, entries.iter().map(|entry| entry.bytes));
     &page[..Node::new(page).used()]
 }
@@ -426,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn leaf_is_found_again() {
+    fn built_leaf_is_valid_and_searchable() {
         let (page, address) = leaf(&[b"a", b"c", b"e"]);
         assert_eq!(Node::check(&address, &page), Ok(()));
         let node = Node::new(&page);
@@ -438,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_words_are_found_where_they_belong() {
+    fn interpolation_search_matches_binary_search() {
         let mut rng = StdRng::seed_from_u64(11);
         for round in 0..300 {
             let mut keys = BTreeSet::new();
@@ -480,9 +483,12 @@ mod tests {
     }
 
     #[test]
-    fn disorder_and_every_flipped_bit_are_refused() {
+    fn unsorted_entries_and_bit_flips_are_rejected() {
         let (page, address) = leaf(&[b"c", b"a"]);
-        assert_eq!(Node::check(&address, &page), Err("its entries are not in order".into()));
+        assert_eq!(
+            Node::check(&address, &page),
+            Err("its entries are malformed or out of order".into())
+        );
         let (mut page, address) = leaf(&[b"a", b"c"]);
         for byte in 0..PAGE_BYTES {
             page[byte] ^= 1 << (byte % 8);

@@ -1,7 +1,7 @@
-//! Where a checkpoint puts its pages: allocation, buffers, and the writes to be submitted.
+//! The output of a checkpoint: page allocation, buffers, and the queue of writes.
 //!
-//! Nodes and extents go to two streams of consecutive pages, so that leaves lie together, in key order, and are written
-//! with few operations.
+//! Nodes and extents go to two separate streams of consecutive pages, so that leaves are contiguous, in key order, and
+//! written with few operations.
 
 use super::compression::ValueWriter;
 use super::free::{FreeSpace, Freed, Journal, LimitReached};
@@ -34,11 +34,11 @@ pub(super) struct Output {
     pub values: ValueWriter,
     /// Gets a copy of every node and extent.
     pub resident: Arc<ResidentSet>,
-    /// Pages in use before and no longer.
+    /// Pages that this checkpoint frees.
     pub freed: Vec<Freed>,
     /// Pages written so far.
     pub pages_written: u32,
-    /// Pages from here on are moved down while the budget lasts.
+    /// Pages at or above this number are relocated while the budget lasts.
     pub relocate_from: u32,
     pub relocate_budget: u32,
     nodes: Option<Chunk>,
@@ -72,15 +72,19 @@ impl Output {
         }
     }
 
-    /// Whether something with this highest page is to be moved.
+    /// Whether a subtree or extent with this highest page should be relocated.
     pub fn wants_move(&self, highest: u32) -> bool {
         self.relocate_budget > 0 && highest >= self.relocate_from
     }
 
-    /// Notes that pages of an older commit are no longer in use.
-    pub fn free(&mut self, start: u32, length: u32, born: u64) {
-        assert!(born < self.generation, "page {start} is of this commit");
-        self.freed.push(Freed { start, length, born });
+    /// Frees pages of an older commit.
+    pub fn free(&mut self, start: u32, length: u32, written_in: u64) {
+        assert!(written_in < self.generation, "page {start} is of this commit");
+        self.freed.push(Freed {
+            start,
+            length,
+            written_in,
+        });
         if start + length > self.relocate_from {
             self.relocate_budget = self.relocate_budget.saturating_sub(length);
         }
@@ -125,7 +129,7 @@ impl Output {
             self.finish_chunk(full);
             let mut chunk = self.chunk(CHUNK_PAGES)?;
             if chunk.length < pages {
-                self.space.give_back(&mut self.journal, chunk.start, chunk.length);
+                self.space.release_unused(&mut self.journal, chunk.start, chunk.length);
                 let start = self.space.take(&mut self.journal, pages)?;
                 chunk = Chunk::new(start, pages);
             }
@@ -152,14 +156,14 @@ impl Output {
         Ok(extent)
     }
 
-    /// Frees the old free list and writes the one of this commit; its extent and length in bytes. Nothing can be
+    /// Frees the old free list and writes the new one. Returns its extent and its length in bytes. Nothing can be
     /// allocated afterwards.
     pub fn free_list(&mut self, old: Option<ExtentRef>) -> Result<(ExtentRef, u32), LimitReached> {
         self.flush();
         if let Some(old) = old {
             self.free(old.page, old.pages, old.generation);
         }
-        // Taking its own pages out of a run changes one gap of the list.
+        // Allocating the list's own pages changes one of its gaps, hence the slack.
         let pages = pages_for(self.space.encode(&self.freed).len() + 64);
         let page = self.space.take(&mut self.journal, pages)?;
         let list = self.space.encode(&self.freed);
@@ -206,13 +210,14 @@ impl Output {
             return;
         };
         if used < length {
-            self.space.give_back(&mut self.journal, start + used, length - used);
+            self.space
+                .release_unused(&mut self.journal, start + used, length - used);
         }
         if used == 0 {
             return;
         }
         let bytes = used as usize * PAGE_BYTES;
-        // What waits is counted by its length, so a buffer that is mostly empty does not wait.
+        // The queue is accounted by length, not capacity, so a mostly empty buffer is copied to a smaller one.
         let buffer = if 2 * used >= length {
             buffer.with_length(bytes)
         } else {
@@ -228,7 +233,7 @@ impl Output {
         self.queue.push_back(QueuedWrite { offset, buffer });
     }
 
-    /// Ends both streams: what is left of them is free again.
+    /// Ends both streams and frees their unused pages.
     pub fn flush(&mut self) {
         let (nodes, extents) = (self.nodes.take(), self.extents.take());
         self.finish_chunk(nodes);

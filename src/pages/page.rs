@@ -1,14 +1,13 @@
-//! What names a page: numbers, generations, checksums; and the two failures of reading one.
+//! Page references (number, generation, checksum) and the errors of reading a page.
 //!
-//! A page is 8192 bytes. Tree nodes take one page, extents a run of pages. Whoever points to a node or an extent holds
-//! its number, generation (the commit that wrote it) and checksum, so that a page that is old, torn or misplaced can't
-//! be taken for the right one.
+//! A page is 8192 bytes. A tree node takes one page, an extent a run of pages. Every reference holds the target's
+//! number, generation (the commit that wrote it) and checksum, so that a stale, torn or misplaced page is detected.
 
 use super::codec::{take_u32, take_u64};
 use crate::limits::pages::PAGE_BYTES;
 use std::fmt;
 
-/// Pages 0 and 1 hold the two metas.
+/// Pages 0 and 1 are the meta pages.
 pub(super) const FIRST_DATA_PAGE: u32 = 2;
 /// Bytes of an encoded `NodeRef`.
 pub(super) const NODE_REF_BYTES: usize = 20;
@@ -31,13 +30,13 @@ pub enum TreeId {
     Members = 4,
     /// Raised alarms.
     Alarms = 5,
-    /// Everything small that has no tree of its own.
+    /// Small items that have no tree of their own.
     Meta = 6,
     /// The store's own compression dictionaries.
     Dictionaries = 7,
 }
 
-/// Trees a file has room for; part of the format.
+/// The number of tree roots in a meta page; part of the format.
 pub(super) const TREE_COUNT: usize = 8;
 
 impl TreeId {
@@ -59,11 +58,12 @@ impl TreeId {
     ];
 }
 
-/// A parent's knowledge of a tree node.
+/// A reference to a tree node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeRef {
     pub page: u32,
-    /// The highest page number of the subtree, extents included: finds what keeps the file long.
+    /// The highest page number in the subtree, including extents. Relocation uses it to find the pages at the file's
+    /// end.
     pub highest: u32,
     pub generation: u64,
     pub checksum: u32,
@@ -79,7 +79,7 @@ impl NodeRef {
         out
     }
 
-    /// Reads an encoding; `None` when it is cut short or names a page that can't be one.
+    /// `None` if the encoding is truncated or its page numbers are invalid.
     pub fn decode(mut bytes: &[u8]) -> Option<NodeRef> {
         let node = NodeRef {
             page: take_u32(&mut bytes)?,
@@ -101,7 +101,7 @@ impl NodeRef {
     }
 }
 
-/// A leaf's knowledge of a run of pages that holds values.
+/// A reference to an extent: a run of pages that holds values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ExtentRef {
     pub page: u32,
@@ -120,7 +120,7 @@ impl ExtentRef {
         out
     }
 
-    /// Reads an encoding; `None` when it is cut short or names pages that can't be an extent.
+    /// `None` if the encoding is truncated or its page range is invalid.
     pub fn decode(mut bytes: &[u8]) -> Option<ExtentRef> {
         let extent = ExtentRef {
             page: take_u32(&mut bytes)?,
@@ -148,14 +148,14 @@ impl ExtentRef {
     }
 }
 
-/// What lies at an address.
+/// The kind of page at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
     Node { tree: u8, level: u8 },
     Extent,
 }
 
-/// A page, or a run of pages, that a reader needs and its cache does not hold.
+/// Identifies a node or an extent, so that a reader can load and verify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PageAddress {
     pub(super) number: u32,
@@ -166,7 +166,7 @@ pub struct PageAddress {
 }
 
 impl PageAddress {
-    /// Where it starts in the file, in bytes; a multiple of 4096.
+    /// The byte offset in the file; a multiple of 4096.
     pub fn offset(&self) -> u64 {
         u64::from(self.number) * PAGE_BYTES as u64
     }
@@ -176,7 +176,7 @@ impl PageAddress {
         self.pages as usize * PAGE_BYTES
     }
 
-    /// What is said of it when it can't be read, or is not what it should be.
+    /// Builds the error for a page that is unreadable or fails verification.
     pub fn corrupt(&self, reason: impl Into<String>) -> Corrupt {
         Corrupt {
             page: self.number,
@@ -187,16 +187,16 @@ impl PageAddress {
     }
 }
 
-/// A page that is not what its parent says it is.
+/// A page that does not match its reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corrupt {
     /// The page's number.
     pub page: u32,
-    /// Where it starts in the file, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
     /// The commit that wrote it.
     pub generation: u64,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub reason: String,
 }
 
@@ -204,7 +204,7 @@ impl fmt::Display for Corrupt {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "page {} at byte offset {} (written by commit {}) is damaged: {}",
+            "page {} at byte offset {} (written by commit {}) is corrupt: {}",
             self.page, self.offset, self.generation, self.reason
         )
     }
@@ -215,14 +215,14 @@ impl std::error::Error for Corrupt {}
 /// Why a read did not finish.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFailure {
-    /// The cache lacks this page: load its bytes, hand them to `Root::insert`, call again.
+    /// The page is not cached: read it, pass the bytes to `Root::insert`, and retry.
     #[error("page {} is not in the cache", .0.number)]
     Missing(PageAddress),
-    /// The page on disk is damaged.
+    /// The page on disk is corrupt.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
     /// The root was held too long and its pages may be reused (`PageStore::expire`).
-    #[error("the read took too long: the state of revision {revision} is no longer kept")]
+    #[error("the read took too long: its view of revision {revision} has expired")]
     Expired {
         /// The store revision of the root.
         revision: i64,
@@ -237,7 +237,7 @@ pub(super) fn checksum(kind: Kind, bytes: &[u8]) -> u32 {
     }
 }
 
-/// Pages that `bytes` bytes take.
+/// Pages needed for `bytes` bytes.
 pub(super) fn pages_for(bytes: usize) -> u32 {
     bytes.div_ceil(PAGE_BYTES) as u32
 }
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_round_trip_and_refuse_the_meta_pages() {
+    fn references_round_trip_and_reject_invalid_pages() {
         let node = NodeRef {
             page: 7,
             highest: 9,

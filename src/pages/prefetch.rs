@@ -1,18 +1,18 @@
-//! Asking the memory for something before it is needed.
+//! CPU cache prefetching.
 //!
-//! It stands here because this is the first module whose readers wait for memory; `mvcc` asks by it as well.
+//! It is in `pages` because that is the lowest module that needs it; `mvcc` uses it too.
 
-/// Most lookups that go together, step by step: what they ask for has to fit the nearest cache until it is looked at.
-pub const TOGETHER: usize = 32;
+/// Maximum lookups that run in lockstep: what they prefetch must stay in the L1 cache until it is read.
+pub const PREFETCH_BATCH: usize = 32;
 /// Bytes of a cache line.
 pub const LINE_BYTES: usize = 64;
 
-/// Asks for the first `lines` cache lines of a piece of memory at `address`. A hint: any address will do.
+/// Prefetches `lines` cache lines starting at `address`. This is only a hint, so any address is allowed.
 fn prefetch<T>(address: *const T, lines: usize) {
     for line in 0..lines {
         let address = address.cast::<i8>().wrapping_add(line * LINE_BYTES);
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: a prefetch reads nothing that the program could see, and faults at no address.
+        // SAFETY: a prefetch has no observable effect and never faults.
         unsafe {
             std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address);
         }
@@ -21,18 +21,18 @@ fn prefetch<T>(address: *const T, lines: usize) {
     }
 }
 
-/// Asks for up to `lines` cache lines of `bytes`.
+/// Prefetches up to `lines` cache lines of `bytes`.
 pub fn prefetch_bytes(bytes: &[u8], lines: usize) {
     prefetch(bytes.as_ptr(), bytes.len().div_ceil(LINE_BYTES).min(lines));
 }
 
-/// Asks for the first `lines` cache lines of each of the first [`TOGETHER`] pieces of memory.
+/// Prefetches the first `lines` cache lines at each of the first [`PREFETCH_BATCH`] addresses.
 ///
-/// A prefetch waits until its address is translated, which among gigabytes takes as long as the memory does, and longer
-/// on a virtual machine. Translations overlap only if few instructions lie between them: so all addresses are worked
-/// out first, and each piece's first line goes before any second one.
+/// A prefetch waits for address translation. With gigabytes of data a TLB miss costs as much as a cache miss, and more
+/// on a virtual machine. Translations overlap only if few instructions separate them, so all addresses are computed
+/// first, and all first lines are prefetched before any second line.
 pub fn prefetch_all<T>(pieces: impl Iterator<Item = *const T>, lines: usize) {
-    let (mut addresses, mut count) = ([std::ptr::null::<u8>(); TOGETHER], 0);
+    let (mut addresses, mut count) = ([std::ptr::null::<u8>(); PREFETCH_BATCH], 0);
     for (address, piece) in addresses.iter_mut().zip(pieces) {
         *address = piece.cast();
         count += 1;

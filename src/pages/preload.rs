@@ -129,8 +129,8 @@ impl Preload {
                 return missing.take(PRELOAD_STEP_BYTES / PAGE_BYTES).collect();
             };
             let leaf = Node::new(leaf.bytes());
-            for outside in (0..leaf.count()).filter_map(|index| leaf.leaf_entry(index).outside) {
-                let extent = outside.extent.address();
+            for overflow in (0..leaf.count()).filter_map(|index| leaf.leaf_entry(index).overflow) {
+                let extent = overflow.extent.address();
                 if pages.last() != Some(&extent) && resident.admits(extent.length()) && !resident.contains(&extent) {
                     bytes += extent.length();
                     pages.push(extent);

@@ -1,7 +1,7 @@
-//! A record: one version of one key, and how its fields lie in a leaf.
+//! A record (one version of one key) and its encoding in a leaf.
 //!
-//! The head of a leaf entry holds what the index needs (user key and metadata); the value follows it there when it is
-//! short and lies in an extent otherwise. A user key too long for a leaf lies in the extent too, in front of the value.
+//! The head of a leaf entry holds what the index needs: the user key and metadata. A short value follows inline; a long
+//! one overflows into an extent. A user key that is too long for a leaf also goes into the extent, before the value.
 
 use super::cache::Block;
 use super::codec::{put_varint, take, take_u8, take_u32, take_u64, take_varint};
@@ -15,18 +15,18 @@ use bytes::Bytes;
 pub(super) const ID_BYTES: usize = 12;
 const TOMBSTONE: u8 = 1;
 const LEASE: u8 = 2;
-const KEY_OUTSIDE: u8 = 4;
-const VALUE_OUTSIDE: u8 = 8;
+const KEY_OVERFLOW: u8 = 4;
+const VALUE_OVERFLOW: u8 = 8;
 const CHECKSUM: u8 = 16;
 const COMPRESSED: u8 = 32;
-const FLAGS: u8 = TOMBSTONE | LEASE | KEY_OUTSIDE | VALUE_OUTSIDE | CHECKSUM | COMPRESSED;
+const FLAGS: u8 = TOMBSTONE | LEASE | KEY_OVERFLOW | VALUE_OVERFLOW | CHECKSUM | COMPRESSED;
 
 /// How a record stores its value. Checksums are of the original value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ValueForm {
-    /// As it is: small values, and all values in format 1.
+    /// Uncompressed: small values, and all values in format 1.
     Plain,
-    /// As it is, because it does not compress.
+    /// Uncompressed, because it does not compress.
     Checksummed { checksum: u32 },
     /// As an LZ4 block.
     Compressed { checksum: u32, dictionary: u32 },
@@ -42,7 +42,7 @@ pub struct RecordId {
 }
 
 impl RecordId {
-    /// Before every record.
+    /// Sorts before every record.
     pub const ZERO: RecordId = RecordId { main: 0, sub: 0 };
 
     /// An id from its parts.
@@ -78,7 +78,7 @@ impl RecordId {
     }
 }
 
-/// A record on its way into the store.
+/// A record to be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord {
     /// Its revision.
@@ -114,14 +114,14 @@ impl NewRecord {
     /// Writes the head of its leaf entry over `head`, and returns the bytes that go into an extent. `stored` is the
     /// value in the given form.
     pub(super) fn encode(&self, form: ValueForm, stored: &Bytes, head: &mut Vec<u8>) -> Option<Bytes> {
-        let key_outside = self.key.len() > KEY_MAX_BYTES;
-        let value_outside = key_outside || stored.len() > INLINE_VALUE_MAX_BYTES;
+        let key_overflow = self.key.len() > KEY_MAX_BYTES;
+        let value_overflow = key_overflow || stored.len() > INLINE_VALUE_MAX_BYTES;
         head.clear();
         head.push(
             if self.tombstone { TOMBSTONE } else { 0 }
                 | if self.lease != 0 { LEASE } else { 0 }
-                | if key_outside { KEY_OUTSIDE } else { 0 }
-                | if value_outside { VALUE_OUTSIDE } else { 0 },
+                | if key_overflow { KEY_OVERFLOW } else { 0 }
+                | if value_overflow { VALUE_OVERFLOW } else { 0 },
         );
         put_varint(head, self.create_revision as u64);
         put_varint(head, self.version as u64);
@@ -138,11 +138,11 @@ impl NewRecord {
             put_varint(head, u64::from(dictionary));
         }
         put_varint(head, self.key.len() as u64);
-        if key_outside {
+        if key_overflow {
             return Some([&self.key[..], stored].concat().into());
         }
         head.extend_from_slice(&self.key);
-        if value_outside {
+        if value_overflow {
             return Some(stored.clone());
         }
         head.extend_from_slice(stored);
@@ -164,7 +164,7 @@ impl From<RecordView<'_>> for NewRecord {
     }
 }
 
-/// A stored record, borrowed from the pages it lies in.
+/// A stored record, borrowed from its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordView<'a> {
     /// Its revision.
@@ -183,7 +183,7 @@ pub struct RecordView<'a> {
     pub value: &'a [u8],
 }
 
-/// A record without its value: all that rebuilding the index takes.
+/// A record without its value, which is enough to rebuild the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHead<'a> {
     /// Its revision.
@@ -219,26 +219,26 @@ impl<'a> RecordHead<'a> {
     }
 }
 
-/// A leaf entry read as a record; parts in an extent are lengths only.
+/// A leaf entry parsed as a record. For parts in an extent it has only the lengths.
 #[derive(Clone, Copy)]
 pub(super) struct Parsed<'a> {
     pub head: RecordHead<'a>,
-    /// Length of the key at the front of the extent's bytes; 0 when it lies in the leaf.
-    pub key_outside: usize,
+    /// Length of the key at the start of the overflow bytes; 0 if the key is inline.
+    pub key_overflow: usize,
     /// The dictionary of a compressed value; `None` if the value is not compressed.
     pub dictionary: Option<u32>,
-    /// The stored value when it lies in the leaf.
+    /// The stored value, if it is inline.
     inline: &'a [u8],
 }
 
-/// Reads a leaf entry; `None` when it is not a record.
+/// Parses a leaf entry; `None` if it is not a valid record.
 pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
     let mut head = entry.head;
     let flags = take_u8(&mut head)?;
-    if flags & !FLAGS != 0 || (flags & VALUE_OUTSIDE != 0) != entry.outside.is_some() {
+    if flags & !FLAGS != 0 || (flags & VALUE_OVERFLOW != 0) != entry.overflow.is_some() {
         return None;
     }
-    if flags & KEY_OUTSIDE != 0 && entry.outside.is_none() {
+    if flags & KEY_OVERFLOW != 0 && entry.overflow.is_none() {
         return None;
     }
     let create_revision = take_varint(&mut head)? as i64;
@@ -258,15 +258,15 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
         _ => Some((take_varint(&mut head)?, u32::try_from(take_varint(&mut head)?).ok()?)),
     };
     let key_length = usize::try_from(take_varint(&mut head)?).ok()?;
-    let key_outside = if flags & KEY_OUTSIDE == 0 { 0 } else { key_length };
-    let key = if key_outside == 0 {
+    let key_overflow = if flags & KEY_OVERFLOW == 0 { 0 } else { key_length };
+    let key = if key_overflow == 0 {
         take(&mut head, key_length)?
     } else {
         &[]
     };
-    let stored_length = match entry.outside {
+    let stored_length = match entry.overflow {
         None => head.len(),
-        Some(outside) if head.is_empty() => (outside.length as usize).checked_sub(key_outside)?,
+        Some(overflow) if head.is_empty() => (overflow.length as usize).checked_sub(key_overflow)?,
         Some(_) => return None,
     };
     let value_length = match compressed {
@@ -287,24 +287,24 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
             value_length,
             value_checksum,
         },
-        key_outside,
+        key_overflow,
         dictionary: compressed.map(|(_, dictionary)| dictionary),
         inline: head,
     })
 }
 
 impl<'a> Parsed<'a> {
-    /// The record with its value as stored, given its bytes of the extent (empty when it has none).
-    pub fn stored_view(&self, outside: &'a [u8]) -> RecordView<'a> {
-        let (key, value) = outside.split_at(self.key_outside);
-        let key = if self.key_outside == 0 { self.head.key } else { key };
-        RecordHead { key, ..self.head }.with_value(if outside.is_empty() { self.inline } else { value })
+    /// The record with its value as stored, given its overflow bytes (empty if it has none).
+    pub fn stored_view(&self, overflow: &'a [u8]) -> RecordView<'a> {
+        let (key, value) = overflow.split_at(self.key_overflow);
+        let key = if self.key_overflow == 0 { self.head.key } else { key };
+        RecordHead { key, ..self.head }.with_value(if overflow.is_empty() { self.inline } else { value })
     }
 
     /// The record with its original value. A compressed value is decoded into `buffer`; errors name `leaf`.
     pub fn decode<'b>(
         &self,
-        outside: &'a [u8],
+        overflow: &'a [u8],
         dictionaries: &Dictionaries,
         leaf: &PageAddress,
         buffer: &'b mut Vec<u8>,
@@ -312,7 +312,7 @@ impl<'a> Parsed<'a> {
     where
         'a: 'b,
     {
-        let stored = self.stored_view(outside);
+        let stored = self.stored_view(overflow);
         let Some(id) = self.dictionary else {
             return Ok(stored);
         };
@@ -329,16 +329,16 @@ impl<'a> Parsed<'a> {
         })
     }
 
-    /// The record without its value, given its bytes of the extent.
-    pub fn head_with(&self, outside: &'a [u8]) -> RecordHead<'a> {
+    /// The record without its value, given its overflow bytes.
+    pub fn head_with(&self, overflow: &'a [u8]) -> RecordHead<'a> {
         RecordHead {
-            key: &outside[..self.key_outside],
+            key: &overflow[..self.key_overflow],
             ..self.head
         }
     }
 }
 
-/// A stored record. Holds the pages it lies in, whatever the cache drops meanwhile.
+/// A stored record. It keeps its pages alive even if the cache evicts them.
 #[derive(Clone)]
 pub struct Record {
     leaf: Block,
@@ -362,10 +362,10 @@ impl Record {
             extent,
             value: None,
         };
-        let (parsed, outside) = record.parse().ok_or_else(|| not_a_record(address))?;
+        let (parsed, overflow) = record.parse().ok_or_else(|| not_a_record(address))?;
         if parsed.dictionary.is_some() {
             let mut value = Vec::new();
-            parsed.decode(outside, dictionaries, address, &mut value)?;
+            parsed.decode(overflow, dictionaries, address, &mut value)?;
             record.value = Some(value);
         }
         Ok(record)
@@ -373,24 +373,24 @@ impl Record {
 
     fn parse(&self) -> Option<(Parsed<'_>, &[u8])> {
         let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
-        let outside = match (&self.extent, entry.outside) {
-            (Some(extent), Some(outside)) => extent.outside(&outside),
+        let overflow = match (&self.extent, entry.overflow) {
+            (Some(extent), Some(overflow)) => extent.overflow(&overflow),
             _ => &[],
         };
-        Some((parse(&entry)?, outside))
+        Some((parse(&entry)?, overflow))
     }
 
     /// The fields.
     pub fn view(&self) -> RecordView<'_> {
-        let (parsed, outside) = self.parse().expect("checked when it was found");
-        let stored = parsed.stored_view(outside);
+        let (parsed, overflow) = self.parse().expect("checked when it was found");
+        let stored = parsed.stored_view(overflow);
         let value = self.value.as_deref().unwrap_or(stored.value);
         RecordView { value, ..stored }
     }
 }
 
 pub(super) fn not_a_record(address: &PageAddress) -> Corrupt {
-    address.corrupt("an entry is not a record")
+    address.corrupt("a leaf entry is not a valid record")
 }
 
 impl std::fmt::Debug for Record {
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn short_records_lie_in_the_leaf_whole() {
+    fn short_record_is_stored_inline() {
         let record = NewRecord {
             id: RecordId::new(7, 1),
             tombstone: false,
@@ -430,18 +430,18 @@ mod tests {
             value: "value".into(),
         };
         let mut head = Vec::new();
-        let outside = record.encode(ValueForm::Plain, &record.value, &mut head);
-        assert_eq!(outside, None);
+        let overflow = record.encode(ValueForm::Plain, &record.value, &mut head);
+        assert_eq!(overflow, None);
         let mut bytes = Vec::new();
         encode_leaf_entry(&mut bytes, &record.id.encode(), &head, None);
         let entry = decode_leaf_entry(&bytes).unwrap();
         assert_eq!(parse(&entry).unwrap().stored_view(&[]), record.view());
         for length in 0..head.len() - 5 {
-            let cut = LeafEntry {
+            let truncated = LeafEntry {
                 head: &head[..length],
                 ..entry
             };
-            assert!(parse(&cut).is_none(), "{length}");
+            assert!(parse(&truncated).is_none(), "{length}");
         }
     }
 }

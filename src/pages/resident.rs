@@ -4,7 +4,7 @@
 //! writes and removes each page that it frees, so a store that fits the capacity is never read from disk. Beyond the
 //! capacity a CLOCK sweep evicts pages that were not read recently, and readers fall back to their own caches.
 
-use super::cache::{Block, CacheUse};
+use super::cache::{Block, CacheUsage};
 use super::page::PageAddress;
 use super::prefetch::prefetch_all;
 use crate::limits::pages::{PAGE_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_SEGMENT_SLOTS};
@@ -22,7 +22,7 @@ struct Entry {
 
 type Slot = Atomic<Entry>;
 
-/// See the module's description.
+/// A lock-free table of pages, shared by all threads.
 pub(super) struct ResidentSet {
     capacity: usize,
     bytes: AtomicUsize,
@@ -54,11 +54,11 @@ impl ResidentSet {
     }
 
     /// Its size and capacity. Hits are counted by the readers' caches.
-    pub fn usage(&self) -> CacheUse {
-        CacheUse {
+    pub fn usage(&self) -> CacheUsage {
+        CacheUsage {
             bytes: self.bytes.load(Relaxed),
             capacity: self.capacity,
-            ..CacheUse::default()
+            ..CacheUsage::default()
         }
     }
 

@@ -1,21 +1,21 @@
-//! Copy on write: walks the part of a tree that changes and builds the new tree from it.
+//! Copy-on-write: walks the changed part of a tree and builds the new tree from it.
 //!
-//! Subtrees without a change are taken over by reference. A neighbour is read as well when a node would otherwise be
-//! left less than half full. The same walk moves pages from the file's end towards its start.
+//! Unchanged subtrees are reused by reference. A sibling is rewritten too if a node would otherwise be less than half
+//! full. The same walk relocates pages from the end of the file towards its start.
 
 use super::builder::Builder;
 use super::cache::{Block, PageCache};
 use super::changes::{Change, Changes};
 use super::free::LimitReached;
 use super::migration::{Migration, is_unencoded};
-use super::node::{LeafEntry, Node, Outside};
+use super::node::{LeafEntry, Node, Overflow};
 use super::output::Output;
 use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
 use super::record::{NewRecord, Parsed, RecordId, parse};
 use super::root::TreeRef;
 use crate::limits::pages::{APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
 
-/// Why a unit of work was not done.
+/// Why a unit of work could not be completed.
 pub(super) enum Stop {
     /// The cache lacks these pages; the first is needed now, the rest are read ahead.
     Missing(Vec<PageAddress>),
@@ -50,24 +50,24 @@ impl Frame {
     }
 }
 
-/// What becomes of an extent whose leaf is rewritten.
+/// What happens to an extent whose leaf is rewritten.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum ExtentAction {
     Keep,
-    /// Nothing in it lives.
+    /// It has no live values.
     Drop,
-    /// Little of it lives, or a value in it is migrated: its values go into new extents.
+    /// It is mostly dead, or one of its values is migrated: the live values go into new extents.
     Repack,
-    /// It lies where the file is to become shorter.
+    /// It is in the part of the file that is to be truncated.
     Move,
 }
 
-struct Plan {
+struct ExtentPlan {
     extent: ExtentRef,
     live_bytes: usize,
     live: usize,
     migrates: bool,
-    fate: Fate,
+    action: ExtentAction,
     moved: Option<ExtentRef>,
 }
 
@@ -76,7 +76,7 @@ struct Plan {
 struct LeafMerge {
     block: Block,
     upper: Option<Vec<u8>>,
-    plans: Vec<Plan>,
+    plans: Vec<ExtentPlan>,
     /// The next entry.
     next: usize,
     /// The plan of the latest entry that has an extent.
@@ -88,7 +88,7 @@ impl LeafMerge {
     fn missing(&self, cache: &PageCache, out: &Output) -> Stop {
         let later = self.plans[self.plan + 1..].iter();
         let ahead = later
-            .filter(|plan| plan.fate == Fate::Repack)
+            .filter(|plan| plan.action == ExtentAction::Repack)
             .map(|plan| plan.extent.address())
             .take(READ_AHEAD / 2)
             .filter(|address| !is_loaded(address, cache, out));
@@ -126,7 +126,7 @@ enum State {
     Finish,
 }
 
-/// The rewriting of one tree.
+/// The state of rewriting one tree.
 pub(super) struct Rewriter {
     tree: TreeId,
     changes: Changes,
@@ -134,9 +134,9 @@ pub(super) struct Rewriter {
     frames: Vec<Frame>,
     builder: Builder,
     state: State,
-    /// Deletes are made until this many pages are written.
+    /// Deletes stop once this many pages are written.
     delete_pages: u32,
-    /// Deletes not made.
+    /// Deletes that were not applied.
     pub remaining: Vec<RecordId>,
 }
 
@@ -160,13 +160,13 @@ impl Rewriter {
         self.tree
     }
 
-    /// Does one unit of work; the new tree when all is done. After `Missing` it is called again when those pages are
-    /// in the cache.
+    /// Does one unit of work, and returns the new tree when finished. After `Missing`, call again once those pages are
+    /// cached.
     pub fn advance(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<Option<TreeRef>, Stop> {
         match &mut self.state {
             State::Start(start) => {
                 let start = *start;
-                let is_unchanged = !self.changes.touch(None) && self.migration.is_empty();
+                let is_unchanged = !self.changes.any_below(None) && self.migration.is_empty();
                 match start.root {
                     None => self.state = State::Tail { upper: None },
                     Some(root) if is_unchanged && !out.wants_move(root.highest) => return Ok(Some(start)),
@@ -181,7 +181,7 @@ impl Rewriter {
         Ok(None)
     }
 
-    /// Looks at the next child: takes it over, or goes into it.
+    /// Reuses the next child unchanged, or descends into it.
     fn walk(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<(), Stop> {
         let Some(frame) = self.frames.last_mut() else {
             self.state = State::Finish;
@@ -196,9 +196,13 @@ impl Rewriter {
         }
         let level = frame.level - 1;
         let (key, child, upper) = frame.child(frame.next);
-        // The first separator is no lower bound.
+        // The first separator is not a lower bound.
         let migrates = self.migration.overlaps(if frame.next == 0 { &[] } else { key }, upper);
-        if !self.changes.touch(upper) && !migrates && !out.wants_move(child.highest) && !self.builder.underfull(level) {
+        if !self.changes.any_below(upper)
+            && !migrates
+            && !out.wants_move(child.highest)
+            && !self.builder.underfull(level)
+        {
             self.builder.push_subtree(level, key, &child, out)?;
             frame.next += 1;
             return Ok(());
@@ -234,7 +238,7 @@ impl Rewriter {
         } else {
             let plans = self.plan(&block, out);
             let node = Node::new(block.bytes());
-            self.changes.follow(node.leaf_entry(node.count() - 1).key);
+            self.changes.set_last_stored(node.leaf_entry(node.count() - 1).key);
             self.state = State::Leaf(LeafMerge {
                 block,
                 upper,
@@ -246,7 +250,7 @@ impl Rewriter {
         Ok(())
     }
 
-    /// The page that is needed now, and those of its siblings that will be.
+    /// The page needed now, followed by the siblings to read ahead.
     fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &Output) -> Vec<PageAddress> {
         let mut missing = vec![needed];
         let Some(frame) = self.frames.last() else {
@@ -258,7 +262,7 @@ impl Rewriter {
             }
             let (key, child, upper) = frame.child(index);
             let address = child.address(self.tree as u8, frame.level - 1);
-            let wanted = self.changes.touch_range(key, upper)
+            let wanted = self.changes.any_in_range(key, upper)
                 || self.migration.overlaps(key, upper)
                 || out.wants_move(child.highest);
             if wanted && !is_loaded(&address, cache, out) {
@@ -268,45 +272,45 @@ impl Rewriter {
         missing
     }
 
-    /// Decides about the extents of a leaf.
-    fn plan(&self, block: &Block, out: &Output) -> Vec<Plan> {
+    /// Decides what happens to each extent of a leaf.
+    fn plan(&self, block: &Block, out: &Output) -> Vec<ExtentPlan> {
         let node = Node::new(block.bytes());
-        let mut plans: Vec<Plan> = Vec::new();
+        let mut plans: Vec<ExtentPlan> = Vec::new();
         for index in 0..node.count() {
             let entry = node.leaf_entry(index);
-            let Some(outside) = entry.outside else {
+            let Some(overflow) = entry.overflow else {
                 continue;
             };
-            let extent = outside.extent;
+            let extent = overflow.extent;
             if plans.last().is_none_or(|plan| plan.extent != extent) {
-                plans.push(Plan {
+                plans.push(ExtentPlan {
                     extent,
                     live_bytes: 0,
                     live: 0,
                     migrates: false,
-                    fate: Fate::Keep,
+                    action: ExtentAction::Keep,
                     moved: None,
                 });
             }
-            if let Some(plan) = plans.last_mut().filter(|_| !self.changes.touch_key(entry.key)) {
+            if let Some(plan) = plans.last_mut().filter(|_| !self.changes.contains_key(entry.key)) {
                 plan.live += 1;
                 plan.migrates |= to_migrate(&entry, &self.migration).is_some();
-                plan.live_bytes += outside.length as usize;
+                plan.live_bytes += overflow.length as usize;
             }
         }
         for plan in &mut plans {
             let bytes = plan.extent.pages as usize * PAGE_BYTES;
             let shared = self.tree.shares_extents() && bytes <= EXTENT_PACK_BYTES;
-            plan.fate = if plan.live == 0 {
-                Fate::Drop
+            plan.action = if plan.live == 0 {
+                ExtentAction::Drop
             } else if plan.migrates
                 || shared && plan.live_bytes * 2 < bytes && pages_for(plan.live_bytes) < plan.extent.pages
             {
-                Fate::Repack
+                ExtentAction::Repack
             } else if out.wants_move(plan.extent.last()) {
-                Fate::Move
+                ExtentAction::Move
             } else {
-                Fate::Keep
+                ExtentAction::Keep
             };
         }
         plans
@@ -325,25 +329,25 @@ impl Rewriter {
                 return Ok(());
             }
             let entry = node.leaf_entry(leaf.next);
-            // Fetched first: taking the entry's changes can't be repeated.
+            // Load the extent first, because consuming the entry's changes cannot be repeated.
             let mut values = None;
-            if let Some(outside) = entry.outside {
-                while leaf.plans[leaf.plan].extent != outside.extent {
+            if let Some(overflow) = entry.overflow {
+                while leaf.plans[leaf.plan].extent != overflow.extent {
                     leaf.plan += 1;
                 }
-                let Plan { fate, moved, .. } = leaf.plans[leaf.plan];
-                if fate == Fate::Repack || fate == Fate::Move && moved.is_none() {
-                    let cached = load(&outside.extent.address(), cache, out);
+                let ExtentPlan { action, moved, .. } = leaf.plans[leaf.plan];
+                if action == ExtentAction::Repack || action == ExtentAction::Move && moved.is_none() {
+                    let cached = load(&overflow.extent.address(), cache, out);
                     values = Some(cached.ok_or_else(|| leaf.missing(cache, out))?);
                 }
-                if let (Fate::Move, Some(values)) = (fate, &values) {
+                if let (ExtentAction::Move, Some(values)) = (action, &values) {
                     let moved = out.extent(values.bytes())?;
                     assert_eq!(
                         (moved.pages, moved.checksum),
-                        (outside.extent.pages, outside.extent.checksum)
+                        (overflow.extent.pages, overflow.extent.checksum)
                     );
                     leaf.plans[leaf.plan].moved = Some(moved);
-                    cache.release(&outside.extent.address());
+                    cache.release(&overflow.extent.address());
                     return Ok(());
                 }
             }
@@ -356,7 +360,7 @@ impl Rewriter {
                 }
             }
             if !replaced {
-                let moved = entry.outside.and_then(|_| leaf.plans[leaf.plan].moved);
+                let moved = entry.overflow.and_then(|_| leaf.plans[leaf.plan].moved);
                 keep(&entry, values.as_ref(), moved, &self.migration, &mut self.builder, out)?;
             } else if self.tree == TreeId::Records
                 && let Some(dictionary) = parse(&entry).and_then(|parsed| parsed.dictionary)
@@ -364,7 +368,7 @@ impl Rewriter {
                 out.values.release(dictionary);
             }
         }
-        for plan in leaf.plans.iter().filter(|plan| plan.fate != Fate::Keep) {
+        for plan in leaf.plans.iter().filter(|plan| plan.action != ExtentAction::Keep) {
             out.free(plan.extent.page, plan.extent.pages, plan.extent.generation);
             cache.release(&plan.extent.address());
         }
@@ -401,8 +405,8 @@ impl Rewriter {
     }
 }
 
-/// Adds an entry of an old leaf to the new tree. `repacked` is its extent if that is dissolved, and `moved` the
-/// extent's new location if it has one.
+/// Adds an entry of an old leaf to the new tree. `repacked` is its extent if that is being repacked, and `moved` is the
+/// extent's new location if it was relocated.
 fn keep(
     entry: &LeafEntry<'_>,
     repacked: Option<&Block>,
@@ -411,14 +415,14 @@ fn keep(
     builder: &mut Builder,
     out: &mut Output,
 ) -> Result<(), LimitReached> {
-    let Some(outside) = entry.outside else {
+    let Some(overflow) = entry.overflow else {
         return builder.push_kept(entry.bytes, None, out);
     };
     let Some(extent) = repacked else {
-        let extent = moved.unwrap_or(outside.extent);
-        return builder.push_kept(entry.bytes, Some(Outside { extent, ..outside }), out);
+        let extent = moved.unwrap_or(overflow.extent);
+        return builder.push_kept(entry.bytes, Some(Overflow { extent, ..overflow }), out);
     };
-    let stored = extent.outside(&outside);
+    let stored = extent.overflow(&overflow);
     let Some(parsed) = to_migrate(entry, migration) else {
         return builder.push_new(entry.key, entry.head, Some(stored), out);
     };

@@ -1,11 +1,11 @@
 //! A root: one committed state of the file, readable from any thread.
 //!
-//! A clone is cheap and is a pin: while one lives, the pages of its state are not reused, so a reader keeps its root
-//! for as long as a read of one of its pages is in flight. Reads are plain functions over a cache of the caller's: what
-//! the cache lacks comes back as `ReadFailure::Missing`, the caller loads it, hands it to `Root::insert` and calls
-//! again. Nothing here blocks.
+//! Clones are cheap and act as pins: while one exists, the pages of its state are not reused. A reader therefore keeps
+//! its root while a read of one of its pages is in flight. Reads never block: they use the caller's cache, and return
+//! `ReadFailure::Missing` for a page that is not in memory. The caller then reads it, passes it to `Root::insert` and
+//! retries.
 
-pub(super) mod warm;
+pub(super) mod prefetch;
 
 use super::cache::{Block, PageCache};
 use super::compression::Dictionaries;
@@ -15,18 +15,18 @@ use super::record::{Record, RecordId};
 use super::resident::ResidentSet;
 use bytes::Bytes;
 use crossbeam_epoch::{self as epoch, Guard};
+use prefetch::LeafHints;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use warm::Leaves;
 
-/// What a commit says about the state machine, in the same atomic write as the trees.
+/// State machine fields that are committed atomically with the trees.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateFields {
     /// The store revision.
     pub revision: i64,
     /// Everything below it may be compacted.
     pub compact_revision: i64,
-    /// The raft index of the last entry contained.
+    /// The raft index of the last applied entry.
     pub applied_index: u64,
     /// The term of that entry.
     pub term: u64,
@@ -34,7 +34,7 @@ pub struct StateFields {
     pub membership: Bytes,
 }
 
-/// Where a tree starts.
+/// The root and height of a tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TreeRef {
     /// `None` when the tree is empty.
@@ -47,9 +47,9 @@ pub(super) struct RootInner {
     pub generation: u64,
     pub trees: [TreeRef; TREE_COUNT],
     pub fields: StateFields,
-    /// Of the file, by this state alone.
+    /// Bytes of the file that this state uses.
     pub bytes_in_use: u64,
-    /// Set before pages of this state may be reused although it is still held.
+    /// Set before this state's pages may be reused while it is still held.
     pub expired: AtomicBool,
     pub dictionaries: Dictionaries,
     /// Shared by all roots of the file.
@@ -62,7 +62,7 @@ pub struct Root {
     pub(super) inner: Arc<RootInner>,
 }
 
-/// A value of a small tree. Holds the pages it lies in.
+/// A value of a small tree. It keeps its pages alive.
 #[derive(Clone)]
 pub struct TreeValue {
     leaf: Block,
@@ -75,8 +75,8 @@ impl std::ops::Deref for TreeValue {
 
     fn deref(&self) -> &[u8] {
         let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
-        match (&self.extent, entry.outside) {
-            (Some(extent), Some(outside)) => extent.outside(&outside),
+        match (&self.extent, entry.overflow) {
+            (Some(extent), Some(overflow)) => extent.overflow(&overflow),
             _ => entry.head,
         }
     }
@@ -88,8 +88,8 @@ impl std::fmt::Debug for TreeValue {
     }
 }
 
-/// Where a search ended: a leaf, the first entry at or above the key, and where the next leaf starts.
-pub(super) struct Found {
+/// The result of a seek: a leaf, the first entry at or above the key, and where the next leaf starts.
+pub(super) struct SeekPosition {
     pub leaf: Block,
     pub address: PageAddress,
     pub index: usize,
@@ -120,13 +120,13 @@ impl Root {
         }
     }
 
-    /// A root of no file, with nothing in it: the state of a new store.
+    /// An empty root without a file: the state of a new store.
     pub fn empty(fields: StateFields) -> Root {
         let (trees, resident) = ([TreeRef::default(); TREE_COUNT], Arc::new(ResidentSet::new(0)));
         Root::new(0, trees, fields, 0, Dictionaries::default(), resident)
     }
 
-    /// The number of its commit; rises with every checkpoint.
+    /// The commit number, which increases with every checkpoint.
     pub fn generation(&self) -> u64 {
         self.inner.generation
     }
@@ -141,17 +141,17 @@ impl Root {
         self.inner.bytes_in_use
     }
 
-    /// Verifies bytes read from the address that a read named as missing, and keeps them in the cache.
+    /// Verifies and caches the bytes of a page that a read reported as missing.
     pub fn insert(&self, cache: &mut PageCache, address: &PageAddress, bytes: &[u8]) -> Result<(), ReadFailure> {
         match cache.insert(address, bytes) {
             Ok(()) => Ok(()),
-            // Pages of an expired root may have been written anew.
+            // Pages of an expired root may have been overwritten.
             Err(_) if self.is_expired() => Err(self.expired()),
             Err(corrupt) => Err(corrupt.into()),
         }
     }
 
-    /// Whether the store has stopped keeping this state (`PageStore::expire`); reads fail from then on.
+    /// Whether the store has released this state (`PageStore::expire`). Reads of uncached pages then fail.
     pub fn is_expired(&self) -> bool {
         self.inner.expired.load(Ordering::SeqCst)
     }
@@ -170,11 +170,11 @@ impl Root {
         }
     }
 
-    /// As [`Root::record`], without going the way to the leaf again that `leaves` knows.
+    /// Like [`Root::record`], but skips the descent if `leaves` has the record's leaf.
     pub fn record_in(
         &self,
         cache: &mut PageCache,
-        leaves: &Leaves,
+        leaves: &LeafHints,
         id: RecordId,
     ) -> Result<Option<Record>, ReadFailure> {
         let Some(address) = leaves.of(id) else {
@@ -200,25 +200,26 @@ impl Root {
         )?))
     }
 
-    /// The leaf of a record, and neighbours that the cache lacks and one read of `count` pages brings, in the order of
-    /// the file. Neighbours are fixed groups, so that random reads leave no short runs. None if the way is not cached.
+    /// The leaf of a record and its uncached neighbours that one read of `count` pages covers, in file order.
+    /// Neighbours form fixed groups, so that random reads leave no short runs. Empty if the path to the leaf is not
+    /// cached.
     pub fn leaves_around(&self, cache: &PageCache, id: RecordId, count: usize) -> Vec<PageAddress> {
         let guard = &epoch::pin();
         let Some((parent, index)) = self.parent_of(cache, &id.encode(), guard) else {
             return Vec::new();
         };
         let leaf = |index| parent.child(index).1.address(TreeId::Records as u8, 0);
-        let comes_along = |other: &usize| {
-            let is_in_line = leaf(*other).number as usize + index == leaf(index).number as usize + other;
-            let is_loaded = cache.contains_part(&leaf(*other)) || self.inner.resident.contains(&leaf(*other));
-            other / count == index / count && is_in_line && !is_loaded
+        let can_read_along = |other: &usize| {
+            let is_contiguous = leaf(*other).number as usize + index == leaf(index).number as usize + other;
+            let is_loaded = cache.contains_partial(&leaf(*other)) || self.inner.resident.contains(&leaf(*other));
+            other / count == index / count && is_contiguous && !is_loaded
         };
-        let first = (0..index).rev().take_while(comes_along).last();
-        let last = (index + 1..parent.count()).take_while(comes_along).last();
+        let first = (0..index).rev().take_while(can_read_along).last();
+        let last = (index + 1..parent.count()).take_while(can_read_along).last();
         (first.unwrap_or(index)..=last.unwrap_or(index)).map(leaf).collect()
     }
 
-    /// The node above the leaf of a record's key, and the leaf's place in it.
+    /// The parent of the leaf for `key`, and the leaf's index in it.
     fn parent_of<'c>(&'c self, cache: &'c PageCache, key: &[u8], guard: &'c Guard) -> Option<(Node<'c>, usize)> {
         let start = self.inner.trees[TreeId::Records as usize];
         let (mut child, mut found) = (start.root?, None);
@@ -252,7 +253,7 @@ impl Root {
         }
     }
 
-    /// Where `key` is in its leaf, and the extent beside it.
+    /// Finds `key` in a leaf. Returns the leaf, the entry's index and its extent.
     #[allow(clippy::type_complexity)]
     fn search(
         &self,
@@ -264,14 +265,14 @@ impl Root {
             return Ok(None);
         };
         let entry = Node::new(leaf.bytes()).leaf_entry(index);
-        let extent = match entry.outside {
+        let extent = match entry.overflow {
             None => None,
-            Some(outside) => Some(self.load(cache, &outside.extent.address())?),
+            Some(overflow) => Some(self.load(cache, &overflow.extent.address())?),
         };
         Ok(Some((leaf, index, extent)))
     }
 
-    /// The leaf at `address`, which may be thin, and the place of `key` in it.
+    /// The leaf at `address`, which may be partial, and the index of `key` in it.
     pub(super) fn entry(
         &self,
         cache: &mut PageCache,
@@ -283,16 +284,16 @@ impl Root {
             cache.count_resident_hit();
             return Ok(Node::new(leaf.bytes()).position(key).map(|index| (leaf.clone(), index)));
         }
-        match cache.get_part(address, key) {
-            // Only a whole leaf can say that the key is not stored.
-            None => self.look(cache, address, guard).map(|_| None),
+        match cache.get_partial(address, key) {
+            // Only a complete leaf proves that the key is absent.
+            None => self.get_page(cache, address, guard).map(|_| None),
             found => Ok(found),
         }
     }
 
-    /// The page from the cache, to be kept.
+    /// Like `get_page`, but returns an owned reference.
     pub(super) fn load(&self, cache: &mut PageCache, address: &PageAddress) -> Result<Block, ReadFailure> {
-        self.look(cache, address, &epoch::pin()).cloned()
+        self.get_page(cache, address, &epoch::pin()).cloned()
     }
 
     /// Whether the page is resident or in the cache.
@@ -301,7 +302,7 @@ impl Root {
     }
 
     /// The page from the resident set, or else from the cache.
-    fn look<'c>(
+    fn get_page<'c>(
         &'c self,
         cache: &'c mut PageCache,
         address: &PageAddress,
@@ -319,7 +320,12 @@ impl Root {
     }
 
     /// The leaf where `key` is or would be; `None` in an empty tree.
-    pub(super) fn seek(&self, cache: &mut PageCache, tree: TreeId, key: &[u8]) -> Result<Option<Found>, ReadFailure> {
+    pub(super) fn seek(
+        &self,
+        cache: &mut PageCache,
+        tree: TreeId,
+        key: &[u8],
+    ) -> Result<Option<SeekPosition>, ReadFailure> {
         let mut upper = None;
         let leaf = self.descend(cache, tree, key, |node, index| {
             if index + 1 < node.count() {
@@ -328,7 +334,7 @@ impl Root {
         })?;
         let Some(address) = leaf else { return Ok(None) };
         let leaf = self.load(cache, &address)?;
-        Ok(Some(Found {
+        Ok(Some(SeekPosition {
             index: Node::new(leaf.bytes()).lower_bound(key),
             leaf,
             address,
@@ -336,7 +342,7 @@ impl Root {
         }))
     }
 
-    /// Where the leaf is, and at each node on the way there which child was taken.
+    /// Returns the address of the leaf for `key`. Calls `taken` with each inner node and the index of the chosen child.
     pub(super) fn descend(
         &self,
         cache: &mut PageCache,
@@ -350,7 +356,7 @@ impl Root {
         };
         let guard = &epoch::pin();
         for level in (1..start.height).rev() {
-            let node = Node::new(self.look(cache, &child.address(tree as u8, level), guard)?.bytes());
+            let node = Node::new(self.get_page(cache, &child.address(tree as u8, level), guard)?.bytes());
             let index = node.child_index(key);
             taken(node, index);
             child = node.child(index).1;

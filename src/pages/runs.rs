@@ -1,9 +1,9 @@
-//! Sets of pages kept as runs, with the lowest run of a wanted length at hand.
+//! Sets of pages stored as runs, indexed by length to find a low run of a given size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Runs of one length class looked at when only that class may hold a fit.
+/// Runs examined when only one length class can contain a fit.
 const FIT_TRIES: usize = 64;
 
 /// A set of page numbers, as maximal runs.
@@ -11,7 +11,7 @@ const FIT_TRIES: usize = 64;
 pub(super) struct RunSet {
     /// Start to length; runs neither touch nor overlap.
     runs: BTreeMap<u32, u32>,
-    /// Starts of the runs whose length has its highest bit at this place.
+    /// Run starts by length class, `ilog2(length)`.
     classes: [BTreeSet<u32>; 32],
     pages: u32,
 }
@@ -111,7 +111,7 @@ impl RunSet {
         self.add(start, length);
     }
 
-    /// Takes pages out that are in the set.
+    /// Removes pages that are in the set.
     pub fn remove(&mut self, start: u32, length: u32) {
         assert!(
             length > 0 && self.contains(start, length),
@@ -128,7 +128,7 @@ impl RunSet {
         }
     }
 
-    /// Takes out what of these pages is in the set.
+    /// Removes these pages, whether or not they are in the set.
     pub fn subtract(&mut self, pages: Range<u32>) {
         let from = self.run_before(pages.start).map_or(pages.start, |(start, _)| start);
         let runs: Vec<(u32, u32)> = self
@@ -144,13 +144,13 @@ impl RunSet {
         }
     }
 
-    /// Adds what of these pages is not in the set.
+    /// Adds these pages, whether or not they are in the set.
     pub fn unite(&mut self, pages: Range<u32>) {
         self.subtract(pages.clone());
         self.insert(pages.start, pages.end - pages.start);
     }
 
-    /// Start of a low run of at least `length` pages. Not always the lowest: of each class only the first is looked at.
+    /// Start of a low run of at least `length` pages. Not always the lowest: only each class's first run is considered.
     pub fn fit(&self, length: u32) -> Option<u32> {
         let sure = class(length) + usize::from(!length.is_power_of_two());
         let firsts = self
@@ -165,7 +165,7 @@ impl RunSet {
     }
 }
 
-/// The place of the highest bit.
+/// The length class: the position of the highest set bit.
 fn class(length: u32) -> usize {
     assert!(length > 0);
     length.ilog2() as usize
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(set.fit(1), Some(2));
         assert_eq!(set.fit(2), Some(10));
         assert_eq!(set.fit(4), Some(20));
-        assert_eq!(set.fit(5), Some(100), "of a class that surely fits");
+        assert_eq!(set.fit(5), Some(100), "from a class that always fits");
         assert_eq!(set.fit(64), Some(100));
         assert_eq!(set.fit(65), None);
         assert_eq!(set.at_least(4).count(), 3);

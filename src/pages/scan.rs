@@ -1,23 +1,22 @@
-//! Reading a tree in key order, in slices.
+//! Incremental scans of a tree in key order.
 //!
-//! A scan is a position. A step visits entries from it on until its budget is spent, a page is missing or the visitor
-//! has enough; the position moves past each entry visited, so that the scan goes on where it was, in the same root or
-//! in a newer one.
+//! A scan is only a position. A step visits entries until its budget is spent, a page is missing or the visitor breaks.
+//! The position advances past each visited entry, so the scan can resume in the same root or in a newer one.
 
 use super::cache::PageCache;
-use super::node::{Node, Outside};
+use super::node::{Node, Overflow};
 use super::page::{PageAddress, ReadFailure, TreeId};
 use super::record::{Parsed, RecordHead, RecordId, RecordView, not_a_record, parse};
 use super::root::Root;
 use crate::limits::pages::SCAN_STEP_BYTES;
 use std::ops::ControlFlow;
 
-/// Why a step of a scan ended well.
+/// The outcome of a successful scan step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scanned {
-    /// Nothing lies at or behind the position.
+    /// There are no entries at or after the position.
     End,
-    /// The budget is spent or the visitor broke off.
+    /// The budget is spent or the visitor stopped the step.
     More,
 }
 
@@ -33,7 +32,7 @@ impl RecordScan {
         RecordScan { next: from }
     }
 
-    /// The id from which the next step goes on.
+    /// The id at which the next step resumes.
     pub fn position(&self) -> RecordId {
         self.next
     }
@@ -62,7 +61,7 @@ impl RecordScan {
         self.step_with(root, cache, budget, |_| false, |head, _| visit(head))
     }
 
-    /// As `step`, but reads only the values that `needs_value` selects. The head that it gets lacks a long key.
+    /// As `step`, but reads only the values that `needs_value` selects. The head passed to it lacks an overflow key.
     pub fn step_with(
         &mut self,
         root: &Root,
@@ -72,15 +71,15 @@ impl RecordScan {
         mut visit: impl FnMut(RecordHead<'_>, Option<&[u8]>) -> ControlFlow<()>,
     ) -> Result<Scanned, ReadFailure> {
         let (mut buffer, mut value_bytes) = (Vec::new(), 0);
-        self.walk(root, cache, budget, |parsed, outside, leaf, cache| {
+        self.walk(root, cache, budget, |parsed, overflow, leaf, cache| {
             let needs_value = needs_value(&parsed.head);
-            let outside = outside.filter(|_| needs_value || parsed.key_outside > 0);
-            let extent = outside.map(|outside| root.load(cache, &outside.extent.address()));
-            let extent = extent.transpose()?.zip(outside);
+            let overflow = overflow.filter(|_| needs_value || parsed.key_overflow > 0);
+            let extent = overflow.map(|overflow| root.load(cache, &overflow.extent.address()));
+            let extent = extent.transpose()?.zip(overflow);
             let bytes = extent
                 .as_ref()
-                .map_or(&[][..], |(extent, outside)| extent.outside(outside));
-            let head = if parsed.key_outside > 0 {
+                .map_or(&[][..], |(extent, overflow)| extent.overflow(overflow));
+            let head = if parsed.key_overflow > 0 {
                 parsed.head_with(bytes)
             } else {
                 parsed.head
@@ -106,7 +105,7 @@ impl RecordScan {
         budget: usize,
         mut visit: impl FnMut(
             &Parsed<'_>,
-            Option<Outside>,
+            Option<Overflow>,
             &PageAddress,
             &mut PageCache,
         ) -> Result<ControlFlow<()>, ReadFailure>,
@@ -120,7 +119,7 @@ impl RecordScan {
             for index in found.index..node.count() {
                 let entry = node.leaf_entry(index);
                 let parsed = parse(&entry).ok_or_else(|| not_a_record(&found.address))?;
-                let flow = visit(&parsed, entry.outside, &found.address, cache)?;
+                let flow = visit(&parsed, entry.overflow, &found.address, cache)?;
                 self.next = parsed.head.id.next();
                 left -= 1;
                 if left == 0 || flow.is_break() {
@@ -136,9 +135,8 @@ impl RecordScan {
         Ok(Scanned::More)
     }
 
-    /// Up to `count` pages that the scan will read from its position on and the cache lacks, to be loaded together, in
-    /// the order in which they are needed. Looks at the leaves of one parent and, with `values`, at the extents of
-    /// those that are in the cache.
+    /// Up to `count` uncached pages that the scan will need next, in order, for read-ahead. Considers the leaves of one
+    /// parent and, with `values`, the extents of those that are cached.
     pub fn ahead(&self, root: &Root, cache: &mut PageCache, count: usize, values: bool) -> Vec<PageAddress> {
         let key = self.next.encode();
         let start = root.inner.trees[TreeId::Records as usize];
@@ -164,13 +162,17 @@ impl RecordScan {
             if level > 1 {
                 continue;
             }
-            for place in index..node.count() {
-                let leaf = node.child(place).1.address(TreeId::Records as u8, 0);
+            for child_index in index..node.count() {
+                let leaf = node.child(child_index).1.address(TreeId::Records as u8, 0);
                 match root.load(cache, &leaf).ok() {
                     None => missing.push(leaf),
                     Some(block) if values => {
                         let leaf = Node::new(block.bytes());
-                        let first = if place == index { leaf.lower_bound(&key) } else { 0 };
+                        let first = if child_index == index {
+                            leaf.lower_bound(&key)
+                        } else {
+                            0
+                        };
                         add_extents(root, &leaf, first, cache, &mut missing);
                     }
                     Some(_) => {}
@@ -186,10 +188,10 @@ impl RecordScan {
     }
 }
 
-/// The extents of a leaf from an entry on that the cache lacks.
+/// Adds the uncached extents of a leaf's entries from `first` on.
 fn add_extents(root: &Root, leaf: &Node<'_>, first: usize, cache: &PageCache, missing: &mut Vec<PageAddress>) {
-    for outside in (first..leaf.count()).filter_map(|index| leaf.leaf_entry(index).outside) {
-        let address = outside.extent.address();
+    for overflow in (first..leaf.count()).filter_map(|index| leaf.leaf_entry(index).overflow) {
+        let address = overflow.extent.address();
         if missing.last() != Some(&address) && !root.is_loaded(cache, &address) {
             missing.push(address);
         }
@@ -213,7 +215,7 @@ impl TreeScan {
         }
     }
 
-    /// Visits up to `budget` keys and values in order. After `Missing` the position is behind the last one visited.
+    /// Visits up to `budget` keys and values in order. After `Missing` the position is after the last one visited.
     pub fn step(
         &mut self,
         root: &Root,
@@ -229,11 +231,11 @@ impl TreeScan {
             let node = Node::new(found.leaf.bytes());
             for index in found.index..node.count() {
                 let entry = node.leaf_entry(index);
-                let flow = match entry.outside {
+                let flow = match entry.overflow {
                     None => visit(entry.key, entry.head),
-                    Some(outside) => {
-                        let extent = root.load(cache, &outside.extent.address())?;
-                        visit(entry.key, extent.outside(&outside))
+                    Some(overflow) => {
+                        let extent = root.load(cache, &overflow.extent.address())?;
+                        visit(entry.key, extent.overflow(&overflow))
                     }
                 };
                 // The smallest key above this one.
@@ -256,5 +258,5 @@ impl TreeScan {
 }
 
 fn out_of_bounds(address: &PageAddress) -> ReadFailure {
-    address.corrupt("its keys pass its parent's bound").into()
+    address.corrupt("its keys exceed its parent's upper bound").into()
 }

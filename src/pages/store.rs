@@ -1,7 +1,7 @@
 //! The store: the file, its newest commit, its free space, and the readers that hold older commits.
 //!
-//! Owned by one thread. A checkpoint is begun with a [`Cut`] and then driven with [`PageStore::step`] and
-//! [`PageStore::completed`] (`checkpoint`); afterwards the store gives space back (`space`).
+//! Owned by one thread. A checkpoint starts with a [`Cut`] and is driven by [`PageStore::step`] and
+//! [`PageStore::completed`] (see `checkpoint`). Afterwards the store releases or preallocates disk space (see `space`).
 
 mod blocking;
 pub(super) mod check;
@@ -9,12 +9,12 @@ pub(super) mod checkpoint;
 mod dictionaries;
 pub(super) mod space;
 
-use super::cache::{CacheUse, PageCache};
+use super::cache::{CacheUsage, PageCache};
 use super::changes::Records;
 use super::compression::{CompressionJob, CompressionOptions, DictionaryTable, Encoder};
 use super::failure::StoreFailure;
 use super::free::FreeSpace;
-use super::meta::{self, Chosen, FORMAT_PLAIN, Meta};
+use super::meta::{self, FORMAT_PLAIN, Meta, SelectedMeta};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, PageAddress, TREE_COUNT, checksum};
 use super::resident::ResidentSet;
 use super::root::{Root, RootInner, StateFields, TreeRef};
@@ -31,18 +31,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-/// How a store behaves.
+/// Configuration of a store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Tokens of the disk that are the store's own. At most `limits::pages::OPERATIONS` are used.
+    /// Disk tokens reserved for the store. At most `limits::pages::OPERATIONS` are used.
     pub tokens: Range<u64>,
-    /// Pages kept for urgent checkpoints. They must hold what may wait for a checkpoint when the disk gets full.
+    /// Pages reserved for urgent checkpoints. They must hold the changes that are pending when the disk fills up.
     pub reserve_pages: u32,
     /// The file never gets longer than this many bytes.
     pub limit_bytes: u64,
     /// Bytes of the checkpoints' page cache.
     pub cache_bytes: usize,
-    /// Reads in flight when all records are read at boot. The fewer, the more of the disk is left to others.
+    /// Reads in flight during the startup scan. Fewer leave more disk bandwidth to other users.
     pub boot_reads: usize,
     /// Leaves in one batch of that scan.
     pub boot_leaves: usize,
@@ -53,7 +53,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The default reserve and no limit but the format's.
+    /// Default options, with the file size limited only by the format.
     pub fn new(tokens: Range<u64>) -> Options {
         Options {
             tokens,
@@ -73,7 +73,7 @@ impl Options {
 pub struct Pin {
     /// The commit.
     pub generation: u64,
-    /// Since when it is not the newest any more: milliseconds, by the times given with the cuts.
+    /// Milliseconds since it was superseded, based on [`Cut::now_ms`].
     pub age_ms: u64,
     /// Bytes of the file that can't be reused because of it.
     pub held_bytes: u64,
@@ -93,7 +93,7 @@ pub(super) enum Activity {
     SpaceReturn(SpaceReturn),
 }
 
-/// An operation the disk works on.
+/// A disk operation in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum InFlight {
     Write { page: u32, bytes: usize },
@@ -113,7 +113,7 @@ pub struct PageStore {
     pub(super) in_flight_bytes: usize,
     /// Pages read by checkpoints.
     pub(super) cache: PageCache,
-    /// Taken over by a running checkpoint.
+    /// Moved into the checkpoint while one is running.
     pub(super) space: FreeSpace,
     pub(super) root: Root,
     /// The format of the newest commit.
@@ -122,7 +122,7 @@ pub struct PageStore {
     /// `None` while compression is off, and while a job or a checkpoint has it.
     pub(super) encoder: Option<Box<Encoder>>,
     pub(super) meta_slot: usize,
-    /// The commit of the other meta page; 0 when it is not known to be whole.
+    /// The commit of the other meta page; 0 if that page is not known to be valid.
     pub(super) older_generation: u64,
     pub(super) older_applied_index: u64,
     pub(super) next_generation: u64,
@@ -140,7 +140,7 @@ pub struct PageStore {
 }
 
 impl PageStore {
-    /// Creates a file that holds nothing, durable under its name before this returns, and opens it.
+    /// Durably creates an empty page file and opens it.
     pub fn create(disk: &mut dyn Disk, path: &Path, options: Options) -> Result<PageStore, StoreFailure> {
         let fail = |source| StoreFailure::Disk {
             doing: "creating it",
@@ -165,9 +165,11 @@ impl PageStore {
         Self::open(disk, path, options)
     }
 
-    /// Opens a file and takes its newest commit. What is read is made durable first: a process that died before may
-    /// have left it in a volatile cache. The newest meta is written again as well: a cache may go on showing what it
-    /// dropped when a sync failed, and all else that the commit needs was synced before its meta was written.
+    /// Opens a file at its newest commit.
+    ///
+    /// The file is synced first, because a crashed process may have left data only in a volatile cache. The newest meta
+    /// page is also rewritten, because after a failed sync a cache can still show data that never reached the disk.
+    /// Everything else that the commit needs was synced before its meta page was written.
     pub fn open(disk: &mut dyn Disk, path: &Path, options: Options) -> Result<PageStore, StoreFailure> {
         let fail = |source| StoreFailure::Disk {
             doing: "opening it",
@@ -185,14 +187,14 @@ impl PageStore {
         let (meta, slot) = (&chosen.meta, chosen.slot);
         let needed = u64::from(meta.last_page() + 1) * PAGE_BYTES as u64;
         if length < needed {
-            return Err(StoreFailure::Cut {
+            return Err(StoreFailure::Truncated {
                 path: path.to_path_buf(),
                 length,
                 needed,
             });
         }
         let mut space = read_free_list(disk, file, path, meta)?;
-        fit_length(&mut space, length).map_err(|needed| StoreFailure::Cut {
+        fit_length(&mut space, length).map_err(|needed| StoreFailure::Truncated {
             path: path.to_path_buf(),
             length,
             needed,
@@ -208,13 +210,13 @@ impl PageStore {
         file: FileId,
         path: &Path,
         options: Options,
-        Chosen {
+        SelectedMeta {
             meta,
             slot,
             older,
             next_generation,
             note,
-        }: Chosen,
+        }: SelectedMeta,
         space: FreeSpace,
         dictionaries: DictionaryTable,
     ) -> PageStore {
@@ -259,7 +261,7 @@ impl PageStore {
             warnings: Vec::from_iter(note.map(|note| format!("page file {}: {note}", path.display()))),
         };
         store.publish(0);
-        store.note_sizes();
+        store.update_sizes();
         store
     }
 
@@ -273,33 +275,33 @@ impl PageStore {
         self.file
     }
 
-    /// The file's path, for readers that open it on a disk of their own.
+    /// The file's path, for readers that open it through their own disk.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The log is needed behind this raft index: the applied index of the older meta, which a start may fall back to; 0
-    /// when that is not known.
+    /// The WAL must be kept after this raft index: the applied index of the older meta page, to which startup may fall
+    /// back. 0 if unknown.
     pub fn log_needed_after(&self) -> u64 {
         self.older_applied_index
     }
 
-    /// What the page cache of checkpoints holds and did.
-    pub fn cache_use(&self) -> CacheUse {
+    /// The size and counters of the checkpoints' page cache.
+    pub fn cache_usage(&self) -> CacheUsage {
         self.cache.usage()
     }
 
     /// The size and capacity of the resident set.
-    pub fn resident_use(&self) -> CacheUse {
+    pub fn resident_usage(&self) -> CacheUsage {
         self.root.inner.resident.usage()
     }
 
     /// The memory of the compression dictionaries, and its limit.
-    pub fn dictionary_use(&self) -> CacheUse {
-        CacheUse {
+    pub fn dictionary_usage(&self) -> CacheUsage {
+        CacheUsage {
             bytes: self.dictionaries.dictionaries.bytes(),
             capacity: self.options.compression.dictionary_bytes,
-            ..CacheUse::default()
+            ..CacheUsage::default()
         }
     }
 
@@ -320,8 +322,7 @@ impl PageStore {
         Some(CompressionJob { encoder, records })
     }
 
-    /// Bytes from the file's start to the end of its last page in use, without the reserve: what etcd calls the size of
-    /// the database.
+    /// Bytes up to the end of the last used page, excluding the reserve: etcd's database size.
     pub fn size(&self) -> u64 {
         self.sizes.0
     }
@@ -331,25 +332,25 @@ impl PageStore {
         self.sizes.1
     }
 
-    /// Whether a checkpoint that is not urgent can be expected to find room: free pages beyond the reserve, or a file
-    /// that may grow on a disk that was not found full.
-    pub fn has_room(&self) -> bool {
+    /// Whether a non-urgent checkpoint is likely to find space: there are free pages beyond the reserve, or the file
+    /// may grow and the disk is not known to be full.
+    pub fn has_space(&self) -> bool {
         let space = self.space();
         let usable = match space.full {
             true => space.backed_pages(),
-            false => space.available.pages().saturating_add(space.room()),
+            false => space.available.pages().saturating_add(space.growth_left()),
         };
         usable > space.reserve.saturating_add(CHUNK_PAGES)
     }
 
-    /// Keeps `bytes` more in reserve than the options say, from the next checkpoint on. The store must be idle.
+    /// Adds `bytes` to the configured reserve, from the next checkpoint on. The store must be idle.
     pub fn set_extra_reserve(&mut self, bytes: usize) {
         assert!(self.is_idle(), "a running checkpoint owns the free space");
         let pages = u32::try_from(bytes / PAGE_BYTES).unwrap_or(u32::MAX);
         self.space.reserve = self.options.reserve_pages.saturating_add(pages);
     }
 
-    /// Things worth logging since the last call, e.g. that the newer meta was a torn write.
+    /// Warnings to log since the last call, e.g. that the newer meta page was a torn write.
     pub fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.warnings)
     }
@@ -367,7 +368,7 @@ impl PageStore {
         .collect()
     }
 
-    /// Stops keeping a commit that readers still hold; their reads fail with `Expired` from now on.
+    /// Releases a commit that readers still hold; their reads fail with `Expired` from now on.
     pub fn expire(&mut self, generation: u64) {
         assert_ne!(generation, self.root.generation(), "the newest commit can't expire");
         for published in self
@@ -402,18 +403,18 @@ impl PageStore {
         });
     }
 
-    /// Generations of the roots that readers hold, but for the newest.
+    /// Generations of the roots that readers hold, except the newest.
     pub(super) fn live(&mut self) -> Vec<u64> {
         self.published.retain(Published::is_held);
-        // A reader that let go has made its last use of the pages visible before.
+        // Orders a reader's last use of the pages, before it dropped its root, before their reuse.
         std::sync::atomic::fence(Ordering::Acquire);
         let newest = self.root.generation();
         let generations = self.published.iter().map(|root| root.generation);
         generations.filter(|&generation| generation != newest).collect()
     }
 
-    /// The reserve counts for nothing wherever it lies: a file that grows leaves it behind among the pages in use.
-    pub(super) fn note_sizes(&mut self) {
+    /// Updates `sizes`. The reserve is excluded wherever it is: when the file grows, it ends up among the used pages.
+    pub(super) fn update_sizes(&mut self) {
         let space = &self.space;
         let tail = match space.available.last() {
             Some((start, length)) if start + length == space.file_pages => length,
@@ -426,7 +427,7 @@ impl PageStore {
 }
 
 impl Published {
-    /// Whether a reader holds it that may still read from it.
+    /// Whether a reader holds this root and it has not expired.
     fn is_held(&self) -> bool {
         self.root
             .upgrade()
@@ -434,8 +435,8 @@ impl Published {
     }
 }
 
-/// Reads both meta pages; the one to start from and its bytes.
-fn read_metas(disk: &mut dyn Disk, file: FileId, path: &Path) -> Result<(Chosen, AlignedBuffer), StoreFailure> {
+/// Reads both meta pages. Returns the selected one and its bytes.
+fn read_metas(disk: &mut dyn Disk, file: FileId, path: &Path) -> Result<(SelectedMeta, AlignedBuffer), StoreFailure> {
     let refused = |page, offset, reason| StoreFailure::Meta {
         path: path.to_path_buf(),
         page,
@@ -452,7 +453,11 @@ fn read_metas(disk: &mut dyn Disk, file: FileId, path: &Path) -> Result<(Chosen,
                 source,
             })?;
         if length < PAGE_BYTES {
-            return Err(refused(page as usize, offset, "the file ends before it".into()));
+            return Err(refused(
+                page as usize,
+                offset,
+                "the file is too short to contain it".into(),
+            ));
         }
         slots.push(meta::inspect(&buffer[..PAGE_BYTES]));
         pages.push(buffer);
@@ -478,7 +483,7 @@ fn write_meta(disk: &mut dyn Disk, file: FileId, slot: usize, buffer: AlignedBuf
 fn read_free_list(disk: &mut dyn Disk, file: FileId, path: &Path, meta: &Meta) -> Result<FreeSpace, StoreFailure> {
     let Some((extent, length)) = meta.free_list else {
         let empty = FreeSpace::decode(&[0, 0], meta.generation, meta.file_pages);
-        return Ok(empty.expect("a list of nothing"));
+        return Ok(empty.expect("an empty free list is valid"));
     };
     let address = extent.address();
     let corrupt = |reason: &str| StoreFailure::Corrupt {
@@ -492,31 +497,31 @@ fn read_free_list(disk: &mut dyn Disk, file: FileId, path: &Path, meta: &Meta) -
             source,
         })?;
     if count < address.length() {
-        return Err(corrupt("the free list ends early"));
+        return Err(corrupt("the free list is truncated"));
     }
     if checksum(address.kind, &buffer[..address.length()]) != extent.checksum && !cfg!(fuzzing) {
-        return Err(corrupt("the free list's checksum is wrong"));
+        return Err(corrupt("checksum mismatch in the free list"));
     }
     FreeSpace::decode(&buffer[..length as usize], meta.generation, meta.file_pages)
-        .ok_or_else(|| corrupt("the free list makes no sense"))
+        .ok_or_else(|| corrupt("the free list is malformed"))
 }
 
-/// Fits free space to a file that was cut, or is longer than the newest commit says: free pages come and go at its
-/// end without a commit. The error is the length the file should have.
+/// Adjusts the free space to the file's actual length, since free pages at the end are added and truncated without a
+/// commit. The error is the expected length.
 fn fit_length(space: &mut FreeSpace, length: u64) -> Result<(), u64> {
-    let there = u32::try_from(length / PAGE_BYTES as u64).unwrap_or(u32::MAX - 1);
-    let said = space.file_pages;
-    if there > said {
-        space.available.insert(said, there - said);
-        space.unbacked.insert(said, there - said);
-    } else if there < said {
-        if !space.available.contains(there, said - there) {
-            return Err(u64::from(said) * PAGE_BYTES as u64);
+    let actual = u32::try_from(length / PAGE_BYTES as u64).unwrap_or(u32::MAX - 1);
+    let recorded = space.file_pages;
+    if actual > recorded {
+        space.available.insert(recorded, actual - recorded);
+        space.unbacked.insert(recorded, actual - recorded);
+    } else if actual < recorded {
+        if !space.available.contains(actual, recorded - actual) {
+            return Err(u64::from(recorded) * PAGE_BYTES as u64);
         }
-        space.available.remove(there, said - there);
-        space.unbacked.remove(there, said - there);
+        space.available.remove(actual, recorded - actual);
+        space.unbacked.remove(actual, recorded - actual);
     }
-    space.file_pages = there;
+    space.file_pages = actual;
     Ok(())
 }
 
@@ -526,10 +531,10 @@ impl std::fmt::Debug for PageStore {
     }
 }
 
-/// What a disk answers to a read.
+/// Unwraps the outcome of a read.
 pub(super) fn read_outcome(outcome: Outcome) -> (AlignedBuffer, usize) {
     match outcome {
         Outcome::Read { buffer, length } => (buffer, length),
-        other => unreachable!("a read answered {other:?}"),
+        other => unreachable!("a read completed with {other:?}"),
     }
 }

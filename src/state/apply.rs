@@ -66,7 +66,7 @@ impl<R: Records> Records for LayeredRecords<'_, R> {
 
     fn owned_record(&self, revision: Revision) -> Option<Bytes> {
         self.window
-            .kept(revision)
+            .stored_bytes(revision)
             .or_else(|| self.fetched.owned_record(revision))
     }
 }

@@ -1,6 +1,6 @@
 //! The oldest revision for which a core's page cache keeps records.
 
-use crate::limits::pages::THIN_OLD_READ_PERIODS;
+use crate::limits::pages::EVICTION_OLD_READ_PERIODS;
 
 /// Trails the store's revision by one or two periods, because watches read the values that were just replaced. Trails
 /// further while clients read old revisions, as a paginated list does.
@@ -23,7 +23,7 @@ impl Horizon {
     /// Starts a period with the store at `revision`.
     pub fn next_period(&mut self, revision: i64) {
         self.revisions = [self.revisions[1], revision];
-        self.periods = (self.periods + 1) % THIN_OLD_READ_PERIODS;
+        self.periods = (self.periods + 1) % EVICTION_OLD_READ_PERIODS;
         if self.periods == 0 {
             self.old_reads = [self.old_reads[1], None];
         }
@@ -49,13 +49,13 @@ mod tests {
         for _page in 0..3 {
             horizon.note_read(150);
             horizon.note_read(190);
-            (0..THIN_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
+            (0..EVICTION_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
             assert_eq!(horizon.revision(), 150);
         }
         // A newer list still holds the horizon back after the older one has aged out.
         horizon.note_read(190);
         for expected in [190, 300] {
-            (0..THIN_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
+            (0..EVICTION_OLD_READ_PERIODS).for_each(|_| horizon.next_period(300));
             assert_eq!(horizon.revision(), expected);
         }
     }

@@ -65,7 +65,7 @@ impl History for HubHistory<'_> {
         &mut self.cache
     }
 
-    fn damage(&self, address: &PageAddress) -> Option<Corrupt> {
+    fn corruption(&self, address: &PageAddress) -> Option<Corrupt> {
         let found = self
             .corrupt_pages
             .iter()
@@ -166,7 +166,7 @@ impl Watches {
     /// Reports the calls completed in this loop iteration, so that the hub can size its share of the core's time.
     pub fn count_others(&mut self, calls: usize) {
         let waited = self.paused.take().map_or(Duration::ZERO, |paused| paused.elapsed());
-        self.hub.count_others(calls, waited);
+        self.hub.record_other_work(calls, waited);
     }
 
     /// A new view was published.
@@ -219,7 +219,7 @@ impl Watches {
         reason: impl Fn(StreamId, &[u8], &[u8]) -> Option<String>,
     ) {
         let mut sink = Sink::new(net, &self.callers, metrics);
-        self.hub.end(reason, view, &mut sink);
+        self.hub.cancel_matching(reason, view, &mut sink);
     }
 
     /// Sends published events, as far as the streams have capacity.
@@ -290,7 +290,10 @@ impl Watches {
     /// Pins the oversized revisions that are being streamed, under the same deadline as other reads. Returns whether
     /// the pin has moved.
     pub fn pin_streamed_revisions(&mut self, pins: &mut ReadPins, index: &Index<View>) -> bool {
-        let wanted = self.hub.reads_at().map(|at_main| at_main.max(pins.overdue().get()));
+        let wanted = self
+            .hub
+            .oldest_read_revision()
+            .map(|at_main| at_main.max(pins.overdue().get()));
         let before = std::mem::replace(&mut self.reads_at, wanted);
         if before == wanted {
             return false;

@@ -13,8 +13,8 @@ use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
-use crate::pages::prefetch::TOGETHER;
-use crate::pages::{Leaves, RecordId};
+use crate::pages::prefetch::PREFETCH_BATCH;
+use crate::pages::{LeafHints, RecordId};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::wire::HeaderField;
 use crate::state::validate::has_revision_filter;
@@ -23,14 +23,14 @@ use crate::state::validate::has_revision_filter;
 struct Prefetched<'a> {
     /// The key's metadata at the view's revision.
     newest: Option<KeyMeta>,
-    leaves: &'a Leaves,
+    leaves: &'a LeafHints,
 }
 
 /// Queues a get until the end of the loop iteration, or until the batch is full.
 pub(in crate::api) fn get(core: &mut ApiCore, net: &mut Net, caller: Caller, request: RangeRequest) {
     debug_assert!(request.range_end.is_empty());
     core.reads.gets.push((caller, request));
-    if core.reads.gets.len() >= TOGETHER {
+    if core.reads.gets.len() >= PREFETCH_BATCH {
         serve_gets(core, net);
     }
 }
@@ -58,7 +58,7 @@ pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[
     let index = core.reads.index.clone();
     let pinned = index.pin();
     let header = HeaderField::new(&core.settings.identity.header_of(pinned.view()));
-    for batch in ranges.chunks(TOGETHER) {
+    for batch in ranges.chunks(PREFETCH_BATCH) {
         let (newest, leaves) = look_up(core, &pinned, batch);
         for ((caller, request), newest) in batch.iter().zip(newest) {
             let found = Prefetched {
@@ -147,18 +147,18 @@ fn look_up(
     core: &ApiCore,
     pinned: &Pinned<'_, View>,
     ranges: &[(Caller, RangeRequest)],
-) -> ([Option<KeyMeta>; TOGETHER], Leaves) {
-    let mut keys: [&[u8]; TOGETHER] = [&[]; TOGETHER];
+) -> ([Option<KeyMeta>; PREFETCH_BATCH], LeafHints) {
+    let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     for (key, (_, request)) in keys.iter_mut().zip(ranges) {
         *key = &request.key;
     }
     let View { window, pages, .. } = pinned.view();
     let newest = pinned.get_all(&keys[..ranges.len()], pinned.view().revision);
     if ranges.len() == 1 {
-        return (newest, Leaves::default());
+        return (newest, LeafHints::default());
     }
-    let (mut recent, mut recent_count) = ([Revision::ZERO; TOGETHER], 0);
-    let (mut stored, mut stored_count) = ([RecordId::ZERO; TOGETHER], 0);
+    let (mut recent, mut recent_count) = ([Revision::ZERO; PREFETCH_BATCH], 0);
+    let (mut stored, mut stored_count) = ([RecordId::ZERO; PREFETCH_BATCH], 0);
     for KeyMeta { revision, .. } in newest.into_iter().flatten() {
         if revision.main < window.first_main() {
             stored[stored_count] = records::record_id(revision);
@@ -168,10 +168,10 @@ fn look_up(
             recent_count += 1;
         }
     }
-    window.warm(&recent[..recent_count]);
+    window.prefetch(&recent[..recent_count]);
     (
         newest,
-        pages.warm(&mut core.reads.pages.cache(), &stored[..stored_count]),
+        pages.prefetch(&mut core.reads.pages.cache(), &stored[..stored_count]),
     )
 }
 

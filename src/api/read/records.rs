@@ -9,7 +9,7 @@ use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{Corrupt, Near, PageAddress, PageCache, ReadFailure, Record, RecordHead, RecordId};
+use crate::pages::{Corrupt, LeafCursor, PageAddress, PageCache, ReadFailure, Record, RecordHead, RecordId};
 use crate::reactor::allocator;
 use crate::reactor::serve::{self, PageFile, PageFileReader};
 use bytes::Bytes;
@@ -125,7 +125,7 @@ impl PageReader {
     fn read_ahead_run(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
         let cache = self.cache.borrow();
         let is_small = view.pages.bytes_in_use() <= API_READ_AHEAD_STORE_BYTES;
-        let is_worthwhile = is_small && cache.has_room(API_READ_AHEAD_PAGES * PAGE_BYTES);
+        let is_worthwhile = is_small && cache.has_capacity(API_READ_AHEAD_PAGES * PAGE_BYTES);
         let around = is_worthwhile.then(|| view.pages.leaves_around(&cache, id, API_READ_AHEAD_PAGES));
         around
             .filter(|run| run.contains(address))
@@ -202,7 +202,7 @@ impl PageReader {
         let id = record_id(revision);
         let of = |head: RecordHead<'_>| encoded_length(&head, if with_value { head.value_length } else { 0 });
         let length = self
-            .retry(view, |cache| Near::default().head(&view.pages, cache, id, of))
+            .retry(view, |cache| LeafCursor::default().head(&view.pages, cache, id, of))
             .await?;
         length.ok_or_else(|| RecordError::Corrupt(missing(revision)))
     }

@@ -5,7 +5,7 @@ use crate::api::read::records::{Records, encoded_length, record_id};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::pages::prefetch::prefetch_bytes;
-use crate::pages::{Near, PageCache, Record, RecordHead};
+use crate::pages::{LeafCursor, PageCache, Record, RecordHead};
 use crate::state::range::{Projection, Row};
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ pub struct RowBatch {
     tag: u8,
     rows: VecDeque<Row>,
     /// The leaf of the last record read from the page store.
-    near: Near,
+    near: LeafCursor,
 }
 
 /// A record in memory.
@@ -63,7 +63,7 @@ impl RowBatch {
         RowBatch {
             tag,
             rows: VecDeque::new(),
-            near: Near::default(),
+            near: LeafCursor::default(),
         }
     }
 
@@ -89,7 +89,7 @@ impl RowBatch {
 
     /// Drops the reference to the current leaf, before waiting for the client.
     pub fn release_pages(&mut self) {
-        self.near = Near::default();
+        self.near = LeafCursor::default();
     }
 
     /// Removes the next row.
@@ -145,7 +145,7 @@ impl RowBatch {
     }
 }
 
-fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut Near, row: &Row) -> Option<Resident<'v>> {
+fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut LeafCursor, row: &Row) -> Option<Resident<'v>> {
     if let Some(event) = view.window.event(row.revision) {
         return Some(Resident::Recent(event));
     }

@@ -1,38 +1,38 @@
 //! Evicts stale versions from a core's page cache, so that it grows with the keys read and not with their history.
 
 use crate::api::core::ApiCore;
-use crate::limits::pages::{THIN_GIVE_BACK_BYTES, THIN_PAUSE_MAX, THIN_PAUSE_MIN, THIN_PERIOD};
+use crate::limits::pages::{EVICTION_PAUSE_MAX, EVICTION_PAUSE_MIN, EVICTION_PERIOD, EVICTION_RELEASE_BYTES};
 use crate::mvcc::index::Pinned;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Connections;
-use crate::pages::prefetch::TOGETHER;
-use crate::pages::{RecordHead, Thinner};
+use crate::pages::prefetch::PREFETCH_BATCH;
+use crate::pages::{RecordHead, VersionEvictor};
 use crate::reactor::{allocator, serve};
 use std::array;
 use std::time::Instant;
 
 /// Runs for the lifetime of the core. Steps follow quickly while they free memory, and back off exponentially if not.
 pub async fn run(connections: Connections<ApiCore>) {
-    let (mut thinner, mut pause) = (Thinner::default(), THIN_PAUSE_MAX);
+    let (mut evictor, mut pause) = (VersionEvictor::default(), EVICTION_PAUSE_MAX);
     let (mut period_start, mut peak_bytes) = (Instant::now(), 0);
     loop {
         serve::sleep(pause).await;
         let is_productive = connections.with(|core, _| {
             let (keys, mut cache) = (core.reads.index.pin(), core.reads.pages.cache());
-            if period_start.elapsed() >= THIN_PERIOD {
+            if period_start.elapsed() >= EVICTION_PERIOD {
                 period_start = Instant::now();
                 core.reads.horizon.next_period(keys.view().revision);
                 cache.next_period();
                 release_memory_if_shrunk(cache.usage().bytes, &mut peak_bytes);
             }
             let liveness = |heads: &[RecordHead<'_>]| are_live(heads, &keys, core.reads.horizon.revision());
-            thinner.step(&mut cache, liveness)
+            evictor.step(&mut cache, liveness)
         });
         pause = if is_productive {
-            THIN_PAUSE_MIN
+            EVICTION_PAUSE_MIN
         } else {
-            THIN_PAUSE_MAX.min(2 * pause)
+            EVICTION_PAUSE_MAX.min(2 * pause)
         };
     }
 }
@@ -40,16 +40,16 @@ pub async fn run(connections: Connections<ApiCore>) {
 /// `peak_bytes` is the cache's largest size since memory was last returned to the OS.
 fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
     *peak_bytes = bytes.max(*peak_bytes);
-    if *peak_bytes >= bytes + THIN_GIVE_BACK_BYTES {
+    if *peak_bytes >= bytes + EVICTION_RELEASE_BYTES {
         allocator::trim();
         *peak_bytes = bytes;
     }
 }
 
 /// Which of the records are visible to a read at `horizon` or later.
-fn are_live(heads: &[RecordHead<'_>], keys: &Pinned<'_, View>, horizon: i64) -> [bool; TOGETHER] {
+fn are_live(heads: &[RecordHead<'_>], keys: &Pinned<'_, View>, horizon: i64) -> [bool; PREFETCH_BATCH] {
     let horizon = horizon.max(keys.view().compact_revision).min(keys.view().revision);
-    let names: [&[u8]; TOGETHER] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));
+    let names: [&[u8]; PREFETCH_BATCH] = array::from_fn(|at| heads.get(at).map_or(&[][..], |head| head.key));
     let visible = keys.get_all(&names[..heads.len()], horizon);
     array::from_fn(|at| {
         heads.get(at).is_some_and(|RecordHead { id, .. }| {

@@ -11,7 +11,7 @@ use crate::limits::APPLY_SLICE_RECORDS;
 use crate::log_core::fatal::Fatal;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::checkpoint::Checkpoints;
-use crate::pages::prefetch::TOGETHER;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::outcome::Outcome;
 use crate::state::prefetch::likely_key;
@@ -179,9 +179,9 @@ impl Applier {
 
 /// Prefetches the index nodes for the keys of the next committed entries.
 pub fn prefetch_committed_keys(replica: &Replica, state: &mut State) {
-    let mut keys: [&[u8]; TOGETHER] = [&[]; TOGETHER];
+    let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     let mut count = 0;
-    let entries = replica.node_ref().committed().take(TOGETHER);
+    let entries = replica.node_ref().committed().take(PREFETCH_BATCH);
     for key in entries.filter_map(|entry| likely_key(&entry.data)) {
         keys[count] = key;
         count += 1;

@@ -9,7 +9,7 @@ use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS
 use crate::log_core::fatal::LoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{CacheUse, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, Scanned};
+use crate::pages::{CacheUsage, PageAddress, PageCache, ReadFailure, RecordId, RecordScan, Root, Scanned};
 use crate::state::placeholder::Placeholders;
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -76,7 +76,7 @@ impl Loader {
     }
 
     /// Statistics of the loader's page cache.
-    pub fn cache_use(&self) -> CacheUse {
+    pub fn cache_usage(&self) -> CacheUsage {
         self.cache.usage()
     }
 

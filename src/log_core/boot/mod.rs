@@ -74,7 +74,7 @@ impl Boot {
         self.replica.identity = None;
         self.replica.force_new_cluster = false;
         self.initial_members.clear();
-        self.pages.boot_reads = crate::limits::pages::BOOT_READS_BESIDE_OTHERS;
+        self.pages.boot_reads = crate::limits::pages::BOOT_READS_AFTER_SNAPSHOT;
     }
 }
 

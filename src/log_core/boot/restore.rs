@@ -62,7 +62,7 @@ fn restore_tree<D: Disk>(
         path: store.path().to_path_buf(),
         reason: failure.to_string(),
     };
-    let mut cache = PageCache::new(store.cache_use().capacity);
+    let mut cache = PageCache::new(store.cache_usage().capacity);
     let mut scan = TreeScan::new(tree, b"");
     loop {
         let mut failed = None;
@@ -95,7 +95,7 @@ enum DecodeError {
     Page(Corrupt),
     Records(index::RestoreError),
     /// Some keys are stored outside their leaves, so decoding needs disk reads.
-    KeysOutside,
+    OverflowKeys,
 }
 
 /// The channels to and from one decoding thread. Each batch travels with the buffer for its records.
@@ -137,8 +137,8 @@ fn decode(leaves: &LeafBatch, records: &mut RestoreBatch) -> Result<(), DecodeEr
         }
     });
     match decoded.map_err(DecodeError::Page)? {
-        Decoded::KeysOutside => return Err(DecodeError::KeysOutside),
-        Decoded::Whole => pushed.map_err(DecodeError::Records)?,
+        Decoded::OverflowKeys => return Err(DecodeError::OverflowKeys),
+        Decoded::Complete => pushed.map_err(DecodeError::Records)?,
     }
     records.sort();
     Ok(())
@@ -207,7 +207,7 @@ impl Records<'_> {
     ) -> Result<(), BootError> {
         match result {
             Ok(()) => self.restore.records(&records)?,
-            Err(DecodeError::KeysOutside) => self.add_batch_with_overflow_keys(disk, &leaves, &mut records)?,
+            Err(DecodeError::OverflowKeys) => self.add_batch_with_overflow_keys(disk, &leaves, &mut records)?,
             Err(DecodeError::Records(error)) => return Err(RestoreError::from(error).into()),
             Err(DecodeError::Page(source)) => {
                 let path = self.store.path().to_path_buf();

@@ -10,7 +10,7 @@ use crate::log_core::apply::entry::{Decoded, prefetch_committed_keys};
 use crate::log_core::mailbox::messages::Dropped;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
-use crate::pages::prefetch::TOGETHER;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::outcome::{ApplyResponse, Outcome};
 use crate::state::{depth, quota, version};
 use raft::eraftpb::{Entry, EntryType};
@@ -29,7 +29,7 @@ impl LogCore {
             if self.state.window().appended_bytes() - written > APPLY_SLICE_BYTES {
                 break;
             }
-            if number % TOGETHER == 0 {
+            if number % PREFETCH_BATCH == 0 {
                 prefetch_committed_keys(&self.replica, &mut self.state);
             }
             if self.applier.is_idle() {

@@ -251,9 +251,9 @@ impl LogCore {
             entries: self.replica.node_ref().entry_bytes(),
             proposals: self.proposals.bytes(),
             index: space::index_bytes(&self.state),
-            cache: store.cache_use() + self.loader.cache_use(),
-            resident: store.resident_use(),
-            dictionaries: store.dictionary_use(),
+            cache: store.cache_usage() + self.loader.cache_usage(),
+            resident: store.resident_usage(),
+            dictionaries: store.dictionary_usage(),
             limits: self.checkpoints.memory(),
         }
     }

@@ -281,7 +281,7 @@ impl Checkpoints {
     /// Whether space is available again after a checkpoint ran out of it: a later one is durable, and the next does not
     /// need the reserve.
     pub fn has_space(&self) -> bool {
-        !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_room()
+        !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_space()
     }
 
     /// Whether a checkpoint should start: enough bytes are unstored, enough records were removed, or a change has been
@@ -438,7 +438,7 @@ impl Checkpoints {
         cut.urgent = pressure == Pressure::Disk;
         let migrates = self.migrates(pressure);
         self.compression.begin(&mut cut, migrates);
-        cut.shortens = std::mem::take(&mut self.shrink);
+        cut.shrink = std::mem::take(&mut self.shrink);
         cut.now_ms = now.as_millis() as u64;
         self.running = Some(Position {
             index: changes.applied_index,

@@ -9,7 +9,7 @@ use super::tree::Tree;
 use super::{KeyMeta, KeyReader, Put, ResumeKey};
 use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::{TOGETHER, prefetch_all};
+use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::proto::interval::RangeEnd;
 use std::marker::PhantomData;
 use std::ops::ControlFlow;
@@ -87,8 +87,8 @@ impl<V> Pinned<'_, V> {
         self.root().get_before(key, revision.min(newest))
     }
 
-    /// Batched [`Pinned::get`] for at most [`TOGETHER`] keys, with prefetching.
-    pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; TOGETHER] {
+    /// Batched [`Pinned::get`] for at most [`PREFETCH_BATCH`] keys, with prefetching.
+    pub fn get_all(&self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; PREFETCH_BATCH] {
         self.root().get_all(keys, self.clamp_revision(at_main))
     }
 
@@ -202,7 +202,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
             self.released.extend(garbage);
         }
         for freed in 0..pieces {
-            if freed % TOGETHER == 0 {
+            if freed % PREFETCH_BATCH == 0 {
                 // The allocator reads its metadata around the freed block, which is no longer in the CPU cache.
                 let next = self.released.iter().rev();
                 prefetch_all(next.map(|piece| piece.address().wrapping_sub(size_of::<usize>())), 2);

@@ -1,16 +1,16 @@
-//! A batch: the events of some whole main revisions for the watches of one group, from the records to the messages.
+//! A batch turns the records of some complete main revisions into messages for the watches of one group.
 //!
-//! It goes through three stages, each of which can stop and go on in a later call:
+//! It has three stages, each of which can pause and resume in a later call:
 //!
-//! 1. gathering: look at records from a position on, and encode those that a watch wants;
-//! 2. completing: fetch the records that `prev_kv` asks for, as far as the window does not have them at once;
-//! 3. sending: one message after the other.
+//! 1. gathering: scan records from a position, and encode those that match a watch;
+//! 2. completing: fetch the previous records for `prev_kv`;
+//! 3. sending: send the messages one by one.
 //!
 //! The batch holds copies, so no view is pinned between calls. Each record is encoded once, and a second time with its
-//! previous record if some watch wants that.
+//! previous record if any watch wants that.
 //!
-//! A revision whose events do not fit is oversized. It gets a batch of its own, which holds no events and only notes
-//! where in the revision each watch's events are; `transfer` streams them from there.
+//! A revision whose events do not fit is oversized. It gets a batch of its own, which holds no events and only records
+//! each watch's range of sub revisions; `transfer` streams the events from the history.
 
 mod previous;
 
@@ -28,7 +28,7 @@ use slab::Slab;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-/// How much a batch holds and a call does. Tests have small ones.
+/// Limits on the size of a batch and the work per call. Tests use small values.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds {
     pub records: usize,
@@ -93,7 +93,7 @@ impl Bounds {
     }
 }
 
-/// Where a batch stands.
+/// The stage of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Gathering,
@@ -105,13 +105,13 @@ pub(super) enum Stage {
 pub(super) enum Progress {
     /// The next stage can begin.
     Done,
-    /// The work allowed for this call is spent.
+    /// The work budget of this call is spent.
     Paused,
-    /// Pages have to be loaded first, or a newer view has to come.
+    /// Pages must be loaded first, or a newer view is needed.
     Blocked,
 }
 
-/// A record that somebody wants.
+/// A record that matches at least one watch.
 struct Event {
     main: i64,
     sub: u32,
@@ -124,7 +124,7 @@ struct Event {
 }
 
 impl Event {
-    /// Its encoding for one of the watches that want it.
+    /// The encoding to send for a match.
     fn part(&self, found: &Match) -> Range<usize> {
         if found.with_previous && !self.with_previous.is_empty() {
             self.with_previous.clone()
@@ -142,31 +142,31 @@ struct Match {
     with_previous: bool,
 }
 
-/// Events that make one message.
+/// The events of one message.
 #[derive(Clone)]
-pub(super) struct Send {
+pub(super) struct Delivery {
     pub watch: u32,
     /// Main revision of its first event and of its last.
     pub first: i64,
     pub last: i64,
-    /// What the message's header says.
+    /// The revision in the message's header.
     pub revision: i64,
-    /// For an oversized revision, the sub revisions among which the watch's events are. There are no parts then.
+    /// For an oversized revision, the range of sub revisions with the watch's events. `parts` is then empty.
     pub oversized: Option<Range<u32>>,
     parts: Range<usize>,
 }
 
-/// See the module's description.
+/// The events of consecutive main revisions for one group.
 pub(super) struct Batch {
     bounds: Bounds,
     stage: Stage,
-    /// Main revision from which on it looks.
+    /// The first main revision to scan.
     first: i64,
-    /// The last main revision to look at.
+    /// The last main revision to scan.
     until: i64,
-    /// The next record to look at.
+    /// The next record to scan.
     next: Revision,
-    /// Watches made later are not in it, even if they have the number of one that was.
+    /// Excludes watches created later, even if they reuse the slab index of an earlier one.
     serial_limit: u64,
     records: usize,
     revisions: usize,
@@ -176,21 +176,21 @@ pub(super) struct Batch {
     bytes: BytesMut,
     /// Estimate of what the previous records will add to `bytes`.
     expected_bytes: usize,
-    /// Bytes in `bytes` of events that were cut off.
+    /// Bytes in `bytes` of events that `cut` dropped.
     dead_bytes: usize,
     /// In the batch of an oversized revision, which is `until`: the sub revisions that each watch needs.
     oversized: Option<BTreeMap<u32, Range<u32>>>,
-    sends: Vec<Send>,
+    sends: Vec<Delivery>,
     parts: Vec<Range<usize>>,
     sent: usize,
     /// `bytes` while it is being sent.
     shared: Bytes,
-    /// Canary: the event with this number is lost.
+    /// Fault injection: drops the event with this number.
     #[cfg(test)]
     pub lose: Option<usize>,
 }
 
-/// Empties a list. Its memory is used again, unless a huge revision needed it.
+/// Clears a list, keeping its allocation unless a huge revision inflated it.
 fn clear<T>(list: &mut Vec<T>) {
     list.clear();
     if list.capacity() * size_of::<T>() > limits::WATCH_BATCH_BYTES {
@@ -198,26 +198,26 @@ fn clear<T>(list: &mut Vec<T>) {
     }
 }
 
-/// Notes that a watch needs the event at `sub`. They come in ascending order.
-fn note(needed: &mut BTreeMap<u32, Range<u32>>, watch: u32, sub: u32) {
+/// Records that a watch needs the event at `sub`. Calls are in ascending order.
+fn extend_range(needed: &mut BTreeMap<u32, Range<u32>>, watch: u32, sub: u32) {
     needed.entry(watch).or_insert(sub..sub).end = sub + 1;
 }
 
-/// What a gathering batch looks through, and for whom.
+/// The inputs of the gathering stage: the history to scan and the watches to match.
 pub(super) struct Search<'a, H> {
     pub set: &'a WatchSet,
     pub watches: &'a Slab<Watch>,
     pub view: &'a View,
     pub history: &'a mut H,
     pub missing: &'a mut Vec<PageAddress>,
-    /// Records and events that may still be worked on.
+    /// The remaining work budget, in records and events.
     pub work: &'a mut usize,
-    /// Steps of searches in the set, counted.
+    /// Counts the steps of searches in `set`.
     pub steps: &'a mut u64,
 }
 
 impl Batch {
-    /// An empty batch that looks from `first` on.
+    /// An empty batch that starts at main revision `first`.
     pub fn new(first: i64, bounds: Bounds) -> Batch {
         Batch {
             bounds,
@@ -248,44 +248,43 @@ impl Batch {
         self.stage
     }
 
-    /// The main revision from which on it looks.
+    /// The first main revision of the batch.
     pub fn first(&self) -> i64 {
         self.first
     }
 
-    /// The main revision behind it, once it is gathered.
+    /// The first main revision after the batch, once it is gathered.
     pub fn end(&self) -> i64 {
         self.next.main
     }
 
-    /// Whether nothing was looked at yet.
+    /// Whether nothing has been scanned yet.
     pub fn is_fresh(&self) -> bool {
         self.stage == Stage::Gathering && self.next == Revision::new(self.first, 0)
     }
 
-    /// Memory that it keeps, in bytes.
+    /// Memory held, in bytes.
     #[cfg(test)]
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
             + self.shared.len()
             + self.events.capacity() * size_of::<Event>()
             + self.matches.capacity() * size_of::<Match>()
-            + self.sends.capacity() * size_of::<Send>()
+            + self.sends.capacity() * size_of::<Delivery>()
             + self.parts.capacity() * size_of::<Range<usize>>()
     }
 
-    /// Whether the watch was there when the batch began.
-    pub fn knows(&self, serial: u64) -> bool {
+    /// Whether the watch existed when the batch began.
+    pub fn includes(&self, serial: u64) -> bool {
         serial < self.serial_limit
     }
 
-    /// Records looked at.
+    /// The number of records scanned.
     pub fn records(&self) -> usize {
         self.records
     }
 
-    /// Makes it empty again, to look at the main revisions from `first` to `until` for the watches made before
-    /// `serial_limit`.
+    /// Resets the batch to scan main revisions `first..=until` for the watches created before `serial_limit`.
     pub fn restart(&mut self, first: i64, until: i64, serial_limit: u64) {
         self.stage = Stage::Gathering;
         self.first = first;
@@ -299,7 +298,7 @@ impl Batch {
         clear(&mut self.pending);
         clear(&mut self.sends);
         clear(&mut self.parts);
-        // The memory is used again unless a message shares it, or a huge revision needed it.
+        // Reuse the buffer, unless a message shares it or a huge revision inflated it.
         if let Ok(bytes) = std::mem::take(&mut self.shared).try_into_mut()
             && bytes.capacity() > self.bytes.capacity()
             && bytes.capacity() <= 2 * self.bounds.bytes
@@ -309,7 +308,7 @@ impl Batch {
         self.bytes.clear();
     }
 
-    /// Looks at records until the batch is as large as it may be, at the end of a main revision.
+    /// Scans records until the batch is full, ending at a main revision boundary.
     pub fn gather<H: History>(&mut self, search: &mut Search<'_, H>) -> Result<Progress, ReadFailure> {
         while self.stage == Stage::Gathering {
             if self.next.main > self.until {
@@ -330,7 +329,7 @@ impl Batch {
         for record in search.view.window.scan(self.next) {
             let change = Change::of_window(&record);
             if self
-                .look(&change, search.set, search.watches, search.work, search.steps)
+                .scan_record(&change, search.set, search.watches, search.work, search.steps)
                 .is_break()
             {
                 return;
@@ -355,7 +354,7 @@ impl Batch {
                 return ControlFlow::Break(());
             }
             let change = Change::of_stored(&record);
-            let flow = self.look(&change, search.set, search.watches, search.work, search.steps);
+            let flow = self.scan_record(&change, search.set, search.watches, search.work, search.steps);
             *search.work = (search.work).saturating_sub(record.value.len() / limits::WATCH_STORED_BYTES_PER_WORK);
             flow
         });
@@ -363,7 +362,7 @@ impl Batch {
             Ok(Scanned::End) => reached_window = true,
             Ok(Scanned::More) => {}
             Err(ReadFailure::Missing(address)) => {
-                if let Some(corrupt) = search.history.damage(&address) {
+                if let Some(corrupt) = search.history.corruption(&address) {
                     return Err(ReadFailure::Corrupt(corrupt));
                 }
                 return Ok(Some(self.bounds.pages_of_scan(
@@ -381,8 +380,8 @@ impl Batch {
         Ok(None)
     }
 
-    /// Looks at the record at `next`. Breaks when the batch is closed in front of it, or the work is spent.
-    fn look(
+    /// Processes the record at `next`. Breaks if the batch was closed before it, or the work budget is spent.
+    fn scan_record(
         &mut self,
         change: &Change<'_>,
         set: &WatchSet,
@@ -416,7 +415,9 @@ impl Batch {
                 None => self.add_event(change, matched),
                 Some(needed) => {
                     let sub = change.revision.sub;
-                    self.matches.drain(..).for_each(|found| note(needed, found.watch, sub));
+                    self.matches
+                        .drain(..)
+                        .for_each(|found| extend_range(needed, found.watch, sub));
                 }
             }
         }
@@ -434,13 +435,13 @@ impl Batch {
             || self.expected_bytes > 0 && total >= self.bounds.bytes / limits::WATCH_BATCH_PREVIOUS_PART
     }
 
-    /// Whether it takes no more events, not even to finish a revision.
+    /// Whether the batch accepts no more events, not even to finish a revision.
     fn is_overfull(&self, matches: usize, set: &WatchSet) -> bool {
         let beyond = matches.saturating_sub(set.members().len() * self.bounds.oversized_events_per_watch);
         beyond > self.bounds.oversized_events || self.bytes.len() > self.bounds.oversized_bytes
     }
 
-    /// Ends the batch in front of the main revision `next`, and drops what it has from there on.
+    /// Ends the batch before main revision `next`, and drops any later events.
     fn cut(&mut self, next: i64) {
         let kept = self.events.partition_point(|event| event.main < next);
         let dropped = self.events.drain(kept..);
@@ -452,11 +453,12 @@ impl Batch {
         self.close(next);
     }
 
-    /// Drops the events, which are all of one revision, and notes where those of the first `matches` were.
+    /// Drops the events, which are all of one revision, and keeps only the sub revisions of the first `matches`
+    /// matches.
     fn make_oversized(&mut self, matches: usize) {
         let mut needed = BTreeMap::new();
         for found in self.matches.drain(..matches) {
-            note(&mut needed, found.watch, self.events[found.event as usize].sub);
+            extend_range(&mut needed, found.watch, self.events[found.event as usize].sub);
         }
         self.until = self.events[0].main;
         self.oversized = Some(needed);
@@ -465,7 +467,7 @@ impl Batch {
         clear(&mut self.pending);
     }
 
-    /// Ends the gathering in front of the main revision `next`.
+    /// Ends gathering before main revision `next`.
     fn close(&mut self, next: i64) {
         self.next = Revision::new(next, 0);
         self.stage = Stage::Completing;
@@ -487,7 +489,7 @@ impl Batch {
         })
     }
 
-    /// Encodes the event that the matches from `matched` on are for.
+    /// Encodes the event for the matches from index `matched` on.
     fn add_event(&mut self, change: &Change<'_>, matched: usize) {
         #[cfg(test)]
         if let Some(left) = &mut self.lose {
@@ -524,15 +526,15 @@ impl Batch {
         });
     }
 
-    /// Makes the messages: one per watch and main revision whose header names that revision, or one per watch whose
-    /// header names `together`.
-    pub fn assemble(&mut self, together: Option<i64>) {
+    /// Builds the messages. With `header_revision`, each watch gets one message with that header revision; otherwise
+    /// one message per main revision, with that revision in its header.
+    pub fn assemble(&mut self, header_revision: Option<i64>) {
         assert!(self.stage == Stage::Completing && self.pending.is_empty());
         let events = &self.events;
         let main = |found: &Match| events[found.event as usize].main;
         for run in self
             .matches
-            .chunk_by_mut(|one, other| together.is_some() || main(one) == main(other))
+            .chunk_by_mut(|one, other| header_revision.is_some() || main(one) == main(other))
         {
             run.sort_unstable_by_key(|found| (found.watch, found.event));
             for of_watch in run.chunk_by(|one, other| one.watch == other.watch) {
@@ -540,22 +542,22 @@ impl Batch {
                 self.parts
                     .extend(of_watch.iter().map(|found| events[found.event as usize].part(found)));
                 let (first, last) = (main(&of_watch[0]), main(&of_watch[of_watch.len() - 1]));
-                self.sends.push(Send {
+                self.sends.push(Delivery {
                     watch: of_watch[0].watch,
                     first,
                     last,
-                    revision: together.unwrap_or(last),
+                    revision: header_revision.unwrap_or(last),
                     oversized: None,
                     parts: start..self.parts.len(),
                 });
             }
         }
         let oversized = self.oversized.take().into_iter().flatten();
-        self.sends.extend(oversized.map(|(watch, subs)| Send {
+        self.sends.extend(oversized.map(|(watch, subs)| Delivery {
             watch,
             first: self.until,
             last: self.until,
-            revision: together.unwrap_or(self.until),
+            revision: header_revision.unwrap_or(self.until),
             oversized: Some(subs),
             parts: 0..0,
         }));
@@ -563,8 +565,8 @@ impl Batch {
         self.stage = Stage::Sending;
     }
 
-    /// The next message to send, which counts as sent.
-    pub fn next_send(&mut self) -> Option<Send> {
+    /// Returns the next message and marks it as sent.
+    pub fn next_send(&mut self) -> Option<Delivery> {
         let send = self.sends.get(self.sent)?.clone();
         self.sent += 1;
         Some(send)
@@ -575,7 +577,7 @@ impl Batch {
         self.sent -= 1;
     }
 
-    /// Events found for watches and not sent.
+    /// Events that are matched but not yet sent, counted per watch.
     pub fn unsent(&self) -> usize {
         match self.stage {
             Stage::Gathering | Stage::Completing => self.matches.len(),
@@ -589,12 +591,12 @@ impl Batch {
         }
     }
 
-    /// The encoded events of a message, as places in `bytes`.
-    pub fn parts(&self, send: &Send) -> &[Range<usize>] {
+    /// The encoded events of a message, as ranges of `bytes`.
+    pub fn parts(&self, send: &Delivery) -> &[Range<usize>] {
         &self.parts[send.parts.clone()]
     }
 
-    /// What `parts` are places in.
+    /// The buffer that `parts` refers to.
     pub fn bytes(&self) -> &Bytes {
         &self.shared
     }

@@ -1,4 +1,4 @@
-//! A record of the window or of the page store, as a batch looks at it.
+//! A uniform view of a record from the event window or the page store.
 
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -9,11 +9,11 @@ use crate::pages::RecordView;
 #[derive(Clone, Copy)]
 pub(super) enum Previous {
     At(Revision),
-    /// The index knows.
-    Searched,
+    /// It must be looked up in the index.
+    InIndex,
 }
 
-/// A record at which a batch looks.
+/// A record that a batch scans.
 pub(super) struct Change<'a> {
     pub revision: Revision,
     pub tombstone: bool,
@@ -35,10 +35,10 @@ impl<'a> Change<'a> {
             revision: record.revision,
             tombstone: record.tombstone,
             key: record.key(),
-            // What the same transaction wrote before does not count: etcd looks at the revision before.
+            // Ignore earlier writes of the same transaction: etcd reads `prev_kv` at the preceding revision.
             previous: match record.previous {
                 Some(previous) if previous.main < record.revision.main => Previous::At(previous),
-                _ => Previous::Searched,
+                _ => Previous::InIndex,
             },
             body: Body::Encoded(record.event()),
         }
@@ -50,7 +50,7 @@ impl<'a> Change<'a> {
             revision: Revision::new(record.id.main, record.id.sub),
             tombstone: record.tombstone,
             key: record.key,
-            previous: Previous::Searched,
+            previous: Previous::InIndex,
             body: Body::Fields(KeyValueView::of_event(record)),
         }
     }

@@ -1,4 +1,4 @@
-//! The hub's state and the requests of clients; `advance` has what happens between them.
+//! The hub's state and its handling of client requests. Event delivery is in `advance`.
 
 pub(super) mod advance;
 mod backlog;
@@ -9,8 +9,8 @@ use super::WatchSink;
 use super::batch::{Batch, Bounds};
 use super::message::{Head, Message};
 use super::set::{Span, WatchSet};
-use super::share::Share;
-use super::watch::{CreateRequest, IN_STEP, Place, Stream, StreamId, Watch, span};
+use super::slice_budget::SliceBudget;
+use super::watch::{CreateRequest, SYNCED, Stream, StreamId, Watch, WatchState, span};
 use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_SLICE_WAIT};
 use crate::mvcc::view::View;
 use bytes::Bytes;
@@ -20,35 +20,34 @@ use slab::Slab;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The id in messages that are about no watch: refusals, and progress of a whole stream.
+/// The watch id of messages that concern no single watch: rejections, and stream-wide progress.
 const NO_WATCH: i64 = -1;
 /// etcd's reason for a negative start revision.
 const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const NO_MEMORY: &str = "etcdserver: too many requests: the keys of watches exceed their share of --memory-budget";
 
-/// What a hub is told once.
+/// The fixed configuration of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct HubConfig {
     /// For response headers.
     pub cluster_id: u64,
     /// For response headers.
     pub member_id: u64,
-    /// A response of a watch with `fragment` that is at least this long is split: etcd's `--max-request-bytes` and
-    /// 512 KiB.
+    /// A response to a watch with `fragment` is split from this length on: etcd's `--max-request-bytes` plus 512 KiB.
     pub fragment_bytes: usize,
-    /// `--watch-progress-notify-interval`; each stream adds up to a tenth, drawn from `seed`.
+    /// `--watch-progress-notify-interval`. Each stream adds up to 10% of random jitter.
     pub progress_interval: Duration,
-    /// Seed of that.
+    /// Seed for the jitter.
     pub seed: u64,
-    /// Memory for long keys of watches, in bytes. A watch that needs more is refused.
+    /// Memory for long watch keys, in bytes. A watch that would exceed it is rejected.
     pub key_bytes_max: usize,
 }
 
-/// What a hub has done, for metrics and for tests of its cost.
+/// A hub's counters, for metrics and cost tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Records looked at.
+    /// Records scanned.
     pub records: u64,
     /// Steps of searches by key.
     pub search_steps: u64,
@@ -56,19 +55,19 @@ pub struct Counters {
     pub events: u64,
     /// Messages sent.
     pub messages: u64,
-    /// Those of them that have events.
+    /// Messages sent that have events.
     pub event_messages: u64,
-    /// Those of them that notify watches of progress unasked.
+    /// Periodic progress notifications sent.
     pub notifications: u64,
 }
 
 /// Watches that share a cursor.
 pub(super) struct Group {
-    /// Main revisions below it were sent to all of them.
+    /// All members have been sent the main revisions below this.
     pub next: i64,
     pub set: WatchSet,
-    /// The store's revision when it first had its turn to catch up. Only what it lacked then goes in slices: it would
-    /// never come into step if new writes were sent more slowly than they come.
+    /// The store revision when the group first started catching up. Only events up to it are rate-limited in slices:
+    /// the group would never sync if new writes were sent more slowly than they arrive.
     pub backlog_until: Option<i64>,
     pub backlog: backlog::Backlog,
 }
@@ -92,47 +91,47 @@ pub struct Hub {
     pub(super) streams: HashMap<StreamId, Stream>,
     pub(super) watches: Slab<Watch>,
     pub(super) next_serial: u64,
-    /// The group `IN_STEP`, which is never removed, and those that lag.
+    /// The group `SYNCED`, which is never removed, and the unsynced groups.
     pub(super) groups: Slab<Group>,
-    pub(super) in_step: Batch,
-    /// Lagging groups that nobody works on, by cursor.
+    pub(super) synced: Batch,
+    /// Unsynced groups waiting for their turn, ordered by cursor.
     pub(super) waiting: BTreeSet<(i64, usize)>,
-    /// The lagging group that is being worked on, with its batch.
-    pub(super) catching: Option<(usize, Batch)>,
-    /// A batch to be used again.
+    /// The unsynced group being processed, with its batch.
+    pub(super) catching_up: Option<(usize, Batch)>,
+    /// A batch kept for reuse.
     pub(super) spare: Option<Batch>,
-    /// Cursor of the group last worked on: the next one is the one behind it, so that each has its turn.
-    pub(super) last_caught: i64,
-    pub(super) share: Share,
+    /// Cursor of the group processed last. The group after it is next (round robin).
+    pub(super) last_cursor: i64,
+    pub(super) slice_budget: SliceBudget,
     pub(super) ticks: BTreeSet<(Duration, StreamId)>,
-    pub(super) asking: BTreeSet<StreamId>,
-    /// Streams on which to try the notifications that are due.
-    owing: BTreeSet<StreamId>,
+    pub(super) progress_requested: BTreeSet<StreamId>,
+    /// Streams that have progress notifications due.
+    notifications_due: BTreeSet<StreamId>,
     outboxes: HashMap<StreamId, Outbox>,
-    /// Streams whose outboxes can continue, in turn.
+    /// Streams whose outboxes can continue, in round-robin order.
     runnable: VecDeque<StreamId>,
-    /// The revision of each outbox that still reads.
+    /// The revision of each outbox that still reads the history.
     transferred: BTreeSet<(i64, StreamId)>,
     /// Sum of `Span::charged_bytes` of all watches.
     key_bytes: usize,
     pub(super) counters: Counters,
-    /// Watches that get events.
+    /// Watches that are not canceled.
     active: usize,
-    /// Those of them that are not in step.
-    pub(super) lagging: usize,
+    /// Active watches that are unsynced.
+    pub(super) unsynced: usize,
     head: Vec<u8>,
 }
 
 impl Hub {
-    /// A hub without streams, in step with the store at `revision`.
+    /// A hub without streams, synced to the store at `revision`.
     pub fn new(config: HubConfig, revision: i64) -> Hub {
         Hub::with_bounds(config, revision, Bounds::LIMITS)
     }
 
     pub(super) fn with_bounds(config: HubConfig, revision: i64, bounds: Bounds) -> Hub {
         let mut groups = Slab::new();
-        let in_step = groups.insert(Group::new(revision + 1, WatchSet::new()));
-        assert_eq!(in_step, IN_STEP);
+        let synced = groups.insert(Group::new(revision + 1, WatchSet::new()));
+        assert_eq!(synced, SYNCED);
         Hub {
             config: HubConfig {
                 progress_interval: config.progress_interval.max(WATCH_PROGRESS_INTERVAL_MIN),
@@ -144,71 +143,71 @@ impl Hub {
             watches: Slab::new(),
             next_serial: 0,
             groups,
-            in_step: Batch::new(revision + 1, bounds),
+            synced: Batch::new(revision + 1, bounds),
             waiting: BTreeSet::new(),
-            catching: None,
+            catching_up: None,
             spare: None,
-            last_caught: 0,
-            share: Share::default(),
+            last_cursor: 0,
+            slice_budget: SliceBudget::default(),
             ticks: BTreeSet::new(),
-            asking: BTreeSet::new(),
-            owing: BTreeSet::new(),
+            progress_requested: BTreeSet::new(),
+            notifications_due: BTreeSet::new(),
             outboxes: HashMap::new(),
             runnable: VecDeque::new(),
             transferred: BTreeSet::new(),
             key_bytes: 0,
             counters: Counters::default(),
             active: 0,
-            lagging: 0,
+            unsynced: 0,
             head: Vec::new(),
         }
     }
 
-    /// The core has answered so many calls, and the hub has waited so long with work left: the busier the core is, the
-    /// more the watches that lag are sent in one go.
-    pub fn count_others(&mut self, calls: usize, waited: Duration) {
-        match self.lagging {
-            0 => self.share = Share::default(),
+    /// Reports how many RPCs the core has served, and how long the hub has waited with work pending. The busier the
+    /// core, the more is sent to unsynced watches per call.
+    pub fn record_other_work(&mut self, calls: usize, waited: Duration) {
+        match self.unsynced {
+            0 => self.slice_budget = SliceBudget::default(),
             _ => self
-                .share
+                .slice_budget
                 .count(calls.max(waited.div_duration_f32(WATCH_SLICE_WAIT) as usize)),
         }
     }
 
-    /// What was done so far.
+    /// The counters since creation.
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Streams that are open, watches that get events, and watches of those that lag.
+    /// The numbers of open streams, active watches and unsynced watches.
     pub fn sizes(&self) -> (usize, usize, usize) {
-        (self.streams.len(), self.active, self.lagging)
+        (self.streams.len(), self.active, self.unsynced)
     }
 
-    /// The same, counted.
+    /// Recomputes `sizes` by counting.
     #[cfg(test)]
     pub(super) fn count_sizes(&self) -> (usize, usize, usize) {
-        let places = self.watches.iter().map(|(_, watch)| watch.place);
-        let active = places.filter(|place| *place != Place::Canceled).count();
-        let lagging = self.streams.values().map(|stream| stream.lagging.len()).sum();
-        (self.streams.len(), active, lagging)
+        let states = self.watches.iter().map(|(_, watch)| watch.state);
+        let active = states.filter(|state| *state != WatchState::Canceled).count();
+        let unsynced = self.streams.values().map(|stream| stream.unsynced.len()).sum();
+        (self.streams.len(), active, unsynced)
     }
 
-    /// Events that were found for watches and not sent yet: those of the batches that are worked on.
+    /// Events in the current batches that are not yet sent.
     pub fn pending_events(&self) -> usize {
-        let catching = self.catching.as_ref().map_or(0, |(_, batch)| batch.unsent());
-        self.in_step.unsent() + catching
+        let catching_up = self.catching_up.as_ref().map_or(0, |(_, batch)| batch.unsent());
+        self.synced.unsent() + catching_up
     }
 
-    /// When `advance` has to be called next even if nothing happens.
+    /// When `advance` must be called next, even if nothing else happens.
     pub fn next_tick(&self) -> Option<Duration> {
         self.ticks.first().map(|(tick, _)| *tick)
     }
 
-    /// A new stream. Times are measured from any fixed point.
+    /// Opens a stream. Times are relative to any fixed point.
     ///
     /// # Panics
-    /// When the number is in use.
+    /// If the id is in use.
     pub fn open(&mut self, id: StreamId, now: Duration) {
         let tenth = u64::try_from(self.config.progress_interval.as_nanos() / 10).unwrap_or(u64::MAX);
         let jitter = self.next_random() % tenth.max(1);
@@ -221,7 +220,7 @@ impl Hub {
         assert!(self.streams.insert(id, stream).is_none(), "stream {id} is open already");
     }
 
-    /// Forgets a stream and its watches; nothing is sent to it any more.
+    /// Removes a stream and its watches; nothing more is sent to it.
     pub fn close(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
@@ -232,8 +231,8 @@ impl Hub {
         if let Some(tick) = self.streams.remove(&id).and_then(|stream| stream.tick) {
             self.ticks.remove(&(tick, id));
         }
-        self.asking.remove(&id);
-        self.owing.remove(&id);
+        self.progress_requested.remove(&id);
+        self.notifications_due.remove(&id);
         self.remove_outbox(id);
     }
 
@@ -242,8 +241,8 @@ impl Hub {
         self.key_bytes -= self.watches.remove(number as usize).span.charged_bytes();
     }
 
-    /// Answers a `WatchCreateRequest`. Events follow with the next `advance`. Requests of streams that are not open are
-    /// ignored, here and below.
+    /// Handles a `WatchCreateRequest`. Events follow with the next `advance`. Like the other request handlers, it
+    /// ignores streams that are not open.
     pub fn create(
         &mut self,
         id: StreamId,
@@ -275,7 +274,7 @@ impl Hub {
         self.send(id, created, view, sink);
     }
 
-    /// Adds the watch; or says why not, in etcd's order of checks.
+    /// Adds the watch, or returns the reason for rejecting it. The checks are in etcd's order.
     fn register<'a>(
         &mut self,
         id: StreamId,
@@ -302,23 +301,27 @@ impl Hub {
         };
         let start = request.start_revision;
         let begins = if start == 0 { view.revision } else { start };
-        let lags = start != 0 && start <= view.revision;
+        let is_unsynced = start != 0 && start <= view.revision;
         let number = self.watches.insert(Watch {
             stream: id,
             id: watch_id,
             span,
             options: request.options,
             start,
-            next: if lags { start } else { start.max(view.revision + 1) },
+            next: if is_unsynced {
+                start
+            } else {
+                start.max(view.revision + 1)
+            },
             serial: self.next_serial,
-            place: Place::Canceled,
+            state: WatchState::Canceled,
             quiet: true,
         }) as u32;
         self.next_serial += 1;
         self.key_bytes = key_bytes;
         stream.watches.insert(watch_id, number);
         if begins <= view.revision {
-            stream.told = stream.told.max(begins);
+            stream.progress_floor = stream.progress_floor.max(begins);
         } else {
             stream.future.insert((begins, number));
         }
@@ -330,20 +333,20 @@ impl Hub {
                 self.ticks.insert((tick, id));
             }
         }
-        if lags {
-            self.join_lagging(number);
+        if is_unsynced {
+            self.join_unsynced(number);
             return Ok(watch_id);
         }
-        if self.groups[IN_STEP].set.members().is_empty() {
-            // Nobody needs what came since the last watch left.
-            self.groups[IN_STEP].next = view.revision + 1;
-            self.in_step.restart(view.revision + 1, view.revision, self.next_serial);
+        if self.groups[SYNCED].set.members().is_empty() {
+            // Skip the revisions written while there were no synced watches.
+            self.groups[SYNCED].next = view.revision + 1;
+            self.synced.restart(view.revision + 1, view.revision, self.next_serial);
         }
-        self.join(number, IN_STEP);
+        self.join(number, SYNCED);
         Ok(watch_id)
     }
 
-    /// Answers a `WatchCancelRequest`; one for an unknown id has no answer.
+    /// Handles a `WatchCancelRequest`. An unknown id gets no response.
     pub fn cancel(&mut self, id: StreamId, watch_id: i64, view: &View, sink: &mut impl WatchSink) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
@@ -352,7 +355,7 @@ impl Hub {
             return;
         };
         stream.notified.remove(&number);
-        stream.owed.remove(&number);
+        stream.notifications_due.remove(&number);
         stream.future.remove(&(self.watches[number as usize].start, number));
         self.remove(number);
         let canceled = Head {
@@ -364,17 +367,19 @@ impl Hub {
         self.send(id, canceled, view, sink);
     }
 
-    /// Takes a `WatchProgressRequest`; the answer comes with an `advance`, behind the events that are due. It waits for
-    /// watches that lag behind the last answer, behind an event or notification sent to another watch of the stream, or
-    /// behind where another began. There is none while a watch of the stream has not begun, as in etcd.
+    /// Handles a `WatchProgressRequest`. A later `advance` responds, after the events that are due.
+    ///
+    /// The response waits for watches that are behind the previous response, behind an event or notification sent to
+    /// another watch of the stream, or behind another watch's start. As in etcd, there is no response while a watch of
+    /// the stream has a future start revision.
     pub fn request_progress(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.asked = (stream.asked + 1).min(WATCH_PROGRESS_REQUESTS);
-            self.asking.insert(id);
+            stream.pending_progress = (stream.pending_progress + 1).min(WATCH_PROGRESS_REQUESTS);
+            self.progress_requested.insert(id);
         }
     }
 
-    /// The stream has room for messages again.
+    /// Reports that the stream can accept messages again.
     pub fn writable(&mut self, id: StreamId) {
         if self.is_busy(id) {
             return self.wake_outbox(id);
@@ -382,31 +387,31 @@ impl Hub {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
-        if !stream.owed.is_empty() {
-            self.owing.insert(id);
+        if !stream.notifications_due.is_empty() {
+            self.notifications_due.insert(id);
         }
         for watch in std::mem::take(&mut stream.parked) {
-            self.join_lagging(watch);
+            self.join_unsynced(watch);
         }
     }
 
-    /// Puts a watch that is nowhere into a group.
+    /// Adds a watch that is in no group to `group`.
     pub(super) fn join(&mut self, number: u32, group: usize) {
         let watch = &mut self.watches[number as usize];
         self.groups[group].set.insert(number, &watch.span);
-        self.active += usize::from(watch.place == Place::Canceled);
-        watch.place = Place::Group(group);
+        self.active += usize::from(watch.state == WatchState::Canceled);
+        watch.state = WatchState::Group(group);
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
-            if group == IN_STEP {
-                self.lagging -= usize::from(stream.lagging.remove(&number));
+            if group == SYNCED {
+                self.unsynced -= usize::from(stream.unsynced.remove(&number));
             } else {
-                self.lagging += usize::from(stream.lagging.insert(number));
+                self.unsynced += usize::from(stream.unsynced.insert(number));
             }
         }
     }
 
-    /// Puts a watch that is nowhere into the group that is where the watch is.
-    fn join_lagging(&mut self, number: u32) {
+    /// Adds a watch that is in no group to the unsynced group at its cursor, creating one if needed.
+    fn join_unsynced(&mut self, number: u32) {
         let next = self.watches[number as usize].next;
         let known = self.waiting.range((next, 0)..=(next, usize::MAX)).next();
         let group = match known {
@@ -420,38 +425,38 @@ impl Hub {
         self.join(number, group);
     }
 
-    /// Takes a watch from where it is; it stays known.
+    /// Removes a watch from its group or from the parked set. It stays registered.
     pub(super) fn leave(&mut self, number: u32) {
         let watch = &mut self.watches[number as usize];
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
-            self.lagging -= usize::from(stream.lagging.remove(&number));
+            self.unsynced -= usize::from(stream.unsynced.remove(&number));
             stream.parked.remove(&number);
         }
-        let place = std::mem::replace(&mut watch.place, Place::Canceled);
-        self.active -= usize::from(place != Place::Canceled);
-        if let Place::Group(id) = place {
+        let state = std::mem::replace(&mut watch.state, WatchState::Canceled);
+        self.active -= usize::from(state != WatchState::Canceled);
+        if let WatchState::Group(id) = state {
             let group = &mut self.groups[id];
             group.set.remove(number, &watch.span);
-            // The group that is being worked on is in nobody's list; it is looked after when its batch is done.
-            if id != IN_STEP && group.set.members().is_empty() && self.waiting.remove(&(group.next, id)) {
+            // The group being processed is not in `waiting`; it is removed when its batch is done.
+            if id != SYNCED && group.set.members().is_empty() && self.waiting.remove(&(group.next, id)) {
                 self.groups.remove(id);
             }
         }
     }
 
-    /// Takes a watch from its group until its stream has room; `first` is what it has to be sent first.
+    /// Parks a watch until its stream is writable. `first` is the main revision at which it resumes.
     pub(super) fn park(&mut self, number: u32, first: i64) {
         self.leave(number);
         let watch = &mut self.watches[number as usize];
-        watch.place = Place::Parked;
+        watch.state = WatchState::Parked;
         watch.next = watch.next.max(first);
         self.active += 1;
         let stream = self.streams.get_mut(&watch.stream).expect("a watch has a stream");
-        self.lagging += usize::from(stream.lagging.insert(number));
+        self.unsynced += usize::from(stream.unsynced.insert(number));
         stream.parked.insert(number);
     }
 
-    /// Ends a watch that cannot go on. Its id stays known until the client cancels it, as in etcd.
+    /// Cancels a watch that cannot continue. As in etcd, its id stays in use until the client cancels it too.
     pub(super) fn cancel_for(
         &mut self,
         number: u32,
@@ -476,14 +481,17 @@ impl Hub {
         self.send(stream, canceled, view, sink);
     }
 
-    /// Ends the watches that there is a reason for, by stream, key and `range_end` as on the wire.
-    pub fn end(
+    /// Cancels each watch for which `reason` returns a text. It gets the stream, key and `range_end` in wire form.
+    pub fn cancel_matching(
         &mut self,
         reason: impl Fn(StreamId, &[u8], &[u8]) -> Option<String>,
         view: &View,
         sink: &mut impl WatchSink,
     ) {
-        let active = self.watches.iter().filter(|(_, watch)| watch.place != Place::Canceled);
+        let active = self
+            .watches
+            .iter()
+            .filter(|(_, watch)| watch.state != WatchState::Canceled);
         let ended = active.filter_map(|(number, watch)| {
             let reason = match &watch.span {
                 Span::Key(key) => reason(watch.stream, key, b""),
@@ -512,7 +520,7 @@ impl Hub {
             ..Head::default()
         };
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.told = stream.told.max(revision);
+            stream.progress_floor = stream.progress_floor.max(revision);
         }
         self.send(id, progress, view, sink);
     }
@@ -548,7 +556,7 @@ impl Hub {
         sink.send(stream, message);
     }
 
-    /// The head with what is the same in every message.
+    /// Fills in the fields that are the same in every message.
     pub(super) fn full_head<'a>(&self, head: Head<'a>, view: &View) -> Head<'a> {
         Head {
             cluster_id: self.config.cluster_id,

@@ -1,16 +1,16 @@
-//! Intervals of keys with the watches on each, searched by a key: a treap whose nodes know the furthest end below them.
+//! An interval tree of watched key ranges: a treap in which each node stores the largest end in its subtree.
 //!
-//! Watches of the same interval share a node. With n intervals, `insert` and `remove` take O(log n) steps, and `stab`
-//! O(log n) and a step or so per interval found; it tells how many nodes it looked at.
+//! Watches on the same interval share a node. With n intervals, `insert` and `remove` take O(log n) steps, and `stab`
+//! takes O(log n) plus about one step per interval found.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The end of an interval, itself excluded; `None` when it has no end.
+/// The exclusive end of an interval; `None` if unbounded.
 pub(super) type End = Option<Arc<[u8]>>;
 
-/// Number of a node; `NONE` for no node.
+/// Index of a node; `NONE` for no node.
 type NodeId = u32;
 const NONE: NodeId = NodeId::MAX;
 
@@ -19,14 +19,14 @@ struct Node {
     end: End,
     /// The furthest end in this subtree.
     furthest: End,
-    /// A parent's is at least its children's; drawn at random, which keeps the tree flat.
+    /// Random heap priority, which keeps the tree balanced. A parent's is at least its children's.
     priority: u64,
     left: NodeId,
     right: NodeId,
     watches: BTreeSet<u32>,
 }
 
-/// See the module's description.
+/// Finds the watches whose key range contains a key.
 pub(super) struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<NodeId>,
@@ -63,7 +63,7 @@ impl IntervalTree {
         self.root = self.insert_below(self.root, start, end, watch);
     }
 
-    /// Takes a watch off the interval `start..end`. Returns whether it was there.
+    /// Removes a watch from the interval `start..end`. Returns whether it was present.
     pub fn remove(&mut self, start: &[u8], end: &End, watch: u32) -> bool {
         let mut node = self.root;
         while node != NONE {
@@ -82,7 +82,7 @@ impl IntervalTree {
         true
     }
 
-    /// Calls `found` with every watch on an interval that holds `key`. Returns the nodes looked at.
+    /// Calls `found` with every watch on an interval that contains `key`. Returns the number of nodes visited.
     pub fn stab(&self, key: &[u8], found: &mut impl FnMut(u32)) -> usize {
         self.stab_below(self.root, key, found)
     }
@@ -163,7 +163,7 @@ impl IntervalTree {
         if self.node(child).priority > self.node(id).priority {
             return self.rotate(id, side);
         }
-        self.renew_furthest(id);
+        self.update_furthest(id);
         id
     }
 
@@ -177,11 +177,11 @@ impl IntervalTree {
         }
         let child = self.remove_below(self.child(id, side), start, end);
         *self.child_mut(id, side) = child;
-        self.renew_furthest(id);
+        self.update_furthest(id);
         id
     }
 
-    /// One tree of two, all of `left` before all of `right`.
+    /// Joins two trees, where all of `left` sorts before all of `right`.
     fn join(&mut self, left: NodeId, right: NodeId) -> NodeId {
         if left == NONE || right == NONE {
             return if left == NONE { right } else { left };
@@ -195,7 +195,7 @@ impl IntervalTree {
             self.node_mut(right).left = below;
             right
         };
-        self.renew_furthest(root);
+        self.update_furthest(root);
         root
     }
 
@@ -219,12 +219,12 @@ impl IntervalTree {
         let moved = self.child(child, side.reverse());
         *self.child_mut(parent, side) = moved;
         *self.child_mut(child, side.reverse()) = parent;
-        self.renew_furthest(parent);
-        self.renew_furthest(child);
+        self.update_furthest(parent);
+        self.update_furthest(child);
         child
     }
 
-    fn renew_furthest(&mut self, id: NodeId) {
+    fn update_furthest(&mut self, id: NodeId) {
         let node = self.node(id);
         let mut furthest = &node.end;
         for child in [node.left, node.right] {
@@ -255,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_a_list_finds(
+        fn stab_matches_a_linear_search(
             steps in prop::collection::vec(
                 (key(), prop::option::of(key()), any::<bool>(), any::<prop::sample::Index>()),
                 1..120,
@@ -291,9 +291,9 @@ mod tests {
         }
     }
 
-    /// Intervals in order are the worst case of a tree that does not balance.
+    /// Sorted insertion is the worst case for an unbalanced tree.
     #[test]
-    fn looks_at_few_nodes_in_a_large_tree() {
+    fn stab_visits_few_nodes_in_a_large_tree() {
         let mut tree = IntervalTree::new();
         for number in 0..20_000u32 {
             let start: Arc<[u8]> = format!("/registry/{number:05}/").into_bytes().into();
@@ -306,6 +306,6 @@ mod tests {
             watches += 1;
         });
         assert_eq!(watches, 1);
-        assert!(visited <= 100, "{visited} nodes looked at");
+        assert!(visited <= 100, "{visited} nodes visited");
     }
 }

@@ -1,4 +1,4 @@
-//! `etcdserverpb.WatchResponse` by hand: a small head per watch in front of events that are encoded once.
+//! A custom encoder for `etcdserverpb.WatchResponse`: a small head per watch, followed by events that are encoded once.
 //!
 //! Field numbers from etcd's `rpc.proto`: WatchResponse {header 1, watch_id 2, created 3, canceled 4, compact_revision
 //! 5, cancel_reason 6, fragment 7, events 11}; `mvccpb.Event` {type 1, kv 2, prev_kv 3}. Zero values are left out, as
@@ -17,7 +17,7 @@ const EVENT_PREVIOUS_TAG: u8 = 3 << 3 | 2;
 /// `Event.EventType.DELETE`; PUT is 0.
 const DELETE: u8 = 1;
 
-/// The fields of a response in front of its events.
+/// The fields of a response that precede its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Head<'a> {
     pub cluster_id: u64,
@@ -95,7 +95,7 @@ pub(super) fn put_previous_head(out: &mut BytesMut, length: usize) {
     put_varint(out, length as u64);
 }
 
-/// Appends an event as an element of `WatchResponse.events`. Returns where its `kv` lies.
+/// Appends an event as an element of `WatchResponse.events`. Returns the range of its `kv`.
 pub(super) fn put_event(out: &mut BytesMut, tombstone: bool, kv: &[u8], previous: Option<&[u8]>) -> Range<usize> {
     put_event_head(out, tombstone, kv.len(), previous.map(<[u8]>::len));
     let start = out.len();
@@ -107,7 +107,7 @@ pub(super) fn put_event(out: &mut BytesMut, tombstone: bool, kv: &[u8], previous
     start..start + kv.len()
 }
 
-/// One encoded `WatchResponse`, on its way to a stream. Its events lie in bytes that other messages share.
+/// One encoded `WatchResponse`. Its events are in a buffer that other messages share.
 pub struct Message<'a> {
     pub(super) head: &'a [u8],
     pub(super) batch: &'a Bytes,
@@ -132,8 +132,8 @@ impl Message<'_> {
         }
     }
 
-    /// The encoding as parts to be sent one behind the other. Large events are shared, not copied, unless that would
-    /// keep far more alive than is sent.
+    /// The encoding as consecutive parts. Large events are shared instead of copied, unless that would keep far more
+    /// memory alive than is sent.
     pub fn to_parts(&self) -> Vec<Bytes> {
         let length = self.events_length();
         if length < WATCH_SHARED_BYTES_MIN || length * WATCH_SHARED_FACTOR < self.batch.len() {
@@ -145,7 +145,7 @@ impl Message<'_> {
         let mut rest = self.events;
         while let Some(first) = rest.first() {
             let mut part = first.clone();
-            // Small neighbours become one part.
+            // Merge adjacent events into one part.
             let joined = rest.iter().skip(1).take_while(|event| {
                 let adjacent = event.start == part.end;
                 part.end = if adjacent { event.end } else { part.end };
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn is_what_prost_encodes() {
+    fn encoding_matches_prost() {
         let (put, put_bytes) = key_value(b"k", &[7; 300], 2);
         let (previous, previous_bytes) = key_value(b"k", b"old", 1);
         let mut batch = BytesMut::new();

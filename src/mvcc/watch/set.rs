@@ -6,12 +6,12 @@ use hashbrown::HashMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What a watch looks at.
+/// The keys that a watch covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Span {
     /// One key.
     Key(Arc<[u8]>),
-    /// The keys from a start up to an end, itself excluded.
+    /// A key range with an exclusive end.
     Range(Arc<[u8]>, End),
 }
 
@@ -33,7 +33,7 @@ impl Span {
     }
 }
 
-/// Watches by what they look at. Watches are named by numbers of the hub's.
+/// Watches indexed by span. A watch is identified by its index in the hub's slab.
 pub(super) struct WatchSet {
     keys: HashMap<Arc<[u8]>, BTreeSet<u32>>,
     ranges: IntervalTree,
@@ -79,10 +79,10 @@ impl WatchSet {
             }
             Span::Range(start, end) => self.ranges.remove(start, end, watch),
         };
-        assert!(removed, "watch {watch} is not where its key says");
+        assert!(removed, "watch {watch} is not indexed under its span");
     }
 
-    /// Calls `found` with every watch that looks at `key`. Returns the steps of the search, as a measure of its cost.
+    /// Calls `found` with every watch that covers `key`. Returns the number of search steps, as a measure of cost.
     pub fn find(&self, key: &[u8], mut found: impl FnMut(u32)) -> usize {
         if let Some(watches) = self.keys.get(key) {
             watches.iter().for_each(|watch| found(*watch));

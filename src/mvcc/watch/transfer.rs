@@ -9,16 +9,16 @@ use super::change::{Body, Change, Previous};
 use super::message::{Head, event_length, put_event};
 use super::set::Span;
 use super::watch::{Watch, WatchOptions};
-use super::{History, HistoryFailure, with_damage};
+use super::{History, HistoryFailure, with_corruption};
 use crate::limits::{WATCH_TRANSFER_BYTES_PER_WORK, WATCH_TRANSFER_PART_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{Near, PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, Scanned};
+use crate::pages::{LeafCursor, PageAddress, ReadFailure, RecordHead, RecordId, RecordScan, Scanned};
 use bytes::{Bytes, BytesMut};
 use std::ops::{ControlFlow, Range};
 
-/// See the module's description.
+/// The state of streaming one watch's events of an oversized revision.
 pub(super) struct Transfer {
     span: Span,
     options: WatchOptions,
@@ -36,7 +36,7 @@ pub(super) struct Transfer {
 
 enum Phase {
     Measuring(Measured),
-    /// Sends the events in front of the sub revision `end`, of which `unsent` bytes are left.
+    /// Sends the events before sub revision `end`, of which `unsent` bytes are left.
     Sending {
         end: u32,
         unsent: usize,
@@ -75,7 +75,7 @@ pub(super) struct Source<'a, H> {
     pub history: &'a mut H,
     pub bounds: Bounds,
     pub missing: &'a mut Vec<PageAddress>,
-    /// What is left of the call's work.
+    /// The remaining work budget of the call.
     pub work: &'a mut usize,
 }
 
@@ -127,7 +127,7 @@ impl Transfer {
         self.rest.is_empty()
     }
 
-    /// Does a bounded amount of work. The stream must have room for a part.
+    /// Does a bounded amount of work. The stream must be able to accept a part.
     pub fn step<H: History>(&mut self, source: &mut Source<'_, H>) -> Result<Step, Interrupted> {
         let step = match self.phase {
             Phase::Measuring(measured) => self.measure(measured, source),
@@ -184,7 +184,10 @@ impl Transfer {
             return Ok(Step::Measuring);
         }
         if slice.events.last().is_none_or(|last| last.sub + 1 != self.rest.end) {
-            return Err(HistoryFailure::Lost(Revision::new(self.main, self.rest.end - 1)));
+            return Err(HistoryFailure::MissingRecord(Revision::new(
+                self.main,
+                self.rest.end - 1,
+            )));
         }
         Ok(self.begin(so_far))
     }
@@ -238,7 +241,7 @@ impl Transfer {
         source.spend(part.len() / WATCH_TRANSFER_BYTES_PER_WORK);
         // Anything but the measured length would break the framing of the stream.
         let unsent = unsent.checked_sub(part.len()).filter(|left| *left == 0 || next < end);
-        let unsent = unsent.ok_or(HistoryFailure::Lost(Revision::new(self.main, self.rest.start)))?;
+        let unsent = unsent.ok_or(HistoryFailure::MissingRecord(Revision::new(self.main, self.rest.start)))?;
         (self.rest.start, self.phase) = match unsent {
             0 => (end, Phase::measuring(end)),
             _ => (next, Phase::Sending { end, unsent }),
@@ -271,7 +274,7 @@ impl Transfer {
             let mut scan = RecordScan::new(RecordId::new(self.main, subs.start));
             let visit = |record: crate::pages::RecordView<'_>| visit(Change::of_stored(&record));
             let scanned = scan.step(&view.pages, source.history.cache(), records_max, visit);
-            match scanned.map_err(|failure| with_damage(source.history, failure)) {
+            match scanned.map_err(|failure| with_corruption(source.history, failure)) {
                 Ok(scanned) => is_over |= scanned == Scanned::End,
                 Err(ReadFailure::Missing(needed)) if slice.end == subs.start => {
                     let pages = source.bounds.pages_of_scan(&scan, view, source.history, needed);
@@ -311,7 +314,7 @@ impl Transfer {
     fn locate(&self, event: &Event, slice: &Slice, history: &impl History) -> Option<Revision> {
         match event.previous? {
             Previous::At(revision) => Some(revision),
-            Previous::Searched => {
+            Previous::InIndex => {
                 let key = KeyValueView::decode(&slice.bytes[event.kv.clone()])?.key;
                 history.revision_at(key, self.main - 1)
             }
@@ -333,9 +336,9 @@ impl Transfer {
         }
         let id = RecordId::new(revision.main, revision.sub);
         let of = |head: RecordHead<'_>| KeyValueView::of_head(&head).encoded_length_with(head.value_length);
-        let length = Near::default().head(&source.view.pages, source.history.cache(), id, of);
-        let length = length.map_err(|failure| with_damage(source.history, failure))?;
-        length.ok_or(HistoryFailure::Lost(revision)).map(Some)
+        let length = LeafCursor::default().head(&source.view.pages, source.history.cache(), id, of);
+        let length = length.map_err(|failure| with_corruption(source.history, failure))?;
+        length.ok_or(HistoryFailure::MissingRecord(revision)).map(Some)
     }
 
     /// An event's `prev_kv`, encoded.
@@ -353,15 +356,15 @@ impl Transfer {
         }
         let id = RecordId::new(revision.main, revision.sub);
         let record = source.view.pages.record(source.history.cache(), id);
-        let record = record.map_err(|failure| with_damage(source.history, failure))?;
-        let record = record.ok_or(HistoryFailure::Lost(revision))?;
+        let record = record.map_err(|failure| with_corruption(source.history, failure))?;
+        let record = record.ok_or(HistoryFailure::MissingRecord(revision))?;
         let fields = KeyValueView::of_event(&record.view());
         let mut bytes = Vec::with_capacity(fields.encoded_length());
         fields.encode(&mut bytes);
         Ok(Some(bytes))
     }
 
-    /// Asks for the page that event number `at` needs, and for those that `read` lacks for the next events.
+    /// Requests the page that event `at` needs, and reads ahead those that `read` lacks for the following events.
     fn prefetch<H: History, T>(
         &self,
         slice: &Slice,

@@ -1,4 +1,4 @@
-//! What a hub keeps per watch and per stream.
+//! A hub's per-watch and per-stream state.
 
 use super::set::Span;
 use crate::proto::interval::RangeEnd;
@@ -12,15 +12,15 @@ pub type StreamId = u64;
 /// The options of a watch, as in `WatchCreateRequest`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// No events of puts.
+    /// Filters out put events.
     pub no_put: bool,
-    /// No events of deletions.
+    /// Filters out delete events.
     pub no_delete: bool,
     /// Events carry the record that they replaced.
     pub prev_kv: bool,
-    /// Large responses may be sent in pieces.
+    /// Large responses may be split into fragments.
     pub fragment: bool,
-    /// Tell the revision now and then when there is nothing else to tell.
+    /// Sends periodic progress notifications while there are no events.
     pub progress_notify: bool,
 }
 
@@ -38,18 +38,18 @@ pub struct CreateRequest<'a> {
     pub key: &'a [u8],
     /// As on the wire: empty for the single key, `"\0"` for every key from `key` on.
     pub range_end: &'a [u8],
-    /// The first revision wanted; 0 for what is to come.
+    /// The first revision wanted; 0 for future events only.
     pub start_revision: i64,
     /// 0 lets the hub choose.
     pub watch_id: i64,
-    /// The rest.
+    /// Filters and flags.
     pub options: WatchOptions,
-    /// The caller's reason to refuse the watch (permission, token), checked on the raw `range_end`.
+    /// The caller's reason to reject the watch (permission, token), checked on the raw `range_end`.
     pub refusal: Option<&'a str>,
 }
 
-/// The group of the watches that are in step with the store.
-pub(super) const IN_STEP: usize = 0;
+/// The index of the group of synced watches.
+pub(super) const SYNCED: usize = 0;
 
 pub(super) struct Watch {
     pub stream: StreamId,
@@ -60,21 +60,21 @@ pub(super) struct Watch {
     pub start: i64,
     /// Main revisions below it were sent, or are not wanted.
     pub next: i64,
-    /// Rises from watch to watch of the hub.
+    /// Increases with every watch that the hub creates.
     pub serial: u64,
-    pub place: Place,
-    /// Whether the next tick tells progress: nothing was sent since the last one.
+    pub state: WatchState,
+    /// Whether the next tick sends a progress notification: no event was sent since the last one.
     pub quiet: bool,
 }
 
-/// Where a watch gets its events from.
+/// A watch's delivery state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
-    /// From the cursor of a group.
+pub(super) enum WatchState {
+    /// It follows the cursor of this group.
     Group(usize),
-    /// From nowhere until its stream takes messages again; `next` is its cursor.
+    /// It waits for its stream to become writable; `next` is its cursor.
     Parked,
-    /// From nowhere: it was canceled, but the client has not said that it knows.
+    /// It gets no events. After a cancellation by the server it stays registered until the client cancels it too.
     Canceled,
 }
 
@@ -87,25 +87,25 @@ impl Watch {
 
 #[derive(Default)]
 pub(super) struct Stream {
-    /// Every watch by id, also those that were canceled for want of history.
+    /// All watches by id, including those that the server canceled.
     pub watches: BTreeMap<i64, u32>,
-    /// Where the search for a free id goes on.
+    /// Where the search for a free id resumes.
     pub next_id: i64,
-    /// Watches that are not in step.
-    pub lagging: BTreeSet<u32>,
-    /// Those of them that wait for the stream.
+    /// Unsynced watches.
+    pub unsynced: BTreeSet<u32>,
+    /// Unsynced watches that wait for the stream to become writable.
     pub parked: BTreeSet<u32>,
     /// Watches that want progress notifications.
     pub notified: BTreeSet<u32>,
-    /// Those of them whose notification is due and has not been sent.
-    pub owed: BTreeSet<u32>,
-    /// Progress requests not answered yet.
-    pub asked: u32,
-    /// The store's revision when the first of them was looked at: events up to it go before the answer.
+    /// Watches whose notification is due and not yet sent.
+    pub notifications_due: BTreeSet<u32>,
+    /// Pending progress requests.
+    pub pending_progress: u32,
+    /// The store revision when the first pending request was processed: events up to it precede the response.
     pub due: Option<i64>,
-    /// No answer may be below it: the newest event, notification or answer sent, and where its watches began.
-    pub told: i64,
-    /// Watches that begin at a revision to come, by that: while there are any, no request is answered.
+    /// The lower bound of progress responses: the newest event, notification or response sent, or watch start reached.
+    pub progress_floor: i64,
+    /// Watches with a future start revision, ordered by it. While there are any, progress requests get no response.
     pub future: BTreeSet<(i64, u32)>,
     /// Time between two ticks.
     pub interval: Duration,
@@ -116,7 +116,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// An id of etcd's choice.
+    /// Picks the next free watch id, as etcd does.
     pub fn choose_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -125,18 +125,18 @@ impl Stream {
         self.next_id - 1
     }
 
-    /// The watches in step have been sent everything up to `sent`. Returns whether all watches have begun.
+    /// Drops the future starts up to `sent`, the revision sent to the synced watches. Returns whether none is left.
     pub fn begin(&mut self, sent: i64) -> bool {
         while let Some((start, number)) = self.future.first().copied().filter(|(start, _)| *start <= sent) {
             self.future.remove(&(start, number));
-            self.told = self.told.max(start);
+            self.progress_floor = self.progress_floor.max(start);
         }
         self.future.is_empty()
     }
 
-    /// Whether it has asked for progress and `revision` is an answer.
-    pub fn is_asking_behind(&self, revision: i64) -> bool {
-        self.asked > 0 && revision >= self.told
+    /// Whether a progress request is pending and `revision` is a valid response.
+    pub fn can_report_progress(&self, revision: i64) -> bool {
+        self.pending_progress > 0 && revision >= self.progress_floor
     }
 
     /// The first tick after `now`.
@@ -152,7 +152,7 @@ impl Stream {
     }
 }
 
-/// The span of a request, or etcd's reason to refuse it.
+/// The span of a request, or etcd's reason to reject it.
 pub(super) fn span(key: &[u8], range_end: &[u8]) -> Result<Span, &'static str> {
     let key = if key.is_empty() { b"\0" } else { key };
     let end = RangeEnd::from_request(range_end);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_come_at_even_distances() {
+    fn ticks_are_evenly_spaced() {
         let stream = Stream {
             interval: Duration::from_secs(10),
             first_tick: Duration::from_secs(13),

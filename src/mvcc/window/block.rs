@@ -1,4 +1,4 @@
-//! One block of the event window: records in revision order, their heads apart from their bytes.
+//! One block of the event window: records in revision order, with their heads and their bytes in separate buffers.
 //!
 //! A head is 48 bytes; a record is found by binary search over the heads. Both parts are append-only, so a block is
 //! read while its last records are being written.
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(super) const HEAD_BYTES: usize = 48;
 const TOMBSTONE: u8 = 1;
 
-/// What is known of a record beside its bytes.
+/// A record's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Head {
     revision: Revision,
@@ -25,7 +25,7 @@ struct Head {
     /// Where the encoded event `KeyValue` starts in the block's bytes, and its length.
     start: u32,
     length: u32,
-    /// Length of the leading part that is the stored form: all of it, or of a tombstone the key field.
+    /// Length of the prefix that is the stored form: the whole event, or only the key field of a tombstone.
     stored_length: u32,
     /// Length of the key.
     key_length: u32,
@@ -72,7 +72,7 @@ fn revision_of(heads: &[u8], at: usize) -> Revision {
     Revision::new(main, sub)
 }
 
-/// Between which numbers the first record at or after `revision` is, when that at `from` is before it.
+/// Exponential search: the index range of the first record at or after `revision`. The record at `from` precedes it.
 fn widen(heads: &[u8], from: usize, count: usize, revision: Revision) -> (usize, usize) {
     let (mut low, mut step) = (from + 1, 1);
     while low + step < count && revision_of(heads, low + step) < revision {
@@ -96,7 +96,7 @@ impl Block {
         self.heads.filled().len() / HEAD_BYTES
     }
 
-    /// The record number `at`.
+    /// The record at index `at`.
     pub fn record(&self, at: usize) -> RecordRef<'_> {
         let heads = self.heads.filled();
         let head = Head::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
@@ -112,10 +112,10 @@ impl Block {
         }
     }
 
-    /// Number of the first record at or after `revision`; `count` when there is none.
+    /// Index of the first record at or after `revision`; `count` if there is none.
     ///
-    /// A main revision has at least one record, and mostly no more: the search starts where the record is if none
-    /// before it had more, and widens from there.
+    /// A main revision has at least one record and usually exactly one, so the search starts at the index that this
+    /// implies and widens from there.
     pub fn position(&self, revision: Revision) -> usize {
         let heads = self.heads.filled();
         let count = heads.len() / HEAD_BYTES;
@@ -151,7 +151,7 @@ impl Block {
         Some(&self.bytes.filled()[start as usize..][..length as usize])
     }
 
-    /// Where [`Block::position`] looks first.
+    /// The head that [`Block::position`] probes first, for prefetching.
     pub fn probable(&self, revision: Revision) -> Option<&[u8]> {
         let heads = self.heads.filled();
         let distance = revision.main.saturating_sub(self.first.main);

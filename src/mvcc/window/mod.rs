@@ -1,13 +1,13 @@
 //! The event window: the newest part of the history, in memory, in revision order, already encoded.
 //!
-//! A chain of append-only blocks with one writer and any number of readers. A [`WindowView`] shows the records up to
-//! one revision and keeps their blocks alive; taking one costs a reference count, reading through one takes no lock. It
-//! serves watches (a scan from a cursor), reads and `prev_kv` (a lookup by revision), and the next checkpoint (a scan
-//! of what the page store does not hold yet). Whole blocks leave at the old end, and only those whose records the page
-//! store holds (rule 12).
+//! A chain of append-only blocks with one writer and any number of readers. A [`WindowView`] exposes the records up to
+//! one revision and keeps their blocks alive; creating one increments a reference count, and reading takes no lock. The
+//! window serves watches (a scan from a cursor), reads and `prev_kv` (a lookup by revision), and the next checkpoint (a
+//! scan of the records not yet in the page store). Whole blocks are dropped from the old end, and only once the page
+//! store has their records (rule 12).
 //!
-//! Size: 48 bytes and the encoded `KeyValue` per record. Lookup: O(log blocks), and in a block
-//! O(log of how many records there have more than one in their revision); mostly either is one step.
+//! Each record takes 48 bytes plus its encoded `KeyValue`. A lookup is O(log blocks), plus O(log n) within the block,
+//! where n counts its records that share a main revision. Both usually take one step.
 
 mod block;
 
@@ -23,33 +23,33 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Cache lines of a record that are asked for ahead; the processor goes on with those behind by itself.
-const WARM_LINES: usize = 6;
-/// Blocks looked at around where one is expected, before it is searched for.
+/// Cache lines of a record to prefetch; the hardware prefetcher fetches the rest.
+const PREFETCH_LINES: usize = 6;
+/// Blocks probed around the interpolated position before falling back to binary search.
 const BLOCK_STEPS: usize = 3;
 
 /// One change, borrowed from the window.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordRef<'a> {
-    /// When it happened.
+    /// The revision of the change.
     pub revision: Revision,
     /// The record of the same key that it replaced; none for a creation.
     pub previous: Option<Revision>,
     /// Whether it is a deletion.
     pub tombstone: bool,
-    /// The encoded `KeyValue` as events and answers carry it; of a tombstone key and mod revision.
+    /// The encoded `KeyValue` as sent in events and responses. A tombstone has only the key and mod revision.
     event: &'a [u8],
     stored_length: usize,
     key_length: usize,
 }
 
 impl<'a> RecordRef<'a> {
-    /// The encoded `KeyValue` of an event or an answer.
+    /// The encoded `KeyValue` for an event or a response.
     pub fn event(&self) -> &'a [u8] {
         self.event
     }
 
-    /// The encoded `KeyValue` as the `key` bucket stores it: of a tombstone the key alone.
+    /// The encoded `KeyValue` as the `key` bucket stores it: only the key for a tombstone.
     pub fn stored(&self) -> &'a [u8] {
         &self.event[..self.stored_length]
     }
@@ -74,11 +74,11 @@ impl<'a> RecordRef<'a> {
 /// The window up to one revision.
 #[derive(Clone)]
 pub struct WindowView {
-    /// With the revision of each one's first record, so that the search for a block touches nothing else.
+    /// Each block with its first revision, so that the block search does not dereference any block.
     blocks: Arc<Vec<(Revision, Arc<Block>)>>,
-    /// The newest record shown; `ZERO` when there is none.
+    /// The newest visible record; `ZERO` if there is none.
     last: Revision,
-    /// The oldest main revision of which every record is here.
+    /// The oldest main revision whose records are all in the window.
     first_main: i64,
 }
 
@@ -99,7 +99,7 @@ impl WindowView {
         }
     }
 
-    /// The newest record shown.
+    /// The newest visible record.
     pub fn last(&self) -> Revision {
         self.last
     }
@@ -113,7 +113,7 @@ impl WindowView {
         (record.revision == revision).then_some(record)
     }
 
-    /// What [`RecordRef::event`] of the record at exactly this revision is, by a shorter way.
+    /// A faster equivalent of [`WindowView::get`] followed by [`RecordRef::event`].
     pub fn event(&self, revision: Revision) -> Option<&[u8]> {
         if revision.main < self.first_main || revision > self.last {
             return None;
@@ -122,18 +122,18 @@ impl WindowView {
         block.event(revision)
     }
 
-    /// Asks the memory for the records at these revisions, all together.
-    pub fn warm(&self, revisions: &[Revision]) {
-        let here = || revisions.iter().filter(|revision| revision.main >= self.first_main);
-        let heads = here().filter_map(|revision| self.blocks.get(self.block_of(*revision))?.1.probable(*revision));
+    /// Prefetches the records at these revisions into the CPU cache.
+    pub fn prefetch(&self, revisions: &[Revision]) {
+        let in_window = || revisions.iter().filter(|revision| revision.main >= self.first_main);
+        let heads = in_window().filter_map(|revision| self.blocks.get(self.block_of(*revision))?.1.probable(*revision));
         prefetch_all(heads.map(<[u8]>::as_ptr), 2);
-        let events = here().filter_map(|revision| self.event(*revision));
-        prefetch_all(events.map(<[u8]>::as_ptr), WARM_LINES);
+        let events = in_window().filter_map(|revision| self.event(*revision));
+        prefetch_all(events.map(<[u8]>::as_ptr), PREFETCH_LINES);
     }
 
-    /// The record at exactly this revision as the `key` bucket stores it, to be kept without a copy. It keeps the
+    /// The record at exactly this revision as the `key` bucket stores it. The result is zero-copy and keeps the
     /// record's block alive.
-    pub fn kept(&self, revision: Revision) -> Option<Bytes> {
+    pub fn stored_bytes(&self, revision: Revision) -> Option<Bytes> {
         let record = self.get(revision)?;
         Some(
             self.blocks[self.block_of(revision)]
@@ -143,8 +143,7 @@ impl WindowView {
         )
     }
 
-    /// What `make` makes of each record from `from` on. It also gets the bytes that the record lies in, to keep parts
-    /// of it without a copy.
+    /// Maps each record from `from` on. `make` also gets the bytes of the record's block, for zero-copy slices.
     pub fn map_from<T>(self, from: Revision, make: impl Fn(RecordRef<'_>, &Bytes) -> T) -> impl Iterator<Item = T> {
         let Scan {
             mut block,
@@ -181,9 +180,9 @@ impl WindowView {
         }
     }
 
-    /// The place of the last block that begins at or before `revision`; 0 when there is none.
+    /// The index of the last block that begins at or before `revision`; 0 if there is none.
     ///
-    /// Blocks hold about as many revisions each, so it is mostly where it would be if they held the same number.
+    /// Blocks hold similar numbers of revisions, so interpolation usually finds it.
     fn block_of(&self, revision: Revision) -> usize {
         let [(oldest, _), .., (newest, _)] = &self.blocks[..] else {
             return 0;
@@ -233,7 +232,7 @@ impl<'a> Iterator for Scan<'a> {
             let (_, block) = self.view.blocks.get(self.block)?;
             if self.position < block.count() {
                 let record = block.record(self.position);
-                // A block goes on being filled after the view was taken.
+                // The writer may have appended to the block since the view was taken.
                 if record.revision > self.view.last {
                     return None;
                 }
@@ -253,9 +252,9 @@ pub struct WindowWriter {
     last: Revision,
     first_main: i64,
     bytes: usize,
-    /// Of all records ever appended.
+    /// Bytes of all records ever appended.
     appended_bytes: u64,
-    /// Of those with a value that a checkpoint would compress.
+    /// The part of those from records whose value a checkpoint would compress.
     large_bytes: u64,
     /// Memory of dropped blocks, oldest first. Reusing it saves a page fault for every 4 KiB that is appended.
     spare: VecDeque<Arc<AppendBlock>>,
@@ -264,7 +263,7 @@ pub struct WindowWriter {
 }
 
 impl WindowWriter {
-    /// An empty window behind the main revision `revision`.
+    /// An empty window that starts after main revision `revision`.
     pub fn new(revision: i64) -> WindowWriter {
         WindowWriter {
             blocks: Arc::new(Vec::new()),
@@ -279,7 +278,7 @@ impl WindowWriter {
         }
     }
 
-    /// Appends a change. `fields` is the event form: of a deletion only key and mod revision are set. Revisions rise.
+    /// Appends a change; revisions must increase. `fields` is the event form: a deletion has only key and mod revision.
     pub fn append(
         &mut self,
         revision: Revision,
@@ -344,8 +343,8 @@ impl WindowWriter {
         self.bytes
     }
 
-    /// Bytes of all records that were ever appended, those that have left included: what it grows by is what an entry
-    /// has made, however short the entry is.
+    /// Bytes of all records ever appended, including trimmed ones. Its growth measures how much an entry wrote, however
+    /// small the entry itself is.
     pub fn appended_bytes(&self) -> u64 {
         self.appended_bytes
     }

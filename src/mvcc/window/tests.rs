@@ -1,4 +1,4 @@
-//! The window against a sorted map, beside a writer, and by example.
+//! Tests of the window: examples, a sorted map as a model, and concurrent readers.
 
 use super::*;
 use proptest::prelude::*;
@@ -44,7 +44,7 @@ fn finds_records_across_blocks() {
 }
 
 #[test]
-fn a_view_shows_nothing_newer() {
+fn view_hides_later_appends() {
     let mut window = filled(2);
     let view = window.view();
     window.append(Revision::new(4, 0), None, false, &fields(b"k", b"v", 4));
@@ -70,7 +70,7 @@ fn a_tombstone_is_stored_as_its_key() {
 }
 
 #[test]
-fn trims_whole_blocks_that_the_pages_hold() {
+fn trim_drops_only_checkpointed_blocks() {
     let mut window = filled(200);
     let before = window.view();
     let bytes = window.bytes();
@@ -141,7 +141,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn holds_against_a_sorted_map(steps in prop::collection::vec(step(), 1..40)) {
+    fn matches_a_sorted_map(steps in prop::collection::vec(step(), 1..40)) {
         let mut writer = WindowWriter::new(1);
         let mut model = Model::new();
         let mut views = Vec::new();
@@ -171,9 +171,9 @@ proptest! {
     }
 }
 
-/// Readers look into every view they are given while the writer appends and trims.
+/// Readers verify every view while the writer appends and trims.
 #[test]
-fn stress_views_beside_the_writer() {
+fn stress_views_with_a_concurrent_writer() {
     let (sender, receiver) = std::sync::mpsc::channel::<WindowView>();
     std::thread::scope(|scope| {
         scope.spawn(move || {

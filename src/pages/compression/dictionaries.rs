@@ -8,7 +8,7 @@ use std::sync::Arc;
 pub const NO_DICTIONARY: u32 = 0;
 /// Consecutive ids that share a chunk.
 const CHUNK_IDS: u32 = 256;
-/// Memory of a dictionary beside its name and content.
+/// Memory of a dictionary in addition to its name and content.
 const OVERHEAD_BYTES: usize = 256;
 
 /// Sample values that later values with the same key prefix are compressed against.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct EncodedValue {
     /// CRC-32C of the original value.
     pub checksum: u32,
-    /// The LZ4 block and the id of its dictionary. `None` if the value is stored as it is.
+    /// The LZ4 block and the id of its dictionary. `None` if the value is stored uncompressed.
     pub compressed: Option<(Bytes, u32)>,
 }
 
@@ -71,7 +71,7 @@ impl Registry {
     }
 }
 
-/// See the module's description.
+/// Compresses values and trains the dictionaries.
 pub struct Encoder {
     compressor: Compressor,
     registry: Registry,

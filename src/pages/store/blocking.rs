@@ -6,7 +6,7 @@ use crate::pages::store::checkpoint::{Commit, Cut, Progress};
 use crate::pages::store::{Activity, PageStore};
 
 impl PageStore {
-    /// Finishes what follows a checkpoint, so that the next can begin.
+    /// Finishes the space management that follows a checkpoint, so that the next one can begin.
     pub fn settle(&mut self, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
         assert!(
             !matches!(self.activity, Activity::Checkpoint(_)),
@@ -25,16 +25,16 @@ impl PageStore {
     /// Runs a whole checkpoint with a disk on which nothing else is in flight.
     pub fn run(&mut self, disk: &mut dyn Disk, cut: Cut) -> Result<Result<Commit, Aborted>, StoreFailure> {
         if let Err(error) = self.begin(cut) {
-            panic!("a cut that the caller checked: {error}");
+            panic!("invalid cut: {error}");
         }
-        let mut answer = None;
+        let mut outcome = None;
         let mut completions = Vec::new();
         loop {
             match self.step(disk)? {
-                Progress::Idle => return Ok(answer.expect("a checkpoint ends before the store is idle")),
+                Progress::Idle => return Ok(outcome.expect("a checkpoint ends before the store is idle")),
                 Progress::Busy => {}
-                Progress::Committed(commit) => answer = Some(Ok(commit)),
-                Progress::Aborted(reason) => answer = Some(Err(reason)),
+                Progress::Committed(commit) => outcome = Some(Ok(commit)),
+                Progress::Aborted(reason) => outcome = Some(Err(reason)),
                 Progress::Waiting => {
                     disk.wait(&mut completions);
                     for completion in completions.drain(..) {

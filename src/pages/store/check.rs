@@ -1,4 +1,4 @@
-//! A walk over everything the newest commit holds: every page is sound, reachable once, and not free; no page is lost.
+//! An integrity check of the newest commit: every page is valid, referenced once and not free, and no page is leaked.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, Operation};
@@ -12,7 +12,7 @@ use crate::pages::runs::RunSet;
 use crate::pages::store::{PageStore, read_outcome};
 use std::collections::BTreeMap;
 
-/// What a walk found.
+/// The counts of an integrity check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Check {
     /// Nodes of all trees.
@@ -27,7 +27,7 @@ pub struct Check {
     pub dictionaries: u64,
     /// Entries of the owner's small trees.
     pub entries: u64,
-    /// Pages that belong to nothing: neither in use nor free.
+    /// Leaked pages: neither in use nor free.
     pub lost_pages: u64,
 }
 
@@ -42,7 +42,7 @@ struct Walk<'a> {
 }
 
 impl PageStore {
-    /// Reads and checks everything. Between checkpoints, with nothing else in flight on the disk.
+    /// Reads and verifies everything. Call it between checkpoints, with nothing else in flight on the disk.
     pub fn check(&self, disk: &mut dyn Disk) -> Result<Check, StoreFailure> {
         assert!(self.is_idle(), "a check runs between checkpoints");
         let mut walk = Walk {
@@ -78,7 +78,7 @@ impl PageStore {
                     generation: 0,
                     checksum: 0,
                 };
-                return Err(walk.failure(extent.address().corrupt("in use and free at once")));
+                return Err(walk.failure(extent.address().corrupt("it is both in use and free")));
             }
             walk.seen.insert(start, length);
         }
@@ -98,10 +98,10 @@ impl Walk<'_> {
 
     fn mark(&mut self, address: &PageAddress) -> Result<(), StoreFailure> {
         if address.number.saturating_add(address.pages) > self.store.space.file_pages {
-            return Err(self.failure(address.corrupt("behind the end of the file")));
+            return Err(self.failure(address.corrupt("it is beyond the end of the file")));
         }
         if !self.seen.disjoint(address.number, address.pages) {
-            return Err(self.failure(address.corrupt("two parents lead to it")));
+            return Err(self.failure(address.corrupt("it is referenced twice")));
         }
         self.seen.insert(address.number, address.pages);
         Ok(())
@@ -138,9 +138,9 @@ impl Walk<'_> {
     }
 
     /// Decodes a record and compares its value with its checksum.
-    fn record(&mut self, entry: &LeafEntry<'_>, outside: &[u8], leaf: &PageAddress) -> Result<(), Corrupt> {
+    fn record(&mut self, entry: &LeafEntry<'_>, overflow: &[u8], leaf: &PageAddress) -> Result<(), Corrupt> {
         let parsed = parse(entry).ok_or_else(|| not_a_record(leaf))?;
-        let record = parsed.decode(outside, &self.store.root.inner.dictionaries, leaf, &mut self.value)?;
+        let record = parsed.decode(overflow, &self.store.root.inner.dictionaries, leaf, &mut self.value)?;
         let is_wrong = |checksum| checksum != crc32c::crc32c(record.value) && !cfg!(fuzzing);
         if parsed.head.value_checksum.is_some_and(is_wrong) {
             return Err(leaf.corrupt(format!("the value of revision {} has a wrong checksum", record.id.main)));
@@ -153,7 +153,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Checks a subtree whose keys lie from `low` up to before `upper`; the highest page it leads to.
+    /// Checks a subtree whose keys are in `low..upper`. Returns its highest page.
     fn subtree(
         &mut self,
         tree: u8,
@@ -170,17 +170,17 @@ impl Walk<'_> {
         for index in 0..page.count() {
             let key = if level == 0 {
                 let entry = page.leaf_entry(index);
-                if let Some(outside) = entry.outside {
-                    if extent.as_ref().is_none_or(|(last, _)| *last != outside.extent) {
-                        extent = Some((outside.extent, self.read(&outside.extent.address())?));
+                if let Some(overflow) = entry.overflow {
+                    if extent.as_ref().is_none_or(|(last, _)| *last != overflow.extent) {
+                        extent = Some((overflow.extent, self.read(&overflow.extent.address())?));
                         self.report.extents += 1;
                     }
-                    highest = highest.max(outside.extent.last());
+                    highest = highest.max(overflow.extent.last());
                 }
                 if tree == TreeId::Records as u8 {
-                    let outside = entry.outside.zip(extent.as_ref());
-                    let outside = outside.map_or(&[][..], |(outside, (_, block))| block.outside(&outside));
-                    self.record(&entry, outside, &address)
+                    let overflow = entry.overflow.zip(extent.as_ref());
+                    let overflow = overflow.map_or(&[][..], |(overflow, (_, block))| block.overflow(&overflow));
+                    self.record(&entry, overflow, &address)
                         .map_err(|corrupt| self.failure(corrupt))?;
                 } else if tree != TreeId::Dictionaries as u8 {
                     self.report.entries += 1;
@@ -202,12 +202,12 @@ impl Walk<'_> {
                 key
             };
             if key < low || upper.is_some_and(|upper| key >= upper) {
-                return Err(self.failure(address.corrupt("a key lies outside of its parent's bounds")));
+                return Err(self.failure(address.corrupt("a key is out of its parent's bounds")));
             }
         }
         if highest != node.highest {
             let reason = format!(
-                "its parent says it leads to page {} at most, it leads to {highest}",
+                "its parent records {} as the highest page of its subtree, but that is {highest}",
                 node.highest
             );
             return Err(self.failure(address.corrupt(reason)));

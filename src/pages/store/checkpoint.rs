@@ -1,8 +1,8 @@
 //! A checkpoint: a cut of the state machine becomes the file's newest commit.
 //!
-//! Data, barrier, meta, barrier. Until the meta page is written nothing of the newest commit is touched, so a
-//! checkpoint that runs out of room is given up and the store is as before. From the meta write on there is no way
-//! back: a failure ends the store.
+//! The order is data, barrier, meta page, barrier. Nothing of the newest commit is modified before the meta page is
+//! written, so a checkpoint that runs out of space aborts and leaves the store unchanged. From the meta write on there
+//! is no rollback: a failure is fatal.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Completion, Disk, DiskError, Operation, Outcome};
@@ -33,21 +33,21 @@ pub struct Cut {
     pub compressed: Option<CompressedValues>,
     /// Stored records to rewrite in format 2.
     pub migration: Migration,
-    /// Records to be removed, ascending; one that is not there is passed over. They must stem from compactions at or
-    /// below the cut's index. What is too much for one checkpoint comes back in the commit.
+    /// Records to delete, ascending; absent ones are ignored. They must come from compactions at or below the cut's
+    /// index. Deletes that exceed one checkpoint's budget are returned in the commit.
     pub deletes: Vec<RecordId>,
-    /// Whether all deletes must be made, however many pages that writes.
+    /// Whether all deletes must be applied, however many pages that writes.
     pub deletes_all: bool,
     /// Changes of the small trees.
     pub trees: BTreeMap<TreeId, TreeUpdates>,
     /// The state as of the cut.
     pub fields: StateFields,
-    /// Whether it may use the room that is kept for when the disk is full. What a commit frees can be used two commits
-    /// later, so after a compaction on a full disk one or two urgent cuts, even empty ones, let normal ones in again.
+    /// Whether the checkpoint may use the full-disk reserve. Freed pages become usable two commits later, so after a
+    /// compaction on a full disk it takes one or two urgent cuts, even empty ones, before normal ones succeed again.
     pub urgent: bool,
-    /// Whether pages are moved towards the file's start even where little is free there.
-    pub shortens: bool,
-    /// Now, in milliseconds of any monotonic clock: dates pins.
+    /// Whether to relocate pages towards the start of the file even if little is free there.
+    pub shrink: bool,
+    /// The current time in milliseconds of any monotonic clock, used for the age of pins.
     pub now_ms: u64,
 }
 
@@ -63,7 +63,7 @@ impl Cut {
             trees: BTreeMap::new(),
             fields,
             urgent: false,
-            shortens: false,
+            shrink: false,
             now_ms,
         }
     }
@@ -97,30 +97,30 @@ impl Cut {
 pub struct Commit {
     /// The new state of the file.
     pub root: Root,
-    /// Deletes that were not made; they belong into the next cut.
+    /// Deletes that were not applied; they belong in the next cut.
     pub remaining_deletes: Vec<RecordId>,
     /// Bytes written.
     pub written_bytes: u64,
 }
 
-/// How far the store is.
+/// The result of [`PageStore::step`].
 #[derive(Debug)]
 pub enum Progress {
     /// There is nothing to do.
     Idle,
-    /// More work can be done at once.
+    /// More work can be done immediately.
     Busy,
     /// Nothing can be done before an operation completes.
     Waiting,
-    /// The checkpoint is durable. Some steps that give space back follow.
+    /// The checkpoint is durable. A few steps of space management follow.
     Committed(Commit),
-    /// The checkpoint was given up; the store is as before it began.
+    /// The checkpoint was aborted; the store is unchanged.
     Aborted(Aborted),
 }
 
-/// Where a checkpoint is.
+/// The phases of a checkpoint, in order.
 enum Phase {
-    /// Pages that nothing holds any more become available.
+    /// Freed pages that are no longer referenced become available.
     Reclaim {
         live: Vec<u64>,
         cursor: Cursor,
@@ -151,7 +151,7 @@ pub(in crate::pages) struct Checkpoint {
     updates: BTreeMap<TreeId, TreeUpdates>,
     fields: StateFields,
     now_ms: u64,
-    /// Pages wanted and not yet asked for.
+    /// Pages to read that are not yet submitted.
     wanted: Vec<PageAddress>,
     reads: usize,
     /// The wanted page that the rewriter is blocked on, and its bytes once they are read. It enters the cache last, so
@@ -160,7 +160,7 @@ pub(in crate::pages) struct Checkpoint {
     needed_bytes: Option<(AlignedBuffer, usize)>,
     remaining_deletes: Vec<RecordId>,
     aborted: Option<Aborted>,
-    /// Pages for which the disk had no room.
+    /// Pages whose write failed with ENOSPC.
     unbacked: Vec<(u32, u32)>,
     /// Whether the write submitted last allocates blocks.
     is_allocating: bool,
@@ -233,7 +233,7 @@ impl Checkpoint {
     }
 }
 
-/// The rewriting of the tree after this one.
+/// The rewriter for the tree after `done`.
 fn next_tree(
     done: &Rewriter,
     updates: &mut BTreeMap<TreeId, TreeUpdates>,
@@ -258,7 +258,7 @@ impl PageStore {
         matches!(self.activity, Activity::Idle)
     }
 
-    /// Whether a checkpoint is but for its meta page, the one write that makes all of it count.
+    /// Whether a checkpoint is writing its meta page, which is the commit point.
     pub fn is_committing(&self) -> bool {
         matches!(&self.activity, Activity::Checkpoint(checkpoint) if matches!(checkpoint.phase, Phase::Meta { .. }))
     }
@@ -272,7 +272,7 @@ impl PageStore {
         let below = if cut.urgent && (self.has_aborted || !cut.deletes.is_empty()) {
             None
         } else {
-            self.relocation_start(cut.shortens)
+            self.relocation_start(cut.shrink)
         };
         let delete_pages = match (cut.deletes_all, cut.urgent) {
             (true, _) => u32::MAX,
@@ -311,23 +311,23 @@ impl PageStore {
         Ok(())
     }
 
-    /// From which page on pages are to be moved down, when much of what lies below the highest page in use is free. The
-    /// reserve counts there like any other free page: it belongs behind what is in use. `shortens`: or when some is.
-    fn relocation_start(&self, shortens: bool) -> Option<u32> {
+    /// The page from which to relocate, if many pages below the highest used page are free (with `shrink`, if at
+    /// least 1% are). The reserve counts as free here, because it belongs after the used pages.
+    fn relocation_start(&self, shrink: bool) -> Option<u32> {
         if self.space_return_off {
             return None;
         }
         let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
         let highest = roots.map(|root| root.highest).max()?;
         let holes = self.space.available.count_in(0..highest);
-        let percent = if shortens { 1 } else { RELOCATE_FREE_PERCENT };
+        let percent = if shrink { 1 } else { RELOCATE_FREE_PERCENT };
         if u64::from(holes) * 100 < u64::from(highest) * u64::from(percent) {
             return None;
         }
-        // What is moved takes room beyond the reserve until its old pages are free.
+        // Relocated pages need space beyond the reserve until their old pages are free.
         let spare = self.space.usable_pages().saturating_sub(self.space.reserve);
         let (lowest_hole, _) = self.space.available.iter().next()?;
-        // In a short file that is all there is behind the lowest hole.
+        // In a short file this covers everything after the lowest hole.
         let start = (highest + 1)
             .saturating_sub(RELOCATE_PAGES.min(spare / 2))
             .max(lowest_hole + 1);
@@ -339,7 +339,7 @@ impl PageStore {
         self.options.tokens.contains(&token)
     }
 
-    /// Does a bounded amount of work and submits what it leads to.
+    /// Does a bounded amount of work and submits the resulting disk operations.
     pub fn step(&mut self, disk: &mut dyn Disk) -> Result<Progress, StoreFailure> {
         if self.dead {
             return Err(StoreFailure::Dead);
@@ -420,7 +420,7 @@ impl PageStore {
         }
     }
 
-    /// Submits queued writes and wanted reads as far as there are tokens.
+    /// Submits queued writes and reads while tokens are available.
     fn submit_waiting(&mut self, disk: &mut dyn Disk) {
         while self.in_flight < self.slots.len() {
             let Activity::Checkpoint(checkpoint) = &mut self.activity else {
@@ -476,7 +476,7 @@ impl PageStore {
             file_pages: checkpoint.out.space.file_pages,
             free_list: Some(free_list),
         };
-        assert!(meta.generation > self.root.generation(), "commits are numbered upwards");
+        assert!(meta.generation > self.root.generation(), "commit numbers must increase");
         let mut buffer = AlignedBuffer::zeroed(PAGE_BYTES);
         meta.encode(&mut buffer);
         let offset = (1 - self.meta_slot) as u64 * PAGE_BYTES as u64;
@@ -499,7 +499,7 @@ impl PageStore {
         disk.submit(self.options.tokens.start + slot as u64, operation);
     }
 
-    /// Takes the end of one of the store's operations.
+    /// Handles the completion of one of the store's operations.
     pub fn completed(&mut self, completion: Completion) -> Result<(), StoreFailure> {
         assert!(self.owns(completion.token), "not a token of the store");
         let slot = (completion.token - self.options.tokens.start) as usize;
@@ -538,7 +538,7 @@ impl PageStore {
                     }
                     return Ok(());
                 }
-                Ok(other) => unreachable!("a write answered {other:?}"),
+                Ok(other) => unreachable!("a write completed with {other:?}"),
                 Err(error) => ("writing a meta page", error),
             },
             (what, _) => unreachable!("{what:?} without a checkpoint"),
@@ -550,7 +550,7 @@ impl PageStore {
         })
     }
 
-    /// Waits for what is in flight, then gives everything back.
+    /// Waits for operations in flight, then rolls the checkpoint back.
     fn step_abort(&mut self) -> Progress {
         if self.in_flight > 0 {
             return Progress::Waiting;
@@ -570,16 +570,16 @@ impl PageStore {
         resident.remove_generation(generation);
         let grown = space.undo(journal);
         for (start, length) in checkpoint.unbacked {
-            space.note_unbacked(start, length);
+            space.mark_unbacked(start, length);
         }
         self.space = space;
         self.has_aborted = true;
-        self.note_sizes();
+        self.update_sizes();
         self.begin_space_return(grown);
         Progress::Aborted(checkpoint.aborted.expect("called when aborted"))
     }
 
-    /// The meta is durable: the new state is the store's.
+    /// Installs the new state once its meta page is durable.
     fn commit(&mut self, free_list: (ExtentRef, u32)) -> Progress {
         let Activity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, Activity::Idle) else {
             unreachable!("called in this activity");
@@ -618,7 +618,7 @@ impl PageStore {
         self.meta_slot = 1 - self.meta_slot;
         self.free_list = Some(free_list);
         self.publish(now_ms);
-        self.note_sizes();
+        self.update_sizes();
         self.begin_space_return(false);
         let written_bytes = (u64::from(out.pages_written) + 1) * PAGE_BYTES as u64;
         Progress::Committed(Commit {

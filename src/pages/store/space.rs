@@ -1,8 +1,8 @@
-//! Giving space back while serving: the file's free tail is cut off, the blocks of long free runs are returned to the
-//! file system, and room is allocated ahead so that the reserve really is there.
+//! Online space management: truncates the file's free tail, punches holes in long free runs, and preallocates space so
+//! that the reserve has disk blocks.
 //!
-//! Runs after a commit, a few operations at a time, on pages that neither meta and no reader holds. An operation that
-//! fails is only a warning: nothing depends on it.
+//! Runs after a commit, a few operations at a time, on pages that no meta page or reader references. A failure is only
+//! a warning, because correctness does not depend on it.
 
 use crate::io::disk::{Disk, DiskError, Operation, Outcome};
 use crate::limits::pages::{
@@ -13,10 +13,10 @@ use crate::pages::store::checkpoint::Progress;
 use crate::pages::store::{Activity, InFlight, PageStore};
 use std::collections::VecDeque;
 
-/// One operation that gives space back or takes it ahead.
+/// One operation that releases or preallocates space.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The file gets this many pages.
+    /// Truncates the file to this many pages.
     Truncate {
         pages: u32,
     },
@@ -24,18 +24,18 @@ enum Step {
         start: u32,
         length: u32,
     },
-    /// Free pages get blocks.
-    Back {
+    /// Allocates disk blocks for free pages.
+    Preallocate {
         start: u32,
         length: u32,
     },
-    /// As `Back`, on a full disk, where it succeeds only for pages that have blocks already. Which pages have is not
-    /// stored, so this is how the reserve is found again after a restart.
+    /// Like `Preallocate`, but on a full disk, where it succeeds only for pages that already have blocks. The file does
+    /// not record which pages do, so this rediscovers the reserve after a restart.
     Probe {
         start: u32,
         length: u32,
     },
-    /// The file grows by free pages.
+    /// Extends the file by free pages.
     Allocate {
         pages: u32,
     },
@@ -43,14 +43,14 @@ enum Step {
 
 /// The operations that follow a checkpoint.
 pub(in crate::pages) struct SpaceReturn {
-    /// What is yet to be made available: live roots and a cursor. The rest is planned afterwards.
+    /// The live roots and cursor of the reclaim pass. The steps are planned once it is finished.
     reclaim: Option<(Vec<u64>, Cursor)>,
     steps: VecDeque<Step>,
     running: Option<Step>,
 }
 
 impl PageStore {
-    /// Plans what follows a checkpoint; `grown` says that one was given up after the file had grown.
+    /// Starts the work that follows a checkpoint. `grown` is true if the checkpoint aborted after growing the file.
     pub(in crate::pages) fn begin_space_return(&mut self, grown: bool) {
         let mut steps = VecDeque::new();
         if grown {
@@ -74,7 +74,7 @@ impl PageStore {
         });
     }
 
-    /// Pages with blocks that the reserve and the headroom lack.
+    /// Backed pages still needed for the reserve and the headroom.
     fn missing_pages(&self) -> u32 {
         (self.space.reserve + HEADROOM_PAGES).saturating_sub(self.space.backed_pages())
     }
@@ -110,17 +110,17 @@ impl PageStore {
         for (start, length) in space.unbacked.iter().take(PUNCH_OPERATIONS) {
             let length = length.min(missing);
             if length > 0 {
-                steps.push_back(Step::Back { start, length });
+                steps.push_back(Step::Preallocate { start, length });
                 missing -= length;
             }
         }
-        // When the disk was full, this also finds out whether it still is.
+        // If the disk was full, this also tests whether it still is.
         let pages = if steps.len() == before { missing.max(1) } else { missing };
         let pages = pages.min(space.limit.saturating_sub(space.file_pages));
         if pages > 0 {
             steps.push_back(Step::Allocate { pages });
         }
-        // At its limit, with blocks behind every page, the file does not depend on the disk's room.
+        // A fully backed file at its size limit does not depend on free disk space.
         space.full &= steps.len() > before;
     }
 
@@ -132,7 +132,7 @@ impl PageStore {
             && start + length == space.file_pages
             && length.min(spare) >= HEADROOM_PAGES / 2
         {
-            // Taken out now: nothing may be allocated there while the operation runs.
+            // Remove the pages now, so that nothing is allocated there during the truncation.
             space.shorten(length.min(spare));
             steps.push_back(Step::Truncate {
                 pages: space.file_pages,
@@ -188,7 +188,7 @@ impl PageStore {
         }
         let Some(step) = work.steps.pop_front() else {
             self.activity = Activity::Idle;
-            self.note_sizes();
+            self.update_sizes();
             return Progress::Idle;
         };
         work.running = Some(step);
@@ -198,7 +198,7 @@ impl PageStore {
                 file,
                 length: bytes(pages),
             },
-            Step::Back { start, length } | Step::Probe { start, length } => Operation::Allocate {
+            Step::Preallocate { start, length } | Step::Probe { start, length } => Operation::Allocate {
                 file,
                 offset: bytes(start),
                 length: bytes(length),
@@ -229,7 +229,7 @@ impl PageStore {
                 self.space.unbacked.unite(start..start + length);
                 self.space.punched.unite(start..start + length);
             }
-            (Step::Back { start, length }, Ok(_)) => {
+            (Step::Preallocate { start, length }, Ok(_)) => {
                 self.space.unbacked.subtract(start..start + length);
                 self.space.punched.subtract(start..start + length);
                 self.space.full = false;
@@ -249,7 +249,7 @@ impl PageStore {
                 self.space.file_pages += pages;
                 self.space.full = false;
             }
-            (Step::Allocate { .. } | Step::Back { .. }, Err(error)) if error.is_no_space() => {
+            (Step::Allocate { .. } | Step::Preallocate { .. }, Err(error)) if error.is_no_space() => {
                 work.steps.clear();
                 self.space.full = true;
             }
@@ -257,7 +257,7 @@ impl PageStore {
                 work.steps.clear();
                 self.space_return_off = true;
                 self.warnings.push(format!(
-                    "page file: no space is given back or allocated ahead any more: {error}"
+                    "failed to resize or punch the page file; disabling space release and preallocation: {error}"
                 ));
             }
         }

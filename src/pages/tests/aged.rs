@@ -1,4 +1,4 @@
-//! A file over many cycles of writing and compaction; pins and their expiry; reading it all at boot.
+//! A file over many cycles of writes and compaction; pins and their expiry; the startup scan.
 
 use super::model::random_batch;
 use super::*;
@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// A hundred rounds in which each of some keys is overwritten and what is superseded goes.
+/// Runs rounds that each overwrite a fifth of the keys and delete the superseded records.
 fn age(disk: &mut MemoryDisk, store: &mut PageStore, keys: i64, rounds: i64, length: usize) -> (Model, Vec<u64>) {
     let mut model = Model::default();
     let mut newest: Vec<RecordId> = Vec::new();
@@ -44,11 +44,11 @@ fn age(disk: &mut MemoryDisk, store: &mut PageStore, keys: i64, rounds: i64, len
 }
 
 #[test]
-fn an_aged_file_levels_off() {
+fn file_size_stabilizes_under_updates() {
     for length in [200, 1500] {
         let (mut disk, mut store) = created();
         let (model, sizes) = age(&mut disk, &mut store, 2000, 60, length);
-        assert_sound(&mut disk, &store, &model);
+        assert_matches_model(&mut disk, &store, &model);
         let (early, late) = (sizes[15..30].iter().max().unwrap(), sizes[45..].iter().max().unwrap());
         assert!(late * 10 <= early * 11, "grows: {sizes:?}");
         let live = model.records.len() as u64 * (length as u64 + 40);
@@ -57,7 +57,7 @@ fn an_aged_file_levels_off() {
 }
 
 #[test]
-fn space_comes_back_while_serving() {
+fn space_is_released_online() {
     let (mut disk, mut store) = created();
     let mut model = Model::default();
     let mut batch = Batch::default();
@@ -85,7 +85,7 @@ fn space_comes_back_while_serving() {
         }
     };
     idle(&mut store, &mut disk, 10);
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     assert!(
         dump(&mut disk, &store, &pinned.0).unwrap() == pinned.1,
         "the pinned root changed"
@@ -96,7 +96,7 @@ fn space_comes_back_while_serving() {
     let mut sizes = Vec::new();
     for _ in 0..30 {
         idle(&mut store, &mut disk, 1);
-        assert_sound(&mut disk, &store, &model);
+        assert_matches_model(&mut disk, &store, &model);
         sizes.push(store.size());
     }
     let (size, in_use) = (store.size(), store.size_in_use());
@@ -112,13 +112,12 @@ fn space_comes_back_while_serving() {
         contents.allocated()
     );
     let store = PageStore::open(&mut disk, Path::new(PATH), options()).unwrap();
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
 }
 
-/// The reserve, too, is behind what is in use in the end, so that a small quota can be got out of.
-/// Fills a file of so many pages, deletes all but the newest records, which are at its end, and gives checkpoints
-/// time to shrink it.
-fn shrinks_to_what_is_in_use(options: Options, pages: u32) {
+/// Fills a file to `pages`, deletes all but the newest records, which are at its end, and lets checkpoints shrink it.
+/// The reserve must end up after the used pages too, so that a member can recover from a small quota.
+fn assert_shrinks_to_used_size(options: Options, pages: u32) {
     let mut disk = MemoryDisk::new();
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
     let mut model = Model::default();
@@ -143,27 +142,27 @@ fn shrinks_to_what_is_in_use(options: Options, pages: u32) {
         store.run(&mut disk, Batch::default().cut()).unwrap().unwrap();
         sizes.push(store.size());
     }
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     let in_use = store.size_in_use();
     assert!(store.size() < 2 * in_use, "{in_use} bytes are in use of {sizes:?}");
 }
 
 #[test]
-fn a_file_smaller_than_its_reserve_shrinks_to_what_is_in_use() {
+fn file_smaller_than_its_reserve_shrinks_to_used_size() {
     let options = Options {
         reserve_pages: RESERVE_PAGES,
         ..options()
     };
-    shrinks_to_what_is_in_use(options, RESERVE_PAGES / 4);
+    assert_shrinks_to_used_size(options, RESERVE_PAGES / 4);
 }
 
 #[test]
-fn a_file_shorter_than_what_one_checkpoint_moves_shrinks_to_what_is_in_use() {
-    shrinks_to_what_is_in_use(options(), RELOCATE_PAGES / 4);
+fn file_smaller_than_the_relocation_budget_shrinks_to_used_size() {
+    assert_shrinks_to_used_size(options(), RELOCATE_PAGES / 4);
 }
 
 #[test]
-fn a_reader_over_its_time_is_ended_and_its_pages_are_used_again() {
+fn expired_root_fails_reads_and_its_pages_are_reused() {
     let (mut disk, mut store) = created();
     let mut batch = Batch::default();
     batch.records.extend((2..2000).map(|main| record(main, "key", 300)));
@@ -199,7 +198,7 @@ fn a_reader_over_its_time_is_ended_and_its_pages_are_used_again() {
             .extend((0..1000).map(|at| record(main * 1000 + at, "key", 300)));
         store.run(&mut disk, more.cut()).unwrap().unwrap();
     }
-    // What its read brings now is another commit's page: not damage, but its end.
+    // The read now returns another commit's page, which must be reported as expiry, not corruption.
     let (bytes, length) = disk.read(store.file(), in_flight.offset(), in_flight.length()).unwrap();
     let late = held.insert(&mut cache, &in_flight, &bytes[..length]);
     assert_eq!(late, Err(ReadFailure::Expired { revision: 0 }));
@@ -208,7 +207,7 @@ fn a_reader_over_its_time_is_ended_and_its_pages_are_used_again() {
 }
 
 #[test]
-fn deletes_beyond_the_budget_come_back() {
+fn deletes_beyond_the_budget_are_returned() {
     let (mut disk, mut store) = created();
     let mut batch = Batch::default();
     batch.records.extend((2..4000).map(|main| record(main, "key", 300)));
@@ -218,7 +217,7 @@ fn deletes_beyond_the_budget_come_back() {
     let mut deletes: Vec<RecordId> = model.records.keys().copied().filter(|id| id.main % 2 == 0).collect();
     let mut rounds = 0;
     while !deletes.is_empty() {
-        // An urgent cut with a reserve of nothing has the smallest budget.
+        // An urgent cut with no reserve has the smallest budget.
         let batch = Batch {
             deletes: deletes.clone(),
             urgent: true,
@@ -231,7 +230,7 @@ fn deletes_beyond_the_budget_come_back() {
             deletes,
             ..Batch::default()
         });
-        assert_sound(&mut disk, &store, &model);
+        assert_matches_model(&mut disk, &store, &model);
         deletes = left;
         rounds += 1;
     }
@@ -239,9 +238,9 @@ fn deletes_beyond_the_budget_come_back() {
 }
 
 #[test]
-fn boot_reads_all_heads_in_order() {
+fn startup_scan_reads_all_heads_in_order() {
     let mut rng = StdRng::seed_from_u64(11);
-    let mut with_keys_outside = 0;
+    let mut with_overflow_keys = 0;
     for size in [0, 1, 30, 2500] {
         let (mut disk, mut store) = created();
         let mut model = Model::default();
@@ -256,14 +255,14 @@ fn boot_reads_all_heads_in_order() {
             let fields =
                 |head: RecordHead<'_>| (head.id, head.key.to_vec(), head.version, head.lease, head.value_length);
             let mut of_batch = Vec::new();
-            if batch.heads(|head| of_batch.push(fields(head))).unwrap() == Decoded::KeysOutside {
+            if batch.heads(|head| of_batch.push(fields(head))).unwrap() == Decoded::OverflowKeys {
                 of_batch.clear();
                 let take = |head: RecordHead<'_>| {
                     of_batch.push(fields(head));
                     Ok::<(), StoreFailure>(())
                 };
                 scan.heads(&store, &mut disk, &batch, take).unwrap();
-                with_keys_outside += 1;
+                with_overflow_keys += 1;
             }
             found.append(&mut of_batch);
             scan.recycle(batch);
@@ -279,11 +278,11 @@ fn boot_reads_all_heads_in_order() {
         });
         assert_eq!(found, expected.collect::<Vec<_>>());
     }
-    assert!(with_keys_outside > 0, "no long key was drawn");
+    assert!(with_overflow_keys > 0, "no overflow key was generated");
 }
 
 #[test]
-fn cuts_that_the_format_cannot_hold_are_refused() {
+fn invalid_cuts_are_rejected() {
     let (mut disk, mut store) = created();
     let mut refused = |change: &dyn Fn(&mut Cut)| {
         let mut cut = Cut::new(StateFields::default(), 0);
@@ -311,7 +310,7 @@ fn cuts_that_the_format_cannot_hold_are_refused() {
 }
 
 #[test]
-fn the_file_never_passes_its_limit() {
+fn file_never_exceeds_its_size_limit() {
     let mut disk = MemoryDisk::new();
     let limited = Options {
         limit_bytes: 1 << 20,
@@ -347,7 +346,7 @@ fn the_file_never_passes_its_limit() {
             Err(other) => panic!("{other}"),
         }
         assert!(store.size() <= 1 << 20);
-        assert_sound(&mut disk, &store, &model);
+        assert_matches_model(&mut disk, &store, &model);
     }
-    assert!(refused > 2, "the limit was never met");
+    assert!(refused > 2, "the limit was never reached");
 }

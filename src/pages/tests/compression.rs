@@ -75,7 +75,7 @@ impl Setup {
     fn commit(&mut self, batch: &Batch) -> Check {
         self.store.run(&mut self.disk, batch.cut()).unwrap().unwrap();
         self.model.apply(batch);
-        assert_sound(&mut self.disk, &self.store, &self.model);
+        assert_matches_model(&mut self.disk, &self.store, &self.model);
         self.store.check(&mut self.disk).unwrap()
     }
 
@@ -88,7 +88,7 @@ impl Setup {
 pub(super) fn unmigrated(disk: &mut dyn Disk, store: &PageStore) -> Migration {
     let mut scan = BootScan::new(store, disk).unwrap();
     while let Some(leaves) = scan.next(store, disk).unwrap() {
-        if leaves.heads(|_| {}).unwrap() == Decoded::KeysOutside {
+        if leaves.heads(|_| {}).unwrap() == Decoded::OverflowKeys {
             (scan.heads(store, disk, &leaves, |_| Ok::<(), StoreFailure>(()))).unwrap();
         }
         scan.recycle(leaves);
@@ -152,7 +152,7 @@ fn dictionaries_stay_within_their_limit() {
     options.compression.dictionary_bytes = 100_000;
     let mut setup = Setup::new(options);
     assert_eq!(setup.commit(&replicas(2, 30)).compressed, 300);
-    assert!((50_000..=100_000).contains(&setup.store.dictionary_use().bytes));
+    assert!((50_000..=100_000).contains(&setup.store.dictionary_usage().bytes));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn a_migration_survives_a_power_cut_at_every_operation() {
         let batch = deleting((2..252).filter(|_| rng.random_bool(0.02)), &model);
         let mut next = model.clone();
         next.apply(&batch);
-        let look = |disk: &FaultyDisk, _| {
+        let inspect_disk = |disk: &FaultyDisk, _| {
             recovered(disk.after_power_cut(rng.random()), &[&model, &next]);
             cuts += 1;
         };
@@ -250,13 +250,13 @@ fn a_migration_survives_a_power_cut_at_every_operation() {
                 migration,
                 ..batch.cut()
             },
-            look,
+            inspect_disk,
         );
         assert!(aborted.unwrap().is_none());
         (model, rounds) = (next, rounds + 1);
         assert!(rounds < 10, "each checkpoint migrates a range");
     }
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     assert!(rounds >= 2 && cuts > 20, "{rounds} checkpoints, {cuts} power cuts");
     assert!(store.size_in_use() < before / 3, "{} of {before}", store.size_in_use());
 }

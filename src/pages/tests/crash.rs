@@ -22,31 +22,31 @@ fn open(disk: &mut FaultyDisk) -> PageStore {
     store
 }
 
-/// Opens the disk as a power cut left it: it holds one of the models, whole. Which one?
+/// Opens the disk after a power cut and asserts that it matches one of the models exactly. Returns that model's index.
 pub(super) fn recovered(mut disk: FaultyDisk, models: &[&Model]) -> usize {
     let store = open(&mut disk);
     let held = dump(&mut disk, &store, store.root()).unwrap();
     let found = models.iter().position(|model| **model == held);
     let found = found.unwrap_or_else(|| panic!("after a power cut: commit {}, no model", store.root().generation()));
-    assert_sound(&mut disk, &store, models[found]);
+    assert_matches_model(&mut disk, &store, models[found]);
     found
 }
 
-/// Drives a checkpoint; `look` sees the disk before each turn. The models are the state before and after.
+/// Drives a checkpoint. Before each wait, `inspect_disk` gets the disk and whether the checkpoint has committed.
 fn drive(
     disk: &mut FaultyDisk,
     store: &mut PageStore,
     batch: &Batch,
-    look: impl FnMut(&FaultyDisk, bool),
+    inspect_disk: impl FnMut(&FaultyDisk, bool),
 ) -> Result<Option<Aborted>, StoreFailure> {
-    drive_cut(disk, store, batch.cut(), look)
+    drive_cut(disk, store, batch.cut(), inspect_disk)
 }
 
 pub(super) fn drive_cut(
     disk: &mut FaultyDisk,
     store: &mut PageStore,
     cut: Cut,
-    mut look: impl FnMut(&FaultyDisk, bool),
+    mut inspect_disk: impl FnMut(&FaultyDisk, bool),
 ) -> Result<Option<Aborted>, StoreFailure> {
     store.begin(cut).unwrap();
     let mut completions: Vec<Completion> = Vec::new();
@@ -59,7 +59,7 @@ pub(super) fn drive_cut(
             Progress::Committed(_) => committed = true,
             Progress::Aborted(reason) => aborted = Some(reason),
             Progress::Waiting => {
-                look(disk, committed);
+                inspect_disk(disk, committed);
                 disk.wait(&mut completions);
                 for completion in completions.drain(..) {
                     store.completed(completion)?;
@@ -95,7 +95,7 @@ fn a_power_cut_at_any_moment_leaves_the_last_or_the_new_state() {
                 }
             })
             .unwrap();
-            // Now and then life goes on after the power cut.
+            // Occasionally continue from the state after the power cut.
             if let Some((cut, found)) = left {
                 disk = cut;
                 store = open(&mut disk);
@@ -113,7 +113,7 @@ fn a_power_cut_at_any_moment_leaves_the_last_or_the_new_state() {
     );
 }
 
-/// Makes the newer meta a torn write, when both are whole. The generation of the older one.
+/// Tears the newer meta page, if both are valid. Returns the generation of the older one.
 fn tear_newer_meta(disk: &mut FaultyDisk) -> Option<u64> {
     let mut older_generation = None;
     disk.tamper(Path::new(PATH), |contents| {
@@ -134,7 +134,7 @@ fn tear_newer_meta(disk: &mut FaultyDisk) -> Option<u64> {
 
 #[test]
 fn the_older_of_the_two_metas_stays_readable_until_it_is_replaced() {
-    let mut looked = 0;
+    let mut inspections = 0;
     for seed in 0..4 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, mut store) = created(seed);
@@ -151,8 +151,8 @@ fn the_older_of_the_two_metas_stays_readable_until_it_is_replaced() {
                     assert_eq!(store.root().generation(), older);
                     assert_eq!(store.log_needed_after(), 0);
                     assert_eq!(store.take_warnings().len(), 1);
-                    assert_sound(&mut cut, &store, &models[&older]);
-                    looked += 1;
+                    assert_matches_model(&mut cut, &store, &models[&older]);
+                    inspections += 1;
                 }
             })
             .unwrap();
@@ -164,7 +164,7 @@ fn the_older_of_the_two_metas_stays_readable_until_it_is_replaced() {
             models.insert(store.root().generation(), next);
         }
     }
-    assert!(looked > 40, "{looked} looks");
+    assert!(inspections > 40, "{inspections} inspections");
 }
 
 #[test]
@@ -177,11 +177,11 @@ fn rule_1_the_page_file_and_its_name_are_synced_before_anything_is_read() {
     let done: Vec<_> = disk.events().iter().map(|event| event.operation).collect();
     assert_eq!(done[..4], ["open", "sync", "sync directory", "read"], "{done:?}");
     assert!(disk.events().iter().all(|event| event.error.is_none()));
-    assert_sound(&mut disk, &store, &Model::default());
+    assert_matches_model(&mut disk, &store, &Model::default());
 }
 
-/// An opening that dies of a failed sync, in its process only: what the sync dropped still shows.
-fn die_of_a_failed_sync(disk: &mut FaultyDisk, seed: u64) {
+/// Simulates a process that exits on a failed sync during open. The dropped data stays visible in the cache.
+fn fail_sync_during_open(disk: &mut FaultyDisk, seed: u64) {
     disk.add_fault(Fault {
         operation: "sync",
         path: String::new(),
@@ -196,8 +196,8 @@ fn die_of_a_failed_sync(disk: &mut FaultyDisk, seed: u64) {
 }
 
 #[test]
-fn a_meta_that_a_failed_sync_dropped_is_written_again_before_anything_follows_it() {
-    let (mut believed, mut looks) = (0, 0);
+fn open_rewrites_a_meta_page_dropped_by_a_failed_sync() {
+    let (mut adopted, mut inspections) = (0, 0);
     for seed in 0..4 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut disk, mut store) = created(seed);
@@ -207,20 +207,20 @@ fn a_meta_that_a_failed_sync_dropped_is_written_again_before_anything_follows_it
             let mut next = model.clone();
             next.apply(&batch);
             drive(&mut disk, &mut store, &batch, |disk, committed| {
-                // The sync is over when it is the meta's turn, which is of interest most.
+                // The most interesting point is after the sync, during the meta write.
                 let synced = disk.events().back().is_some_and(|event| event.operation == "sync");
                 if !synced && rng.random_bool(0.9) {
                     return;
                 }
                 let mut disk = disk.clone();
                 disk.kill(rng.random());
-                die_of_a_failed_sync(&mut disk, rng.random());
+                fail_sync_during_open(&mut disk, rng.random());
                 let mut store = open(&mut disk);
                 let held = dump(&mut disk, &store, store.root()).unwrap();
                 assert!(held == next || held == model);
-                believed += usize::from(held == next && !committed);
-                looks += 1;
-                // Now, and when something has been written behind it.
+                adopted += usize::from(held == next && !committed);
+                inspections += 1;
+                // Check immediately, and again after a further checkpoint.
                 assert_eq!(recovered(disk.after_power_cut(rng.random()), &[&held]), 0);
                 let batch = random_batch(&mut rng, &held, 20);
                 let mut last = held;
@@ -232,11 +232,11 @@ fn a_meta_that_a_failed_sync_dropped_is_written_again_before_anything_follows_it
             model = next;
         }
     }
-    assert!(believed > 4, "{believed} of {looks}");
+    assert!(adopted > 4, "{adopted} of {inspections}");
 }
 
 #[test]
-fn creation_is_whole_or_nothing() {
+fn creation_is_atomic() {
     for seed in 0..60 {
         let mut disk = FaultyDisk::new(seed);
         disk.add_fault(Fault {
@@ -251,7 +251,7 @@ fn creation_is_whole_or_nothing() {
         let mut disk = disk.after_power_cut(seed);
         disk.clear_faults();
         match PageStore::open(&mut disk, Path::new(PATH), options()) {
-            Ok(store) => assert_sound(&mut disk, &store, &Model::default()),
+            Ok(store) => assert_matches_model(&mut disk, &store, &Model::default()),
             Err(StoreFailure::Disk { source, .. }) => assert!(source.is_not_found() && !acknowledged),
             Err(other) => panic!("{other}"),
         }
@@ -274,7 +274,7 @@ fn prepared(seed: u64) -> (FaultyDisk, PageStore, Model, Batch) {
 }
 
 #[test]
-fn no_space_at_any_write_gives_the_checkpoint_up_and_a_later_one_succeeds() {
+fn enospc_at_any_write_aborts_the_checkpoint_and_a_retry_succeeds() {
     for seed in 0..3 {
         let mut skip = 0;
         loop {
@@ -289,7 +289,7 @@ fn no_space_at_any_write_gives_the_checkpoint_up_and_a_later_one_succeeds() {
             match drive(&mut disk, &mut store, &batch, |_, _| {}) {
                 Ok(None) => break,
                 Ok(Some(Aborted::DiskFull(_))) => {}
-                // The meta write: from here on there is no way back.
+                // The meta write cannot be rolled back.
                 Err(StoreFailure::Disk {
                     doing: "writing a meta page",
                     ..
@@ -301,11 +301,11 @@ fn no_space_at_any_write_gives_the_checkpoint_up_and_a_later_one_succeeds() {
                 other => panic!("{other:?}"),
             }
             disk.clear_faults();
-            assert_sound(&mut disk, &store, &model);
+            assert_matches_model(&mut disk, &store, &model);
             assert_eq!(recovered(disk.after_power_cut(seed), &[&model]), 0);
             assert!(drive(&mut disk, &mut store, &batch, |_, _| {}).unwrap().is_none());
             model.apply(&batch);
-            assert_sound(&mut disk, &store, &model);
+            assert_matches_model(&mut disk, &store, &model);
             skip += 1;
         }
         assert!(skip > 3, "{skip} writes");
@@ -313,7 +313,7 @@ fn no_space_at_any_write_gives_the_checkpoint_up_and_a_later_one_succeeds() {
 }
 
 #[test]
-fn an_error_of_any_operation_is_typed_and_nothing_is_tried_again() {
+fn disk_errors_are_typed_and_never_retried() {
     for operation in ["write", "sync", "read", "allocate", "truncate", "punch hole"] {
         for skip in 0.. {
             let (mut disk, mut store, model, batch) = prepared(7);
@@ -327,7 +327,7 @@ fn an_error_of_any_operation_is_typed_and_nothing_is_tried_again() {
                 errno: libc::EIO,
             });
             match drive(&mut disk, &mut store, &batch, |_, _| {}) {
-                Ok(None) if !store.take_warnings().is_empty() => assert_sound(&mut disk, &store, &next),
+                Ok(None) if !store.take_warnings().is_empty() => assert_matches_model(&mut disk, &store, &next),
                 Ok(None) => {
                     assert!(
                         skip > 0 || !matches!(operation, "write" | "sync" | "read"),
@@ -337,7 +337,7 @@ fn an_error_of_any_operation_is_typed_and_nothing_is_tried_again() {
                 }
                 Ok(Some(Aborted::Read(_))) => {
                     assert_eq!(operation, "read");
-                    assert_sound(&mut disk, &store, &model);
+                    assert_matches_model(&mut disk, &store, &model);
                 }
                 Err(StoreFailure::Disk { source, .. }) => {
                     assert_eq!(source.source.raw_os_error(), Some(libc::EIO));
@@ -352,7 +352,7 @@ fn an_error_of_any_operation_is_typed_and_nothing_is_tried_again() {
     }
 }
 
-/// What was refused goes in from the reserve, and room comes from compaction, batch by batch.
+/// Commits the rejected batch from the reserve, then frees space by compacting in batches.
 fn compact_urgently(disk: &mut FaultyDisk, store: &mut PageStore, model: &mut Model, refused: Batch) {
     let mut urgent = Batch {
         urgent: true,
@@ -360,7 +360,7 @@ fn compact_urgently(disk: &mut FaultyDisk, store: &mut PageStore, model: &mut Mo
     };
     urgent.deletes = model.records.keys().copied().collect();
     for round in 0.. {
-        assert!(round < 60, "compaction does not get on: {:?}", urgent.deletes);
+        assert!(round < 60, "compaction makes no progress: {:?}", urgent.deletes);
         let left = store.run(disk, urgent.cut()).unwrap().unwrap().remaining_deletes;
         urgent.deletes.retain(|id| !left.contains(id));
         model.apply(&urgent);
@@ -414,10 +414,10 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
         filled += 1;
         assert!(filled < 50, "the disk never got full");
     };
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     compact_urgently(&mut disk, &mut store, &mut model, refused);
-    assert_sound(&mut disk, &store, &model);
-    // What a commit frees is usable two commits later; until then normal checkpoints are refused, urgent ones are not.
+    assert_matches_model(&mut disk, &store, &model);
+    // Freed pages are usable two commits later; until then only urgent checkpoints succeed.
     for _ in 0..2 {
         let nothing = Batch {
             urgent: true,
@@ -431,11 +431,11 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
         store.run(&mut disk, batch.cut()).unwrap().unwrap();
         model.apply(&batch);
     }
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
 }
 
 #[test]
-fn a_disk_that_was_full_is_found_to_have_room_again() {
+fn full_flag_clears_once_the_disk_has_space() {
     for limit_bytes in [u64::MAX, 4 << 20] {
         let (mut disk, _) = created(1);
         let options = Options {
@@ -474,13 +474,13 @@ fn a_disk_that_was_full_is_found_to_have_room_again() {
             }
             store.run(&mut disk, batch.cut()).unwrap().unwrap();
             model.apply(&batch);
-            assert_sound(&mut disk, &store, &model);
+            assert_matches_model(&mut disk, &store, &model);
         }
         assert!(!store.space().full, "limit {limit_bytes}");
     }
 }
 
-/// A disk that passes over barriers: meta pages can be durable before the data they name.
+/// A disk that ignores barriers, so a meta page can be durable before the data it references.
 struct WithoutBarriers<'a>(&'a mut FaultyDisk, Vec<Completion>);
 
 impl Disk for WithoutBarriers<'_> {
@@ -507,11 +507,11 @@ impl Disk for WithoutBarriers<'_> {
     }
 }
 
-/// Whether power cuts after commits are noticed to break something, when the disk is driven wrongly.
-fn breaks(spoil: impl Fn(&mut FaultyDisk), barriers: bool) -> bool {
+/// Whether a power cut after a commit causes a detected failure on a misbehaving disk.
+fn breaks(sabotage: impl Fn(&mut FaultyDisk), barriers: bool) -> bool {
     (0..40).any(|seed| {
         let (mut disk, mut store, mut model, batch) = prepared(seed);
-        spoil(&mut disk);
+        sabotage(&mut disk);
         let commit = if barriers {
             store.run(&mut disk, batch.cut())
         } else {
@@ -528,11 +528,11 @@ fn breaks(spoil: impl Fn(&mut FaultyDisk), barriers: bool) -> bool {
 }
 
 #[test]
-fn canaries_are_noticed() {
-    assert!(!breaks(|_| {}, true), "nothing was spoiled");
+fn crash_checks_detect_ignored_syncs_and_barriers() {
+    assert!(!breaks(|_| {}, true), "a correct disk must pass");
     assert!(
         breaks(|disk| disk.set_syncs_lie(true), true),
-        "syncs that do nothing go unnoticed"
+        "syncs that do nothing are not detected"
     );
-    assert!(breaks(|_| {}, false), "meta pages before their data go unnoticed");
+    assert!(breaks(|_| {}, false), "meta pages before their data are not detected");
 }

@@ -2,8 +2,8 @@
 
 mod aged;
 pub(super) mod compression;
+mod corruption;
 mod crash;
-mod damage;
 pub(super) mod model;
 mod resident;
 mod threads;
@@ -18,7 +18,7 @@ use std::path::Path;
 
 pub(super) const PATH: &str = "/db.ringd";
 
-/// What a state of the store should hold.
+/// The expected content of the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Model {
     pub records: BTreeMap<RecordId, NewRecord>,
@@ -26,7 +26,7 @@ pub(super) struct Model {
     pub fields: StateFields,
 }
 
-/// Changes of one cut, kept so that they can be applied to a store and to a model, and tried again.
+/// The changes of one cut, in a form that can be applied to a store and a model, and retried.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
     pub records: Vec<NewRecord>,
@@ -94,7 +94,7 @@ pub(super) fn record(main: i64, key: &str, length: usize) -> NewRecord {
     }
 }
 
-/// Loads what a read says is missing until it answers.
+/// Retries a read, loading each missing page, until it completes.
 pub(super) fn load<T>(
     disk: &mut dyn Disk,
     store: &PageStore,
@@ -147,7 +147,7 @@ pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Resul
     Ok(model)
 }
 
-pub(super) fn assert_sound(disk: &mut dyn Disk, store: &PageStore, model: &Model) {
+pub(super) fn assert_matches_model(disk: &mut dyn Disk, store: &PageStore, model: &Model) {
     let report = store.check(disk).unwrap();
     assert_eq!(report.records, model.records.len() as u64);
     assert_eq!(report.entries, model.trees.len() as u64);
@@ -162,7 +162,7 @@ pub(super) fn assert_sound(disk: &mut dyn Disk, store: &PageStore, model: &Model
 fn a_first_checkpoint_is_read_back_and_survives_reopening() {
     let (mut disk, mut store) = created();
     let mut model = Model::default();
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     let mut batch = Batch::default();
     for main in 2..2000 {
         batch
@@ -191,9 +191,9 @@ fn a_first_checkpoint_is_read_back_and_survives_reopening() {
     let commit = store.run(&mut disk, batch.cut()).unwrap().unwrap();
     assert_eq!(commit.root.generation(), 2);
     model.apply(&batch);
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     let store = PageStore::open(&mut disk, Path::new(PATH), options()).unwrap();
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
     let root = store.root().clone();
     let mut cache = PageCache::new(1 << 20);
     let mut read = |id| load(&mut disk, &store, &root, &mut cache, |cache| root.record(cache, id)).unwrap();

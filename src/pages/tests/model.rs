@@ -1,4 +1,4 @@
-//! Random checkpoints, deletes, pins and reopenings against the model.
+//! Random checkpoints, deletes, pins and reopens, checked against the model.
 
 use super::compression::{object, unmigrated};
 use super::resident::preload;
@@ -111,7 +111,7 @@ fn run_seed(seed: u64, rounds: usize, size: usize) {
             store = PageStore::open(&mut disk, Path::new(PATH), random_options(&mut rng)).unwrap();
             preload(&mut disk, &store);
         }
-        assert_sound(&mut disk, &store, &model);
+        assert_matches_model(&mut disk, &store, &model);
     }
     for (root, model) in pins {
         assert!(

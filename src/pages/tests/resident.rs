@@ -48,14 +48,18 @@ fn written_pages_are_resident_until_they_are_freed() {
         .collect();
     store.run(&mut disk, cut).unwrap().unwrap();
     assert_eq!(in_memory(store.root(), 2..1002).len(), 100);
-    assert_eq!(store.cache_use().misses, 0, "the checkpoint read nothing from the disk");
-    assert!(store.resident_use().bytes as u64 <= store.size_in_use());
+    assert_eq!(
+        store.cache_usage().misses,
+        0,
+        "the checkpoint read nothing from the disk"
+    );
+    assert!(store.resident_usage().bytes as u64 <= store.size_in_use());
 }
 
 #[test]
 fn the_resident_set_stays_within_its_capacity() {
     let (_, store) = filled(1 << 20);
-    assert!((1 << 19..=1 << 20).contains(&store.resident_use().bytes));
+    assert!((1 << 19..=1 << 20).contains(&store.resident_usage().bytes));
 }
 
 #[test]
@@ -67,7 +71,7 @@ fn an_aborted_checkpoint_leaves_nothing_resident() {
     };
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
     assert!(store.run(&mut disk, pods(2..1002).cut()).unwrap().is_err());
-    assert_eq!(store.resident_use().bytes, 0);
+    assert_eq!(store.resident_usage().bytes, 0);
 }
 
 #[test]
@@ -81,7 +85,7 @@ fn a_preload_reads_the_store_with_few_reads_or_its_newest_part() {
     preload(&mut disk, &store);
     let loaded = in_memory(store.root(), 2..1002);
     assert!(loaded.len() > 300 && loaded[0] > 500, "{loaded:?}");
-    assert!(store.resident_use().bytes <= 4 << 20);
+    assert!(store.resident_usage().bytes <= 4 << 20);
 }
 
 #[test]
@@ -109,5 +113,5 @@ fn readers_see_whole_records_while_pages_are_evicted() {
         }
         done.store(true, Ordering::Relaxed);
     });
-    assert!(store.resident_use().bytes <= 16 << 20);
+    assert!(store.resident_usage().bytes <= 16 << 20);
 }

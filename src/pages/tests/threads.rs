@@ -99,7 +99,7 @@ fn held_roots_never_change_under_readers_on_other_threads() {
     for reader in readers {
         reader.join().unwrap();
     }
-    assert!(reads.load(Ordering::Relaxed) >= 40, "the readers got on");
-    assert!(store.size() < 16 << 20, "pages were used again");
+    assert!(reads.load(Ordering::Relaxed) >= 40, "the readers made progress");
+    assert!(store.size() < 16 << 20, "pages were reused");
     assert_eq!(store.check(&mut disk).unwrap().lost_pages, 0);
 }

@@ -44,7 +44,7 @@ impl Records for CompareRecords {
 
     fn owned_record(&self, revision: Revision) -> Option<Bytes> {
         self.window
-            .kept(revision)
+            .stored_bytes(revision)
             .or_else(|| self.fetched.owned_record(revision))
     }
 }

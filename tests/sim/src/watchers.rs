@@ -47,7 +47,7 @@ impl History for HubHistory<'_> {
         self.index.pin().view().compact_revision
     }
 
-    fn damage(&self, _address: &PageAddress) -> Option<Corrupt> {
+    fn corruption(&self, _address: &PageAddress) -> Option<Corrupt> {
         // A corrupt page fails the run when it is loaded.
         None
     }

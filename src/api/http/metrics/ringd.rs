@@ -5,7 +5,7 @@ use crate::log_core::mailbox::messages::Status;
 use crate::log_core::memory::MemoryUse;
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
 use crate::metrics::{CoreMetrics, Text};
-use crate::pages::CacheUse;
+use crate::pages::CacheUsage;
 use crate::reactor::activity::{MailboxGauge, ThreadStats};
 
 /// The `core` label of the log core.
@@ -140,7 +140,7 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
 
 /// The shares of the log core. The window's limit includes the records that are not checkpointed yet.
 fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 7] {
-    let (limits, CacheUse { bytes, capacity, .. }) = (&memory.limits, memory.cache);
+    let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;
     [
         (name, "window", memory.window as u64, window),

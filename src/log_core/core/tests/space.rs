@@ -111,7 +111,7 @@ impl Harness<FaultyDisk> {
                 "writes are still refused: {} of {} bytes in use, has space: {}, WAL full: {}",
                 store.size_in_use(),
                 store.size(),
-                store.has_room(),
+                store.has_space(),
                 self.core.replica.wal().no_space()
             );
             self.pass(Duration::from_millis(100));

@@ -7,7 +7,7 @@ use crate::mvcc::index::KeyMeta;
 use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::node::{Kind, Node, SEARCHED_BYTES};
 use crate::mvcc::index::read::Root;
-use crate::pages::prefetch::{LINE_BYTES, TOGETHER, prefetch_all};
+use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use std::ptr::from_ref;
 
 /// Cache lines of a node that a search reads. An allocation may start up to 48 bytes into its first line.
@@ -16,26 +16,26 @@ const NODE_LINES: usize = (48 + SEARCHED_BYTES).div_ceil(LINE_BYTES);
 const ALLOCATION_LINES: usize = 2;
 
 impl<'t> Root<'t> {
-    /// [`Root::get`] of each of `keys`, at most [`TOGETHER`].
-    pub fn get_all(self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; TOGETHER] {
+    /// [`Root::get`] of each of `keys`, at most [`PREFETCH_BATCH`].
+    pub fn get_all(self, keys: &[&[u8]], at_main: i64) -> [Option<KeyMeta>; PREFETCH_BATCH] {
         // SAFETY: an entry of a pinned root is valid while the root is.
         self.entries(keys)
             .map(|entry| unsafe { entry?.revisions() }.meta_at(at_main))
     }
 
-    /// [`Root::entry`] of each of `keys`, at most [`TOGETHER`]. Also prefetches their lists.
-    pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; TOGETHER] {
+    /// [`Root::entry`] of each of `keys`, at most [`PREFETCH_BATCH`]. Also prefetches their lists.
+    pub fn entries(self, keys: &[&[u8]]) -> [Option<Entry>; PREFETCH_BATCH] {
         let nodes = self.leaves(keys);
         let leaves = nodes.iter().zip(keys).map(|(node, key)| match &node.kind {
             Kind::Leaf(leaf) => (&leaf.keys, *key),
             Kind::Inner(_) => unreachable!("all leaves are equally deep"),
         });
-        let mut near = [None; TOGETHER];
+        let mut near = [None; PREFETCH_BATCH];
         for (near, (leaf, key)) in near.iter_mut().zip(leaves.clone()) {
             *near = leaf.near(key);
         }
         prefetch_all(near.iter().flatten().map(|entry| entry.address()), ALLOCATION_LINES);
-        let mut found = [None; TOGETHER];
+        let mut found = [None; PREFETCH_BATCH];
         for ((found, near), (leaf, key)) in found.iter_mut().zip(near).zip(leaves) {
             // SAFETY: an entry of a pinned root is valid while the root is.
             let hit = near.copied().filter(|entry| unsafe { entry.key() } == key);
@@ -48,9 +48,13 @@ impl<'t> Root<'t> {
     }
 
     /// The leaf in which each key is or would be.
-    fn leaves(self, keys: &[&[u8]]) -> [&'t Node; TOGETHER] {
-        assert!(keys.len() <= TOGETHER, "batch of {} lookups is too large", keys.len());
-        let mut all = [self.node(); TOGETHER];
+    fn leaves(self, keys: &[&[u8]]) -> [&'t Node; PREFETCH_BATCH] {
+        assert!(
+            keys.len() <= PREFETCH_BATCH,
+            "batch of {} lookups is too large",
+            keys.len()
+        );
+        let mut all = [self.node(); PREFETCH_BATCH];
         let nodes = &mut all[..keys.len()];
         while let Some(Kind::Inner(_)) = nodes.first().map(|node| &node.kind) {
             for (node, key) in nodes.iter_mut().zip(keys) {
@@ -66,7 +70,7 @@ impl<'t> Root<'t> {
 
 #[cfg(test)]
 mod tests {
-    use super::TOGETHER;
+    use super::PREFETCH_BATCH;
     use crate::mvcc::index::{IndexWriter, NEWEST, Tree};
     use crate::mvcc::revision::Revision;
 
@@ -80,7 +84,7 @@ mod tests {
     fn stress_batched_lookups_match_single_lookups() {
         let mut writer = IndexWriter::new(Tree::new(), ());
         let index = writer.index().clone();
-        assert_eq!(index.pin().get_all(&[b"none"], NEWEST), [None; TOGETHER]);
+        assert_eq!(index.pin().get_all(&[b"none"], NEWEST), [None; PREFETCH_BATCH]);
         let mut main = 1;
         for keys in [1, 2, 63, 65, 2000, 40_000] {
             for key in 0..keys {
@@ -95,7 +99,7 @@ mod tests {
             writer.publish(());
             let pinned = index.pin();
             for from in (0..keys).step_by(31).take(200) {
-                let keys: Vec<String> = (from..from + TOGETHER).map(name).collect();
+                let keys: Vec<String> = (from..from + PREFETCH_BATCH).map(name).collect();
                 let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
                 for at_main in [NEWEST, main / 2] {
                     let each: Vec<_> = keys.iter().map(|key| pinned.get(key, at_main)).collect();
@@ -103,8 +107,8 @@ mod tests {
                 }
             }
             let odd: [&[u8]; 4] = [b"", b"k", b"\xff\xff", b"key/00000000000000000000"];
-            assert_eq!(pinned.get_all(&odd, NEWEST), [None; TOGETHER]);
-            assert_eq!(pinned.get_all(&[], NEWEST), [None; TOGETHER]);
+            assert_eq!(pinned.get_all(&odd, NEWEST), [None; PREFETCH_BATCH]);
+            assert_eq!(pinned.get_all(&[], NEWEST), [None; PREFETCH_BATCH]);
         }
     }
 }

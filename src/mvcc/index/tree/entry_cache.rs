@@ -1,12 +1,12 @@
 //! Caches the entries that a prefetch found, so that the following writes need not descend the tree again.
 
 use super::super::entry::Entry;
-use crate::pages::prefetch::TOGETHER;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use rustc_hash::FxBuildHasher;
 use std::hash::BuildHasher;
 
 /// Enough slots that the keys of one batch rarely collide.
-const SLOTS: usize = 8 * TOGETHER;
+const SLOTS: usize = 8 * PREFETCH_BATCH;
 
 /// A direct-mapped cache of leaf entries, by key hash. The tree removes an entry from it before retiring the entry.
 pub(super) struct EntryCache(Box<[Option<(u64, Entry)>; SLOTS]>);

@@ -1,16 +1,16 @@
-//! The completing stage of a batch: the records that `prev_kv` asks for.
+//! The completing stage of a batch: fetches the previous records for `prev_kv`.
 
 use super::{Batch, Progress};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::change::Previous;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
-use crate::mvcc::watch::{History, HistoryFailure, with_damage};
+use crate::mvcc::watch::{History, HistoryFailure, with_corruption};
 use crate::pages::{PageAddress, ReadFailure, RecordId};
 use bytes::BytesMut;
 
 impl Batch {
-    /// Fetches the previous records that are wanted. A failure names the watches that cannot be served.
+    /// Fetches the pending previous records. Each failure lists the watches that cannot be served.
     pub fn complete<H: History>(
         &mut self,
         view: &View,
@@ -52,7 +52,7 @@ impl Batch {
         if self.bytes.len() - self.dead_bytes <= self.bounds.oversized_bytes {
             return Progress::Blocked;
         }
-        // Only the revisions that are complete stay, or else the first one.
+        // Keep only the completed revisions, or the first one if there are none.
         let next = self.events[*event as usize].main.max(self.events[0].main + 1);
         if self.events.last().is_some_and(|last| last.main >= next) {
             self.cut(next);
@@ -62,8 +62,8 @@ impl Batch {
         Progress::Done
     }
 
-    /// Encodes the event once more with its previous record. etcd leaves `prev_kv` out exactly when the revision before
-    /// the event is below the compact revision.
+    /// Encodes the event again with its previous record. etcd omits `prev_kv` exactly when the revision before the
+    /// event is below the compact revision.
     fn fetch_previous<H: History>(
         &mut self,
         event: usize,
@@ -72,13 +72,14 @@ impl Batch {
         history: &mut H,
     ) -> Result<(), HistoryFailure> {
         let before = self.events[event].main - 1;
-        // The window of a view holds what the view's own compact revision promises, so that nothing newer is asked for.
+        // A view holds everything that its own compact revision guarantees, so no newer compact revision is needed
+        // here.
         if before < view.compact_revision {
             return Ok(());
         }
         let revision = match previous {
             Previous::At(revision) => revision,
-            Previous::Searched => {
+            Previous::InIndex => {
                 let key = KeyValueView::decode(&self.bytes[self.events[event].kv.clone()])
                     .map_or(&b""[..], |fields| fields.key);
                 match history.revision_at(key, before) {
@@ -97,12 +98,12 @@ impl Batch {
         }
         let id = RecordId::new(revision.main, revision.sub);
         let record = view.pages.record(history.cache(), id);
-        let record = record.map_err(|failure| with_damage(history, failure))?;
-        // Only what is still kept after the read counts.
+        let record = record.map_err(|failure| with_corruption(history, failure))?;
+        // Discard the result if a compaction passed this revision during the read.
         if before < history.compact_revision() {
             return Ok(());
         }
-        let record = record.ok_or(HistoryFailure::Lost(revision))?;
+        let record = record.ok_or(HistoryFailure::MissingRecord(revision))?;
         let record = record.view();
         if !record.tombstone {
             let fields = KeyValueView::of_event(&record);

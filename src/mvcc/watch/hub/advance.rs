@@ -1,4 +1,4 @@
-//! What a hub does with a view: send to the watches in step, let some that lag catch up, tell progress.
+//! Event delivery: sends a view's events to the synced watches, lets unsynced ones catch up, and reports progress.
 
 use crate::limits::WATCH_CONCURRENT_LOADS_CACHE_BYTES;
 use crate::mvcc::view::View;
@@ -6,13 +6,13 @@ use crate::mvcc::watch::batch::{Batch, Progress, Search, Stage};
 use crate::mvcc::watch::hub::{Group, Hub};
 use crate::mvcc::watch::message::{Head, Message};
 use crate::mvcc::watch::set::WatchSet;
-use crate::mvcc::watch::watch::{IN_STEP, Place, StreamId};
+use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
 use crate::mvcc::watch::{Advance, History, HistoryFailure, WatchSink};
 use crate::pages::ReadFailure;
 use std::ops::Range;
 use std::time::Duration;
 
-/// What one call works with.
+/// The arguments and the result of one `advance` call.
 pub(super) struct Context<'a, H, S> {
     pub view: &'a View,
     pub history: &'a mut H,
@@ -28,8 +28,9 @@ impl<H: History, S> Context<'_, H, S> {
         self.view.compact_revision.max(self.history.compact_revision())
     }
 
-    /// Runs `stage`. With a small cache, the pages that it lacks are loaded only if no earlier stage lacks any: a record
-    /// and its previous version must be cached at the same time, and stages that evict each other's would never finish.
+    /// Runs `stage`. With a small cache, the pages that it lacks are loaded only if no earlier stage lacks any: a
+    /// record and its previous version must be cached at the same time, and stages that evict each other's would never
+    /// finish.
     fn load_in_turn(&mut self, stage: impl FnOnce(&mut Self)) {
         let earlier = self.outcome.missing.len();
         stage(self);
@@ -40,7 +41,7 @@ impl<H: History, S> Context<'_, H, S> {
 }
 
 impl Hub {
-    /// Does a bounded part of what there is to do. Views never go back from call to call.
+    /// Does a bounded amount of the pending work. Each call's view must be at least as new as the previous one.
     pub fn advance<H: History, S: WatchSink>(
         &mut self,
         view: &View,
@@ -55,44 +56,44 @@ impl Hub {
             outcome: Advance::default(),
             bytes_left: usize::MAX,
         };
-        let (sent, messages) = (self.sent_in_step(), self.counters.messages);
-        let is_idle = self.advance_in_step(&mut context);
-        let in_step = self.sent_in_step().abs_diff(sent) + (self.counters.messages - messages);
-        self.share.count(in_step as usize);
-        context.bytes_left = self.share.take().saturating_mul(self.bounds.slice_bytes);
+        let (sent, messages) = (self.synced_revision(), self.counters.messages);
+        let is_idle = self.advance_synced(&mut context);
+        let synced = self.synced_revision().abs_diff(sent) + (self.counters.messages - messages);
+        self.slice_budget.count(synced as usize);
+        context.bytes_left = self.slice_budget.take().saturating_mul(self.bounds.slice_bytes);
         context.load_in_turn(|context| self.catch_up(is_idle, context));
         context.load_in_turn(|context| self.drain_outboxes(context));
         context.outcome.is_overloaded = self.is_overloaded(view.revision, now);
         self.tick(now, &mut context);
-        self.answer_progress(&mut context);
+        self.respond_to_progress_requests(&mut context);
         context.outcome
     }
 
-    /// Sends what is new to the watches in step. Returns whether they have all of the view now.
-    fn advance_in_step<H: History, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) -> bool {
+    /// Sends new events to the synced watches. Returns whether they have reached the view's revision.
+    fn advance_synced<H: History, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) -> bool {
         let revision = context.view.revision;
         let mut work = self.bounds.work;
-        let mut batch = std::mem::replace(&mut self.in_step, Batch::new(0, self.bounds));
+        let mut batch = std::mem::replace(&mut self.synced, Batch::new(0, self.bounds));
         let is_idle = loop {
-            // What was gathered before the window began anew is no use: the pages may lack what was compacted of it.
+            // Discard a batch gathered before the window was reset: the page store may lack its compacted records.
             let is_overtaken = batch.stage() != Stage::Sending && batch.first() < context.view.window.first_main();
             if batch.is_fresh() || is_overtaken {
                 if batch.first() > revision {
                     break true;
                 }
                 if is_overtaken {
-                    self.fall_out_of_step();
+                    self.unsync_all();
                 }
                 batch.restart(batch.first(), revision, self.next_serial);
             }
-            if self.groups[IN_STEP].set.members().is_empty() {
-                self.groups[IN_STEP].next = revision + 1;
+            if self.groups[SYNCED].set.members().is_empty() {
+                self.groups[SYNCED].next = revision + 1;
                 batch.restart(revision + 1, revision, self.next_serial);
                 break true;
             }
-            match self.work_on(IN_STEP, &mut batch, &mut work, context) {
+            match self.process_batch(SYNCED, &mut batch, &mut work, context) {
                 Progress::Done => {
-                    self.groups[IN_STEP].next = batch.end();
+                    self.groups[SYNCED].next = batch.end();
                     batch.restart(batch.end(), revision, self.next_serial);
                 }
                 Progress::Paused => {
@@ -102,20 +103,20 @@ impl Hub {
                 Progress::Blocked => break false,
             }
         };
-        self.in_step = batch;
+        self.synced = batch;
         is_idle
     }
 
-    /// The window does not reach back to the watches in step (a snapshot was installed): they become a group that lags.
-    fn fall_out_of_step(&mut self) {
-        let next = self.groups[IN_STEP].next;
-        let set = std::mem::replace(&mut self.groups[IN_STEP].set, WatchSet::new());
+    /// Turns the synced watches into an unsynced group, when the window starts after their cursor (snapshot install).
+    fn unsync_all(&mut self) {
+        let next = self.groups[SYNCED].next;
+        let set = std::mem::replace(&mut self.groups[SYNCED].set, WatchSet::new());
         let group = self.groups.insert(Group::new(next, set));
         for number in self.groups[group].set.members() {
             let watch = &mut self.watches[*number as usize];
-            watch.place = Place::Group(group);
+            watch.state = WatchState::Group(group);
             if let Some(stream) = self.streams.get_mut(&watch.stream) {
-                self.lagging += usize::from(stream.lagging.insert(*number));
+                self.unsynced += usize::from(stream.unsynced.insert(*number));
             }
         }
         if self.groups[group].set.members().is_empty() {
@@ -125,45 +126,45 @@ impl Hub {
         }
     }
 
-    /// Lets groups that lag catch up, one after the other.
+    /// Lets the unsynced groups catch up, one at a time.
     fn catch_up<H: History, S: WatchSink>(&mut self, is_idle: bool, context: &mut Context<'_, H, S>) {
         let mut work = self.bounds.work;
         if is_idle {
-            self.come_into_step(context);
+            self.sync_caught_up(context);
         }
         loop {
             let current = self
-                .catching
+                .catching_up
                 .take()
                 .or_else(|| self.next_to_catch_up(&mut work, context));
             let Some((group, mut batch)) = current else { return };
             let progress = if self.groups[group].set.members().is_empty() {
                 Progress::Done
             } else {
-                self.work_on(group, &mut batch, &mut work, context)
+                self.process_batch(group, &mut batch, &mut work, context)
             };
             match progress {
                 Progress::Done => {
-                    self.settle(group, batch.end(), &mut work);
+                    self.requeue(group, batch.end(), &mut work);
                     self.spare = Some(batch);
                     if is_idle {
-                        self.come_into_step(context);
+                        self.sync_caught_up(context);
                     }
                 }
                 Progress::Paused => {
-                    self.catching = Some((group, batch));
+                    self.catching_up = Some((group, batch));
                     context.outcome.more = true;
                     return;
                 }
                 Progress::Blocked => {
-                    self.catching = Some((group, batch));
+                    self.catching_up = Some((group, batch));
                     return;
                 }
             }
         }
     }
 
-    /// Chooses the group whose turn it is, without those of its watches whose history is gone.
+    /// Picks the next group in round-robin order, and cancels its watches whose history is compacted.
     fn next_to_catch_up<H: History, S: WatchSink>(
         &mut self,
         work: &mut usize,
@@ -171,7 +172,7 @@ impl Hub {
     ) -> Option<(usize, Batch)> {
         loop {
             let end = (context.view.revision + 1, 0);
-            let behind = (self.last_caught + 1, 0);
+            let behind = (self.last_cursor + 1, 0);
             let turn = if behind < end {
                 self.waiting.range(behind..end).next()
             } else {
@@ -179,14 +180,14 @@ impl Hub {
             };
             let (next, group) = *turn.or_else(|| self.waiting.range(..end).next())?;
             self.waiting.remove(&(next, group));
-            self.last_caught = next;
+            self.last_cursor = next;
             let next = self.cancel_compacted(group, context);
             if next > context.view.revision || self.groups[group].set.members().is_empty() {
-                self.settle(group, next, work);
+                self.requeue(group, next, work);
                 continue;
             }
             self.groups[group].backlog_until.get_or_insert(context.view.revision);
-            // It stops where another group waits, to go on with it.
+            // Stop at the next group's cursor, so that the two can merge.
             let until = match self.waiting.range((next + 1, 0)..).next() {
                 Some((other, _)) => context.view.revision.min(other - 1),
                 None => context.view.revision,
@@ -220,8 +221,8 @@ impl Hub {
         compact
     }
 
-    /// Puts a group back in line at its new cursor, together with one that waits there.
-    fn settle(&mut self, group: usize, next: i64, work: &mut usize) {
+    /// Requeues a group at its new cursor, merging it with a group that waits there.
+    fn requeue(&mut self, group: usize, next: i64, work: &mut usize) {
         self.groups[group].next = next;
         if self.groups[group].set.members().is_empty() {
             self.groups.remove(group);
@@ -246,16 +247,16 @@ impl Hub {
         self.waiting.insert((next, group));
     }
 
-    /// Lets groups that have caught up join the watches in step, which have all of the view.
-    fn come_into_step<H, S>(&mut self, context: &mut Context<'_, H, S>) {
-        let next = self.groups[IN_STEP].next;
+    /// Moves groups that have caught up into the synced group, which must have reached the view's revision.
+    fn sync_caught_up<H, S>(&mut self, context: &mut Context<'_, H, S>) {
+        let next = self.groups[SYNCED].next;
         let mut moves = self.bounds.moves;
         while let Some((_, group)) = self.waiting.range((next, 0)..=(next, usize::MAX)).next().copied() {
             if moves == 0 {
                 context.outcome.more = true;
                 return;
             }
-            moves -= self.move_members(group, IN_STEP, moves);
+            moves -= self.move_members(group, SYNCED, moves);
             if self.groups[group].set.members().is_empty() {
                 self.waiting.remove(&(next, group));
                 self.groups.remove(group);
@@ -275,7 +276,7 @@ impl Hub {
     }
 
     /// Takes a batch of a group through its stages.
-    fn work_on<H: History, S: WatchSink>(
+    fn process_batch<H: History, S: WatchSink>(
         &mut self,
         group: usize,
         batch: &mut Batch,
@@ -351,12 +352,12 @@ impl Hub {
         if !matches!(progress, Progress::Done) {
             return progress;
         }
-        if group == IN_STEP {
+        if group == SYNCED {
             batch.assemble(None);
             return Progress::Done;
         }
         if batch.first() < context.compact_revision() {
-            // What was read may have been compacted meanwhile and does not count.
+            // A concurrent compaction may have removed records that the batch needed, so discard it.
             let next = self.cancel_compacted(group, context);
             batch.restart(next, next - 1, self.next_serial);
             return Progress::Done;
@@ -367,10 +368,10 @@ impl Hub {
 
     fn is_member(&self, number: u32, group: usize, batch: &Batch) -> bool {
         let watch = self.watches.get(number as usize);
-        watch.is_some_and(|watch| watch.place == Place::Group(group) && batch.knows(watch.serial))
+        watch.is_some_and(|watch| watch.state == WatchState::Group(group) && batch.includes(watch.serial))
     }
 
-    /// Cancels watches whose history cannot be read. A root that expired is no failure: the next view has another.
+    /// Cancels watches whose history cannot be read. An expired root is not a failure: the next view has a newer one.
     fn fail<H: History, S: WatchSink>(
         &mut self,
         failure: HistoryFailure,
@@ -411,11 +412,11 @@ impl Hub {
                 batch.retry_send();
                 return Progress::Paused;
             }
-            let has_room = match send.oversized {
+            let is_writable = match send.oversized {
                 None => self.can_send(stream, context.sink),
                 Some(_) => self.can_defer(stream, send.first, context.sink),
             };
-            if !has_room {
+            if !is_writable {
                 self.park(send.watch, send.first);
                 continue;
             }
@@ -429,7 +430,7 @@ impl Hub {
             };
             let fragment = watch.options.fragment;
             if let Some(stream) = self.streams.get_mut(&stream) {
-                stream.told = stream.told.max(send.last);
+                stream.progress_floor = stream.progress_floor.max(send.last);
             }
             if let Some(subs) = send.oversized {
                 self.defer(send.watch, send.first, subs, send.revision);
@@ -437,14 +438,14 @@ impl Hub {
             }
             let events = batch.parts(&send);
             context.bytes_left = context.bytes_left.saturating_sub(events.iter().map(Range::len).sum());
-            self.send_in_pieces(stream, head, fragment, batch, events, context);
+            self.send_fragmented(stream, head, fragment, batch, events, context);
         }
         Progress::Paused
     }
 
-    /// Sends events as one message, or as several when they are too long for one and the watch asked for that: each
-    /// as long as it may be, with at least one event, as etcd cuts them.
-    fn send_in_pieces<H, S: WatchSink>(
+    /// Sends events as one message, or as fragments if they are too long and the watch allows it. As in etcd, each
+    /// fragment is as long as possible and has at least one event.
+    fn send_fragmented<H, S: WatchSink>(
         &mut self,
         stream: StreamId,
         head: Head<'_>,

@@ -6,7 +6,7 @@
 
 use super::Hub;
 use crate::limits::{WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED};
-use crate::mvcc::watch::watch::IN_STEP;
+use crate::mvcc::watch::watch::SYNCED;
 use std::time::Duration;
 
 /// The trend of one group's lag, in revisions.
@@ -31,12 +31,12 @@ impl Backlog {
 impl Hub {
     /// Whether writes arrive faster than this hub delivers their events, with the store at `revision`.
     pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
-        let synced = &mut self.groups[IN_STEP];
+        let synced = &mut self.groups[SYNCED];
         synced.backlog.smallest = Some(0);
         let lag = (revision + 1 - synced.next).max(0);
         let mut is_overloaded = synced.backlog.sample(lag, WATCH_BACKLOG_SYNCED, now);
         let waiting = self.waiting.iter().map(|(_, group)| *group).take(WATCH_BACKLOG_GROUPS);
-        for group in waiting.chain(self.catching.as_ref().map(|(group, _)| *group)) {
+        for group in waiting.chain(self.catching_up.as_ref().map(|(group, _)| *group)) {
             let group = &mut self.groups[group];
             let lag = (revision + 1 - group.next).max(0);
             is_overloaded |= group.backlog.sample(lag, WATCH_BACKLOG_UNSYNCED, now);

@@ -1,21 +1,21 @@
 //! The queue of a stream that is being sent an oversized revision.
 //!
-//! Nothing can be sent in the middle of a message, so such a stream counts as having no room until its outbox is
-//! empty. Only two things queue behind the transfer: the same revision for the stream's other watches, and responses
-//! that must be sent regardless of room. An entry is a cursor or a short response, never events.
+//! Messages cannot interleave, so such a stream counts as not writable until its outbox is empty. Only two things queue
+//! after the transfer: the same revision for the stream's other watches, and responses that must be sent regardless of
+//! backpressure. An entry is a cursor or a short response, never events.
 
 use super::Hub;
 use super::advance::Context;
 use crate::mvcc::watch::message::{Head, Message};
 use crate::mvcc::watch::transfer::{Interrupted, Source, Step, Transfer};
-use crate::mvcc::watch::watch::{Place, StreamId};
+use crate::mvcc::watch::watch::{StreamId, WatchState};
 use crate::mvcc::watch::{History, HistoryFailure, WatchSink};
 use crate::pages::ReadFailure;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// See the module's description.
+/// The pending output of a stream during an oversized revision.
 pub(in crate::mvcc::watch) struct Outbox {
     /// The oversized revision.
     main: i64,
@@ -51,24 +51,24 @@ struct Deferred {
     subs: Range<u32>,
 }
 
-/// How the turn of an outbox ended.
-enum Turn {
+/// How the result of an outbox ended.
+enum DrainResult {
     Drained,
-    NoRoom,
-    NoWork,
+    StreamFull,
+    BudgetSpent,
     NeedsPages,
     Aborted,
 }
 
 impl Hub {
-    /// Whether the stream is being sent an oversized revision. The owner takes no requests from it meanwhile.
+    /// Whether the stream is being sent an oversized revision. The owner must not read its requests meanwhile.
     pub fn is_busy(&self, id: StreamId) -> bool {
         !self.outboxes.is_empty() && self.outboxes.contains_key(&id)
     }
 
     /// The oldest main revision at which transfers read. The owner should keep compactions from removing it for a
     /// while, see [`History::retained_revision`].
-    pub fn reads_at(&self) -> Option<i64> {
+    pub fn oldest_read_revision(&self) -> Option<i64> {
         self.transferred.first().map(|(main, _)| main - 1)
     }
 
@@ -133,35 +133,35 @@ impl Hub {
         }
     }
 
-    /// Gives the outboxes their turns. One that needs pages keeps its turn, so that others do not evict those pages.
+    /// Serves the outboxes round robin. One that needs pages stays first, so that others do not evict those pages.
     pub(super) fn drain_outboxes<H: History, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
         let mut work = self.bounds.work;
         while let Some(id) = self.runnable.pop_front() {
-            // Out of the table during its turn, so that the hub sends directly.
+            // Remove it from the map while it drains, so that the hub sends directly instead of queueing.
             let mut outbox = self.outboxes.remove(&id).expect("runnable streams have outboxes");
-            let turn = self.drain(id, &mut outbox, &mut work, context);
-            match turn {
-                Turn::Drained => {
+            let result = self.drain(id, &mut outbox, &mut work, context);
+            match result {
+                DrainResult::Drained => {
                     self.transferred.remove(&(outbox.main, id));
                     self.writable(id);
                     context.sink.resume(id);
                     context.outcome.more = true;
                     continue;
                 }
-                Turn::NoRoom => outbox.state = State::Blocked,
-                Turn::NoWork => {
+                DrainResult::StreamFull => outbox.state = State::Blocked,
+                DrainResult::BudgetSpent => {
                     self.runnable.push_back(id);
                     context.outcome.more = true;
                 }
-                Turn::NeedsPages => self.runnable.push_front(id),
-                Turn::Aborted => {
+                DrainResult::NeedsPages => self.runnable.push_front(id),
+                DrainResult::Aborted => {
                     self.transferred.remove(&(outbox.main, id));
                     (outbox.state, outbox.transfer) = (State::Aborted, None);
                     context.outcome.aborted.push(id);
                 }
             }
             self.outboxes.insert(id, outbox);
-            if matches!(turn, Turn::NoWork | Turn::NeedsPages) {
+            if matches!(result, DrainResult::BudgetSpent | DrainResult::NeedsPages) {
                 return;
             }
         }
@@ -173,10 +173,10 @@ impl Hub {
         outbox: &mut Outbox,
         work: &mut usize,
         context: &mut Context<'_, H, S>,
-    ) -> Turn {
+    ) -> DrainResult {
         while let Some(entry) = outbox.queue.front() {
             if *work == 0 {
-                return Turn::NoWork;
+                return DrainResult::BudgetSpent;
             }
             *work -= 1;
             match entry {
@@ -190,18 +190,18 @@ impl Hub {
                 }
                 Entry::Events(deferred) => {
                     let deferred = deferred.clone();
-                    if let Some(turn) = self.transfer(id, outbox, &deferred, work, context) {
-                        return turn;
+                    if let Some(result) = self.transfer(id, outbox, &deferred, work, context) {
+                        return result;
                     }
                     outbox.transfer = None;
                 }
             }
             outbox.queue.pop_front();
         }
-        Turn::Drained
+        DrainResult::Drained
     }
 
-    /// Continues the transfer of the first entry. `None` when the entry is done with.
+    /// Continues the transfer of the first entry. `None` when the entry is finished.
     fn transfer<H: History, S: WatchSink>(
         &mut self,
         id: StreamId,
@@ -209,10 +209,10 @@ impl Hub {
         deferred: &Deferred,
         work: &mut usize,
         context: &mut Context<'_, H, S>,
-    ) -> Option<Turn> {
+    ) -> Option<DrainResult> {
         if !outbox.transfer.as_ref().is_some_and(Transfer::has_begun) {
             let watch = self.watches.get(deferred.watch as usize);
-            let watch = watch.filter(|watch| watch.serial == deferred.serial && watch.place != Place::Canceled)?;
+            let watch = watch.filter(|watch| watch.serial == deferred.serial && watch.state != WatchState::Canceled)?;
             outbox.transfer.get_or_insert_with(|| {
                 let head = Head {
                     watch_id: watch.id,
@@ -232,7 +232,7 @@ impl Hub {
         let transfer = outbox.transfer.as_mut()?;
         while !transfer.is_done() {
             if !context.sink.can_send(id) {
-                return Some(Turn::NoRoom);
+                return Some(DrainResult::StreamFull);
             }
             let step = transfer.step(&mut Source {
                 view: context.view,
@@ -243,7 +243,7 @@ impl Hub {
             });
             match step {
                 Ok(Step::Measuring) => {}
-                Ok(Step::Blocked) => return Some(Turn::NeedsPages),
+                Ok(Step::Blocked) => return Some(DrainResult::NeedsPages),
                 Ok(Step::Begin { length, events, head }) => {
                     self.counters.messages += 1;
                     self.counters.event_messages += 1;
@@ -255,12 +255,12 @@ impl Hub {
                 Ok(Step::Part(part)) => context.sink.send_part(id, part),
                 // The next view has another root.
                 Err(Interrupted::Unreadable(HistoryFailure::Read(ReadFailure::Expired { .. }))) => {
-                    return Some(Turn::NoWork);
+                    return Some(DrainResult::BudgetSpent);
                 }
                 Err(reason) => return self.interrupt(deferred.watch, transfer.has_begun(), reason, context),
             }
             if *work == 0 && !transfer.is_done() {
-                return Some(Turn::NoWork);
+                return Some(DrainResult::BudgetSpent);
             }
         }
         None
@@ -273,7 +273,7 @@ impl Hub {
         has_begun: bool,
         reason: Interrupted,
         context: &mut Context<'_, H, S>,
-    ) -> Option<Turn> {
+    ) -> Option<DrainResult> {
         let (compact_revision, text) = match reason {
             Interrupted::Compacted => (context.compact_revision(), String::new()),
             Interrupted::Unreadable(failure) => {
@@ -283,7 +283,7 @@ impl Hub {
             }
         };
         if has_begun {
-            return Some(Turn::Aborted);
+            return Some(DrainResult::Aborted);
         }
         self.cancel_for(watch, compact_revision, &text, context.view, context.sink);
         None

@@ -3,11 +3,11 @@
 use super::Hub;
 use super::advance::Context;
 use crate::mvcc::watch::WatchSink;
-use crate::mvcc::watch::watch::{IN_STEP, Place, StreamId};
+use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchState};
 use std::time::Duration;
 
 impl Hub {
-    /// Tells progress to the watches of the streams whose time has come.
+    /// Sends periodic progress notifications on the streams whose timer has expired.
     pub(super) fn tick<H, S: WatchSink>(&mut self, now: Duration, context: &mut Context<'_, H, S>) {
         while let Some((due, id)) = self.ticks.first().copied().filter(|(due, _)| *due <= now) {
             self.ticks.remove(&(due, id));
@@ -20,22 +20,22 @@ impl Hub {
             stream.tick = Some(next);
             self.ticks.insert((next, id));
             let is_quiet = |number: &u32| std::mem::replace(&mut self.watches[*number as usize].quiet, true);
-            stream.owed = stream.notified.iter().copied().filter(is_quiet).collect();
-            self.owing.insert(id);
+            stream.notifications_due = stream.notified.iter().copied().filter(is_quiet).collect();
+            self.notifications_due.insert(id);
         }
-        while let Some(id) = self.owing.pop_first() {
+        while let Some(id) = self.notifications_due.pop_first() {
             self.notify(id, context);
         }
     }
 
-    /// Sends the notifications that are due on a stream. Those it has no room for wait for [`Hub::writable`].
+    /// Sends a stream's due notifications. If the stream is full, the rest wait for [`Hub::writable`].
     fn notify<H, S: WatchSink>(&mut self, id: StreamId, context: &mut Context<'_, H, S>) {
-        let sent = self.sent_in_step();
-        while let Some(number) = self.streams[&id].owed.first().copied() {
+        let sent = self.synced_revision();
+        while let Some(number) = self.streams[&id].notifications_due.first().copied() {
             let watch = &self.watches[number as usize];
-            // One that was made, or was sent an event, behind what all in step have been sent would go back.
-            let is_there = watch.start <= sent && watch.next <= sent + 1;
-            if watch.quiet && is_there && watch.place == Place::Group(IN_STEP) {
+            // For a watch that started or got an event after the synced cursor, progress would go backwards.
+            let is_reached = watch.start <= sent && watch.next <= sent + 1;
+            if watch.quiet && is_reached && watch.state == WatchState::Group(SYNCED) {
                 if !self.can_send_progress(id, context.sink) {
                     return;
                 }
@@ -45,7 +45,7 @@ impl Hub {
             self.streams
                 .get_mut(&id)
                 .expect("looked up before")
-                .owed
+                .notifications_due
                 .remove(&number);
         }
     }
@@ -54,59 +54,65 @@ impl Hub {
         !self.is_busy(id) && sink.can_send_progress(id)
     }
 
-    /// Answers the streams that asked for progress.
-    pub(super) fn answer_progress<H, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
-        let in_step = self.sent_in_step();
-        for id in self.asking.clone() {
-            let stream = self.streams.get_mut(&id).expect("only open streams ask");
-            if in_step < *stream.due.get_or_insert(context.view.revision) {
+    /// Responds to pending progress requests.
+    pub(super) fn respond_to_progress_requests<H, S: WatchSink>(&mut self, context: &mut Context<'_, H, S>) {
+        let synced = self.synced_revision();
+        for id in self.progress_requested.clone() {
+            let stream = self
+                .streams
+                .get_mut(&id)
+                .expect("only open streams have progress requests");
+            if synced < *stream.due.get_or_insert(context.view.revision) {
                 continue;
             }
-            let has_begun = stream.begin(in_step);
+            let has_begun = stream.begin(synced);
             let Some(lowest) = self.sent_to_all(id).filter(|_| has_begun) else {
-                // No watch, or one that has not begun: etcd stays silent, too.
-                self.stop_asking(id);
+                // No watch, or one with a future start revision: etcd does not respond either.
+                self.clear_progress_requests(id);
                 continue;
             };
-            // A watch that lags behind what the stream was told holds the answer back: to Kubernetes it would go back
-            // in time.
-            while self.streams[&id].is_asking_behind(lowest) && self.can_send_progress(id, context.sink) {
+            // Delay the response while a watch is behind a revision already reported on the stream: Kubernetes would
+            // see time go backwards.
+            while self.streams[&id].can_report_progress(lowest) && self.can_send_progress(id, context.sink) {
                 self.send_progress(id, None, lowest, context.view, context.sink);
                 let stream = self.streams.get_mut(&id).expect("looked up before");
-                stream.asked -= 1;
+                stream.pending_progress -= 1;
             }
-            if self.streams[&id].asked == 0 {
-                self.stop_asking(id);
+            if self.streams[&id].pending_progress == 0 {
+                self.clear_progress_requests(id);
             }
         }
     }
 
-    fn stop_asking(&mut self, id: StreamId) {
-        let stream = self.streams.get_mut(&id).expect("only open streams ask");
-        (stream.asked, stream.due) = (0, None);
-        self.asking.remove(&id);
+    fn clear_progress_requests(&mut self, id: StreamId) {
+        let stream = self
+            .streams
+            .get_mut(&id)
+            .expect("only open streams have progress requests");
+        (stream.pending_progress, stream.due) = (0, None);
+        self.progress_requested.remove(&id);
     }
 
-    /// The revision up to which all watches in step have been sent everything.
-    pub(super) fn sent_in_step(&self) -> i64 {
-        self.groups[IN_STEP].next - 1
+    /// The revision up to which all synced watches have been sent everything.
+    pub(super) fn synced_revision(&self) -> i64 {
+        self.groups[SYNCED].next - 1
     }
 
-    /// The lowest revision up to which every watch of the stream has been sent everything; `None` when it has none.
-    /// Never above what the watches in step have been sent, even if those of the stream are all further.
+    /// The revision up to which every watch of the stream has been sent everything; `None` if it has no active watch.
+    /// Never above the synced cursor, even if all the stream's watches are ahead of it.
     fn sent_to_all(&self, id: StreamId) -> Option<i64> {
         let stream = self.streams.get(&id)?;
         let mut watches = stream.watches.values().map(|number| &self.watches[*number as usize]);
-        if !watches.any(|watch| watch.place != Place::Canceled) {
+        if !watches.any(|watch| watch.state != WatchState::Canceled) {
             return None;
         }
-        let lagging = stream.lagging.iter().map(|number| {
+        let unsynced = stream.unsynced.iter().map(|number| {
             let watch = &self.watches[*number as usize];
-            match watch.place {
-                Place::Group(group) => self.groups[group].next.max(watch.next) - 1,
-                Place::Parked | Place::Canceled => watch.next - 1,
+            match watch.state {
+                WatchState::Group(group) => self.groups[group].next.max(watch.next) - 1,
+                WatchState::Parked | WatchState::Canceled => watch.next - 1,
             }
         });
-        Some(lagging.fold(self.sent_in_step(), i64::min))
+        Some(unsynced.fold(self.synced_revision(), i64::min))
     }
 }

@@ -14,7 +14,7 @@ fn turn(setup: &mut Setup, turn: u32, count: usize) -> (Advance, Vec<i64>) {
         cache: &mut setup.world.cache,
         history: &setup.world.history,
         compact_revision: -1,
-        damaged: &[],
+        corrupt: &[],
     };
     let advance = (setup.hub).advance(&view, &mut reader, &mut setup.sink, WATCH_BACKLOG_TIME * turn);
     (advance, setup.sink.take(1).iter().flat_map(mains).collect())
@@ -24,7 +24,7 @@ fn turn(setup: &mut Setup, turn: u32, count: usize) -> (Advance, Vec<i64>) {
 fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
     let mut setup = Setup::new();
     setup.create(key("k"));
-    setup.sink.room.insert(1, 10);
+    setup.sink.capacity.insert(1, 10);
     setup.sink.flushing.push(1);
     let (first, mut received) = turn(&mut setup, 0, 100);
     assert!(first.more && !first.is_overloaded, "a burst is not yet an overload");
@@ -44,7 +44,7 @@ fn a_slow_client_causes_no_backpressure() {
     let mut setup = Setup::new();
     setup.create(key("k"));
     for number in 0..20 {
-        setup.sink.room.insert(1, usize::from(number % 2 == 0));
+        setup.sink.capacity.insert(1, usize::from(number % 2 == 0));
         setup.hub.writable(1);
         assert!(!turn(&mut setup, number, 1100).0.is_overloaded, "turn {number}");
     }

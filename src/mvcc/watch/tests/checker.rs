@@ -1,67 +1,67 @@
-//! What a client may rely on, checked message by message against the plain list of all records: each watch gets every
-//! event of its span from its start on, in order, once, a main revision at a time; no progress runs ahead or goes back.
+//! Checks the watch guarantees, message by message, against the list of all records: each watch gets every event in its
+//! span from its start on, in order, once, in complete main revisions; progress never runs ahead or goes backwards.
 
 use super::*;
 use crate::proto::interval::RangeEnd;
 use crate::proto::mvccpb;
 
-/// A watch as the client asked for it.
+/// A watch as the client requested it.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct WatchSpec {
     pub key: Vec<u8>,
     pub range_end: Vec<u8>,
     pub options: WatchOptions,
     pub start: i64,
-    /// The store's revision when it was asked for.
+    /// The store revision at the time of the request.
     pub revision: i64,
 }
 
-/// What the client knows of a watch.
+/// The client's state of a watch.
 #[derive(Debug)]
-pub struct Known {
-    pub asked: Asked,
+pub struct ClientWatch {
+    pub spec: WatchSpec,
     /// Every event up to here was received.
     pub seen: i64,
-    /// Events of fragments whose last has not come.
+    /// Events of an incomplete fragmented response.
     partial: Vec<mvccpb::Event>,
     pub is_canceled: bool,
 }
 
-impl Known {
+impl ClientWatch {
     /// The first main revision that it wants.
     fn start(&self) -> i64 {
-        match self.asked.start {
-            0 => self.asked.revision + 1,
+        match self.spec.start {
+            0 => self.spec.revision + 1,
             start => start,
         }
     }
 
-    /// No progress below it is told: the start that it asked for, or the store's revision when it asked for none.
+    /// The lower bound of its progress: the requested start revision, or else the store revision at creation.
     fn begins(&self) -> i64 {
-        match self.asked.start {
-            0 => self.asked.revision,
+        match self.spec.start {
+            0 => self.spec.revision,
             start => start,
         }
     }
 
-    /// Whether everything from its start on may be there already.
+    /// Whether `revision` has reached its start.
     pub fn has_begun(&self, revision: i64) -> bool {
         self.begins() <= revision
     }
 
-    /// The events that have to come next.
+    /// The events expected next.
     fn due<'a>(&'a self, history: &'a [NewRecord]) -> impl Iterator<Item = &'a NewRecord> {
         let from = self.start().max(self.seen + 1);
         let start = history.partition_point(|record| record.id.main < from);
-        let end = RangeEnd::from_request(&self.asked.range_end);
-        let options = self.asked.options;
+        let end = RangeEnd::from_request(&self.spec.range_end);
+        let options = self.spec.options;
         history[start..].iter().filter(move |record| {
             let filtered = if record.tombstone {
                 options.no_delete
             } else {
                 options.no_put
             };
-            !filtered && end.contains(&self.asked.key, &record.key)
+            !filtered && end.contains(&self.spec.key, &record.key)
         })
     }
 
@@ -73,26 +73,28 @@ impl Known {
         };
         let (kv, tombstone) = (event.kv.clone().unwrap_or_default(), event.r#type == 1);
         if kv != encoded(record) || tombstone != record.tombstone {
-            return Err(format!("{event:?} where {record:?} was due"));
+            return Err(format!("{event:?} where {record:?} was expected"));
         }
         let before = record.id.main - 1;
-        let previous = newest(&world.history, &record.key, before).filter(|_| self.asked.options.prev_kv);
+        let previous = newest(&world.history, &record.key, before).filter(|_| self.spec.options.prev_kv);
         match (&event.prev_kv, previous) {
             (Some(found), Some(previous)) if *found == encoded(previous) => Ok(()),
             (None, None) => Ok(()),
             // It may have been compacted, but only if the revision before the event was.
             (None, Some(_)) if before < world.compact_revision => Ok(()),
-            (found, previous) => Err(format!("prev_kv {found:?} where {previous:?} was due")),
+            (found, previous) => Err(format!("prev_kv {found:?} where {previous:?} was expected")),
         }
     }
 
-    /// Takes the events of a whole message.
+    /// Checks the events of a complete message.
     fn take_events(&mut self, world: &World, events: Vec<mvccpb::Event>) -> Result<(), String> {
         let last = {
             let mut due = self.due(&world.history);
             let mut last = 0;
             for event in &events {
-                let record = due.next().ok_or_else(|| format!("{event:?} where nothing was due"))?;
+                let record = due
+                    .next()
+                    .ok_or_else(|| format!("{event:?} where nothing was expected"))?;
                 self.check_event(world, event, record)?;
                 last = record.id.main;
             }
@@ -124,11 +126,11 @@ impl Known {
 /// The clients of all streams.
 #[derive(Default)]
 pub struct Checker {
-    asked: BTreeMap<StreamId, VecDeque<Asked>>,
-    pub watches: BTreeMap<(StreamId, i64), Known>,
+    spec: BTreeMap<StreamId, VecDeque<WatchSpec>>,
+    pub watches: BTreeMap<(StreamId, i64), ClientWatch>,
     /// The newest progress, notification or event of a stream.
     progress: BTreeMap<StreamId, i64>,
-    /// How much was seen, so that a test can tell that it tests something.
+    /// Coverage counters, so that a test can assert that it exercised each case.
     pub events: usize,
     pub progresses: usize,
     pub compactions: usize,
@@ -136,13 +138,13 @@ pub struct Checker {
 }
 
 impl Checker {
-    pub fn ask(&mut self, stream: StreamId, asked: Asked) {
-        self.asked.entry(stream).or_default().push_back(asked);
+    pub fn expect_created(&mut self, stream: StreamId, spec: WatchSpec) {
+        self.spec.entry(stream).or_default().push_back(spec);
     }
 
     /// The stream was closed.
     pub fn forget(&mut self, stream: StreamId) {
-        self.asked.remove(&stream);
+        self.spec.remove(&stream);
         self.progress.remove(&stream);
         self.watches.retain(|(other, _), _| *other != stream);
     }
@@ -152,11 +154,11 @@ impl Checker {
         let watches = self
             .watches
             .iter()
-            .filter(|((other, _), known)| *other == stream && !known.is_canceled);
+            .filter(|((other, _), watch)| *other == stream && !watch.is_canceled);
         watches.map(|((_, id), _)| *id).collect()
     }
 
-    /// Takes the next message of a stream.
+    /// Checks the next message of a stream.
     pub fn take(&mut self, world: &World, stream: StreamId, response: WatchResponse) -> Result<(), String> {
         let header = response.header.as_ref().map_or(-1, |header| header.revision);
         if header > world.revision {
@@ -169,7 +171,7 @@ impl Checker {
             return self.take_stream_progress(world, stream, header);
         }
         let key = (stream, response.watch_id);
-        let known = self
+        let watch = self
             .watches
             .get_mut(&key)
             .ok_or_else(|| format!("{response:?} for an unknown watch"))?;
@@ -177,23 +179,23 @@ impl Checker {
             self.watches.remove(&key);
             return Ok(());
         }
-        if known.is_canceled {
+        if watch.is_canceled {
             return Err(format!("{response:?} for a canceled watch"));
         }
         if response.canceled {
             let compact = response.compact_revision;
-            if known.seen.max(known.start() - 1) + 1 >= compact || compact > world.compact_revision || header != 0 {
-                return Err(format!("canceled at {compact} for no reason: {known:?}"));
+            if watch.seen.max(watch.start() - 1) + 1 >= compact || compact > world.compact_revision || header != 0 {
+                return Err(format!("canceled at {compact} for no reason: {watch:?}"));
             }
-            known.is_canceled = true;
+            watch.is_canceled = true;
             self.compactions += 1;
             return Ok(());
         }
         if response.events.is_empty() {
             self.progresses += 1;
-            let told = self.progress.entry(stream).or_default();
-            *told = header.max(*told);
-            return known.take_progress(world, header);
+            let progress_floor = self.progress.entry(stream).or_default();
+            *progress_floor = header.max(*progress_floor);
+            return watch.take_progress(world, header);
         }
         self.events += response.events.len();
         let newest = response
@@ -206,34 +208,34 @@ impl Checker {
         }
         let progress = self.progress.entry(stream).or_default();
         *progress = newest.map_or(*progress, |newest| newest.max(*progress));
-        known.partial.extend(response.events);
+        watch.partial.extend(response.events);
         if response.fragment {
             self.fragments += 1;
-            return if known.asked.options.fragment {
+            return if watch.spec.options.fragment {
                 Ok(())
             } else {
-                Err("a fragment nobody asked for".into())
+                Err("unrequested fragment".into())
             };
         }
-        let events = std::mem::take(&mut known.partial);
-        known.take_events(world, events)
+        let events = std::mem::take(&mut watch.partial);
+        watch.take_events(world, events)
     }
 
     fn take_created(&mut self, stream: StreamId, response: &WatchResponse, header: i64) -> Result<(), String> {
-        let asked = self.asked.get_mut(&stream).and_then(VecDeque::pop_front);
-        let asked = asked.ok_or("created without a request")?;
-        if header != asked.revision || response.canceled {
-            return Err(format!("{response:?} as the answer to {asked:?}"));
+        let spec = self.spec.get_mut(&stream).and_then(VecDeque::pop_front);
+        let spec = spec.ok_or("created without a request")?;
+        if header != spec.revision || response.canceled {
+            return Err(format!("{response:?} as the response to {spec:?}"));
         }
-        let known = Known {
-            asked,
+        let watch = ClientWatch {
+            spec,
             seen: 0,
             partial: Vec::new(),
             is_canceled: false,
         };
-        match self.watches.insert((stream, response.watch_id), known) {
+        match self.watches.insert((stream, response.watch_id), watch) {
             None => Ok(()),
-            Some(_) => Err(format!("id {} is given twice", response.watch_id)),
+            Some(_) => Err(format!("id {} is assigned twice", response.watch_id)),
         }
     }
 
@@ -244,22 +246,22 @@ impl Checker {
             return Err(format!("progress {revision} after {last}"));
         }
         let mut watches = self.watches.range_mut((stream, i64::MIN)..=(stream, i64::MAX));
-        watches.try_for_each(|(_, known)| {
-            if known.is_canceled {
+        watches.try_for_each(|(_, watch)| {
+            if watch.is_canceled {
                 Ok(())
             } else {
-                known.take_progress(world, revision)
+                watch.take_progress(world, revision)
             }
         })
     }
 
-    /// When all streams are drained nothing is due any more.
+    /// Checks that no event is outstanding once all streams are drained.
     pub fn finish(&self, world: &World) -> Result<(), String> {
-        for (key, known) in self.watches.iter().filter(|(_, known)| !known.is_canceled) {
-            if let Some(record) = known.due(&world.history).next() {
-                return Err(format!("watch {key:?} never got {record:?}: {known:?}"));
+        for (key, watch) in self.watches.iter().filter(|(_, watch)| !watch.is_canceled) {
+            if let Some(record) = watch.due(&world.history).next() {
+                return Err(format!("watch {key:?} never got {record:?}: {watch:?}"));
             }
-            if !known.partial.is_empty() {
+            if !watch.partial.is_empty() {
                 return Err(format!("watch {key:?} never got its last fragment"));
             }
         }

@@ -1,4 +1,4 @@
-//! What things cost: by matching watches, by cursors, never by all watches or by what a slow client has not read.
+//! Cost grows with matching watches and cursors, never with all watches or with a slow client's unread events.
 
 use super::*;
 
@@ -6,9 +6,9 @@ fn now() -> Duration {
     Duration::ZERO
 }
 
-/// 20 000 watches on 100 streams, half on keys and half on ranges: a change costs by those that match.
+/// With 20 000 watches on 100 streams, half on keys and half on ranges, only the matching ones add cost.
 #[test]
-fn a_change_costs_by_matching_watches() {
+fn change_cost_depends_on_matching_watches_only() {
     let mut world = World::new();
     let mut hub = Hub::new(CONFIG, 1);
     let mut sink = Sink::default();
@@ -51,9 +51,9 @@ fn a_change_costs_by_matching_watches() {
     assert!(after.search_steps - before.search_steps <= 100 * 60);
 }
 
-/// Watches that lag at the same place share one scan, and those that meet go on together.
+/// Unsynced watches at the same revision share one scan, and groups merge when their cursors meet.
 #[test]
-fn laggards_share_scans() {
+fn unsynced_watches_share_scans() {
     let mut world = World::new();
     for number in 0..500 {
         world.write(&[put(&format!("k{}", number % 10), "x")]);
@@ -66,7 +66,7 @@ fn laggards_share_scans() {
         let key = format!("k{}", number % 10);
         let request = CreateRequest {
             key: key.as_bytes(),
-            // Ten different places, close to each other.
+            // Ten different but close start revisions.
             start_revision: 2 + number % 10,
             ..CreateRequest::default()
         };
@@ -80,14 +80,10 @@ fn laggards_share_scans() {
         1000 * 50,
         "each watch gets the fifty changes of its key"
     );
-    assert!(
-        counters.records <= 600,
-        "{} records looked at for 500",
-        counters.records
-    );
+    assert!(counters.records <= 600, "{} records scanned for 500", counters.records);
 }
 
-/// What is kept for a stream that reads nothing does not grow with what it does not read, and it gets all of it later.
+/// Memory for a stalled stream does not grow with its unread events, and it gets all of them later.
 #[test]
 fn a_stalled_stream_costs_cursors_only() {
     let mut world = World::new();
@@ -96,8 +92,8 @@ fn a_stalled_stream_costs_cursors_only() {
     let view = world.view();
     for stream in 0..10 {
         hub.open(stream, now());
-        let room = if stream < 5 { 300 } else { usize::MAX };
-        sink.room.insert(stream, room);
+        let capacity = if stream < 5 { 300 } else { usize::MAX };
+        sink.capacity.insert(stream, capacity);
         for _ in 0..200 {
             let options = WatchOptions {
                 prev_kv: true,
@@ -129,7 +125,7 @@ fn a_stalled_stream_costs_cursors_only() {
         }
         kept.push((
             hub.groups.len(),
-            hub.in_step.capacity() + hub.spare.as_ref().map_or(0, |batch| batch.capacity()),
+            hub.synced.capacity() + hub.spare.as_ref().map_or(0, |batch| batch.capacity()),
         ));
     }
     let (groups, _) = kept[0];
@@ -141,7 +137,7 @@ fn a_stalled_stream_costs_cursors_only() {
         "a full stream gets nothing more"
     );
     let mut events = 0;
-    sink.room.clear();
+    sink.capacity.clear();
     for stream in 0..5 {
         hub.writable(stream);
     }
@@ -157,9 +153,9 @@ fn a_stalled_stream_costs_cursors_only() {
     assert_eq!(hub.sizes(), (10, 2000, 0));
 }
 
-/// One call does a bounded part of the work, however much there is, and gets on with all of it.
+/// Each call does bounded work, however much is pending, and repeated calls finish it.
 #[test]
-fn a_call_is_bounded() {
+fn advance_does_bounded_work() {
     let mut world = World::new();
     for _ in 0..20 {
         let keys: Vec<_> = (0..30).map(|number| put(&format!("k{number:02}"), "x")).collect();
@@ -225,9 +221,9 @@ fn a_message_holds_a_thousand_revisions() {
     );
 }
 
-/// What happened while a core had no watches is not looked at when it gets one.
+/// Revisions written while a core had no watches are not scanned when it gets one.
 #[test]
-fn a_first_watch_does_not_look_back() {
+fn first_watch_does_not_scan_earlier_revisions() {
     let mut world = World::new();
     let mut hub = Hub::new(CONFIG, 1);
     let mut sink = Sink::default();
@@ -254,9 +250,9 @@ fn a_first_watch_does_not_look_back() {
     }
 }
 
-/// A call waits for one slice of the watches that lag. They get more on a core that is busy, or has nothing else to do.
+/// An RPC waits for one slice of the unsynced watches. They get more slices on a busy core or an idle one.
 #[test]
-fn laggards_are_sent_slices_that_grow_with_other_work() {
+fn unsynced_slice_budget_grows_with_other_work() {
     let mut world = World::new();
     // Four of these fill a slice.
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES / 4))]);
@@ -265,20 +261,20 @@ fn laggards_are_sent_slices_that_grow_with_other_work() {
     for _ in 0..200 {
         hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
     }
-    let mut sent_beside = |(calls, writes)| {
+    let mut sent_during = |(calls, writes)| {
         for _ in 0..writes {
             world.write(&[put("other", "x")]);
         }
         let before = hub.counters().events;
-        hub.count_others(calls, Duration::ZERO);
+        hub.record_other_work(calls, Duration::ZERO);
         assert!(world.step(&mut hub, &mut sink, now()));
         hub.counters().events - before
     };
-    assert_eq!([(1, 0), (10, 0), (0, 5), (1, 0)].map(&mut sent_beside), [4, 40, 20, 4]);
-    assert_eq!([(0, 0); 8].map(&mut sent_beside), [4, 4, 4, 8, 8, 8, 8, 12]);
-    assert_eq!(sent_beside((1, 0)), 4);
+    assert_eq!([(1, 0), (10, 0), (0, 5), (1, 0)].map(&mut sent_during), [4, 40, 20, 4]);
+    assert_eq!([(0, 0); 8].map(&mut sent_during), [4, 4, 4, 8, 8, 8, 8, 12]);
+    assert_eq!(sent_during((1, 0)), 4);
     let before = hub.counters().events;
-    hub.count_others(0, crate::limits::WATCH_SLICE_WAIT * 7 / 2);
+    hub.record_other_work(0, crate::limits::WATCH_SLICE_WAIT * 7 / 2);
     world.step(&mut hub, &mut sink, now());
     assert_eq!(hub.counters().events - before, 12);
     world.settle(&mut hub, &mut sink, now());
@@ -286,7 +282,7 @@ fn laggards_are_sent_slices_that_grow_with_other_work() {
 }
 
 #[test]
-fn a_laggard_whose_last_message_fills_the_slice_is_in_step() {
+fn watch_syncs_when_its_last_message_fills_the_slice() {
     let mut world = World::new();
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES))]);
     let (mut hub, mut sink) = (Hub::new(CONFIG, world.revision), Sink::default());
@@ -297,7 +293,7 @@ fn a_laggard_whose_last_message_fills_the_slice_is_in_step() {
 }
 
 #[test]
-fn laggards_come_into_step_while_their_key_is_written() {
+fn watches_sync_while_their_key_is_written() {
     let mut world = World::new();
     let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
     world.write(&[put("k", &value)]);

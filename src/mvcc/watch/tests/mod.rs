@@ -1,4 +1,4 @@
-//! Tests of the hub against a store that is kept twice: as window, pages and views, and as a plain list of records.
+//! Tests of the hub against a store that is kept twice: as window, pages and views, and as a reference list of records.
 
 mod backlog;
 mod checker;
@@ -65,7 +65,7 @@ struct Reader<'a> {
     cache: &'a mut PageCache,
     history: &'a [NewRecord],
     compact_revision: i64,
-    damaged: &'a [PageAddress],
+    corrupt: &'a [PageAddress],
 }
 
 impl History for Reader<'_> {
@@ -73,8 +73,8 @@ impl History for Reader<'_> {
         self.cache
     }
 
-    fn damage(&self, address: &PageAddress) -> Option<Corrupt> {
-        self.damaged.contains(address).then(|| address.corrupt("scratched"))
+    fn corruption(&self, address: &PageAddress) -> Option<Corrupt> {
+        self.corrupt.contains(address).then(|| address.corrupt("injected"))
     }
 
     fn compact_revision(&self) -> i64 {
@@ -86,7 +86,7 @@ impl History for Reader<'_> {
     }
 }
 
-/// The version of a key that lives at a revision.
+/// The live version of a key at a revision.
 fn newest<'a>(history: &'a [NewRecord], key: &[u8], main: i64) -> Option<&'a NewRecord> {
     let end = history.partition_point(|record| record.id.main <= main);
     let found = history[..end].iter().rev().find(|record| record.key == key)?;
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// A transaction. Deletions of keys that do not live are left out, as etcd does.
+    /// Applies a transaction. Deletions of absent keys are skipped, as in etcd.
     fn write(&mut self, operations: &[Operation]) -> i64 {
         let main = self.revision + 1;
         let mut sub = 0;
@@ -219,14 +219,14 @@ impl World {
         }
     }
 
-    /// One call of `advance`, and the loading that it asks for.
+    /// Calls `advance` once and loads the missing pages.
     fn step(&mut self, hub: &mut Hub, sink: &mut Sink, now: Duration) -> bool {
         let view = self.view();
         let mut reader = Reader {
             cache: &mut self.cache,
             history: &self.history,
             compact_revision: self.compact_revision,
-            damaged: &[],
+            corrupt: &[],
         };
         let outcome = hub.advance(&view, &mut reader, sink, now);
         assert!(outcome.failures.is_empty(), "{:?}", outcome.failures);
@@ -242,7 +242,7 @@ impl World {
                 return;
             }
         }
-        panic!("the hub does not come to rest");
+        panic!("the hub never becomes idle");
     }
 }
 
@@ -264,14 +264,14 @@ fn fields(record: &NewRecord) -> KeyValueView<'_> {
     }
 }
 
-/// Streams with room for a number of messages each.
+/// Streams that each buffer a limited number of messages.
 #[derive(Default)]
 struct Sink {
-    room: BTreeMap<StreamId, usize>,
+    capacity: BTreeMap<StreamId, usize>,
     queues: BTreeMap<StreamId, VecDeque<WatchResponse>>,
-    /// Messages that come in parts: the length, and what there is so far.
+    /// Messages being sent in parts: the total length, and the bytes so far.
     partial: BTreeMap<StreamId, (usize, Vec<u8>)>,
-    /// Streams that have no room in the middle of a message.
+    /// Streams that stall in the middle of a message.
     stalling: Vec<StreamId>,
     /// Streams that are full only until the next flush.
     flushing: Vec<StreamId>,
@@ -289,7 +289,7 @@ impl WatchSink for Sink {
     fn can_send(&self, stream: StreamId) -> bool {
         let used = self.queues.get(&stream).map_or(0, VecDeque::len);
         let stalls = self.stalling.contains(&stream) && self.partial.contains_key(&stream);
-        !stalls && used < self.room.get(&stream).copied().unwrap_or(usize::MAX)
+        !stalls && used < self.capacity.get(&stream).copied().unwrap_or(usize::MAX)
     }
 
     fn is_flushing(&self, stream: StreamId) -> bool {

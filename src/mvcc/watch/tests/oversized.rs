@@ -68,7 +68,7 @@ fn batch_stays_small_when_previous_values_are_large() {
             }
         }
         while setup.world.step(&mut setup.hub, &mut setup.sink, T0) {
-            assert!(setup.hub.in_step.capacity() < 8 << 20);
+            assert!(setup.hub.synced.capacity() < 8 << 20);
         }
         let events = setup.sink.take(1).into_iter().flat_map(|sent| sent.events);
         let values: Vec<_> = events.map(|event| event.prev_kv.unwrap().value.len()).collect();
@@ -85,7 +85,7 @@ fn stalled() -> Setup {
     setup.sink.stalling.push(1);
     assert_eq!(setup.settle(), []);
     assert!(setup.hub.is_busy(1));
-    assert_eq!(setup.hub.reads_at(), Some(2));
+    assert_eq!(setup.hub.oldest_read_revision(), Some(2));
     setup
 }
 
@@ -108,7 +108,7 @@ fn responses_wait_behind_a_message_in_progress() {
     assert!(sent[1].created);
     assert_eq!(mains(sent[2..].iter().find(|sent| sent.watch_id == 0).unwrap()), [4]);
     assert!(sent.iter().any(|sent| sent.watch_id == -1 && header(sent) >= 3));
-    assert_eq!((setup.hub.reads_at(), setup.hub.sizes()), (None, (1, 2, 0)));
+    assert_eq!((setup.hub.oldest_read_revision(), setup.hub.sizes()), (None, (1, 2, 0)));
 }
 
 #[test]
@@ -116,7 +116,10 @@ fn compaction_inside_a_message_aborts_the_stream() {
     let mut setup = stalled();
     setup.world.compact(3);
     assert_eq!(resume(&mut setup), []);
-    assert_eq!((&setup.sink.aborted[..], setup.hub.reads_at()), (&[1][..], None));
+    assert_eq!(
+        (&setup.sink.aborted[..], setup.hub.oldest_read_revision()),
+        (&[1][..], None)
+    );
 }
 
 #[test]

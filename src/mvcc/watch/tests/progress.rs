@@ -1,10 +1,10 @@
-//! The rules of progress: told in intervals, and asked for.
+//! Progress semantics: periodic notifications and progress requests.
 
 use super::setup::*;
 use super::*;
 
 #[test]
-fn progress_is_told_to_quiet_watches_in_even_intervals() {
+fn quiet_watches_get_periodic_progress_notifications() {
     let mut setup = Setup::new();
     let options = WatchOptions {
         progress_notify: true,
@@ -34,7 +34,7 @@ fn progress_is_told_to_quiet_watches_in_even_intervals() {
         "events instead of progress"
     );
     assert_eq!(setup.settle_at(first * 3).iter().map(header).collect::<Vec<_>>(), [3]);
-    setup.sink.room.insert(1, 0);
+    setup.sink.capacity.insert(1, 0);
     setup.world.write(&[put("b", "1")]);
     assert_eq!(setup.settle_at(first * 4), [], "a full stream misses a tick");
     setup.cancel(1);
@@ -46,7 +46,7 @@ fn progress_is_told_to_quiet_watches_in_even_intervals() {
 #[test]
 fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
     let mut setup = Setup::new();
-    assert_eq!(setup.progress(), [], "no watch, no answer");
+    assert_eq!(setup.progress(), [], "no response without a watch");
     setup.create(key("a"));
     setup.world.write(&[put("a", "1")]);
     let sent = setup.progress();
@@ -61,10 +61,10 @@ fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
     assert_eq!(
         setup.settle().iter().map(header).collect::<Vec<_>>(),
         [2, 2],
-        "one answer each"
+        "one response per request"
     );
-    // The stream does not take the event at 3: what is known to be sent ends before it.
-    setup.sink.room.insert(1, 1);
+    // The stream fills up after one message, so progress cannot pass the events that are not yet sent.
+    setup.sink.capacity.insert(1, 1);
     setup.create(key("b"));
     setup.world.write(&[put("a", "2")]);
     setup.world.write(&[put("b", "1")]);
@@ -85,7 +85,7 @@ fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
         sent.iter().map(|one| (one.watch_id, header(one))).collect::<Vec<_>>(),
         [(-1, 3)]
     );
-    setup.sink.room.remove(&1);
+    setup.sink.capacity.remove(&1);
     setup.hub.writable(1);
     assert_eq!(setup.settle().iter().map(header).collect::<Vec<_>>(), [4]);
     assert_eq!(setup.progress().iter().map(header).collect::<Vec<_>>(), [4]);
@@ -112,11 +112,15 @@ fn a_new_watch_in_the_past_holds_progress_back() {
         cache: &mut setup.world.cache,
         history: &setup.world.history,
         compact_revision: -1,
-        damaged: &[],
+        corrupt: &[],
     };
     let outcome = setup.hub.advance(&view, &mut reader, &mut setup.sink, T0);
     assert!(!outcome.missing.is_empty());
-    assert_eq!(setup.sink.take(1), [], "1 would be below 21, which was answered before");
+    assert_eq!(
+        setup.sink.take(1),
+        [],
+        "1 would be below 21, which was already reported"
+    );
     let sent = setup.settle();
     assert_eq!(
         sent.iter().map(|one| (one.watch_id, header(one))).collect::<Vec<_>>(),
@@ -124,7 +128,7 @@ fn a_new_watch_in_the_past_holds_progress_back() {
     );
 }
 
-/// An answer below an event of another watch of the stream would take kube-apiserver's cache back.
+/// A response below an event of another watch of the stream would move kube-apiserver's cache backwards.
 #[test]
 fn manual_progress_does_not_go_behind_an_event() {
     let mut setup = Setup::new();
@@ -152,25 +156,29 @@ fn manual_progress_does_not_go_behind_an_event() {
     );
 }
 
-/// Every event up to a progress answer comes before it, and no answer is behind what the stream was told before.
-fn check_answers(sent: &[WatchResponse]) {
-    let (mut told, mut newest) = (0, 0);
+/// Checks that a progress response follows all events up to it, and is not below any revision reported before.
+fn check_responses(sent: &[WatchResponse]) {
+    let (mut progress_floor, mut newest) = (0, 0);
     for one in sent {
         match (one.watch_id, &mains(one)[..]) {
             (-1, _) => {
-                assert!(header(one) >= told, "{} after {told}: {sent:?}", header(one));
-                (told, newest) = (header(one), header(one));
+                assert!(
+                    header(one) >= progress_floor,
+                    "{} after {progress_floor}: {sent:?}",
+                    header(one)
+                );
+                (progress_floor, newest) = (header(one), header(one));
             }
-            (_, []) => told = told.max(header(one)),
+            (_, []) => progress_floor = progress_floor.max(header(one)),
             (_, events) => {
                 assert!(events[0] > newest, "{events:?} after progress {newest}: {sent:?}");
-                told = told.max(events[events.len() - 1]);
+                progress_floor = progress_floor.max(events[events.len() - 1]);
             }
         }
     }
 }
 
-/// The watch from the future begins at 4, which the one that lags is sent before those in step are.
+/// The future watch starts at revision 4, which the unsynced watch is sent before the synced ones are.
 #[test]
 fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
     let mut setup = Setup::new();
@@ -194,11 +202,11 @@ fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
     let mut sent = setup.settle();
     assert!(sent.iter().all(|one| one.watch_id != -1 || header(one) >= 4));
     sent.extend(setup.progress());
-    check_answers(&sent);
+    check_responses(&sent);
     assert_eq!(sent.last().map(|one| (one.watch_id, header(one))), Some((-1, 4)));
 }
 
-/// The watch in step was notified; the broadcast answer reaches it, too.
+/// The synced watch was notified, and the stream-wide response reaches it too.
 #[test]
 fn manual_progress_does_not_go_behind_a_notification() {
     let mut setup = Setup::new();
@@ -219,10 +227,10 @@ fn manual_progress_does_not_go_behind_a_notification() {
     );
     setup.create(from("b", 2));
     sent.extend(setup.progress());
-    check_answers(&sent);
+    check_responses(&sent);
 }
 
-/// A watch that was made when the store was further than what those in step have been sent is not told that.
+/// A watch created while the store is ahead of the synced cursor is not notified of that older cursor.
 #[test]
 fn a_notification_does_not_go_behind_the_creation() {
     let mut setup = Setup::new();
@@ -248,7 +256,7 @@ fn a_notification_does_not_go_behind_the_creation() {
 }
 
 #[test]
-fn notification_without_room_is_sent_once_there_is_room() {
+fn notification_on_a_full_stream_is_sent_once_writable() {
     let mut setup = Setup::new();
     let options = WatchOptions {
         progress_notify: true,
@@ -256,10 +264,10 @@ fn notification_without_room_is_sent_once_there_is_room() {
     };
     setup.create(CreateRequest { options, ..key("a") });
     let tick = setup.hub.next_tick().unwrap();
-    setup.sink.room.insert(1, 0);
+    setup.sink.capacity.insert(1, 0);
     assert_eq!(setup.settle_at(tick), []);
     let revision = setup.world.write(&[put("b", "other")]);
-    setup.sink.room.clear();
+    setup.sink.capacity.clear();
     setup.hub.writable(1);
     assert_eq!(setup.settle_at(tick).iter().map(header).collect::<Vec<_>>(), [revision]);
     setup.hub.writable(1);

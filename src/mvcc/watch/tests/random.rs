@@ -1,15 +1,15 @@
 //! Random streams, stalls, compactions and resumptions under the checker.
 
-use super::checker::{Asked, Checker};
+use super::checker::{Checker, WatchSpec};
 use super::*;
-use crate::mvcc::watch::watch::IN_STEP;
+use crate::mvcc::watch::watch::SYNCED;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, TestRunner};
 
 const STREAMS: u64 = 3;
-/// This one always takes messages.
+/// This stream always accepts messages.
 const FAST: StreamId = 0;
 
 #[derive(Clone, Debug)]
@@ -20,27 +20,27 @@ enum Step {
     Create {
         stream: StreamId,
         span: Index,
-        /// How far behind the store's revision it starts; beyond the revision when negative, 0 for "now".
+        /// How far behind the store revision it starts; in the future if negative, 0 for "now".
         behind: i64,
         options: WatchOptions,
     },
     Cancel(StreamId, Index),
-    /// Cancel a watch and make it anew from what was seen.
+    /// Cancels a watch and recreates it after the last revision seen.
     Resume(StreamId, Index),
     Reopen(StreamId),
     /// The client reads that many messages.
     Read(StreamId, usize),
-    /// How much room a stream has from now on.
-    Room(StreamId, usize),
+    /// Sets how many messages a stream buffers.
+    SetCapacity(StreamId, usize),
     /// Whether a stream stalls in the middle of a message from now on.
     Stall(StreamId, bool),
     Compact(i64),
     Checkpoint(i64),
-    /// The window starts anew, as after an installed snapshot.
-    Jump,
+    /// The window is reset, as after a snapshot install.
+    ResetWindow,
     Advance,
     Settle,
-    AskProgress(StreamId),
+    RequestProgress(StreamId),
     Wait(u64),
 }
 
@@ -101,13 +101,13 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| Step::Resume(stream, which)),
         1 => stream.clone().prop_map(Step::Reopen),
         6 => (stream.clone(), 1usize..8).prop_map(|(stream, count)| Step::Read(stream, count)),
-        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, room)| Step::Room(stream, room)),
+        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, capacity)| Step::SetCapacity(stream, capacity)),
         1 => (0i64..20).prop_map(Step::Compact),
         2 => (0i64..20).prop_map(Step::Checkpoint),
-        1 => Just(Step::Jump),
+        1 => Just(Step::ResetWindow),
         12 => Just(Step::Advance),
         3 => Just(Step::Settle),
-        3 => stream.prop_map(Step::AskProgress),
+        3 => stream.prop_map(Step::RequestProgress),
         1 => (1u64..1000).prop_map(Step::Wait),
     ]
 }
@@ -119,8 +119,8 @@ fn step_with_stalls() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Steps that ask for progress again and again, while watches begin, lag and end.
-fn step_of_progress() -> impl Strategy<Value = Step> {
+/// Steps that request progress often, while watches start, fall behind and are canceled.
+fn progress_step() -> impl Strategy<Value = Step> {
     let stream = 0..STREAMS;
     prop_oneof![
         12 => write(),
@@ -128,12 +128,12 @@ fn step_of_progress() -> impl Strategy<Value = Step> {
         6 => create(-4..8),
         2 => (stream.clone(), any::<Index>()).prop_map(|(stream, which)| Step::Cancel(stream, which)),
         1 => stream.clone().prop_map(Step::Reopen),
-        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, room)| Step::Room(stream, room)),
+        3 => (1..STREAMS, 0usize..5).prop_map(|(stream, capacity)| Step::SetCapacity(stream, capacity)),
         4 => (stream.clone(), 1usize..8).prop_map(|(stream, count)| Step::Read(stream, count)),
         1 => (0i64..8).prop_map(Step::Checkpoint),
         24 => Just(Step::Advance),
         1 => Just(Step::Settle),
-        12 => stream.prop_map(Step::AskProgress),
+        12 => stream.prop_map(Step::RequestProgress),
         2 => (300u64..1000).prop_map(Step::Wait),
     ]
 }
@@ -145,7 +145,7 @@ struct Run {
     sink: Sink,
     checker: Checker,
     now: Duration,
-    has_jumped: bool,
+    window_was_reset: bool,
 }
 
 impl Run {
@@ -156,7 +156,7 @@ impl Run {
             sink: Sink::default(),
             checker: Checker::default(),
             now: Duration::ZERO,
-            has_jumped: false,
+            window_was_reset: false,
         };
         (0..STREAMS).for_each(|stream| run.hub.open(stream, run.now));
         run
@@ -170,9 +170,9 @@ impl Run {
             options,
             ..CreateRequest::default()
         };
-        self.checker.ask(
+        self.checker.expect_created(
             stream,
-            Asked {
+            WatchSpec {
                 key: if key.is_empty() { b"\0".to_vec() } else { key.to_vec() },
                 range_end: range_end.to_vec(),
                 options,
@@ -242,8 +242,8 @@ impl Run {
                 self.hub.writable(*stream);
             }
             Step::Read(stream, count) => self.read(*stream, *count)?,
-            Step::Room(stream, room) => {
-                self.sink.room.insert(*stream, *room);
+            Step::SetCapacity(stream, capacity) => {
+                self.sink.capacity.insert(*stream, *capacity);
                 self.hub.writable(*stream);
             }
             Step::Compact(behind) => {
@@ -253,19 +253,19 @@ impl Run {
                 }
             }
             Step::Checkpoint(behind) => {
-                let in_step = self.hub.groups[IN_STEP].next;
+                let synced = self.hub.groups[SYNCED].next;
                 self.world
-                    .checkpoint((self.world.revision + 1 - behind).clamp(2, in_step.max(2)));
+                    .checkpoint((self.world.revision + 1 - behind).clamp(2, synced.max(2)));
             }
-            Step::Jump => {
-                self.has_jumped = true;
+            Step::ResetWindow => {
+                self.window_was_reset = true;
                 self.world.checkpoint(self.world.revision + 1);
             }
             Step::Advance => {
                 self.world.step(&mut self.hub, &mut self.sink, self.now);
             }
             Step::Settle => self.world.settle(&mut self.hub, &mut self.sink, self.now),
-            Step::AskProgress(stream) => self.hub.request_progress(*stream),
+            Step::RequestProgress(stream) => self.hub.request_progress(*stream),
             Step::Wait(seconds) => self.now += Duration::from_secs(*seconds),
         }
         Ok(())
@@ -279,7 +279,7 @@ impl Run {
         self.hub.open(stream, self.now);
     }
 
-    /// Checks what the aborted streams got until then, and opens them again.
+    /// Checks what the aborted streams received, and reopens them.
     fn reopen_aborted(&mut self) -> Result<(), String> {
         for stream in std::mem::take(&mut self.sink.aborted) {
             if self.world.compact_revision < 0 {
@@ -293,18 +293,18 @@ impl Run {
 
     fn resume(&mut self, stream: StreamId, which: &Index) {
         let Some(id) = self.pick(stream, which) else { return };
-        let known = &self.checker.watches[&(stream, id)];
-        if known.seen == 0 {
+        let watch = &self.checker.watches[&(stream, id)];
+        if watch.seen == 0 {
             return;
         }
-        let (asked, from) = (known.asked.clone(), known.seen + 1);
+        let (spec, from) = (watch.spec.clone(), watch.seen + 1);
         self.hub.cancel(stream, id, &self.world.view(), &mut self.sink);
-        self.create(stream, &asked.key, &asked.range_end, from, asked.options);
+        self.create(stream, &spec.key, &spec.range_end, from, spec.options);
     }
 
-    /// All clients read everything; then each has all, and progress is the store's revision.
+    /// Drains all streams, then checks that no event is missing and that progress equals the store revision.
     fn finish(&mut self) -> Result<(), String> {
-        self.sink.room.clear();
+        self.sink.capacity.clear();
         self.sink.stalling.clear();
         for stream in 0..STREAMS {
             self.hub.writable(stream);
@@ -320,23 +320,23 @@ impl Run {
             let revision = self.world.revision;
             let active = self.checker.active(stream);
             let has_begun = |id: &i64| self.checker.watches[&(stream, *id)].has_begun(revision);
-            let is_answered = !active.is_empty() && active.iter().all(has_begun);
+            let expects_response = !active.is_empty() && active.iter().all(has_begun);
             self.hub.request_progress(stream);
             self.world.settle(&mut self.hub, &mut self.sink, self.now);
-            let answers = self.sink.take(stream);
-            let revisions: Vec<_> = answers
+            let responses = self.sink.take(stream);
+            let revisions: Vec<_> = responses
                 .iter()
                 .map(|one| one.header.as_ref().unwrap().revision)
                 .collect();
-            if revisions != vec![revision; usize::from(is_answered)] {
-                return Err(format!("progress {revisions:?} at rest at {revision}"));
+            if revisions != vec![revision; usize::from(expects_response)] {
+                return Err(format!("progress {revisions:?} when idle at {revision}"));
             }
         }
         assert_eq!(self.hub.sizes(), self.hub.count_sizes());
-        let lagging = self.hub.sizes().2;
-        if lagging > 0 || self.hub.groups.len() > 1 {
+        let unsynced = self.hub.sizes().2;
+        if unsynced > 0 || self.hub.groups.len() > 1 {
             return Err(format!(
-                "{lagging} watches lag at rest in {} groups",
+                "{unsynced} watches are unsynced when idle in {} groups",
                 self.hub.groups.len()
             ));
         }
@@ -347,14 +347,14 @@ impl Run {
         for step in steps {
             self.perform(step)?;
             self.reopen_aborted()?;
-            // A client that always reads is never told that it is too late, unless the store jumped.
+            // A client that always reads is never canceled by a compaction, unless the window was reset.
             self.read(FAST, usize::MAX)?;
-            let is_late = |known: &super::checker::Known| known.is_canceled && known.asked.start == 0;
+            let is_late = |watch: &super::checker::ClientWatch| watch.is_canceled && watch.spec.start == 0;
             let mut fast = self.checker.watches.range((FAST, i64::MIN)..=(FAST, i64::MAX));
             // Nothing here keeps a compaction from removing a revision that is being streamed.
             let streams = self.hub.bounds.oversized_bytes != usize::MAX;
-            if !self.has_jumped && !streams && fast.any(|(_, known)| is_late(known)) {
-                return Err("a watch in step was canceled".into());
+            if !self.window_was_reset && !streams && fast.any(|(_, watch)| is_late(watch)) {
+                return Err("a synced watch was canceled".into());
             }
         }
         self.finish()
@@ -365,7 +365,7 @@ proptest! {
     #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(128) })]
 
     #[test]
-    fn clients_get_what_they_are_promised(steps in prop::collection::vec(step(), 1..160)) {
+    fn guarantees_hold_under_random_steps(steps in prop::collection::vec(step(), 1..160)) {
         let mut run = Run::new(small_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
@@ -373,7 +373,7 @@ proptest! {
     }
 
     #[test]
-    fn promises_hold_with_oversized_revisions(steps in prop::collection::vec(step_with_stalls(), 1..200)) {
+    fn guarantees_hold_with_oversized_revisions(steps in prop::collection::vec(step_with_stalls(), 1..200)) {
         let mut run = Run::new(streaming_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
@@ -381,7 +381,7 @@ proptest! {
     }
 
     #[test]
-    fn no_progress_is_ahead_or_goes_back(steps in prop::collection::vec(step_of_progress(), 1..120)) {
+    fn no_progress_is_ahead_or_goes_back(steps in prop::collection::vec(progress_step(), 1..120)) {
         let mut run = Run::new(small_hub(1));
         if let Err(reason) = run.run(&steps) {
             panic!("{reason}");
@@ -389,7 +389,7 @@ proptest! {
     }
 }
 
-/// What a fixed series of runs sees, and the first complaint.
+/// Runs a deterministic series. Returns the coverage counters and the first violation.
 fn fixed_runs(count: usize, prepare: impl Fn(&mut Run)) -> (Checker, Option<String>) {
     let mut runner = TestRunner::deterministic();
     let mut total = Checker::default();
@@ -413,24 +413,24 @@ fn fixed_runs(count: usize, prepare: impl Fn(&mut Run)) -> (Checker, Option<Stri
 }
 
 #[test]
-fn runs_see_all_that_can_happen() {
-    let (total, complaint) = fixed_runs(24, |_| {});
-    assert_eq!(complaint, None);
+fn random_runs_cover_all_message_kinds() {
+    let (total, violation) = fixed_runs(24, |_| {});
+    assert_eq!(violation, None);
     let seen = (total.events, total.progresses, total.compactions, total.fragments);
     assert!(seen.0 > 1000 && seen.1 > 50 && seen.2 > 10 && seen.3 > 10, "{seen:?}");
 }
 
-/// Canaries: a hub that loses one event is found out, whether the watch was in step or catching up.
+/// Verifies the checker: it detects one dropped event, for both synced and unsynced watches.
 #[test]
-fn canary_one_lost_event_is_found_out() {
+fn checker_detects_one_dropped_event() {
     for number in [0, 3, 10] {
-        let (_, complaint) = fixed_runs(8, |run| run.hub.in_step.lose = Some(number));
-        assert!(complaint.is_some(), "in step, event {number}");
-        let (_, complaint) = fixed_runs(8, |run| {
+        let (_, violation) = fixed_runs(8, |run| run.hub.synced.lose = Some(number));
+        assert!(violation.is_some(), "synced, event {number}");
+        let (_, violation) = fixed_runs(8, |run| {
             let mut batch = super::super::batch::Batch::new(0, run.hub.bounds);
             batch.lose = Some(number);
             run.hub.spare = Some(batch);
         });
-        assert!(complaint.is_some(), "catching up, event {number}");
+        assert!(violation.is_some(), "unsynced, event {number}");
     }
 }

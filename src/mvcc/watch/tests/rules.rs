@@ -1,4 +1,4 @@
-//! The rules of etcd's watches, one by one.
+//! etcd's watch semantics, one rule per test.
 
 use super::setup::*;
 use super::*;
@@ -23,7 +23,7 @@ fn created_comes_first_and_carries_the_header() {
 }
 
 #[test]
-fn ids_are_chosen_per_stream_and_refused_twice() {
+fn ids_are_assigned_per_stream_and_duplicates_rejected() {
     let mut setup = Setup::new();
     let with_id = |watch_id| CreateRequest { watch_id, ..key("a") };
     assert_eq!(setup.create(with_id(1)).watch_id, 1);
@@ -37,11 +37,11 @@ fn ids_are_chosen_per_stream_and_refused_twice() {
     );
     setup.cancel(2);
     assert_eq!(setup.create(key("a")).watch_id, 3, "ids are not chosen again");
-    assert_eq!(setup.create(with_id(2)).watch_id, 2, "but may be asked for");
+    assert_eq!(setup.create(with_id(2)).watch_id, 2, "but a client may request one");
 }
 
 #[test]
-fn refusals_have_etcds_reasons_in_etcds_order() {
+fn rejections_use_etcd_reasons_in_etcd_order() {
     let mut setup = Setup::new();
     let bad = CreateRequest {
         key: b"b",
@@ -237,7 +237,7 @@ fn prev_kv_comes_from_window_and_pages_and_ends_with_compaction() {
 }
 
 #[test]
-fn a_revision_is_split_only_for_watches_that_ask() {
+fn revision_is_split_only_with_the_fragment_option() {
     let mut setup = Setup::new();
     let fragment = WatchOptions {
         fragment: true,
@@ -276,7 +276,7 @@ fn a_revision_is_split_only_for_watches_that_ask() {
 }
 
 #[test]
-fn closing_a_stream_forgets_everything() {
+fn closing_a_stream_removes_all_its_state() {
     let mut setup = Setup::new();
     let options = WatchOptions {
         progress_notify: true,
@@ -302,14 +302,14 @@ fn closing_a_stream_forgets_everything() {
 }
 
 #[test]
-fn a_jump_of_the_store_moves_watches_to_the_pages() {
+fn watches_read_the_page_store_after_a_window_reset() {
     let mut setup = Setup::new();
     setup.create(key("a"));
     setup.create(from("a", 100));
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
     }
-    // As after the installation of a snapshot: the window starts behind everything.
+    // As after a snapshot install: the window starts after all records.
     setup.world.checkpoint(5);
     let sent = setup.settle();
     assert_eq!(
@@ -321,7 +321,7 @@ fn a_jump_of_the_store_moves_watches_to_the_pages() {
 }
 
 #[test]
-fn a_lost_record_cancels_the_watches_that_need_it() {
+fn missing_record_cancels_the_watches_that_need_it() {
     let mut setup = Setup::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
@@ -349,14 +349,14 @@ fn a_lost_record_cancels_the_watches_that_need_it() {
             cache: &mut setup.world.cache,
             history: &index,
             compact_revision: -1,
-            damaged: &[],
+            corrupt: &[],
         };
         let outcome = setup.hub.advance(&view, &mut reader, &mut setup.sink, T0);
         failures.extend(outcome.failures);
         setup.world.load(&outcome.missing);
     }
     let sent = setup.sink.take(1);
-    let reason = "the record of revision 2.7 is lost although it was not compacted";
+    let reason = "the record of revision 2.7 is missing although it was not compacted";
     assert_eq!(
         failures.iter().map(|failure| failure.to_string()).collect::<Vec<_>>(),
         [reason, reason]
@@ -369,9 +369,9 @@ fn a_lost_record_cancels_the_watches_that_need_it() {
     assert_eq!(sent.len(), 2);
 }
 
-/// A page that can't be loaded ends the watches that need it, once, and no others; it is not asked for again and again.
+/// An unreadable page cancels only the watches that need it, once, and is not requested again.
 #[test]
-fn a_damaged_page_ends_the_watches_that_need_it() {
+fn corrupt_page_cancels_the_watches_that_need_it() {
     let mut setup = Setup::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
@@ -381,17 +381,17 @@ fn a_damaged_page_ends_the_watches_that_need_it() {
     setup.create(key("a"));
     setup.world.write(&[put("a", "4")]);
     let view = setup.world.view();
-    let (mut damaged, mut failures) = (Vec::new(), Vec::new());
+    let (mut corrupt, mut failures) = (Vec::new(), Vec::new());
     for _ in 0..9 {
         let mut reader = Reader {
             cache: &mut setup.world.cache,
             history: &setup.world.history,
             compact_revision: -1,
-            damaged: &damaged,
+            corrupt: &corrupt,
         };
         let outcome = setup.hub.advance(&view, &mut reader, &mut setup.sink, T0);
         failures.extend(outcome.failures);
-        damaged = outcome.missing;
+        corrupt = outcome.missing;
     }
     assert!(
         matches!(failures[..], [HistoryFailure::Read(ReadFailure::Corrupt(_))]),
@@ -400,11 +400,11 @@ fn a_damaged_page_ends_the_watches_that_need_it() {
     let sent = setup.sink.take(1);
     assert_eq!((sent[0].watch_id, mains(&sent[0])), (1, vec![5]));
     assert_eq!((sent[1].watch_id, sent[1].canceled), (0, true));
-    assert!(sent[1].cancel_reason.contains("scratched"), "{sent:?}");
-    assert_eq!((sent.len(), damaged.len()), (2, 0));
+    assert!(sent[1].cancel_reason.contains("injected"), "{sent:?}");
+    assert_eq!((sent.len(), corrupt.len()), (2, 0));
 }
 
-/// A watch that is made while a batch is half sent, in the place of one that was canceled, gets nothing of it.
+/// A watch that reuses a canceled watch's slot while a batch is half sent gets none of that batch.
 #[test]
 fn a_new_watch_does_not_inherit_from_a_canceled_one() {
     let mut setup = Setup::new();
@@ -426,9 +426,9 @@ fn a_new_watch_does_not_inherit_from_a_canceled_one() {
     assert_eq!(setup.settle().iter().map(|one| one.watch_id).collect::<Vec<_>>(), [20]);
 }
 
-/// A compaction that the reader learns of later than the view ends what is read meanwhile.
+/// A compaction that is newer than the view invalidates the records read meanwhile.
 #[test]
-fn what_was_read_before_a_compaction_does_not_count() {
+fn concurrent_compaction_discards_the_batch() {
     let mut setup = Setup::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
@@ -442,7 +442,7 @@ fn what_was_read_before_a_compaction_does_not_count() {
         cache: &mut setup.world.cache,
         history: &setup.world.history,
         compact_revision: 4,
-        damaged: &[],
+        corrupt: &[],
     };
     let outcome = setup.hub.advance(&view, &mut reader, &mut setup.sink, T0);
     assert!(outcome.missing.is_empty());

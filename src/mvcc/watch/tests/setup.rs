@@ -1,4 +1,4 @@
-//! One hub with one stream, and what tests look at.
+//! A fixture of one hub with one stream, and accessors for responses.
 
 use super::*;
 

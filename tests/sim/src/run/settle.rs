@@ -155,7 +155,7 @@ impl Run {
              {} of {} in use, has space: {}; {:?}",
             pages.size_in_use(),
             pages.size(),
-            pages.has_room(),
+            pages.has_space(),
             core.memory(),
         ))
     }

@@ -1,9 +1,9 @@
-//! Damaged pages: each kind is noticed and named, by readers, by checkpoints, at boot.
+//! Corrupt pages of each kind are detected and identified by readers, by checkpoints and at startup.
 
 use super::*;
 use std::collections::BTreeSet;
 
-/// A store whose file has every kind of page, and nothing old in it.
+/// A store whose file has every kind of page, and no stale pages.
 fn prepared() -> (MemoryDisk, Model) {
     let (mut disk, mut store) = created();
     let mut model = Model::default();
@@ -37,9 +37,9 @@ fn flip(disk: &mut MemoryDisk, offset: u64) {
     contents.write(offset, &[byte[0] ^ 0x10]);
 }
 
-/// Opens and reads a file with a damaged page: what kind of page is said to be damaged, and which. `None` when the page
-/// is in nobody's use.
-fn find_damage(disk: &mut MemoryDisk, page: u64, offset: u64, model: &Model) -> Option<(&'static str, u64)> {
+/// Opens and reads a file with a corrupt page. Returns the kind and number of the page reported, or `None` if the page
+/// is unused.
+fn find_corruption(disk: &mut MemoryDisk, page: u64, offset: u64, model: &Model) -> Option<(&'static str, u64)> {
     let mut store = match PageStore::open(disk, Path::new(PATH), options()) {
         Err(StoreFailure::Meta {
             page, offset: sector, ..
@@ -58,8 +58,8 @@ fn find_damage(disk: &mut MemoryDisk, page: u64, offset: u64, model: &Model) -> 
     let root = store.root().clone();
     match dump(disk, &store, &root) {
         Ok(found) => {
-            let sound = found == *model && store.check(disk).is_ok();
-            assert!(sound, "page {page} reads wrong unnoticed");
+            let is_valid = found == *model && store.check(disk).is_ok();
+            assert!(is_valid, "page {page} returns wrong data without an error");
             None
         }
         Err(ReadFailure::Corrupt(corrupt)) => {
@@ -79,7 +79,7 @@ fn find_damage(disk: &mut MemoryDisk, page: u64, offset: u64, model: &Model) -> 
 }
 
 #[test]
-fn a_flipped_bit_in_any_page_is_noticed_and_named() {
+fn bit_flip_in_any_used_page_is_reported_with_its_location() {
     let (disk, model) = prepared();
     let length = {
         let inode = disk.volume().resolve(Path::new(PATH)).unwrap();
@@ -91,12 +91,12 @@ fn a_flipped_bit_in_any_page_is_noticed_and_named() {
         let offset = page * 8192 + (page * 1237) % 8192;
         let mut disk = disk.clone();
         flip(&mut disk, offset);
-        let Some((kind, named)) = find_damage(&mut disk, page, offset, &model) else {
+        let Some((kind, named)) = find_corruption(&mut disk, page, offset, &model) else {
             unnoticed += 1;
             continue;
         };
         noticed.insert(kind);
-        // An extent is named by its first page.
+        // An extent is identified by its first page.
         assert!(named <= page && page < named + 7, "page {page}, named {named}");
     }
     assert_eq!(noticed, ["extent", "free list", "meta", "node", "older meta"].into());
@@ -107,12 +107,12 @@ fn a_flipped_bit_in_any_page_is_noticed_and_named() {
     assert_eq!(
         unnoticed,
         length / 8192 - used,
-        "only pages in nobody's use may be damaged unnoticed"
+        "corruption may go undetected only in unused pages"
     );
 }
 
 #[test]
-fn a_checkpoint_that_meets_a_damaged_page_is_given_up_and_others_still_work() {
+fn corrupt_page_aborts_only_checkpoints_that_read_it() {
     let (disk, mut model) = prepared();
     let mut disk = disk.clone();
     let mut store = PageStore::open(&mut disk, Path::new(PATH), options()).unwrap();
@@ -143,11 +143,11 @@ fn a_checkpoint_that_meets_a_damaged_page_is_given_up_and_others_still_work() {
     let failure = dump(&mut disk, &store, &root).unwrap_err();
     assert!(matches!(failure, ReadFailure::Corrupt(corrupt) if corrupt.offset == ahead.offset()));
     flip(&mut disk, ahead.offset() + 5000);
-    assert_sound(&mut disk, &store, &model);
+    assert_matches_model(&mut disk, &store, &model);
 }
 
 #[test]
-fn a_file_cut_short_is_refused_with_its_length() {
+fn truncated_file_is_rejected_with_its_length() {
     let (disk, _) = prepared();
     let inode = disk.volume().resolve(Path::new(PATH)).unwrap();
     for length in [0, 5000, 8192, 16384, 100_000] {
@@ -155,7 +155,7 @@ fn a_file_cut_short_is_refused_with_its_length() {
         disk.volume_mut().contents_mut(inode).unwrap().truncate(length);
         match PageStore::open(&mut disk, Path::new(PATH), options()) {
             Err(StoreFailure::Meta { .. }) => assert!(length < 16384),
-            Err(StoreFailure::Cut {
+            Err(StoreFailure::Truncated {
                 length: found, needed, ..
             }) => assert!(found == length && needed > length),
             other => panic!("{length}: {other:?}"),

@@ -1,4 +1,4 @@
-//! Reading records that mostly lie beside each other, as those of keys that were written one after the other.
+//! Lookups of records that are mostly adjacent, such as those of keys that were written consecutively.
 
 use super::cache::{Block, PageCache};
 use super::node::Node;
@@ -6,27 +6,27 @@ use super::page::{PageAddress, ReadFailure, TreeId};
 use super::record::{Parsed, Record, RecordHead, RecordId, not_a_record, parse};
 use super::root::Root;
 
-/// The pages that the last record was read from: the next one is looked for there first, without the way from the root.
+/// Remembers the pages of the last record read, and searches them first to avoid a descent from the root.
 ///
-/// A record never changes, so they may be of an older root than the one that is read. One that has been deleted since
-/// may still be found.
+/// Records are immutable, so these pages may belong to an older root than the one being read. A record that has been
+/// deleted since may still be found.
 #[derive(Clone, Default)]
-pub struct Near {
+pub struct LeafCursor {
     leaf: Option<(Block, PageAddress)>,
-    /// The place in the leaf behind the last record.
+    /// The index in the leaf after the last record read.
     next: usize,
     extent: Option<(Block, PageAddress)>,
 }
 
-impl Near {
+impl LeafCursor {
     /// As [`Root::record`].
     pub fn record(&mut self, root: &Root, cache: &mut PageCache, id: RecordId) -> Result<Option<Record>, ReadFailure> {
         let Some((leaf, index)) = self.seek(root, cache, id)? else {
             return Ok(None);
         };
-        let extent = match Node::new(leaf.bytes()).leaf_entry(index).outside {
+        let extent = match Node::new(leaf.bytes()).leaf_entry(index).overflow {
             None => None,
-            Some(outside) => Some(self.extent(root, cache, outside.extent.address())?),
+            Some(overflow) => Some(self.extent(root, cache, overflow.extent.address())?),
         };
         let (_, address) = self.leaf.as_ref().expect("the record was found in it");
         Ok(Some(Record::new(
@@ -37,7 +37,7 @@ impl Near {
         )?))
     }
 
-    /// Shows the record's head: its value is not read.
+    /// Passes the record's head to `read`, without reading its value.
     pub fn head<R>(
         &mut self,
         root: &Root,
@@ -50,16 +50,16 @@ impl Near {
         };
         let entry = Node::new(leaf.bytes()).leaf_entry(index);
         let parsed = parse(&entry).expect("checked when it was found");
-        Ok(Some(match entry.outside.filter(|_| parsed.key_outside > 0) {
+        Ok(Some(match entry.overflow.filter(|_| parsed.key_overflow > 0) {
             None => read(parsed.head),
-            Some(outside) => {
-                let extent = self.extent(root, cache, outside.extent.address())?;
-                read(parsed.head_with(extent.outside(&outside)))
+            Some(overflow) => {
+                let extent = self.extent(root, cache, overflow.extent.address())?;
+                read(parsed.head_with(extent.overflow(&overflow)))
             }
         }))
     }
 
-    /// The leaf and the place of the record in it.
+    /// The record's leaf and its index there.
     fn seek(
         &mut self,
         root: &Root,
@@ -117,13 +117,13 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
-    /// Whatever was read before, from this root or an older one: a record is found as by the way from the root.
+    /// Regardless of earlier reads, from this root or an older one, the cursor finds what a root lookup finds.
     #[test]
-    fn finds_what_a_lookup_finds() {
+    fn cursor_matches_root_lookup() {
         let mut rng = StdRng::seed_from_u64(5);
         let (mut disk, mut store) = created();
         let mut model = Model::default();
-        let mut near = Near::default();
+        let mut cursor = LeafCursor::default();
         for _ in 0..20 {
             let batch: Batch = random_batch(&mut rng, &model, 200);
             let root = store.run(&mut disk, batch.cut()).unwrap().unwrap().root;
@@ -134,7 +134,7 @@ mod tests {
                 let mut id = RecordId::new(rng.random_range(0..=newest), rng.random_range(0..3));
                 for _ in 0..rng.random_range(1..10) {
                     let expected = model.records.get(&id);
-                    let read = |cache: &mut PageCache| near.record(&root, cache, id);
+                    let read = |cache: &mut PageCache| cursor.record(&root, cache, id);
                     let found = load(&mut disk, &store, &root, &mut cache, read).unwrap();
                     let Some(expected) = expected else {
                         id = id.next();
@@ -142,7 +142,7 @@ mod tests {
                     };
                     assert_eq!(found.unwrap().view(), expected.view());
                     let read = |cache: &mut PageCache| {
-                        near.head(&root, cache, id, |head| (head.key.to_vec(), head.value_length))
+                        cursor.head(&root, cache, id, |head| (head.key.to_vec(), head.value_length))
                     };
                     let head = load(&mut disk, &store, &root, &mut cache, read).unwrap().unwrap();
                     assert_eq!(head, (expected.key.to_vec(), expected.value.len()));

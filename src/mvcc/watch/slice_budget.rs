@@ -1,0 +1,30 @@
+//! Rate limit for unsynced watches: how many slices they are sent per loop iteration.
+//!
+//! Concurrent RPCs wait while a slice is sent, so under light load the budget is one small slice. It grows with the
+//! core's other work, or watches would never catch up on a busy core. It also grows while the core is idle, since large
+//! sends are cheaper.
+
+use crate::limits::WATCH_SLICE_GROWTH_TURNS;
+
+/// Tracks the core's other work to size the budget.
+#[derive(Default)]
+pub(super) struct SliceBudget {
+    /// RPCs, revisions and messages since the last iteration.
+    other_work: usize,
+    /// Consecutive iterations without other work.
+    idle_iterations: usize,
+}
+
+impl SliceBudget {
+    /// Adds to the count of RPCs, revisions and messages.
+    pub fn count(&mut self, other_work: usize) {
+        self.other_work = self.other_work.saturating_add(other_work);
+    }
+
+    /// Returns the number of slices for this iteration.
+    pub fn take(&mut self) -> usize {
+        let other_work = std::mem::take(&mut self.other_work);
+        self.idle_iterations = if other_work == 0 { self.idle_iterations + 1 } else { 0 };
+        other_work.max(1 + self.idle_iterations / WATCH_SLICE_GROWTH_TURNS)
+    }
+}
