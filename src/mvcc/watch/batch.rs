@@ -93,7 +93,6 @@ impl Bounds {
     }
 }
 
-/// The stage of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Gathering,
@@ -248,7 +247,6 @@ impl Batch {
         self.stage
     }
 
-    /// The first main revision of the batch.
     pub fn first(&self) -> i64 {
         self.first
     }
@@ -279,7 +277,6 @@ impl Batch {
         serial < self.serial_limit
     }
 
-    /// The number of records scanned.
     pub fn records(&self) -> usize {
         self.records
     }
