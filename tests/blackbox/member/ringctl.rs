@@ -33,11 +33,11 @@ fn printed(mut command: Command) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn ringctl(arguments: &[&str]) -> String {
+pub fn ringctl(arguments: &[&str]) -> String {
     printed(command(arguments))
 }
 
-fn etcdutl(arguments: &[&str]) -> String {
+pub fn etcdutl(arguments: &[&str]) -> String {
     let mut command = Command::new(tool("reference/etcdutl"));
     command.args(arguments);
     printed(command)
@@ -56,7 +56,7 @@ fn expect_same(answers: &[String], wanted: &[String]) {
     }
 }
 
-fn text(path: &Path) -> &str {
+pub fn text(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
@@ -109,7 +109,7 @@ fn fill(server: &Server) -> i64 {
 }
 
 /// A server's backup, as operators make one.
-fn save(server: &Server, directory: &Path) -> PathBuf {
+pub fn save(server: &Server, directory: &Path) -> PathBuf {
     let backup = directory.join(format!("{:?}.backup", server.program()));
     let mut etcdctl = Command::new(tool("reference/etcdctl"));
     etcdctl.arg(format!("--endpoints={}", server.address()));

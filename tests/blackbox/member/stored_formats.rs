@@ -1,9 +1,10 @@
 //! What earlier versions stored opens whole: each `tests/blackbox/fixtures/*.tar.gz` is the data directory of a ringd
 //! that was killed, and what that ringd answered shortly before. `scripts/make-fixture` makes one.
 
+use crate::compression::{self, MIGRATION_FINISHED, MIGRATION_STARTED};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, users};
+use crate::support::{block_on, etcd, incompressible, users};
 use prost::Message;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
@@ -125,6 +126,18 @@ async fn write(channel: &Channel, round: usize) -> i64 {
         };
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
     }
+    // Two key classes that get dictionaries, one that is never sampled, and a value that is stored uncompressed.
+    for (class, count, length) in [("pods", 40, 3000), ("minions", 30, 1000), ("secrets", 3, 1000)] {
+        for number in 0..count {
+            let put = etcd::put(
+                format!("/registry/{class}/{number}"),
+                compression::object(number, round, length),
+            );
+            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        }
+    }
+    let put = etcd::put("encrypted", incompressible(round, 2000));
+    let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
     let several = |numbers: std::ops::Range<usize>| {
         let put = |key| Request::RequestPut(etcd::put(format!("together/{key}"), value(key + 1, round)));
         numbers.map(|key| etcd::operation(put(key))).collect()
@@ -222,27 +235,42 @@ fn await_start(server: &Server) {
     }
 }
 
-fn opens_whole(fixture: &Path) {
-    let mut server = Server::prepare(Program::Ringd, &[]);
-    let data = server.data_directory();
-    fs::create_dir_all(&data).expect("a data directory");
-    tar(&["--no-same-owner", "-xzf", fixture.to_str().expect("a name")], &data);
-    let stored = data.join(ANSWERS);
-    server.spawn().expect("a start");
-    await_start(&server);
+fn assert_stored_answers(server: &Server, fixture: &Path) {
+    let stored = server.data_directory().join(ANSWERS);
     let answers = block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         answers(&channel, stored.join(USERS).exists()).await
     });
     assert_eq!(fs::read_dir(&stored).expect("the answers").count(), answers.len());
-    for (question, answer) in answers {
-        let expected = fs::read(stored.join(&question)).unwrap_or_else(|error| panic!("{question}: {error}"));
-        assert!(
-            answer == expected,
-            "{}: {question} is not what it was",
-            fixture.display()
-        );
+    for (name, answer) in answers {
+        let expected = fs::read(stored.join(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert!(answer == expected, "{}: {name} differs", fixture.display());
     }
+}
+
+/// Opens a fixture, lets it migrate, and writes to it. Returns the page format that it had.
+fn check_fixture(fixture: &Path) -> u32 {
+    let mut server = Server::prepare(Program::Ringd, &["--log-level=info"]);
+    let data = server.data_directory();
+    fs::create_dir_all(&data).expect("a data directory");
+    tar(&["--no-same-owner", "-xzf", fixture.to_str().expect("a name")], &data);
+    let format = compression::page_format(&server);
+    assert_eq!(compression::has_dictionaries(&server), format > 1);
+    server.spawn().expect("a start");
+    await_start(&server);
+    assert_stored_answers(&server, fixture);
+    if format == 1 {
+        compression::wait_for_log(&server, 0, MIGRATION_FINISHED);
+    }
+    assert!(server.stop().success());
+    assert_eq!(compression::page_format(&server), 2);
+    server.spawn().expect("a start");
+    await_start(&server);
+    assert_stored_answers(&server, fixture);
+    assert_eq!(
+        server.log().matches(MIGRATION_STARTED).count(),
+        usize::from(format == 1)
+    );
     // It goes on from there, and comes back once more in today's form.
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -261,6 +289,7 @@ fn opens_whole(fixture: &Path) {
         let listed: pb::RangeResponse = (channel.call(etcd::RANGE, &etcd::get_prefix("key/")).await).expect("a list");
         assert_eq!(listed.count as usize, KEYS - 15);
     });
+    format
 }
 
 #[test]
@@ -269,6 +298,6 @@ fn what_earlier_versions_stored_opens_whole() {
     let entries = fs::read_dir(&directory).expect("the fixtures");
     let mut fixtures: Vec<PathBuf> = entries.map(|entry| entry.expect("a file").path()).collect();
     fixtures.sort();
-    assert!(!fixtures.is_empty());
-    fixtures.iter().for_each(|fixture| opens_whole(fixture));
+    let formats: Vec<u32> = fixtures.iter().map(|fixture| check_fixture(fixture)).collect();
+    assert!(formats.contains(&1), "{formats:?}");
 }

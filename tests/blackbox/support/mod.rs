@@ -36,8 +36,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
         .block_on(future)
 }
 
-/// Pseudo-random bytes, for values that must take their full length in the page file. The same seed gives the same
-/// bytes, so values of up to 64 KiB need different seeds: a compression dictionary would match equal ones.
+/// Pseudo-random bytes, for values that must take their full length in the page file. Equal seeds give equal bytes.
 pub fn incompressible(seed: impl Hash, length: usize) -> Vec<u8> {
     let mut hasher = DefaultHasher::new();
     seed.hash(&mut hasher);

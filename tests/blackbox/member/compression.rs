@@ -1,0 +1,318 @@
+//! Value compression (page format 2), the migration from format 1, and the resident set under updates of large objects.
+
+use crate::ringctl::{etcdutl, ringctl, save, text};
+use crate::support::grpc::{Channel, Stream};
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd, incompressible};
+use rand::Rng;
+use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
+use ringd::proto::mvccpb::Event;
+use std::ops::Range;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+pub const MIGRATION_STARTED: &str = "compressing stored values in the background";
+pub const MIGRATION_FINISHED: &str = "finished compressing stored values";
+const COMPRESSED: [&str; 2] = ["--log-level=info", "--memory-budget=1GiB"];
+const UNCOMPRESSED: [&str; 2] = ["--value-compression=false", "--memory-budget=1GiB"];
+const PREFIX: &str = "/registry/pods/";
+const OBJECT_BYTES: usize = 10_000;
+const PAGE_BYTES: usize = 8192;
+/// Generous, for loaded machines.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn key(number: usize) -> String {
+    format!("{PREFIX}{number:05}")
+}
+
+/// A value of up to 10 KB that resembles a Kubernetes object: alone it compresses by less than half, but it differs
+/// from any other in only 64 bytes.
+pub fn object(number: usize, version: usize, length: usize) -> Vec<u8> {
+    static TEMPLATE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let field = |field| [b"\"spec.containers.env\":".to_vec(), incompressible(field, 28)].concat();
+        (0..).flat_map(field).take(OBJECT_BYTES).collect()
+    });
+    let mut value = TEMPLATE[..length].to_vec();
+    value[length / 2..][..64].copy_from_slice(&incompressible((number, version), 64));
+    value
+}
+
+fn page_file(server: &Server) -> Vec<u8> {
+    std::fs::read(server.data_directory().join("member/snap/db.ringd")).expect("the page file")
+}
+
+/// The higher format of the two meta pages. The offsets are those of docs/pages.md.
+pub fn page_format(server: &Server) -> u32 {
+    let file = page_file(server);
+    let format = |page: usize| u32::from_le_bytes(file[page * PAGE_BYTES + 24..][..4].try_into().expect("four bytes"));
+    format(0).max(format(1))
+}
+
+/// Whether the page file has a node of the tree of dictionaries.
+pub fn has_dictionaries(server: &Server) -> bool {
+    let file = page_file(server);
+    let mut pages = file.chunks_exact(PAGE_BYTES).zip(0u64..).skip(2);
+    pages.any(|(page, number)| page[4..6] == [1, 7] && page[8..16] == number.to_le_bytes())
+}
+
+/// Waits for a message beyond the first `offset` bytes of the log.
+pub fn wait_for_log(server: &Server, offset: usize, message: &str) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !server.log()[offset..].contains(message) {
+        assert!(Instant::now() < deadline, "{message:?} was not logged");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+async fn connect(server: &Server) -> Channel {
+    Channel::connect(&server.address()).await.expect("a connection")
+}
+
+/// Writes a version of these objects, twenty per transaction. Returns the last revision.
+async fn write(channel: &Channel, numbers: Range<usize>, version: usize) -> i64 {
+    let put = |number: &usize| Request::RequestPut(etcd::put(key(*number), object(*number, version, OBJECT_BYTES)));
+    let mut revision = 0;
+    for numbers in numbers.collect::<Vec<_>>().chunks(20) {
+        let txn = pb::TxnRequest {
+            success: numbers.iter().map(put).map(etcd::operation).collect(),
+            ..Default::default()
+        };
+        let response: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a transaction");
+        revision = response.header.expect("a header").revision;
+    }
+    revision
+}
+
+/// Forces a checkpoint, and returns the status after it.
+async fn checkpoint(channel: &Channel) -> pb::StatusResponse {
+    let response = channel.call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}).await;
+    let _: pb::DefragmentResponse = response.expect("a checkpoint");
+    let status = channel.call(etcd::STATUS, &pb::StatusRequest {}).await;
+    status.expect("a status")
+}
+
+/// Watches all objects with `prev_kv`.
+async fn watch(channel: &Channel, start_revision: i64) -> Stream {
+    let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
+    let create = etcd::create_watch(pb::WatchCreateRequest {
+        key: PREFIX.into(),
+        range_end: etcd::prefix_end(PREFIX.as_bytes()).into(),
+        start_revision,
+        prev_kv: true,
+        ..Default::default()
+    });
+    stream.send(&create).expect("a request");
+    let response: Option<pb::WatchResponse> = stream.next().await.expect("a response");
+    assert!(response.expect("an open stream").created);
+    stream
+}
+
+/// Receives events up to and including `revision`.
+async fn events_until(stream: &mut Stream, revision: i64) -> Vec<Event> {
+    let mut events: Vec<Event> = Vec::new();
+    while (events.last().and_then(|event| event.kv.as_ref())).is_none_or(|kv| kv.mod_revision < revision) {
+        let response = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("an event");
+        let response: pb::WatchResponse = response.expect("a response").expect("an open stream");
+        assert!(!response.canceled, "{response:?}");
+        events.extend(response.events);
+    }
+    events
+}
+
+/// Asserts that the events are the update of objects `0..count` to `version`, in order.
+fn assert_updates(events: &[Event], count: usize, version: usize) {
+    assert_eq!(events.len(), count);
+    for (number, event) in events.iter().enumerate() {
+        for (kv, version) in [(&event.kv, version), (&event.prev_kv, version - 1)] {
+            let value = &kv.as_ref().expect("a record").value;
+            assert!(
+                *value == object(number, version, OBJECT_BYTES),
+                "object {number}, version {version}"
+            );
+        }
+    }
+}
+
+/// Compacts, and returns the hash that the compaction stored.
+async fn compact(channel: &Channel, revision: i64) -> (u32, i64) {
+    let physical = true;
+    let request = pb::CompactionRequest { revision, physical };
+    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &request).await.expect("a compaction");
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        // The stored hash names the previous compaction.
+        match etcd::hash_at(channel, revision).await {
+            Ok(hash) if hash.compact_revision < revision => return (hash.hash, hash.compact_revision),
+            other => assert!(Instant::now() < deadline, "the compaction has no hash: {other:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The results of every way to read values, for the history from `old` to `newest`. Ends with a compaction at `old`.
+async fn read_everything(server: &Server, old: i64, newest: i64) -> Vec<(&'static str, Vec<u8>)> {
+    use prost::Message;
+    let channel = connect(server).await;
+    let mut results = Vec::new();
+    for revision in [old, newest] {
+        for (name, request) in [("get", etcd::get(key(7))), ("list", etcd::get_prefix(PREFIX))] {
+            let request = pb::RangeRequest { revision, ..request };
+            let range: pb::RangeResponse = channel.call(etcd::RANGE, &request).await.expect("a range");
+            assert!(range.kvs[0].value.len() == OBJECT_BYTES);
+            results.push((name, pb::RangeResponse { header: None, ..range }.encode_to_vec()));
+        }
+        let hash = etcd::hash_at(&channel, revision).await.expect("a hash");
+        results.push(("HashKV", hash.hash.to_le_bytes().to_vec()));
+    }
+    let events = events_until(&mut watch(&channel, old).await, newest).await;
+    assert!(events.iter().all(|event| event.prev_kv.is_some()));
+    results.push(("watch", events.iter().flat_map(Message::encode_to_vec).collect()));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let backup = save(server, directory.path());
+    results.push(("backup", etcdutl(&["hashkv", text(&backup)]).into_bytes()));
+    results.push((
+        "compaction hash",
+        format!("{:?}", compact(&channel, old).await).into_bytes(),
+    ));
+    results
+}
+
+#[test]
+fn compressed_store_is_a_quarter_of_its_values_and_reads_like_an_uncompressed_one() {
+    const OBJECTS: usize = 300;
+    const VERSIONS: usize = 4;
+    const VALUES_BYTES: i64 = (OBJECTS * VERSIONS * OBJECT_BYTES) as i64;
+    let [compressed, uncompressed] = [(COMPRESSED, 2), (UNCOMPRESSED, 1)].map(|(flags, format)| {
+        let mut server = Server::start(Program::Ringd, &flags);
+        let (revisions, status) = block_on(async {
+            let (channel, mut revisions) = (connect(&server).await, Vec::new());
+            for version in 0..VERSIONS {
+                revisions.push(write(&channel, 0..OBJECTS, version).await);
+            }
+            (revisions, checkpoint(&channel).await)
+        });
+        let newest = revisions[VERSIONS - 1];
+        let mut results = block_on(read_everything(&server, revisions[1], newest));
+        assert!(server.stop().success());
+        assert_eq!((page_format(&server), has_dictionaries(&server)), (format, format == 2));
+        server.restart();
+        results.extend(block_on(read_everything(&server, revisions[2], newest)));
+        (status.db_size, results)
+    });
+    assert!(compressed.0 < VALUES_BYTES / 4, "dbSize {}", compressed.0);
+    assert!(uncompressed.0 > VALUES_BYTES, "dbSize {}", uncompressed.0);
+    for (number, (actual, expected)) in compressed.1.iter().zip(&uncompressed.1).enumerate() {
+        assert!(actual == expected, "result {number} ({}) differs", actual.0);
+    }
+}
+
+#[test]
+fn migration_survives_kills_at_random_moments() {
+    /// Six steps of the migration, with a pause of 100 ms between two.
+    const OBJECTS: usize = 10_000;
+    const KILLS: usize = 4;
+    let mut server = Server::start(Program::Ringd, &UNCOMPRESSED);
+    let (revision, hash) = block_on(async {
+        let channel = connect(&server).await;
+        let revision = write(&channel, 0..OBJECTS, 0).await;
+        (revision, etcd::hash_at(&channel, revision).await.expect("a hash").hash)
+    });
+    assert!(server.stop().success());
+    assert_eq!(page_format(&server), 1);
+
+    server.set_arguments(&COMPRESSED);
+    for number in OBJECTS..OBJECTS + KILLS {
+        server.restart();
+        block_on(async { write(&connect(&server).await, number..number + 1, 0).await });
+        let delay = Duration::from_millis(rand::rng().random_range(0..150));
+        println!("killing after {delay:?}");
+        std::thread::sleep(delay);
+        server.kill();
+    }
+    let offset = server.log().len();
+    server.restart();
+    if server.log()[offset..].contains(MIGRATION_STARTED) {
+        wait_for_log(&server, offset, MIGRATION_FINISHED);
+    }
+    let starts = server.log().matches(MIGRATION_STARTED).count();
+    assert!(starts > 1, "no kill interrupted the migration");
+
+    assert!(server.stop().success());
+    assert_eq!(page_format(&server), 2);
+    ringctl(&["verify", "--data-dir", text(&server.data_directory())]);
+    server.restart();
+    block_on(async {
+        let channel = connect(&server).await;
+        assert_eq!(etcd::hash_at(&channel, revision).await.expect("a hash").hash, hash);
+        for number in OBJECTS..OBJECTS + KILLS {
+            let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(key(number))).await.expect("a get");
+            assert!(range.kvs[0].value == object(number, 0, OBJECT_BYTES), "object {number}");
+        }
+        let in_use = checkpoint(&channel).await.db_size_in_use;
+        assert!(in_use < (OBJECTS * OBJECT_BYTES / 4) as i64, "{in_use} bytes in use");
+    });
+    assert_eq!(
+        server.log().matches(MIGRATION_STARTED).count(),
+        starts,
+        "it migrates again"
+    );
+}
+
+/// The page cache misses of all cores.
+fn misses(server: &Server) -> f64 {
+    // A core publishes its counters four times a second.
+    std::thread::sleep(Duration::from_millis(600));
+    let metrics = server.http_body("/metrics").expect("metrics");
+    let series = metrics
+        .lines()
+        .filter(|line| line.starts_with("ringd_page_cache_misses_total{"));
+    let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value).expect("a series")
+}
+
+#[test]
+fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_budget() {
+    /// More than the event window holds, so that previous versions come from the page file.
+    const OBJECTS: usize = 4000;
+    let mut server = Server::start(Program::Ringd, &["--log-level=info", "--memory-budget=128MiB"]);
+    let update = |server: &Server, version| {
+        block_on(async {
+            let channel = connect(server).await;
+            let mut stream = watch(&channel, 0).await;
+            let revision = write(&channel, 0..OBJECTS, version).await;
+            assert_updates(&events_until(&mut stream, revision).await, OBJECTS, version);
+            checkpoint(&channel).await;
+        })
+    };
+    let before = misses(&server);
+    block_on(async { write(&connect(&server).await, 0..OBJECTS, 0).await });
+    update(&server, 1);
+    assert_eq!(misses(&server), before);
+
+    assert!(server.stop().success());
+    let offset = server.log().len();
+    server.restart();
+    wait_for_log(&server, offset, "preloaded the page file");
+    let before = misses(&server);
+    update(&server, 2);
+    assert_eq!(misses(&server), before, "after the restart");
+}
+
+/// Backpressure would delay each of these sequential puts by 400 ms, which adds up to several times the timeout.
+#[test]
+fn stalled_watch_client_does_not_hold_up_writes() {
+    const OBJECTS: usize = 2000;
+    let server = Server::start(Program::Ringd, &["--unsafe-no-fsync", "--memory-budget=128MiB"]);
+    block_on(async {
+        let channel = connect(&server).await;
+        let mut revision = write(&channel, 0..OBJECTS, 0).await;
+        let stalled = Channel::connect_with_windows(&server.address(), 65_535, 65_535).await;
+        let mut stream = watch(&stalled.expect("a connection"), 0).await;
+        let deadline = Instant::now() + TIMEOUT;
+        for number in 0..OBJECTS {
+            revision = write(&channel, number..number + 1, 1).await;
+            assert!(Instant::now() < deadline, "timed out after {number} writes");
+        }
+        assert_updates(&events_until(&mut stream, revision).await, OBJECTS, 1);
+    });
+}
