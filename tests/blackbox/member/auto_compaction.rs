@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const OUT_OF_RANGE: i32 = 11;
 
 #[test]
-fn history_older_than_the_retention_goes() {
+fn history_older_than_the_retention_is_compacted() {
     let server = Server::subject(&["--auto-compaction-retention=1s", "--feature-gates=LeaseCheckpoint=true"]);
     support::block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -20,7 +20,7 @@ fn history_older_than_the_retention_goes() {
             revision: 2,
             ..etcd::get("a")
         };
-        // Something new again and again: what is compacted is what was newest a second ago.
+        // Keep writing: a compaction removes the history before the revision that was current a second ago.
         loop {
             let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("a", "b")).await.expect("a put");
             match channel.call::<pb::RangeResponse>(etcd::RANGE, &old).await {
@@ -29,7 +29,7 @@ fn history_older_than_the_retention_goes() {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // The newest is not history.
+        // The current version is never compacted.
         let newest: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("a")).await.expect("a read");
         assert_eq!(newest.kvs.len(), 1);
     });

@@ -1,4 +1,4 @@
-//! What a client may do on a connection without losing it, and the calls beside.
+//! Client behavior that must not close a connection or affect its other calls.
 
 use std::time::{Duration, Instant};
 
@@ -13,9 +13,9 @@ use crate::support::{
     server::Server,
 };
 
-/// How long an answer may take, on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The stream of the watch that has to stand.
+/// Time limit for a response, on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The stream id of the long-lived watch, which must survive.
 const LONG: u32 = 1;
 
 /// The frames that open a watch of a key.
@@ -30,11 +30,11 @@ fn watch(stream: u32, key: &str) -> Vec<u8> {
     bytes
 }
 
-/// Reads until so many frames of a kind have come, and gives the last.
+/// Reads until `count` frames of a kind have arrived, and returns the last.
 fn await_frames(raw: &mut Raw, kind: u8, mut count: usize) -> Frame {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let frame = raw.next(deadline).expect("the connection stands").expect("an answer");
+        let frame = raw.next(deadline).expect("an open connection").expect("a response");
         let text = String::from_utf8_lossy(&frame.payload);
         assert_ne!(frame.kind, frames::GOAWAY, "{text}");
         count -= usize::from(frame.kind == kind);
@@ -44,7 +44,7 @@ fn await_frames(raw: &mut Raw, kind: u8, mut count: usize) -> Frame {
     }
 }
 
-/// A connection with room for all answers, on which the long watch stands.
+/// A connection with the long-lived watch, and a flow-control window large enough for all responses.
 fn with_long_watch(server: &Server) -> Raw {
     let mut raw = connect(server);
     let window = frames::frame(frames::WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
@@ -54,7 +54,7 @@ fn with_long_watch(server: &Server) -> Raw {
     raw
 }
 
-/// Puts the key of the long watch, and sees its event.
+/// Puts the key of the long-lived watch, and expects its event.
 fn expect_watched(raw: &mut Raw, server: &Server) {
     let put = unary(1, etcd::PUT, &etcd::put("long", "x").encode_to_vec());
     let mut other = connect(server);
@@ -63,7 +63,7 @@ fn expect_watched(raw: &mut Raw, server: &Server) {
 }
 
 #[test]
-fn brief_watches_cost_a_long_one_nothing() {
+fn many_canceled_watches_leave_the_connection_open() {
     let server = Server::subject(&[]);
     let mut raw = with_long_watch(&server);
     for round in 0..50 {
@@ -72,22 +72,22 @@ fn brief_watches_cost_a_long_one_nothing() {
         raw.send(&opened).expect("watches");
         await_frames(&mut raw, frames::DATA, 400);
         let cancelled = streams.flat_map(|stream| frames::frame(frames::RST_STREAM, 0, stream, &[0, 0, 0, 8]));
-        raw.send(&cancelled.collect::<Vec<u8>>()).expect("their ends");
+        raw.send(&cancelled.collect::<Vec<u8>>()).expect("resets");
     }
     expect_watched(&mut raw, &server);
 }
 
 #[test]
-fn too_much_metadata_ends_its_call_alone() {
+fn oversized_metadata_fails_only_its_call() {
     let server = Server::subject(&[]);
     let mut raw = with_long_watch(&server);
     let token = vec![b'x'; 200_000];
     let mut fields = call(etcd::RANGE);
     fields.push((b"token", &token));
     raw.headers(3, &fields, true).expect("a call");
-    let answer = await_frames(&mut raw, frames::HEADERS, 1);
+    let response = await_frames(&mut raw, frames::HEADERS, 1);
     assert_eq!(
-        (answer.stream, answer.flags & frames::END_STREAM),
+        (response.stream, response.flags & frames::END_STREAM),
         (3, frames::END_STREAM)
     );
     expect_watched(&mut raw, &server);

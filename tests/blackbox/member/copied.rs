@@ -1,5 +1,5 @@
-//! A data directory that is copied file by file while its member serves, as `kubeadm upgrade` does. Such a copy may be
-//! torn: it either opens with all that was acknowledged before, or its start says what is wrong with it.
+//! A data directory that is copied file by file while its member runs, as `kubeadm upgrade` does. Such a copy may be
+//! torn. It must either open with every write acknowledged before the copy, or fail at startup with a clear error.
 
 use crate::support::etcd;
 use crate::support::grpc::Channel;
@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 const KEYS: u64 = 2000;
 const WRITERS: u64 = 16;
-/// Writers end even if the test has failed before it ended them.
-const LONGEST: Duration = Duration::from_secs(60);
-/// Small enough that checkpoints follow each other.
+/// Writers stop after this time even if the test fails before it stops them.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A budget small enough for continuous checkpoints.
 const FLAGS: [&str; 4] = [
     "--cores=1",
     "--memory-budget=64MiB",
@@ -25,23 +25,23 @@ const FLAGS: [&str; 4] = [
     "--auto-compaction-retention=1000",
 ];
 
-/// Puts ever higher numbers, each into the key of its remainder, and notes what was acknowledged.
-async fn put_numbers(address: &str, writer: u64, acknowledged: &[AtomicU64], ends: &AtomicBool) {
+/// Puts increasing numbers, each under the key `number % KEYS`, and records those that were acknowledged.
+async fn put_numbers(address: &str, writer: u64, acknowledged: &[AtomicU64], stop: &AtomicBool) {
     let channel = Channel::connect(address).await.expect("a connection");
     let began = Instant::now();
     for number in (writer..).step_by(WRITERS as usize) {
-        if ends.load(SeqCst) || began.elapsed() > LONGEST {
+        if stop.load(SeqCst) || began.elapsed() > WRITER_TIMEOUT {
             return;
         }
         let key = number % KEYS;
-        // Values in the leaves: a start reads all of these.
+        // Short enough to be stored in the leaves, all of which startup reads.
         let put = etcd::put(format!("key/{key}"), format!("{number:0400}"));
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         acknowledged[key as usize].store(number, SeqCst);
     }
 }
 
-/// Copies file after file, with a pause behind each piece.
+/// Copies file by file, with a pause after each chunk.
 fn copy(from: &Path, to: &Path, pause: Duration) {
     fs::create_dir_all(to).expect("a directory");
     for entry in fs::read_dir(from).expect("a directory") {
@@ -51,7 +51,7 @@ fn copy(from: &Path, to: &Path, pause: Duration) {
             copy(&path, &target, pause);
             continue;
         }
-        // A segment that was made ahead gets its name in the meantime.
+        // A preallocated segment may have been renamed meanwhile.
         let Ok(mut source) = fs::File::open(&path) else {
             continue;
         };
@@ -68,12 +68,12 @@ fn copy(from: &Path, to: &Path, pause: Duration) {
     }
 }
 
-/// Starts a member on the copy; whether it opened.
+/// Starts a member on the copy. Returns whether it opened.
 fn opens(copy: &mut Server, before: &[u64]) -> bool {
     copy.spawn().expect("it is started");
     if copy.wait_until_healthy().is_err() {
         let ended = Ended::of(copy.command(Program::Ringd));
-        let causes = ["is damaged", "is corrupt", "log ends at entry", "is missing"];
+        let causes = ["is damaged", "is corrupt", "log stop at entry", "is missing"];
         assert_eq!(ended.code, Some(1), "{}", ended.output);
         assert!(
             causes.iter().any(|cause| ended.output.contains(cause)),
@@ -96,15 +96,15 @@ fn opens(copy: &mut Server, before: &[u64]) -> bool {
 }
 
 #[test]
-fn a_copy_opens_whole_or_says_why_not() {
+fn live_copy_opens_without_loss_or_fails_with_a_reason() {
     let server = Server::start(Program::Ringd, &FLAGS);
     let acknowledged: Vec<AtomicU64> = (0..KEYS).map(|_| AtomicU64::new(0)).collect();
-    let ends = AtomicBool::new(false);
+    let stop = AtomicBool::new(false);
     let mut opened = 0;
     thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (address, acknowledged, ends) = (server.address(), &acknowledged, &ends);
-            scope.spawn(move || block_on(put_numbers(&address, writer, acknowledged, ends)));
+            let (address, acknowledged, stop) = (server.address(), &acknowledged, &stop);
+            scope.spawn(move || block_on(put_numbers(&address, writer, acknowledged, stop)));
         }
         let mut copies = Vec::new();
         for pause_ms in [0, 4] {
@@ -115,7 +115,7 @@ fn a_copy_opens_whole_or_says_why_not() {
             copy(&server.data_directory(), &target, Duration::from_millis(pause_ms));
             copies.push((copied, before));
         }
-        ends.store(true, SeqCst);
+        stop.store(true, SeqCst);
         for (mut copied, before) in copies {
             opened += usize::from(opens(&mut copied, &before));
         }

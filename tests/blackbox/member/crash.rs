@@ -1,8 +1,8 @@
-//! kill -9 at random moments, under mixed load from several connections: after each restart every acknowledged write
-//! is there, the revision goes on, and the hash of a remembered revision has not changed.
+//! kill -9 at random moments, under mixed load from several connections. After each restart every acknowledged write is
+//! present, the revision has not gone back, and the hash of a recorded revision is unchanged.
 //!
-//! `RINGD_CRASH_ROUNDS` sets how often the server is killed, `RINGD_CRASH_SEED` repeats the random choices of a run
-//! (what the server was doing when it was hit is not repeated by it).
+//! `RINGD_CRASH_ROUNDS` sets how often the server is killed. `RINGD_CRASH_SEED` repeats the random choices of a run,
+//! but not the server's state at the moment of the kill.
 
 use std::{
     cell::RefCell,
@@ -22,23 +22,23 @@ use rand_chacha::ChaCha8Rng;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use tokio::task::LocalSet;
 
-/// How often the server is killed when nothing else is asked.
+/// The default number of kills.
 const QUICK_ROUNDS: u64 = 6;
-/// Connections that write at the same time, each to keys of its own.
+/// Concurrent connections, each of which writes its own keys.
 const WRITERS: usize = 6;
 /// Keys of each writer.
 const KEYS: usize = 8;
 /// How long the server runs before it is killed, in milliseconds.
-const LIFE_MS: std::ops::Range<u64> = 50..600;
-/// So many requests are answered before, however long that takes, up to a minute.
-const LEAST_ACKNOWLEDGED: u64 = 10;
-const LONGEST_LIFE: Duration = Duration::from_secs(60);
+const UPTIME_MS: std::ops::Range<u64> = 50..600;
+/// A kill also waits for this many acknowledged requests, for up to a minute.
+const ACKNOWLEDGED_MIN: u64 = 10;
+const UPTIME_MAX: Duration = Duration::from_secs(60);
 /// A lease that outlives the test.
 const LEASE_TTL: i64 = 100_000;
-/// How many revisions a compaction leaves behind the newest.
+/// How many revisions a compaction keeps.
 const KEPT_REVISIONS: i64 = 200;
 
-/// What a key may hold: the last acknowledged state, and what was sent since without an answer.
+/// The possible states of a key: the last acknowledged one, and later writes without a response.
 #[derive(Clone, Debug, Default)]
 struct Expected {
     acknowledged: Option<Vec<u8>>,
@@ -47,13 +47,13 @@ struct Expected {
     unanswered: Vec<Option<Vec<u8>>>,
 }
 
-/// What all writers know.
+/// The expected state, shared by all writers.
 #[derive(Debug, Default)]
 struct Ledger {
     keys: BTreeMap<String, Expected>,
     /// Leases by id: whether the grant was acknowledged and a revoke was not sent.
     leases: BTreeMap<i64, bool>,
-    /// The highest revision of any answer.
+    /// The highest revision in any response.
     revision: i64,
     /// The highest compaction that may have happened, and the highest that did.
     compaction_sent: i64,
@@ -62,7 +62,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    fn saw(&mut self, header: &Option<pb::ResponseHeader>) -> i64 {
+    fn record_response(&mut self, header: &Option<pb::ResponseHeader>) -> i64 {
         let revision = header.as_ref().expect("a header").revision;
         self.revision = self.revision.max(revision);
         self.acknowledged += 1;
@@ -70,7 +70,7 @@ impl Ledger {
     }
 }
 
-/// One connection's endless load; returns when the server is gone.
+/// One connection's load. Returns when the server is killed.
 async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: Rc<RefCell<Ledger>>) {
     let Ok(channel) = Channel::connect(&address).await else {
         return;
@@ -88,7 +88,7 @@ async fn write(address: String, writer: usize, mut random: ChaCha8Rng, ledger: R
         };
         match done {
             Ok(()) => {}
-            // Without an answer nobody knows, and the server is gone.
+            // The server is gone, and the outcome of this request is unknown.
             Err(status) if status.code == Status::TRANSPORT || status.code == 14 => return,
             Err(status) => panic!("writer {writer}, key {key}: {status:?}"),
         }
@@ -107,7 +107,7 @@ fn send(ledger: &Rc<RefCell<Ledger>>, key: &str, value: Option<Vec<u8>>) {
 
 fn acknowledge(ledger: &Rc<RefCell<Ledger>>, key: &str, value: Option<Vec<u8>>, header: &Option<pb::ResponseHeader>) {
     let mut ledger = ledger.borrow_mut();
-    let revision = ledger.saw(header);
+    let revision = ledger.record_response(header);
     let expected = ledger.keys.get_mut(key).expect("it was sent");
     *expected = Expected {
         acknowledged: value,
@@ -118,19 +118,19 @@ fn acknowledge(ledger: &Rc<RefCell<Ledger>>, key: &str, value: Option<Vec<u8>>, 
 
 async fn put(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, key: &str, value: Vec<u8>) -> Result<(), Status> {
     send(ledger, key, Some(value.clone()));
-    let answer: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, &value)).await?;
-    acknowledge(ledger, key, Some(value), &answer.header);
+    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, &value)).await?;
+    acknowledge(ledger, key, Some(value), &response.header);
     Ok(())
 }
 
 async fn delete(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, key: &str) -> Result<(), Status> {
     send(ledger, key, None);
-    let answer: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &etcd::delete(key)).await?;
-    acknowledge(ledger, key, None, &answer.header);
+    let response: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &etcd::delete(key)).await?;
+    acknowledge(ledger, key, None, &response.header);
     Ok(())
 }
 
-/// Writes two keys in one revision: after a crash both are there or none.
+/// Writes two keys in one revision: after a crash both are present or neither.
 async fn txn(
     channel: &Channel,
     ledger: &Rc<RefCell<Ledger>>,
@@ -146,17 +146,17 @@ async fn txn(
         success: puts.to_vec(),
         ..Default::default()
     };
-    let answer: pb::TxnResponse = channel.call(etcd::TXN, &request).await?;
-    acknowledge(ledger, key, Some(value.clone()), &answer.header);
-    acknowledge(ledger, &twin, Some(value), &answer.header);
+    let response: pb::TxnResponse = channel.call(etcd::TXN, &request).await?;
+    acknowledge(ledger, key, Some(value.clone()), &response.header);
+    acknowledge(ledger, &twin, Some(value), &response.header);
     Ok(())
 }
 
 async fn grant(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, id: i64) -> Result<(), Status> {
     let request = pb::LeaseGrantRequest { ttl: LEASE_TTL, id };
-    let answer: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &request).await?;
+    let response: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &request).await?;
     let mut ledger = ledger.borrow_mut();
-    ledger.saw(&answer.header);
+    ledger.record_response(&response.header);
     ledger.leases.insert(id, true);
     Ok(())
 }
@@ -168,13 +168,13 @@ async fn revoke(channel: &Channel, ledger: &Rc<RefCell<Ledger>>, writer: usize) 
         .borrow()
         .leases
         .iter()
-        .find(|(id, lives)| **lives && mine(**id))
+        .find(|(id, is_live)| **is_live && mine(**id))
         .map(|(id, _)| *id);
     let Some(id) = id else { return Ok(()) };
     ledger.borrow_mut().leases.insert(id, false);
-    let answer: pb::LeaseRevokeResponse = channel.call(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id }).await?;
+    let response: pb::LeaseRevokeResponse = channel.call(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id }).await?;
     let mut ledger = ledger.borrow_mut();
-    ledger.saw(&answer.header);
+    ledger.record_response(&response.header);
     ledger.leases.remove(&id);
     Ok(())
 }
@@ -190,19 +190,19 @@ async fn compact(channel: &Channel, ledger: &Rc<RefCell<Ledger>>) -> Result<(), 
         physical: revision % 2 == 0,
     };
     match channel.call::<pb::CompactionResponse>(etcd::COMPACT, &request).await {
-        Ok(answer) => {
+        Ok(response) => {
             let mut ledger = ledger.borrow_mut();
-            ledger.saw(&answer.header);
+            ledger.record_response(&response.header);
             ledger.compacted = ledger.compacted.max(revision);
             Ok(())
         }
-        // Another writer's later compaction was first.
+        // Another writer already compacted at a later revision.
         Err(status) if status.code == 11 => Ok(()),
         Err(status) => Err(status),
     }
 }
 
-/// Compares the restarted server with the ledger, and takes over what it decided about unanswered writes.
+/// Compares the restarted server with the ledger, and records the outcome of writes that had no response.
 async fn check(channel: &Channel, ledger: &mut Ledger) {
     let everything = pb::RangeRequest {
         range_end: "\0".into(),
@@ -232,7 +232,7 @@ async fn check(channel: &Channel, ledger: &mut Ledger) {
             acknowledged || unanswered,
             "{key} holds {value:02x?} of revision {at}, expected {expected:02x?}"
         );
-        // A delete that was not answered left no revision behind: it is as new as anything.
+        // The revision of an unacknowledged delete is unknown, so assume the current one.
         let at = match (at, acknowledged) {
             (0, true) => expected.revision,
             (0, false) => revision,
@@ -246,7 +246,7 @@ async fn check(channel: &Channel, ledger: &mut Ledger) {
     }
     assert!(
         stored.is_empty(),
-        "keys that nobody wrote, or that were deleted: {stored:?}"
+        "unexpected keys, never written or already deleted: {stored:?}"
     );
     check_twins(ledger);
     check_compaction(channel, ledger).await;
@@ -275,7 +275,7 @@ fn check_twins(ledger: &Ledger) {
     }
 }
 
-/// What was compacted stays compacted, and the compaction's own revision can be read.
+/// Compacted revisions stay compacted, and the compaction's own revision can be read.
 async fn check_compaction(channel: &Channel, ledger: &Ledger) {
     if ledger.compacted == 0 {
         return;
@@ -303,24 +303,24 @@ async fn check_compaction(channel: &Channel, ledger: &Ledger) {
 }
 
 async fn check_leases(channel: &Channel, ledger: &mut Ledger) {
-    let answer: pb::LeaseLeasesResponse = channel
+    let response: pb::LeaseLeasesResponse = channel
         .call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {})
         .await
         .expect("the leases");
-    let stored: Vec<i64> = answer.leases.iter().map(|lease| lease.id).collect();
-    for (id, lives) in &ledger.leases {
+    let stored: Vec<i64> = response.leases.iter().map(|lease| lease.id).collect();
+    for (id, is_live) in &ledger.leases {
         assert!(
-            !lives || stored.contains(id),
+            !is_live || stored.contains(id),
             "lease {id}, granted and never revoked, is gone"
         );
     }
-    // A grant or a revoke without an answer: what the server has is what holds.
+    // For grants and revokes without a response, the server's state is authoritative.
     ledger.leases = stored.into_iter().map(|id| (id, true)).collect();
 }
 
-/// A hash to compare after the next crash: of the newest revision, so that no later compaction makes it unreadable.
+/// The hash to compare after the next crash. It is taken at the current revision, which no compaction can remove.
 async fn hash_at(channel: &Channel, revision: i64) -> Result<u32, Status> {
-    etcd::hash_at(channel, revision).await.map(|answer| answer.hash)
+    etcd::hash_at(channel, revision).await.map(|response| response.hash)
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn kill_repeatedly(mut server: Server) {
         ..Default::default()
     }));
     for round in 0..rounds {
-        let life = Duration::from_millis(random.random_range(LIFE_MS));
+        let uptime = Duration::from_millis(random.random_range(UPTIME_MS));
         let address = server.address();
         let seeds: Vec<u64> = (0..WRITERS).map(|_| random.random()).collect();
         block_on(LocalSet::new().run_until(async {
@@ -360,15 +360,15 @@ fn kill_repeatedly(mut server: Server) {
                     ledger.clone(),
                 )));
             }
-            // However slow the machine is, a life has to mean something.
-            let (born, before) = (Instant::now(), ledger.borrow().acknowledged);
-            while born.elapsed() < life || ledger.borrow().acknowledged < before + LEAST_ACKNOWLEDGED {
-                assert!(born.elapsed() < LONGEST_LIFE, "the server answers hardly anything");
+            // Even on a slow machine, each process must do some work before it is killed.
+            let (started, before) = (Instant::now(), ledger.borrow().acknowledged);
+            while started.elapsed() < uptime || ledger.borrow().acknowledged < before + ACKNOWLEDGED_MIN {
+                assert!(started.elapsed() < UPTIME_MAX, "too few requests were acknowledged");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             server.kill();
             for writer in writers {
-                writer.await.expect("a writer ends without a complaint");
+                writer.await.expect("a writer does not panic");
             }
         }));
         server.restart();
@@ -376,7 +376,7 @@ fn kill_repeatedly(mut server: Server) {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             let mut known = ledger.take();
             check(&channel, &mut known).await;
-            // The same revision again after one more kill, without writes between.
+            // Hash the same revision after one more kill, with no writes in between.
             let revision = known.revision;
             let before = hash_at(&channel, revision).await.expect("a hash");
             server.kill();

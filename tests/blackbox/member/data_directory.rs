@@ -1,5 +1,5 @@
-//! Data directories as the real programs leave and find them. In the wrong hands (etcd on one of ringd's, ringd on
-//! one of etcd's) the start ends with an error that says so, and not a byte of the directory changes.
+//! Data directories written by the real programs. etcd on a ringd directory, and ringd on an etcd directory, fail at
+//! startup with a clear error and leave the directory unchanged.
 
 use crate::support;
 use crate::support::ending::Ended;
@@ -54,14 +54,14 @@ fn count(server: &Server) -> usize {
     })
 }
 
-/// Starts etcd on ringd's directory, which must fail at the file that is there for it.
-fn etcd_is_kept_out(server: &Server) {
+/// Starts etcd on ringd's directory, where it must fail on the guard file.
+fn expect_etcd_refuses(server: &Server) {
     let before = contents(&server.data_directory());
     for program in ETCDS {
         let ended = Ended::of(server.command(program));
         assert_ne!(ended.code, Some(0), "{program:?}: {}", ended.output);
-        for said in ["failed to open database", "member/snap/db", "invalid database"] {
-            assert!(ended.output.contains(said), "{program:?}: {}", ended.output);
+        for expected in ["failed to open database", "member/snap/db", "invalid database"] {
+            assert!(ended.output.contains(expected), "{program:?}: {}", ended.output);
         }
         assert_eq!(
             contents(&server.data_directory()),
@@ -74,35 +74,35 @@ fn etcd_is_kept_out(server: &Server) {
 }
 
 #[test]
-fn etcd_does_not_start_on_a_directory_of_ringds() {
+fn etcd_refuses_a_ringd_directory() {
     let mut server = Server::start(Program::Ringd, &[]);
-    etcd_ends_while_ringd_runs(&server);
+    expect_etcd_fails_while_ringd_runs(&server);
     write(&server, 0);
     server.kill();
-    etcd_is_kept_out(&server);
+    expect_etcd_refuses(&server);
     server.restart();
     write(&server, 1);
     assert!(server.stop().success());
-    etcd_is_kept_out(&server);
+    expect_etcd_refuses(&server);
     server.restart();
     assert_eq!(count(&server), 2 * KEYS);
 }
 
-/// While ringd runs its ports are taken as well, so only that etcd ends is looked at.
-fn etcd_ends_while_ringd_runs(server: &Server) {
+/// While ringd runs its ports are in use too, so this checks only that etcd fails.
+fn expect_etcd_fails_while_ringd_runs(server: &Server) {
     for program in ETCDS {
         assert_ne!(Ended::of(server.command(program)).code, Some(0), "{program:?}");
     }
 }
 
-/// Starts ringd on a directory of etcd's.
-fn ringd_refuses(server: &Server, said: &[&str]) {
+/// Starts ringd on an etcd directory, and expects an error.
+fn ringd_refuses(server: &Server, expected: &[&str]) {
     let before = contents(&server.data_directory());
-    Ended::of(server.command(Program::Ringd)).expect(1, said);
+    Ended::of(server.command(Program::Ringd)).expect(1, expected);
     assert_eq!(contents(&server.data_directory()), before, "ringd changed something");
 }
 
-fn a_directory_of_etcds_is_refused(program: Program) {
+fn check_etcd_directory_is_refused(program: Program) {
     let mut server = Server::start(program, &[]);
     write(&server, 0);
     server.kill();
@@ -112,10 +112,10 @@ fn a_directory_of_etcds_is_refused(program: Program) {
     ringd_refuses(&server, &[named, "etcd's own data", "choose another --data-dir"]);
     server.restart();
     assert_eq!(count(&server), KEYS);
-    // Each version has a way of its own to end on a signal.
+    // The exit status after a signal differs between etcd versions.
     server.stop();
     ringd_refuses(&server, &[named, "etcd's own data"]);
-    // The log alone, with and without the directory that the database was in.
+    // Only the WAL is left, with and without the database's directory.
     let log = ["member/wal", "db.ringd is missing", "choose another --data-dir"];
     fs::remove_file(&database).expect("the database is removed");
     ringd_refuses(&server, &log);
@@ -124,7 +124,7 @@ fn a_directory_of_etcds_is_refused(program: Program) {
 }
 
 #[test]
-fn a_log_that_lost_its_entries_is_refused() {
+fn wal_truncated_before_its_first_entry_is_refused() {
     let mut server = Server::start(Program::Ringd, &[]);
     write(&server, 0);
     assert!(server.stop().success());
@@ -136,7 +136,7 @@ fn a_log_that_lost_its_entries_is_refused() {
         .open(segment)
         .expect("the first segment");
     // Within the header, before the first entry.
-    log.set_len(100).expect("the log is cut");
+    log.set_len(100).expect("the WAL is truncated");
     let ended = Ended::of(server.command(Program::Ringd));
     ended.expect(
         1,
@@ -147,9 +147,9 @@ fn a_log_that_lost_its_entries_is_refused() {
     );
 }
 
-/// Every record that is left is sound; what followed them was acknowledged.
+/// Every remaining record is valid, but later ones were acknowledged.
 #[test]
-fn a_log_that_was_cut_where_a_record_ends_is_refused() {
+fn wal_truncated_at_a_record_boundary_is_refused() {
     let mut server = Server::start(Program::Ringd, &[]);
     write(&server, 0);
     server.kill();
@@ -160,18 +160,18 @@ fn a_log_that_was_cut_where_a_record_ends_is_refused() {
     let last = bytes.iter().rposition(|&byte| byte != 0).expect("records");
     let end = (last + 1).next_multiple_of(8) as u64;
     let log = fs::OpenOptions::new().write(true).open(segment).expect("the segment");
-    log.set_len(end).expect("the log is cut");
+    log.set_len(end).expect("the WAL is truncated");
     let ended = Ended::of(server.command(Program::Ringd));
     let offset = format!("is corrupt at offset {end}: the file is truncated; expected 64000000 bytes");
     ended.expect(1, &[&offset, "start it with an empty directory"]);
-    // With its length it is as it was.
-    log.set_len(bytes.len() as u64).expect("the log is as long as before");
+    // Restoring the length restores the file, because the rest was zeros.
+    log.set_len(bytes.len() as u64).expect("the length is restored");
     server.restart();
     assert_eq!(count(&server), KEYS);
 }
 
-/// Bytes of the log up to the last that is not 0, after some puts one after the other.
-fn log_bytes(arguments: &[&str]) -> usize {
+/// The length of the WAL up to its last non-zero byte, after some sequential puts.
+fn wal_bytes(arguments: &[&str]) -> usize {
     let mut server = Server::start(Program::Ringd, arguments);
     write(&server, 0);
     server.kill();
@@ -185,34 +185,34 @@ fn log_bytes(arguments: &[&str]) -> usize {
 }
 
 #[test]
-fn a_flag_pads_every_batch() {
+fn wal_pad_batches_pads_every_batch() {
     let blocks = KEYS * 4096;
-    let (padded, dense) = (log_bytes(&["--wal-pad-batches"]), log_bytes(&[]));
+    let (padded, dense) = (wal_bytes(&["--wal-pad-batches"]), wal_bytes(&[]));
     assert!(padded > blocks && dense < blocks, "{padded} and {dense} bytes");
 }
 
 #[test]
-fn ringd_does_not_start_on_a_directory_of_3_5_1() {
-    a_directory_of_etcds_is_refused(Program::Etcd351);
+fn ringd_refuses_an_etcd_3_5_1_directory() {
+    check_etcd_directory_is_refused(Program::Etcd351);
 }
 
 #[test]
-fn ringd_does_not_start_on_a_directory_of_3_7() {
-    a_directory_of_etcds_is_refused(Program::Reference);
+fn ringd_refuses_an_etcd_3_7_directory() {
+    check_etcd_directory_is_refused(Program::Reference);
 }
 
-/// CVE-2020-15113: nothing was said of a directory that others had made, and could read.
+/// CVE-2020-15113: etcd did not warn about an existing directory that others could read.
 #[test]
-fn a_directory_open_to_others_is_warned_of() {
+fn directory_accessible_to_other_users_causes_a_warning() {
     let mut server = Server::prepare(Program::Ringd, &[]);
     let directory = server.data_directory();
     fs::create_dir(&directory).expect("a directory");
-    fs::set_permissions(&directory, Permissions::from_mode(0o755)).expect("it is ours");
+    fs::set_permissions(&directory, Permissions::from_mode(0o755)).expect("permissions");
     server.spawn().expect("it starts");
     server.wait_until_healthy().expect("it serves");
     assert!(server.log().contains("directory is accessible to other users"));
     for path in contents(&directory).into_keys() {
-        let mode = fs::metadata(&path).expect("it is there").permissions().mode();
+        let mode = fs::metadata(&path).expect("metadata").permissions().mode();
         assert_eq!(mode & 0o077, 0, "{}", path.display());
     }
 }

@@ -1,5 +1,5 @@
-//! What ringd tells of a disk that is full: a line in the log when it begins and one when it is over, a metric, and a
-//! line among the health checks, which go on to succeed.
+//! How ringd reports a full disk: one log line when it fills and one when space returns, a metric, and a line in the
+//! readiness checks, which still succeed.
 
 use crate::support::grpc::Channel;
 use crate::support::mount::Mount;
@@ -10,34 +10,34 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-/// Room for three segments of the log and a part of the fourth.
+/// Enough for three WAL segments and part of a fourth.
 const DISK_BYTES: u64 = 224 << 20;
 const VALUE_BYTES: usize = 1 << 20;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// Within this time a full disk is noticed, and one that has room again.
-const SOON: Duration = Duration::from_secs(60);
+/// Time limit for noticing that the disk is full, or has space again.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Puts until the answer is as expected.
+/// Puts until a put is rejected, or accepted.
 async fn put_until(channel: &Channel, is_refused: bool) {
     let began = Instant::now();
     loop {
         let put = etcd::put("key", vec![7; VALUE_BYTES]);
-        let answer: Result<pb::PutResponse, _> = channel.call(etcd::PUT, &put).await;
-        if let Err(status) = &answer {
+        let response: Result<pb::PutResponse, _> = channel.call(etcd::PUT, &put).await;
+        if let Err(status) = &response {
             assert_eq!(status.message, NO_SPACE);
         }
-        if answer.is_err() == is_refused {
+        if response.is_err() == is_refused {
             return;
         }
-        assert!(began.elapsed() < SOON, "writes are refused: {}", answer.is_err());
+        assert!(began.elapsed() < TIMEOUT, "writes are refused: {}", response.is_err());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[test]
-fn a_full_disk_is_told_once_and_named() {
+fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
     let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };
-    // The log alone lies there, so that there is room for what the server says.
+    // Only the WAL is on this disk, so that the server can still write its log.
     let wal = mount.path().join("wal");
     // Space for one segment only: of several, the member would remove the oldest and resume by itself.
     let ballast = File::create(mount.path().join("ballast")).expect("a file");
@@ -55,13 +55,13 @@ fn a_full_disk_is_told_once_and_named() {
         );
         assert!(ready.ends_with("\nok\n") && page("/readyz") == "ok\n", "{ready}");
         assert!(page("/metrics").contains("\nringd_disk_full 1\n"));
-        // Nobody is told again and again.
+        // The message is not repeated.
         for _ in 0..20 {
             put_until(&channel, true).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(server.log().matches(&full).count(), 1, "{}", server.log());
-        ballast.set_len(0).expect("room");
+        ballast.set_len(0).expect("space is freed");
         put_until(&channel, false).await;
         assert!(page("/metrics").contains("\nringd_disk_full 0\n"));
         let ready = page("/readyz?verbose");

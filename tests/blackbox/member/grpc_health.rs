@@ -1,6 +1,5 @@
-//! `grpc.health.v1` as a client sees it, on ringd and on etcd 3.7.4: one status at the start, no change with an alarm
-//! (there only a defragmentation changes it, and only when a feature gate says so; here none ever does), and the end
-//! with the member.
+//! `grpc.health.v1` on ringd and etcd 3.7.4: a watch gets one initial status, an alarm does not change it, and shutdown
+//! ends the stream. In etcd only a defragmentation changes the status, behind a feature gate; in ringd nothing does.
 
 use crate::support;
 use crate::support::etcd;
@@ -13,12 +12,12 @@ use tokio::time::timeout;
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
-/// gRPC's code for a call that its server ended by going away, and for a service that is not known.
+/// gRPC's codes for a call ended by a shutdown, and for an unknown service.
 const UNAVAILABLE: i32 = 14;
 const NOT_FOUND: i32 = 5;
-/// How long nothing has to come.
+/// How long a stream must stay silent.
 const QUIET: Duration = Duration::from_millis(300);
-/// Watching calls must not hold up the end of a member: less than a stop that waits for its clients takes.
+/// Health watches must not delay shutdown. This is shorter than the grace period for clients.
 const STOP: Duration = Duration::from_secs(4);
 
 async fn watch(channel: &Channel, service: &str) -> (Stream, i32) {
@@ -32,8 +31,8 @@ async fn watch(channel: &Channel, service: &str) -> (Stream, i32) {
     (stream, first.status)
 }
 
-/// What there is to see of a server until it has been told to stop.
-async fn see(server: &Server) -> Vec<Stream> {
+/// Checks a running server's health responses. Returns the open watch streams.
+async fn check_and_watch(server: &Server) -> Vec<Stream> {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let request = |service: &str| HealthCheckRequest {
         service: service.to_string(),
@@ -53,27 +52,27 @@ async fn see(server: &Server) -> Vec<Stream> {
     };
     let _: pb::AlarmResponse = channel.call(etcd::ALARM, &alarm).await.expect("an alarm");
     let more = timeout(QUIET, all.next::<HealthCheckResponse>()).await;
-    assert!(more.is_err(), "an alarm is no change: {more:?}");
+    assert!(more.is_err(), "an alarm changed the status: {more:?}");
     vec![all, unknown]
 }
 
 fn check(program: Program) {
-    // etcd waits minutes for its clients to end such calls, so it is not stopped.
+    // etcd waits minutes for clients to end such calls, so its shutdown is not tested.
     if program != Program::Ringd {
         let server = Server::start(program, &[]);
-        support::block_on(async { drop(see(&server).await) });
+        support::block_on(async { drop(check_and_watch(&server).await) });
         return;
     }
-    // A machine that is busy elsewhere may hold up one stop; one that waits for its clients is late every time.
-    let fastest = (0..3).map(|_| time_to_the_end_of_streams()).find(|took| *took < STOP);
+    // A loaded machine may delay one shutdown, but a server that waits for its clients is late every time.
+    let fastest = (0..3).map(|_| time_to_close_streams()).find(|took| *took < STOP);
     assert!(fastest.is_some(), "no stop ended its streams within {STOP:?}");
 }
 
-/// How long a server that is told to stop takes to end the calls that watch it.
-fn time_to_the_end_of_streams() -> Duration {
+/// The time from SIGTERM until the health watches have ended.
+fn time_to_close_streams() -> Duration {
     let mut server = Server::start(Program::Ringd, &[]);
     support::block_on(async {
-        let streams = see(&server).await;
+        let streams = check_and_watch(&server).await;
         let began = Instant::now();
         server.signal("TERM");
         for mut stream in streams {
@@ -88,11 +87,11 @@ fn time_to_the_end_of_streams() -> Duration {
 }
 
 #[test]
-fn a_status_is_told_and_watched() {
+fn health_check_and_watch_report_serving_until_shutdown() {
     check(Program::Ringd);
 }
 
 #[test]
-fn etcd_tells_the_same() {
+fn etcd_reports_the_same_health() {
     check(Program::Reference);
 }

@@ -1,4 +1,4 @@
-//! A member says the same of what it holds before and after a restart.
+//! A member's hashes are the same before and after a restart.
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -40,13 +40,13 @@ async fn write(server: &Server, lease: i64) {
 }
 
 #[test]
-fn are_the_same_after_a_restart() {
+fn hashes_survive_a_restart() {
     let mut server = Server::subject(&[]);
     let mut seen = vec![block_on(hashes(&server))];
     for (lease, kills) in [(1, false), (2, true), (3, false)] {
         block_on(write(&server, lease));
         let before = block_on(hashes(&server));
-        assert!(!seen.contains(&before), "another history has another hash");
+        assert!(!seen.contains(&before), "a different history has the same hash");
         for _ in 0..2 {
             if kills {
                 server.kill();
@@ -60,9 +60,9 @@ fn are_the_same_after_a_restart() {
     }
 }
 
-/// The store still holds the key's compacted record, so the start takes the key out of the index and puts it in again.
+/// The store still holds the key's compacted record, so startup removes the key from the index and inserts it again.
 #[test]
-fn are_the_same_when_the_only_key_is_long_and_was_just_compacted() {
+fn hash_survives_a_restart_after_compacting_a_single_long_key() {
     let mut server = Server::subject(&[]);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");

@@ -1,5 +1,5 @@
-//! Clients that mean harm, and one beside them that does not: it is served all the while, nothing panics, and memory
-//! and descriptors come back.
+//! Abusive clients, and a well-behaved one at the same time: it is always served, nothing panics, and memory and file
+//! descriptors are released afterwards.
 
 pub mod bytes;
 
@@ -27,47 +27,47 @@ use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd::proto::etcdserverpb as pb;
 
-/// The longest that one request of the client that means well may take, on a loaded machine and without optimization.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long the server may take to be as before once the others are gone.
+/// Time limit for a request of the well-behaved client, on a loaded machine and in a debug build.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for releasing resources after the abusive clients are gone.
 const RECOVERY: Duration = Duration::from_secs(60);
-/// The server's `--memory-budget`: far more than it may take here.
+/// The server's `--memory-budget`: far more than it is allowed to use here.
 const BUDGET: &str = "8GiB";
-/// What a server may hold more afterwards than before, and while it is attacked.
-const LEFT_BYTES: u64 = 48 << 20;
+/// Allowed memory growth after an attack, and during it.
+const RETAINED_BYTES: u64 = 48 << 20;
 const ATTACKED_BYTES: u64 = 256 << 20;
-/// Descriptors that may be left: a segment of the log more, say.
-const LEFT_DESCRIPTORS: u64 = 4;
+/// Allowed growth in file descriptors, for example for another WAL segment.
+const RETAINED_DESCRIPTORS: u64 = 4;
 
-/// What the client that means well saw.
-struct Seen {
+/// Statistics of the well-behaved client.
+struct ClientStats {
     requests: u64,
     slowest: Duration,
 }
 
-/// A client that puts and reads until it is told to stop.
+/// A client that puts and reads until it is stopped.
 struct WellBehaved {
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<Seen>,
+    thread: JoinHandle<ClientStats>,
 }
 
 impl WellBehaved {
     fn start(server: &Server) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let (address, told) = (server.address(), stop.clone());
-        let thread = thread::spawn(move || block_on(Self::run(address, told)));
+        let (address, stop_flag) = (server.address(), stop.clone());
+        let thread = thread::spawn(move || block_on(Self::run(address, stop_flag)));
         Self { stop, thread }
     }
 
-    async fn run(address: String, stop: Arc<AtomicBool>) -> Seen {
+    async fn run(address: String, stop: Arc<AtomicBool>) -> ClientStats {
         let channel = Channel::connect(&address).await.expect("a connection");
-        let mut seen = Seen {
+        let mut stats = ClientStats {
             requests: 0,
             slowest: Duration::ZERO,
         };
         while !stop.load(Ordering::Relaxed) {
             let began = Instant::now();
-            let value = seen.requests.to_string();
+            let value = stats.requests.to_string();
             let put = etcd::put("well-behaved", &value);
             let answered = async {
                 let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
@@ -77,29 +77,29 @@ impl WellBehaved {
                     .expect("a read");
                 assert_eq!(&read.kvs[0].value[..], value.as_bytes());
             };
-            tokio::time::timeout(PATIENCE, answered)
+            tokio::time::timeout(TIMEOUT, answered)
                 .await
-                .expect("an answer in time");
-            seen.slowest = seen.slowest.max(began.elapsed());
-            seen.requests += 1;
+                .expect("a response in time");
+            stats.slowest = stats.slowest.max(began.elapsed());
+            stats.requests += 1;
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        seen
+        stats
     }
 
-    fn stop(self) -> Seen {
+    fn stop(self) -> ClientStats {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the client that means well was not served")
+        self.thread.join().expect("the well-behaved client was not served")
     }
 }
 
-/// Lets `attack` do its worst, and checks what is promised. `stored` bytes are written on the way, which the server
-/// keeps in its event window, and what is on its way to the page file once more.
+/// Runs `attack` and checks the guarantees above. The attack writes `stored` bytes, which the server may hold twice: in
+/// the event window, and for the page file.
 fn survives(name: &str, stored: u64, attack: impl FnOnce(&Server)) {
     survives_within(BUDGET, ATTACKED_BYTES, name, stored, attack);
 }
 
-/// The same with another budget, and so much more memory under attack.
+/// As `survives`, with another budget and another allowance during the attack.
 fn survives_within(budget: &str, attacked_bytes: u64, name: &str, stored: u64, attack: impl FnOnce(&Server)) {
     confined::take_all_descriptors();
     let server = Server::subject_of_fixed_size(budget, &[]);
@@ -110,13 +110,13 @@ fn survives_within(budget: &str, attacked_bytes: u64, name: &str, stored: u64, a
     attack(&server);
     let took = began.elapsed();
     let attacked = server.usage();
-    let seen = client.stop();
+    let stats = client.stop();
     let after = settled(&server, before, stored);
     println!(
-        "{name}: {took:.1?}, {} requests beside it, the slowest {:.1?}; MiB before {} peak {} after {}; \
+        "{name}: {took:.1?}, {} concurrent requests, the slowest {:.1?}; MiB before {} peak {} after {}; \
          descriptors {} {} {}",
-        seen.requests,
-        seen.slowest,
+        stats.requests,
+        stats.slowest,
         before.resident_bytes >> 20,
         after.peak_resident_bytes >> 20,
         after.resident_bytes >> 20,
@@ -131,16 +131,16 @@ fn survives_within(budget: &str, attacked_bytes: u64, name: &str, stored: u64, a
         "memory under attack: {after:?}"
     );
     assert!(
-        after.resident_bytes < before.resident_bytes + 2 * stored + LEFT_BYTES,
-        "memory is not given back: {after:?}"
+        after.resident_bytes < before.resident_bytes + 2 * stored + RETAINED_BYTES,
+        "memory was not released: {after:?}"
     );
     assert!(
-        after.descriptors <= before.descriptors + LEFT_DESCRIPTORS,
-        "descriptors are left: {before:?} {after:?}"
+        after.descriptors <= before.descriptors + RETAINED_DESCRIPTORS,
+        "descriptors leaked: {before:?} {after:?}"
     );
 }
 
-/// A few requests, so that what a server allocates once is there.
+/// Makes some requests, so that one-time allocations precede the baseline.
 fn warm_up(server: &Server) {
     put_many(server, 500, |number| format!("warm{number}"), 1000);
 }
@@ -171,13 +171,13 @@ async fn grant_many(channel: &Channel, count: i64, ttl: i64) {
     }
 }
 
-/// Waits until descriptors and memory are as before, or the time for that is over.
+/// Waits until descriptors and memory are back at the baseline, or for the time limit.
 fn settled(server: &Server, before: Usage, stored: u64) -> Usage {
     let deadline = Instant::now() + RECOVERY;
     loop {
         let usage = server.usage();
-        let is_settled = usage.descriptors <= before.descriptors + LEFT_DESCRIPTORS
-            && usage.resident_bytes < before.resident_bytes + 2 * stored + LEFT_BYTES;
+        let is_settled = usage.descriptors <= before.descriptors + RETAINED_DESCRIPTORS
+            && usage.resident_bytes < before.resident_bytes + 2 * stored + RETAINED_BYTES;
         if is_settled || Instant::now() > deadline {
             return usage;
         }
@@ -199,7 +199,7 @@ fn slow_and_half_open_connections() {
                 4 => frames::PREFACE,
                 _ => b"P",
             };
-            socket.write_all(begin).expect("room in the socket");
+            socket.write_all(begin).expect("a socket write");
             if number % 12 < 6 {
                 socket.shutdown(Shutdown::Write).expect("half-closed");
             }
@@ -228,7 +228,7 @@ fn garbage() {
                 let _ = socket.write_all(&frames::frame(frames::SETTINGS, 0, 0, b""));
             }
             if number % 3 == 2 {
-                // Frames that look right and are not.
+                // Well-formed frame headers with random content.
                 for _ in 0..20 {
                     let payload = &bytes[..bytes.len().min(random.random_range(0..100))];
                     let (kind, flags) = (random.random_range(0..12), random.random());
@@ -264,8 +264,8 @@ fn resets() {
 }
 
 #[test]
-fn streams_of_nothing() {
-    survives("streams of nothing", 0, |server| {
+fn streams_without_messages() {
+    survives("streams without messages", 0, |server| {
         let mut all = Vec::new();
         for path in [etcd::WATCH, etcd::LEASE_KEEP_ALIVE, etcd::RANGE, etcd::RANGE_STREAM] {
             let mut raw = connect(server);
@@ -280,11 +280,11 @@ fn streams_of_nothing() {
     });
 }
 
-/// Messages of 64 KB that would be 64 MiB.
+/// gzip messages of 64 KB that decompress to 64 MiB.
 #[test]
-fn messages_that_swell() {
+fn decompression_bombs() {
     let message = grpc::compressed_frame(&vec![0; 64 << 20]);
-    survives("messages that swell", 0, |server| {
+    survives("decompression bombs", 0, |server| {
         let mut fields = call(etcd::PUT);
         fields.push((b"grpc-encoding", b"gzip"));
         for _ in 0..10 {
@@ -294,10 +294,10 @@ fn messages_that_swell() {
                 raw.headers(stream, &fields, false).expect("a call");
                 raw.data(stream, &message, true).expect("its message");
             }
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             let mut refused = 0;
             while refused < 20 {
-                let frame = raw.next(deadline).expect("the connection stands").expect("an answer");
+                let frame = raw.next(deadline).expect("an open connection").expect("a response");
                 refused += usize::from(frame.kind == frames::HEADERS);
             }
         }
@@ -305,8 +305,8 @@ fn messages_that_swell() {
 }
 
 #[test]
-fn header_lists_without_end() {
-    survives("header lists without end", 0, |server| {
+fn oversized_header_lists() {
+    survives("oversized header lists", 0, |server| {
         let value = vec![b'x'; 4000];
         for kind in 0..4 {
             for _ in 0..50 {
@@ -327,7 +327,7 @@ fn header_lists_without_end() {
                             }
                         }
                     }
-                    // An entry of the table, named again and again.
+                    // Many references to one large entry of the HPACK table.
                     2 => {
                         let mut block = large_entry();
                         block.extend(std::iter::repeat_n(0x80 | 62, 12_000));
@@ -336,7 +336,7 @@ fn header_lists_without_end() {
                             &frames::frame(frames::HEADERS, frames::END_HEADERS, 1, &block),
                         );
                     }
-                    // Many lists that fill the table.
+                    // Many lists that fill the HPACK table.
                     _ => {
                         let flags = frames::END_HEADERS | frames::END_STREAM;
                         for number in 0..500_u32 {
@@ -353,8 +353,8 @@ fn header_lists_without_end() {
 }
 
 #[test]
-fn watches_made_and_unmade_and_never_read() {
-    survives("watches made and unmade", 0, |server| {
+fn watch_churn_without_reading() {
+    survives("watch churn", 0, |server| {
         let mut raw = connect(server);
         raw.headers(1, &call(etcd::WATCH), false).expect("a stream");
         for number in 0..50_000_i64 {
@@ -390,7 +390,7 @@ fn watches_that_are_never_read() {
                     ..Default::default()
                 });
                 raw.data(stream, &grpc::frame(&create.encode_to_vec()), false)
-                    .expect("room");
+                    .expect("a socket write");
             }
             all.push(raw);
         }
@@ -398,14 +398,14 @@ fn watches_that_are_never_read() {
     });
 }
 
-/// Answers that nobody takes: the stream's window is empty from the start.
+/// The stream's flow-control window is zero from the start, so no response can be sent.
 #[test]
 fn keep_alives_that_are_never_read() {
     survives("keep-alives never read", 0, |server| {
         let mut raw = Raw::connect_silently(&server.address()).expect("a connection");
-        raw.send(frames::PREFACE).expect("room");
+        raw.send(frames::PREFACE).expect("a socket write");
         raw.send(&frames::frame(frames::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))
-            .expect("room");
+            .expect("a socket write");
         raw.headers(1, &call(etcd::LEASE_KEEP_ALIVE), false).expect("a stream");
         let request = grpc::frame(&pb::LeaseKeepAliveRequest { id: 7 }.encode_to_vec());
         let many = request.repeat(2000);
@@ -421,8 +421,8 @@ fn keep_alives_that_are_never_read() {
 }
 
 #[test]
-fn reads_that_nobody_takes() {
-    survives("reads nobody takes", 20 << 20, |server| {
+fn lists_that_are_never_read() {
+    survives("lists never read", 20 << 20, |server| {
         put_many(server, 200, |number| format!("large{number:03}"), 100_000);
         let mut all = Vec::new();
         let read = etcd::get_prefix("large").encode_to_vec();
@@ -446,10 +446,10 @@ fn reads_that_nobody_takes() {
     });
 }
 
-/// One large record, asked for thousands of times at once, before anybody can notice that no answer is taken: what is
-/// made of the answers stays within a small budget.
+/// One large record is requested thousands of times at once, before the server can notice that no response is read. The
+/// buffered responses stay within a small budget.
 #[test]
-fn large_records_that_nobody_takes() {
+fn large_gets_that_are_never_read() {
     for (name, path) in [("unary", etcd::RANGE), ("stream", etcd::RANGE_STREAM)] {
         survives_within("128MiB", 128 << 20, name, 4 << 20, |server| {
             put_many(server, 1, |_| "large".to_string(), 1_400_000);
@@ -469,10 +469,10 @@ fn large_records_that_nobody_takes() {
     }
 }
 
-/// More connections than descriptors: those that are there are served, and once they are gone new ones are.
+/// More connections than descriptors: existing connections are served, and new ones are accepted once these close.
 #[test]
-fn connections_without_end() {
-    survives("connections without end", 0, |server| {
+fn more_connections_than_descriptors() {
+    survives("more connections than descriptors", 0, |server| {
         let limit = server.usage().descriptors + 100;
         let set = std::process::Command::new("prlimit")
             .arg(format!("--nofile={limit}:{limit}"))
@@ -485,18 +485,18 @@ fn connections_without_end() {
         drop(sockets);
         let deadline = Instant::now() + RECOVERY;
         while server.http_get("/version").is_err() {
-            assert!(Instant::now() < deadline, "no connection is taken any more");
+            assert!(Instant::now() < deadline, "connections are no longer accepted");
             thread::sleep(Duration::from_millis(50));
         }
     });
 }
 
-/// Beside as many connections as are let in, the log goes on in new segments: it needs descriptors, too.
+/// The WAL needs descriptors for new segments, even when clients hold as many connections as are accepted.
 #[test]
-fn connections_leave_descriptors_for_the_log() {
+fn connections_leave_descriptors_for_the_wal() {
     const PUTS: u32 = 140;
     let stored = u64::from(PUTS) << 20;
-    survives("connections beside new segments", stored, |server| {
+    survives("connections during WAL rotation", stored, |server| {
         let address = server.address();
         block_on(async {
             let channel = Channel::connect(&address).await.expect("a connection");
@@ -522,8 +522,8 @@ fn connections_leave_descriptors_for_the_log() {
 }
 
 #[test]
-fn leases_without_end() {
-    survives("leases without end", 0, |server| {
+fn many_leases_that_expire_together() {
+    survives("many leases", 0, |server| {
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 20_000) as i64;
@@ -537,18 +537,22 @@ fn leases_without_end() {
                 if left.leases.is_empty() {
                     break;
                 }
-                assert!(Instant::now() < deadline, "{} leases have not ended", left.leases.len());
+                assert!(
+                    Instant::now() < deadline,
+                    "{} leases have not expired",
+                    left.leases.len()
+                );
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         });
     });
 }
 
-/// Messages that lack their last byte, as large as they may be.
+/// Messages of the maximum size that lack their last byte.
 #[test]
-fn messages_that_never_end() {
-    // Some of what a core may hold of them may stay with the allocator for a while.
-    survives("messages that never end", 32 << 20, |server| {
+fn incomplete_messages() {
+    // The allocator may retain some of a core's request buffers for a while.
+    survives("incomplete messages", 32 << 20, |server| {
         let message = vec![0; 2 << 20];
         let mut body = vec![0];
         body.extend_from_slice(&(message.len() as u32).to_be_bytes());
@@ -572,10 +576,10 @@ fn messages_that_never_end() {
     });
 }
 
-/// Long answers of one piece, asked for again and again and not taken.
+/// Large responses that cannot be streamed, requested repeatedly and never read.
 #[test]
-fn lists_of_leases_that_nobody_takes() {
-    survives("lists of leases nobody takes", 8 << 20, |server| {
+fn lease_lists_that_are_never_read() {
+    survives("lease lists never read", 8 << 20, |server| {
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             grant_many(&channel, 30_000, 100_000).await;

@@ -1,4 +1,4 @@
-//! The plain HTTP endpoints and the log's form, by themselves and, answer for answer, against etcd.
+//! The plain HTTP endpoints and the log format, on their own and compared with etcd.
 
 use crate::support;
 use crate::support::etcd;
@@ -14,7 +14,7 @@ fn get(server: &Server, target: &str) -> Answer {
     request(&server.address(), "GET", target)
 }
 
-/// The value of a series, labels included in its name.
+/// The value of a series. `name` includes its labels.
 fn series(page: &str, name: &str) -> f64 {
     let line = page
         .lines()
@@ -24,7 +24,7 @@ fn series(page: &str, name: &str) -> f64 {
 }
 
 #[test]
-fn endpoints_answer() {
+fn version_and_health_endpoints_respond() {
     let server = Server::start(Program::Ringd, &[]);
     let version = get(&server, "/version");
     assert_eq!(
@@ -44,20 +44,20 @@ fn endpoints_answer() {
         "/readyz",
         "/readyz/linearizable_read",
     ] {
-        let answer = get(&server, path);
-        assert_eq!((answer.status, &*answer.body), (200, "ok\n"), "{path}");
+        let response = get(&server, path);
+        assert_eq!((response.status, &*response.body), (200, "ok\n"), "{path}");
     }
     assert_eq!(get(&server, "/nothing").status, 404);
     assert_eq!(request(&server.address(), "POST", "/health").status, 405);
-    // One connection, requests behind each other, the second without a body to its answer.
+    // Two pipelined requests; the response to the second has no body.
     let two = "GET /livez HTTP/1.1\r\nHost: x\r\n\r\nHEAD /nothing HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-    let answers = String::from_utf8(exchange(&server.address(), two.as_bytes())).expect("UTF-8");
-    assert!(answers.contains("\r\n\r\nok\nHTTP/1.1 404"), "{answers}");
-    assert!(answers.ends_with("\r\n\r\n"), "{answers}");
+    let responses = String::from_utf8(exchange(&server.address(), two.as_bytes())).expect("UTF-8");
+    assert!(responses.contains("\r\n\r\nok\nHTTP/1.1 404"), "{responses}");
+    assert!(responses.ends_with("\r\n\r\n"), "{responses}");
 }
 
 #[test]
-fn alarms_make_it_unhealthy() {
+fn alarms_fail_the_health_checks() {
     let server = Server::start(Program::Ringd, &[]);
     let set = |alarm: pb::AlarmType, action: pb::alarm_request::AlarmAction| {
         support::block_on(async {
@@ -95,7 +95,7 @@ fn alarms_make_it_unhealthy() {
     assert_eq!(get(&server, "/health").status, 200);
 }
 
-/// A server on three kinds of listeners, which `support` can't start: its client port has no HTTP.
+/// A server with three kinds of listeners. `Server` cannot start it, because its client port does not serve HTTP.
 struct Listeners {
     child: Child,
     ports: [Port; 3],
@@ -145,7 +145,7 @@ impl Drop for Listeners {
 }
 
 #[test]
-fn each_listener_offers_what_is_its_own() {
+fn each_listener_serves_only_its_own_endpoints() {
     let listeners = Listeners::start();
     let [client, http, metrics] = [0, 1, 2].map(|at| listeners.address(at));
     assert_eq!(request(&metrics, "GET", "/health").status, 200);
@@ -173,7 +173,7 @@ fn each_listener_offers_what_is_its_own() {
     });
 }
 
-/// The lines of a log that are objects, and the first four of their keys.
+/// The JSON lines of a log, each with its first four keys.
 fn log_lines(log: &str) -> Vec<(serde_json::Value, Vec<String>)> {
     let keys = |line: &str| {
         let parts = line.split('"').skip(1).step_by(4).take(4);
@@ -185,7 +185,7 @@ fn log_lines(log: &str) -> Vec<(serde_json::Value, Vec<String>)> {
 }
 
 #[test]
-fn logs_have_etcds_form() {
+fn logs_have_the_format_of_etcd() {
     let mut server = Server::start(Program::Ringd, &["--log-level=info", "--snapshot-catchup-entries=1000"]);
     assert!(server.stop().success());
     let log = server.log();
@@ -202,7 +202,7 @@ fn logs_have_etcds_form() {
     }
 }
 
-/// What a few requests of every kind change in the metrics.
+/// The series that `requests` changes.
 const COUNTED: &[&str] = &[
     "etcd_mvcc_put_total",
     "etcd_mvcc_delete_total",
@@ -222,7 +222,7 @@ const COUNTED: &[&str] = &[
     r#"etcd_server_request_duration_seconds_count{success="true",type="LeaseGrant"}"#,
 ];
 
-/// The same of gRPC's families: family, status if it has that label, service, method.
+/// The same for the gRPC families: family, status code (if it has that label), service, method.
 const COUNTED_CALLS: &[(&str, &str, &str, &str)] = &[
     ("grpc_server_started_total", "", "etcdserverpb.KV", "Put"),
     ("grpc_server_handled_total", "OK", "etcdserverpb.KV", "Put"),
@@ -304,7 +304,7 @@ async fn requests(channel: &Channel) {
         stream
             .send(&pb::LeaseKeepAliveRequest { id: 77 })
             .expect("a keep-alive");
-        let renewed: pb::LeaseKeepAliveResponse = stream.next().await.expect("renewed").expect("an answer");
+        let renewed: pb::LeaseKeepAliveResponse = stream.next().await.expect("renewed").expect("a response");
         assert_eq!(renewed.ttl, 60);
     }
     stream.finish_sending().expect("the end");
@@ -318,7 +318,7 @@ async fn requests(channel: &Channel) {
     let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
 }
 
-/// How much the requests changed what is counted; a series that was not there before was 0.
+/// The change in each counted series. A series that did not exist before counts from 0.
 fn counted(server: &Server) -> Vec<(String, f64)> {
     let before = get(server, "/metrics").body;
     support::block_on(async {
@@ -335,14 +335,14 @@ fn counted(server: &Server) -> Vec<(String, f64)> {
     counted_names().into_iter().map(change).collect()
 }
 
-/// Names and kinds of the families of a page.
+/// Names and types of the metric families.
 fn families(page: &str) -> Vec<(&str, &str)> {
     let lines = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     lines.filter_map(|line| line.split_once(' ')).collect()
 }
 
 #[test]
-fn metrics_tell_what_happened() {
+fn metrics_count_requests() {
     let server = Server::start(Program::Ringd, &[]);
     let change = counted(&server);
     let of = |name: &str| change.iter().find(|(found, _)| *found == name).expect("counted").1;
@@ -350,12 +350,12 @@ fn metrics_tell_what_happened() {
     assert_eq!(of("etcd_mvcc_delete_total"), 3.0);
     assert_eq!(of("etcd_debugging_mvcc_keys_total"), 1.0);
     assert_eq!(of("etcd_debugging_mvcc_total_put_size_in_bytes"), 14.0);
-    let answer = get(&server, "/metrics");
+    let response = get(&server, "/metrics");
     assert_eq!(
-        answer.field("content-type"),
+        response.field("content-type"),
         Some("text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
     );
-    let page = &answer.body;
+    let page = &response.body;
     for (name, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_is_leader", 1.0),
@@ -385,8 +385,8 @@ fn metrics_tell_what_happened() {
     names.sort_unstable();
     let count = names.len();
     names.dedup();
-    assert_eq!(names.len(), count, "a family stands twice");
-    // A put takes microseconds more than nothing, and less than seconds even on a loaded machine.
+    assert_eq!(names.len(), count, "a family is duplicated");
+    // A put takes more than a few microseconds, and less than 16 seconds even on a loaded machine.
     let name = r#"ringd_request_duration_seconds_bucket{success="true",type="Put",le=""#;
     assert!(
         !page.contains(&format!("{name}7.8125e-06\"")),
@@ -399,7 +399,7 @@ mod compared {
     use super::*;
 
     #[test]
-    fn endpoints_answer_as_etcd_does() {
+    fn endpoints_respond_as_etcd_does() {
         let [ours, theirs] = [Program::Ringd, Program::Reference].map(|program| Server::start(program, &[]));
         let targets = [
             "/version",
@@ -450,17 +450,17 @@ mod compared {
     }
 
     #[test]
-    fn logs_are_read_like_etcds() {
+    fn ready_log_line_matches_etcd() {
         for program in [Program::Ringd, Program::Reference] {
             let server = Server::start(program, &["--log-level=info"]);
             let until = Instant::now() + Duration::from_secs(30);
-            // Health may be told a moment before the log tells it.
+            // `/health` may succeed just before the line is logged.
             let (line, keys) = loop {
                 let mut lines = log_lines(&server.log()).into_iter();
                 if let Some(ready) = lines.find(|(line, _)| line["msg"] == "ready to serve client requests") {
                     break ready;
                 }
-                assert!(Instant::now() < until, "{program:?} does not tell that it is ready");
+                assert!(Instant::now() < until, "{program:?} did not log that it is ready");
                 std::thread::sleep(Duration::from_millis(20));
             };
             assert_eq!(keys[..], ["level", "ts", "caller", "msg"], "{program:?}");

@@ -1,5 +1,5 @@
-//! ringd where io_uring can't be had: it says so once and serves on epoll and threads, alone and in a cluster, and what
-//! it acknowledged outlives a kill.
+//! ringd without io_uring: it logs that once and runs on epoll and threads, alone and in a cluster, and acknowledged
+//! writes survive a kill.
 
 use crate::support::block_on;
 use crate::support::cluster::{Cluster, PATIENCE};
@@ -13,10 +13,10 @@ use std::process::{Child, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// What the log says when io_uring is not to be had.
-const SAID: &str = "using epoll and threads instead of io_uring";
-/// Has a server choose, whatever the environment says.
-const CHOOSE: &str = "--io-driver=auto";
+/// The log message when io_uring is unavailable.
+const FALLBACK_MESSAGE: &str = "using epoll and threads instead of io_uring";
+/// Lets the server choose the driver, overriding the environment.
+const AUTO_DRIVER: &str = "--io-driver=auto";
 /// Clients that write at the same time.
 const WRITERS: usize = 64;
 
@@ -30,12 +30,11 @@ async fn write(channel: &Channel, key: &str, value: &str) -> Result<pb::PutRespo
 
 async fn read(channel: &Channel, key: &str) -> Vec<u8> {
     let response: Result<pb::RangeResponse, Status> = channel.call(RANGE, &get(key)).await;
-    let response = response.expect("an answer");
+    let response = response.expect("a response");
     response.kvs.first().map(|pair| pair.value.to_vec()).unwrap_or_default()
 }
 
-/// Writes on many connections until `server` is killed in the middle of it. How many values each writer had
-/// acknowledged.
+/// Writes on many connections, and kills `server` meanwhile. Returns each writer's number of acknowledged writes.
 async fn write_until_killed(server: &mut Server) -> Vec<usize> {
     let acknowledged = Rc::new(RefCell::new(vec![0; WRITERS]));
     let is_killed = Rc::new(Cell::new(false));
@@ -66,11 +65,11 @@ async fn write_until_killed(server: &mut Server) -> Vec<usize> {
 }
 
 #[test]
-fn a_member_without_io_uring_keeps_what_it_acknowledged() {
+fn acknowledged_writes_survive_a_kill_without_io_uring() {
     confined::confine(IoUring::Fails(libc::EPERM), || {
-        let mut server = Server::start(Program::Ringd, &[CHOOSE]);
+        let mut server = Server::start(Program::Ringd, &[AUTO_DRIVER]);
         let log = server.log();
-        assert_eq!(log.matches(SAID).count(), 1, "{log}");
+        assert_eq!(log.matches(FALLBACK_MESSAGE).count(), 1, "{log}");
         assert_eq!(log.matches("io_uring is ").count(), 1, "no reason: {log}");
         for _ in 0..2 {
             let acknowledged = block_on(write_until_killed(&mut server));
@@ -90,12 +89,17 @@ fn a_member_without_io_uring_keeps_what_it_acknowledged() {
 }
 
 #[test]
-fn three_members_without_io_uring_go_on_without_one() {
+fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
     confined::confine(IoUring::Fails(libc::ENOSYS), || {
-        let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &[CHOOSE]);
+        let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &[AUTO_DRIVER]);
         cluster.found();
         cluster.wait();
-        assert!(cluster.members.iter().all(|member| member.log().contains(SAID)));
+        assert!(
+            cluster
+                .members
+                .iter()
+                .all(|member| member.log().contains(FALLBACK_MESSAGE))
+        );
         block_on(async {
             let addresses = cluster.addresses();
             let mut watched = connect(&addresses[2]).await.stream(WATCH, &[]).await.expect("a stream");
@@ -104,7 +108,7 @@ fn three_members_without_io_uring_go_on_without_one() {
                 ..Default::default()
             };
             watched.send(&create_watch(request)).expect("a request");
-            let created: Option<pb::WatchResponse> = watched.next().await.expect("an answer");
+            let created: Option<pb::WatchResponse> = watched.next().await.expect("a response");
             assert!(created.is_some_and(|created| created.created));
             for (number, address) in addresses.iter().enumerate() {
                 let value = number.to_string();
@@ -131,9 +135,9 @@ fn three_members_without_io_uring_go_on_without_one() {
     });
 }
 
-/// With `--io-driver=epoll` a filter that ends whoever asks for io_uring has nothing to end.
+/// With `--io-driver=epoll`, a seccomp filter that kills on `io_uring_setup` is never triggered.
 #[test]
-fn io_uring_is_not_touched_when_it_is_not_wanted() {
+fn epoll_driver_never_calls_io_uring() {
     confined::confine(IoUring::Kills, || {
         let mut server = Server::start(Program::Ringd, &["--io-driver=epoll"]);
         block_on(async {
@@ -147,39 +151,39 @@ fn io_uring_is_not_touched_when_it_is_not_wanted() {
 }
 
 /// A child that is killed when it is dropped.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Kernels that count rings as locked memory refuse them here; on others they are to be had. It serves either way.
+/// Kernels that count rings as locked memory refuse them here, and others allow them. The member serves either way.
 #[test]
-fn little_memory_to_lock_is_no_reason_not_to_serve() {
-    let server = Server::prepare(Program::Ringd, &[CHOOSE]);
+fn member_serves_with_a_low_memlock_limit() {
+    let server = Server::prepare(Program::Ringd, &[AUTO_DRIVER]);
     let log = tempfile::NamedTempFile::new().expect("a file");
     let mut command = server.command(Program::Ringd);
     confined::with_locked_memory(&mut command, 16 * 1024);
     command.stdin(Stdio::null()).stdout(Stdio::null());
     command.stderr(log.reopen().expect("a second handle"));
-    let _child = Killed(command.spawn().expect("a process"));
-    let said = || std::fs::read_to_string(log.path()).expect("a log");
+    let _child = KillOnDrop(command.spawn().expect("a process"));
+    let output = || std::fs::read_to_string(log.path()).expect("a log");
     let until = Instant::now() + PATIENCE;
     while !server
         .http_get("/health")
-        .is_ok_and(|answer| answer.contains("\"health\":\"true\""))
+        .is_ok_and(|response| response.contains("\"health\":\"true\""))
     {
-        assert!(Instant::now() < until, "{}", said());
+        assert!(Instant::now() < until, "{}", output());
         std::thread::sleep(Duration::from_millis(20));
     }
-    let said = said();
-    if said.contains("io_uring") {
+    let output = output();
+    if output.contains("io_uring") {
         assert!(
-            said.contains(SAID) && said.contains("lock 16 KiB (RLIMIT_MEMLOCK)"),
-            "{said}"
+            output.contains(FALLBACK_MESSAGE) && output.contains("lock 16 KiB (RLIMIT_MEMLOCK)"),
+            "{output}"
         );
     }
 }

@@ -11,7 +11,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A watch of the prefix `key/`.
 const WATCH: &str = r#"{"create_request":{"key":"a2V5Lw==","range_end":"a2V5MA==","prev_kv":true}}"#;
 
@@ -20,7 +20,7 @@ struct Post(BufReader<TcpStream>);
 impl Post {
     fn send(server: &Server, path: &str, body: &str) -> Post {
         let mut socket = TcpStream::connect(server.address()).expect("a connection");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let length = body.len();
         let request = format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}");
         socket.write_all(request.as_bytes()).expect("a request");
@@ -63,7 +63,7 @@ fn each_watch_message_is_one_chunk_and_one_websocket_message() {
     let mut post = Post::send(&server, "/v3/watch", WATCH).accepted();
     assert_eq!(post.result()["created"], true);
     let socket = TcpStream::connect(server.address()).expect("a connection");
-    socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     let (mut websocket, _) = tungstenite::client("ws://a/v3/watch", socket).expect("a websocket");
     websocket.send(WATCH.into()).expect("a request");
     let mut message = || {
@@ -110,9 +110,9 @@ fn post_with_thousands_of_stream_messages_gets_every_response() {
     }
 }
 
-fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE / 3;
-    while !is_so() {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT / 3;
+    while !condition() {
         assert!(Instant::now() < deadline, "{what}");
         std::thread::sleep(Duration::from_millis(20));
     }

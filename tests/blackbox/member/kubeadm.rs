@@ -1,5 +1,5 @@
-//! A static pod as kubeadm writes it: its flags, its certificates and its probes, where container engines forbid
-//! io_uring. etcdctl of 3.5 and 3.7 are its clients.
+//! A static pod as kubeadm writes it, with its flags, certificates and probes, in a container that forbids io_uring.
+//! The clients are etcdctl 3.5 and 3.7.
 
 use std::{
     fs::File,
@@ -23,17 +23,17 @@ use crate::support::{
 /// The name and the address of the node.
 const NODE: &str = "control-plane";
 const ADDRESS: &str = "127.0.0.2";
-/// What kubeadm says to an etcd of 3.5, and to later ones.
-const TO_3_5: [&str; 2] = [
+/// The flags that kubeadm passes to etcd 3.5, and to later versions.
+const FLAGS_3_5: [&str; 2] = [
     "--experimental-initial-corrupt-check=true",
     "--experimental-watch-progress-notify-interval=5s",
 ];
-const TO_3_6: [&str; 2] = [
+const FLAGS_3_6: [&str; 2] = [
     "--feature-gates=InitialCorruptCheck=true",
     "--watch-progress-notify-interval=5s",
 ];
 
-/// What kubeadm put on a node's disk, and the ports that this node has for itself.
+/// The files that kubeadm writes on a node, and the node's reserved ports.
 struct Node {
     directory: TempDir,
     clients: Port,
@@ -65,9 +65,9 @@ impl Node {
         };
         let authority = Authority::with_key("etcd-ca", rsa_key());
         std::fs::write(node.path("ca.crt"), authority.pem()).expect("a file is written");
-        let places = [NODE, "localhost", ADDRESS, "127.0.0.1", "::1"];
-        node.write("server", &authority.certify_key(NODE, &places, rsa_key()));
-        node.write("peer", &authority.certify_key(NODE, &places, rsa_key()));
+        let sans = [NODE, "localhost", ADDRESS, "127.0.0.1", "::1"];
+        node.write("server", &authority.certify_key(NODE, &sans, rsa_key()));
+        node.write("peer", &authority.certify_key(NODE, &sans, rsa_key()));
         let client = "kube-apiserver-etcd-client";
         node.write("client", &authority.certify_key(client, &[], rsa_key()));
         node
@@ -111,7 +111,7 @@ impl Node {
         command
     }
 
-    /// Starts the pod and waits until the kubelet would call it started.
+    /// Starts the pod and waits until its startup probe would succeed.
     fn start(&self, versioned: &[&str]) -> Pod {
         let log = File::create(self.path("log")).expect("a log");
         let mut command = self.command(versioned);
@@ -123,7 +123,7 @@ impl Node {
             let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
             assert!(
                 pod.0.try_wait().expect("wait for a child").is_none(),
-                "it ended: {}",
+                "the pod exited: {}",
                 log()
             );
             assert!(Instant::now() < deadline, "it is not ready: {}", log());
@@ -132,7 +132,7 @@ impl Node {
         pod
     }
 
-    /// What the kubelet and Prometheus get.
+    /// A GET on the metrics port, which the kubelet and Prometheus use.
     fn probe(&self, path: &str) -> Answer {
         request(&format!("127.0.0.1:{}", self.metrics.number()), "GET", path)
     }
@@ -167,14 +167,14 @@ impl Node {
 }
 
 #[test]
-fn a_static_pod_of_kubeadms_serves() {
+fn kubeadm_static_pod_serves() {
     confine(IoUring::Fails(libc::EPERM), || {
         let node = Node::new();
-        // etcd 3.7 itself no longer knows what kubeadm said to 3.5.
+        // etcd 3.7 itself rejects the flags for 3.5.
         let before = if Program::subject() == Program::Ringd {
-            TO_3_5
+            FLAGS_3_5
         } else {
-            TO_3_6
+            FLAGS_3_6
         };
         let pod = node.start(&before);
         let put = node.etcdctl("etcd-3.5.1/etcdctl", "127.0.0.1", true, &["put", "greeting", "hello"]);
@@ -182,7 +182,7 @@ fn a_static_pod_of_kubeadms_serves() {
         drop(pod);
 
         // kubeadm has upgraded the node.
-        let _pod = node.start(&TO_3_6);
+        let _pod = node.start(&FLAGS_3_6);
         for program in ["etcd-3.5.1/etcdctl", "reference/etcdctl"] {
             let found = node.etcdctl(program, ADDRESS, true, &["get", "greeting", "--print-value-only"]);
             assert_eq!(found.as_deref(), Ok("hello\n"), "{program}");

@@ -1,4 +1,4 @@
-//! Watches on large revisions, on long keys, and beside large responses on the same connection.
+//! Watches on large revisions, on long keys, and on a connection that also carries large responses.
 
 use crate::large_writes::{assert_within_budget, delete_all, fill, key, start_small, value};
 use crate::support::grpc::{Channel, Stream};
@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb as pb;
 use std::time::Duration;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// HTTP/2's initial window: far less than the responses here.
 const WINDOW: u32 = 65_535;
 
@@ -22,7 +22,7 @@ fn all_with_prev_kv() -> pb::WatchCreateRequest {
 }
 
 async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    let response = timeout(PATIENCE, stream.next()).await.expect("in time");
+    let response = timeout(TIMEOUT, stream.next()).await.expect("in time");
     response.expect("no error").expect("a response")
 }
 
@@ -191,11 +191,11 @@ fn compaction_resets_a_watcher_stalled_inside_a_revision_after_a_grace_period() 
                 }
             }
         };
-        timeout(PATIENCE, end).await.expect("the stream is reset");
+        timeout(TIMEOUT, end).await.expect("the stream is reset");
     });
 }
 
-/// A notification that was dropped would come only with the next tick, and be of the revision of that time.
+/// A dropped notification would arrive only with the next tick, and have a later revision.
 #[test]
 fn progress_notification_is_not_dropped_while_the_connection_is_full() {
     const INTERVAL: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
-//! Writes whose responses are larger than the memory budget allows to buffer: they are answered as etcd answers them,
-//! or refused before they take effect.
+//! Writes whose responses are too large to buffer within the memory budget: they get the same response as from etcd, or
+//! are rejected before they take effect.
 
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
@@ -9,7 +9,7 @@ use ringd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
 pub const VALUE_BYTES: usize = 100_000;
-/// The smallest budget, and what docs/sizing.md lists beside it for one serve core.
+/// The smallest budget, plus what docs/sizing.md lists outside the budget for one serve core.
 pub const MEMORY_MAX: u64 = (64 + 25) << 20;
 
 pub fn start_small() -> Server {

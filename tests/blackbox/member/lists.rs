@@ -1,5 +1,5 @@
-//! Large lists by many clients, one of which does not read: memory stays within the budget, puts beside the lists go
-//! on, and a stream of chunks delivers what a unary list does.
+//! Large lists by many clients, one of which does not read: memory stays within the budget, concurrent puts make
+//! progress, and RangeStream returns the same as Range.
 //!
 //! Quick by default; `RINGD_LISTS_LONG=1` is 200 000 keys of 1 KB, ten clients, 50 MB/s in all, 60 s (build it with
 //! `--release`).
@@ -16,7 +16,7 @@ use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use tokio::{task::LocalSet, time::sleep};
 
-/// How large a run is.
+/// The size of a run.
 struct Load {
     keys: usize,
     clients: usize,
@@ -37,23 +37,23 @@ const LONG: Load = Load {
     duration: Duration::from_secs(60),
 };
 
-/// ringd's `--memory-budget`, and what it may take beyond.
+/// ringd's `--memory-budget`, and the allowance above it.
 const BUDGET_MIB: u64 = 512;
 const SLACK_MIB: u64 = 64;
 const VALUE_LENGTH: usize = 1024;
 /// Keys written by one txn while filling.
 const KEYS_PER_TXN: usize = 100;
-/// A client takes in this much ahead of its rate.
+/// A client can receive this much ahead of its rate.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// What a call is told that has waited half a minute for memory, and how long it is asked again.
+/// The error of a call that waited 30 seconds for memory, and how long such a call is retried.
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
-const ROOM_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause between two puts beside the lists.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause between two concurrent puts.
 const PUT_PAUSE: Duration = Duration::from_millis(5);
 
 async fn fill(channel: &Channel, keys: usize) {
     let mut requests = (0..keys).map(|number| {
-        // Values that differ, so that a row out of place shows.
+        // Distinct values, so that a misplaced row is detected.
         let value = incompressible(number, VALUE_LENGTH);
         etcd::operation(Request::RequestPut(etcd::put(format!("list/{number:07}"), value)))
     });
@@ -70,7 +70,7 @@ async fn fill(channel: &Channel, keys: usize) {
     }
 }
 
-/// Lists until `end`, taking in no more than its share of the rate, and returns the bytes received.
+/// Lists until `end` at no more than the given rate. Returns the bytes received.
 async fn list(address: String, method: &'static str, end: Instant, bytes_per_second: u64) -> u64 {
     let channel = Channel::connect_with_windows(&address, STREAM_WINDOW, STREAM_WINDOW)
         .await
@@ -84,7 +84,7 @@ async fn list(address: String, method: &'static str, end: Instant, bytes_per_sec
         while let Some(piece) = stream.next_piece().await.expect("a list") {
             received += piece.len() as u64;
             let due = Duration::from_secs_f64(received as f64 / bytes_per_second as f64);
-            // A sleep of nothing takes up to a millisecond, too.
+            // Even a zero sleep takes up to a millisecond.
             if let Some(early) = due.checked_sub(began.elapsed()) {
                 sleep(early).await;
             }
@@ -97,8 +97,8 @@ async fn list(address: String, method: &'static str, end: Instant, bytes_per_sec
     received
 }
 
-/// Asks for a list and never reads it.
-async fn ask_without_reading(address: String, end: Instant) {
+/// Requests a list and never reads it.
+async fn list_without_reading(address: String, end: Instant) {
     let channel = Channel::connect_with_windows(&address, STREAM_WINDOW, STREAM_WINDOW)
         .await
         .expect("a connection");
@@ -108,17 +108,17 @@ async fn ask_without_reading(address: String, end: Instant) {
     sleep(end.saturating_duration_since(Instant::now())).await;
 }
 
-/// Puts one after the other until `end`, and returns how long each took, sorted.
+/// Puts sequentially until `end`. Returns the sorted latencies.
 async fn put_until(address: String, end: Instant) -> Vec<Duration> {
     let channel = Channel::connect(&address).await.expect("a connection");
     let mut times = Vec::new();
     while Instant::now() < end {
-        let asked = Instant::now();
+        let began = Instant::now();
         channel
-            .call::<pb::PutResponse>(etcd::PUT, &etcd::put("beside", "value"))
+            .call::<pb::PutResponse>(etcd::PUT, &etcd::put("concurrent", "value"))
             .await
             .expect("a put");
-        times.push(asked.elapsed());
+        times.push(began.elapsed());
         sleep(PUT_PAUSE).await;
     }
     times.sort_unstable();
@@ -129,8 +129,8 @@ fn percentile_99(sorted: &[Duration]) -> Duration {
     sorted[sorted.len() * 99 / 100]
 }
 
-/// The buckets of ringd's own histogram of puts, from receipt to sending: bounds in seconds, and how many are below.
-/// It begins with the first bound that has any.
+/// ringd's own histogram of put latency, from receipt to response: upper bounds in seconds, and cumulative counts. It
+/// begins with the first non-empty bucket.
 fn put_histogram(server: &Server) -> Vec<(f64, u64)> {
     let metrics = server.http_body("/metrics").expect("metrics");
     let begin = r#"ringd_request_duration_seconds_bucket{success="true",type="Put",le=""#;
@@ -143,7 +143,7 @@ fn put_histogram(server: &Server) -> Vec<(f64, u64)> {
         .collect()
 }
 
-/// The least bound below which 99 of 100 puts between two scrapes are, in seconds.
+/// The bucket bound, in seconds, of the 99th percentile of the puts between two scrapes.
 fn percentile_99_between(before: &[(f64, u64)], after: &[(f64, u64)]) -> Option<f64> {
     let made = |(bound, below): &(f64, u64)| {
         let earlier = before.iter().find(|(found, _)| found == bound);
@@ -172,7 +172,7 @@ fn lists_stay_within_the_memory_budget() {
 
         let end = Instant::now() + load.duration;
         let share = load.bytes_per_second / (load.clients - 1) as u64;
-        let idle = tokio::task::spawn_local(ask_without_reading(address.clone(), end));
+        let idle = tokio::task::spawn_local(list_without_reading(address.clone(), end));
         let listing: Vec<_> = (1..load.clients)
             .map(|client| {
                 let streams = client % 3 == 0 && server.program() != Program::Etcd351;
@@ -180,7 +180,7 @@ fn lists_stay_within_the_memory_budget() {
                 tokio::task::spawn_local(list(address.clone(), method, end, share))
             })
             .collect();
-        let beside = put_until(address.clone(), end).await;
+        let concurrent = put_until(address.clone(), end).await;
         let mut received = 0;
         for client in listing {
             received += client.await.expect("a client lists");
@@ -188,7 +188,7 @@ fn lists_stay_within_the_memory_budget() {
         idle.await.expect("the client that does not read");
         let at_last = put_histogram(&server);
         println!(
-            "by the server's own histogram: put p99 at most {:?} s alone, {:?} s beside the lists",
+            "server-side put p99: at most {:?} s alone, {:?} s during the lists",
             percentile_99_between(&at_first, &before_lists),
             percentile_99_between(&before_lists, &at_last)
         );
@@ -196,19 +196,19 @@ fn lists_stay_within_the_memory_budget() {
         let peak_mib = server.usage().peak_resident_bytes >> 20;
         println!(
             "{} keys of {VALUE_LENGTH} bytes, {} clients: {} MB listed, peak memory {peak_mib} MiB, put p99 {:?} \
-             alone, {:?} beside the lists ({} puts)",
+             alone, {:?} during the lists ({} puts)",
             load.keys,
             load.clients,
             received / 1_000_000,
             percentile_99(&alone),
-            percentile_99(&beside),
-            beside.len()
+            percentile_99(&concurrent),
+            concurrent.len()
         );
         assert!(
             received > load.keys as u64 * VALUE_LENGTH as u64,
             "not one whole list was received"
         );
-        assert!(beside.len() > 10, "puts beside the lists hardly went on");
+        assert!(concurrent.len() > 10, "puts made almost no progress during the lists");
         if server.program() == Program::Ringd {
             let allowed = BUDGET_MIB + SLACK_MIB;
             assert!(
@@ -219,31 +219,31 @@ fn lists_stay_within_the_memory_budget() {
     }));
 }
 
-/// The answer to a call that may have to wait for the memory that others hold. On a machine with a slow disk that takes
-/// longer than the server lets a call wait, and then it says so.
-async fn when_there_is_room<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
+/// Retries a call that may have to wait for memory held by others. With a slow disk that wait can exceed the server's
+/// limit, and the call fails with "too many requests".
+async fn retry_until_memory_is_free<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
     let began = Instant::now();
     loop {
         match call().await {
             Err(status) if status.message == TOO_MANY_REQUESTS => {
                 assert!(
-                    began.elapsed() < ROOM_TIMEOUT,
-                    "there is no room after {ROOM_TIMEOUT:?}"
+                    began.elapsed() < MEMORY_TIMEOUT,
+                    "no memory is available after {MEMORY_TIMEOUT:?}"
                 );
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }
 
-/// Lists in every order, streams and transactions, all of everything, asked for by many who read none of it: the
-/// smallest budget holds, and who reads is served.
+/// Many clients request all keys, sorted and unsorted, unary and streamed, and read nothing. The smallest budget holds,
+/// and a client that does read is served.
 #[test]
-fn many_who_do_not_read_stay_within_a_small_budget() {
+fn unread_lists_stay_within_a_small_budget() {
     const IDLE: usize = 40;
     let server = match Program::subject() {
         Program::Ringd => Server::subject_of_fixed_size("64MiB", &["--unsafe-no-fsync"]),
-        // Others have no budget.
+        // etcd has no memory budget.
         _ => return,
     };
     let address = server.address();
@@ -276,13 +276,14 @@ fn many_who_do_not_read_stay_within_a_small_budget() {
             success: vec![etcd::operation(Request::RequestRange(all.clone())); 4],
             ..Default::default()
         };
-        let refused = when_there_is_room(async || channel.call::<pb::TxnResponse>(etcd::TXN, &large).await)
+        let refused = retry_until_memory_is_free(async || channel.call::<pb::TxnResponse>(etcd::TXN, &large).await)
             .await
             .expect_err("80 MB at once");
         assert_eq!(refused.code, 8, "{refused:?}");
         assert!(refused.message.contains("--memory-budget"), "{refused:?}");
         for request in [&all, &sorted] {
-            let listed = when_there_is_room(async || channel.call::<pb::RangeResponse>(etcd::RANGE, request).await);
+            let listed =
+                retry_until_memory_is_free(async || channel.call::<pb::RangeResponse>(etcd::RANGE, request).await);
             let listed = listed.await.expect("a list");
             assert_eq!((listed.kvs.len(), listed.count), (QUICK.keys, QUICK.keys as i64));
         }
@@ -294,7 +295,7 @@ fn many_who_do_not_read_stay_within_a_small_budget() {
 }
 
 #[test]
-fn a_large_stream_of_chunks_is_the_unary_list() {
+fn range_stream_chunks_merge_into_the_unary_response() {
     let keys = if number_from_environment("RINGD_LISTS_LONG", 0) == 0 {
         QUICK.keys
     } else {

@@ -1,4 +1,4 @@
-//! A member whose WAL, or the end of it, is gone refuses to start, and names the way out.
+//! A member whose WAL, or the end of it, is missing refuses to start, and explains how to recover.
 
 use crate::data_directory::contents;
 use crate::support::ending::Ended;
@@ -49,15 +49,15 @@ fn last_segment_deleted_or_truncated_after_kill_is_refused() {
     server.kill();
     let last = segments(&server).pop().expect("a segment");
     let name = last.file_name().and_then(|name| name.to_str()).expect("a name");
-    let aside = server.data_directory().with_file_name("aside");
-    fs::rename(&last, &aside).expect("the segment is moved");
+    let moved = server.data_directory().with_file_name("moved");
+    fs::rename(&last, &moved).expect("the segment is moved");
     expect_refusal(&server, &["the end of the WAL is missing", name]);
-    let bytes = fs::read(&aside).expect("the segment");
+    let bytes = fs::read(&moved).expect("the segment");
     for length in [0, 16, 40] {
         fs::write(&last, &bytes[..length]).expect("a truncated segment");
         expect_refusal(&server, &["its head is incomplete", name]);
     }
-    fs::rename(&aside, &last).expect("the segment is back");
+    fs::rename(&moved, &last).expect("the segment is back");
     server.restart();
     assert_eq!(put(&server, 1), revision + 1);
 }
@@ -76,10 +76,10 @@ fn missing_empty_or_foreign_wal_directory_is_refused_before_and_after_the_first_
             true => assert!(server.stop().success()),
         }
         let data = server.data_directory();
-        let (wal, aside) = (data.join("member/wal"), data.with_file_name("aside"));
-        fs::rename(&wal, &aside).expect("the WAL is moved");
+        let (wal, moved) = (data.join("member/wal"), data.with_file_name("moved"));
+        fs::rename(&wal, &moved).expect("the WAL is moved");
         expect_refusal(&server, &["the WAL is missing", "member/wal"]);
-        fs::rename(&aside, &wal).expect("the WAL is back");
+        fs::rename(&moved, &wal).expect("the WAL is back");
 
         server.set_arguments(&[&format!("--wal-dir={}", data.with_file_name("empty").display())]);
         expect_refusal(&server, &["the WAL is missing", "/empty"]);

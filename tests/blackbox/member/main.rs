@@ -1,5 +1,5 @@
-//! One member, known by its command line and its ports: what it answers, tells and stores, how it starts, ends and
-//! fails, and what it takes of memory and disk.
+//! Black-box tests of a single member: responses, logs and stored data; startup, shutdown and failures; memory and disk
+//! usage.
 
 #[path = "../support/mod.rs"]
 mod support;

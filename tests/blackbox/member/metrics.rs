@@ -1,5 +1,4 @@
-//! `/metrics`: which families are there, and what they count after a known load, watches above all; and number
-//! for number against etcd.
+//! `/metrics`: which families exist, and their values after a known load, especially for watches, compared with etcd.
 
 use crate::support;
 use crate::support::etcd;
@@ -9,9 +8,9 @@ use ringd::proto::etcdserverpb as pb;
 use ringd::proto::etcdserverpb::request_op::Request;
 use std::time::{Duration, Instant};
 
-/// The families of etcd 3.7.4, with their kinds. What is missing on purpose: those of Go's runtime,
-/// `etcd_server_go_version`, and `etcd_server_apply_duration_seconds` (an entry takes about a microsecond, and reading
-/// the clock would be a part of that).
+/// The families of etcd 3.7.4, with their types. Omitted on purpose: those of Go's runtime, `etcd_server_go_version`,
+/// and `etcd_server_apply_duration_seconds` (applying an entry takes about a microsecond, and reading the clock would
+/// add noticeably to that).
 const FAMILIES: &[(&str, &str)] = &[
     ("etcd_cluster_version", "gauge"),
     ("etcd_debugging_auth_revision", "gauge"),
@@ -139,7 +138,7 @@ const FAMILIES: &[(&str, &str)] = &[
     ("promhttp_metric_handler_requests_total", "counter"),
 ];
 
-/// What the load changes by a known number on any etcd. Statuses of etcd's `grpc_prometheus`, type `bidi_stream`.
+/// The series that the load changes by a known amount, in both ringd and etcd.
 const COUNTED: &[(&str, f64)] = &[
     ("etcd_debugging_mvcc_watch_stream_total", 1.0),
     ("etcd_debugging_mvcc_watcher_total", 2.0),
@@ -174,11 +173,11 @@ const COUNTED: &[(&str, f64)] = &[
         14.0,
     ),
     ("etcd_mvcc_put_total", 7.0),
-    // One of a request, one of a transaction, two of the lease.
+    // One by a request, one by a transaction, two by revoking the lease.
     ("etcd_mvcc_delete_total", 4.0),
-    // Two transactions, and the lease that took two keys along.
+    // Two transactions, and the revocation that deleted two keys.
     ("etcd_mvcc_txn_total", 3.0),
-    // A range, a range and a compare of the transaction, and one of /health.
+    // A range, the transaction's range and compare, and one by /health.
     ("etcd_mvcc_range_total", 4.0),
     ("etcd_mvcc_hash_rev_duration_seconds_count", 1.0),
     ("etcd_mvcc_hash_duration_seconds_count", 0.0),
@@ -237,15 +236,11 @@ async fn watch(stream: &mut Stream, key: &str, range_end: &[u8]) -> pb::WatchRes
 }
 
 async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    stream
-        .next()
-        .await
-        .expect("the stream goes on")
-        .expect("the stream goes on")
+    stream.next().await.expect("an open stream").expect("an open stream")
 }
 
-/// Two watches that stay, one that is canceled, one that is refused; puts, deletes and a lease, one after the other so
-/// that every revision has a message of its own; a stream that comes and goes.
+/// Two watches that stay open, one that is canceled and one that is rejected; sequential puts, deletes and a lease, so
+/// that every revision has its own message; and a short-lived stream.
 async fn load(channel: &Channel) -> Stream {
     let mut stream = channel
         .stream(etcd::WATCH, &[("client-api-version", "3.5")])
@@ -293,7 +288,7 @@ async fn load(channel: &Channel) -> Stream {
     stream
 }
 
-/// Two keys of a lease go together, in one revision.
+/// Revoking a lease deletes its two keys in one revision.
 async fn leased(channel: &Channel, stream: &mut Stream) {
     let lease = pb::LeaseGrantRequest { id: 77, ttl: 60 };
     let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &lease).await.expect("a lease");
@@ -316,13 +311,13 @@ async fn leased(channel: &Channel, stream: &mut Stream) {
     assert_eq!(next(stream).await.events.len(), 2);
 }
 
-/// How the load changes what is counted. The end of a call may be counted a little after its client saw it.
+/// The change in each counted series. A call's end may be counted shortly after its client saw it.
 fn counted(server: &Server) -> Vec<(&'static str, f64)> {
     support::block_on(async {
         let before = page(server);
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let stream = load(&channel).await;
-        server.http_get("/health").expect("an answer");
+        server.http_get("/health").expect("a response");
         let until = Instant::now() + Duration::from_secs(30);
         let mut scrapes = 0.0;
         let change = loop {
@@ -366,7 +361,7 @@ fn a_known_load_is_counted() {
 
 const HANDLING: &str = "grpc_server_handling_seconds";
 
-/// The series of how long calls take, without their values, after a put; and how many puts they tell.
+/// The names of the handling-time series after one put, and their count of puts.
 fn handling(program: Program, arguments: &[&str]) -> (Vec<String>, f64) {
     let server = Server::start(program, arguments);
     support::block_on(async {
@@ -384,7 +379,7 @@ fn handling(program: Program, arguments: &[&str]) -> (Vec<String>, f64) {
 }
 
 #[test]
-fn extensive_metrics_are_etcds() {
+fn extensive_metrics_match_etcd() {
     let ours = handling(Program::Ringd, &["--metrics=extensive"]);
     assert_eq!(ours.1, 1.0);
     assert_eq!(ours, handling(Program::Reference, &["--metrics=extensive"]));
@@ -397,7 +392,7 @@ fn etcd_counts_the_same() {
     let server = Server::start(Program::Reference, &[]);
     assert_eq!(counted(&server), COUNTED);
     let page = page(&server);
-    // A proxy is part of etcd's program, not of its server, which is what the reference is.
+    // The proxy is part of etcd's binary, but not of the embedded server that the reference runs.
     let here = FAMILIES.iter().filter(|(name, _)| !name.starts_with("etcd_grpc_proxy"));
     for family in here {
         assert!(families(&page).contains(family), "etcd has no {family:?}");
@@ -405,8 +400,8 @@ fn etcd_counts_the_same() {
 }
 
 #[test]
-fn gates_are_told_as_etcd_tells_them() {
-    let told = |program: Program| {
+fn feature_gate_metrics_match_etcd() {
+    let gates = |program: Program| {
         let server = Server::start(
             program,
             &["--feature-gates=LeaseCheckpoint=true,AllBeta=false,AllAlpha=false"],
@@ -417,7 +412,7 @@ fn gates_are_told_as_etcd_tells_them() {
             .filter(|line| line.starts_with("etcd_server_feature_enabled"));
         lines.map(str::to_string).collect::<Vec<_>>()
     };
-    let ours = told(Program::Ringd);
-    assert_eq!(ours, told(Program::Reference));
+    let ours = gates(Program::Ringd);
+    assert_eq!(ours, gates(Program::Reference));
     assert!(ours.iter().any(|line| line.ends_with("} 1")), "{ours:?}");
 }

@@ -1,4 +1,4 @@
-//! Old versions leave the page cache without a compaction, and are still read: by ranges, watches and hashes.
+//! Old versions are evicted from the page cache without a compaction, and ranges, watches and hashes still read them.
 
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
@@ -56,7 +56,7 @@ async fn read_live(channel: &Channel) {
         let one: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(&kv.key)).await.expect("a get");
         assert_eq!(one.kvs, [kv]);
     }
-    // A core tells of its cache four times a second.
+    // A core publishes its cache metrics four times a second.
     tokio::time::sleep(Duration::from_millis(600)).await;
 }
 
@@ -79,10 +79,10 @@ async fn read_old(channel: &Channel) {
     watch.send(&create).expect("a request");
     let mut number = KEYS / 2;
     while number < KEYS {
-        let answer: pb::WatchResponse = watch.next().await.expect("an answer").expect("no end");
-        for event in answer.events {
+        let response: pb::WatchResponse = watch.next().await.expect("a response").expect("no end");
+        for event in response.events {
             assert_eq!(event.kv.expect("a version").value, value(number));
-            assert_eq!(event.prev_kv.expect("the one before").value, value(number - 1));
+            assert_eq!(event.prev_kv.expect("prev_kv").value, value(number - 1));
             number += 1;
         }
     }

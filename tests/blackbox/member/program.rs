@@ -1,4 +1,4 @@
-//! The program as such: its flags, what `--version` prints, the CPUs and memory it uses, and the calls it leaves out.
+//! The binary itself: its flags, `--version`, its use of CPUs and memory, and unimplemented calls.
 
 use crate::support::block_on;
 use crate::support::ending::Ended;
@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 const UNIMPLEMENTED: i32 = 12;
-/// Flags whose default only looks different: ringd makes it of another's, or it has no effect.
+/// Flags whose default only looks different: ringd derives it from another flag, or it has no effect.
 const DERIVED: [&str; 2] = ["initial-cluster", "log-rotation-config-json"];
 
-/// The flags of etcd 3.7.4's own flag set with their defaults, by the help text that Go prints of it.
+/// etcd 3.7.4's flags and their defaults, parsed from its help text.
 fn flags_of_etcd() -> BTreeMap<String, String> {
     let mut command = Command::new(Program::Reference.path());
     command.arg("--help");
@@ -58,8 +58,8 @@ fn every_flag_of_etcd_is_known_with_its_default() {
 }
 
 #[test]
-fn version_is_told_in_etcds_four_lines() {
-    let told = |program: Program| {
+fn version_prints_the_same_four_lines_as_etcd() {
+    let reported = |program: Program| {
         let mut command = Command::new(program.path());
         command.arg("--version");
         let ended = Ended::of(command);
@@ -68,7 +68,7 @@ fn version_is_told_in_etcds_four_lines() {
         let lines = lines.map(|(name, value)| (name.to_string(), value.to_string()));
         lines.collect::<Vec<_>>()
     };
-    let (ours, etcds) = (told(Program::Ringd), told(Program::Etcd351));
+    let (ours, etcds) = (reported(Program::Ringd), reported(Program::Etcd351));
     let names = |lines: &[(String, String)]| lines.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
     assert_eq!(names(&ours), names(&etcds));
     assert_eq!(ours[0].1, "3.7.4");
@@ -77,7 +77,7 @@ fn version_is_told_in_etcds_four_lines() {
 }
 
 #[test]
-fn the_start_tells_cores_and_memory() {
+fn startup_logs_cores_and_memory_shares() {
     let server = Server::start(
         Program::Ringd,
         &["--log-level=info", "--cores=1", "--memory-budget=64MiB"],
@@ -86,11 +86,11 @@ fn the_start_tells_cores_and_memory() {
     let line = log
         .lines()
         .find(|line| line.contains("assigned CPUs and memory budget"));
-    let told: serde_json::Value = serde_json::from_str(line.expect("the line")).expect("JSON");
-    assert_eq!((&told["level"], &told["cores"]), (&"info".into(), &1.into()));
+    let reported: serde_json::Value = serde_json::from_str(line.expect("the line")).expect("JSON");
+    assert_eq!((&reported["level"], &reported["cores"]), (&"info".into(), &1.into()));
     assert_eq!(
-        told["serve-cpus"],
-        format!("[{}]", told["log-cpus"].as_str().expect("a list"))
+        reported["serve-cpus"],
+        format!("[{}]", reported["log-cpus"].as_str().expect("a list"))
     );
     for (name, parts) in [
         ("memory-budget", 32),
@@ -103,10 +103,14 @@ fn the_start_tells_cores_and_memory() {
         ("requests", 1),
         ("long-reads", 4),
     ] {
-        assert_eq!(told[name].as_u64(), Some(parts << 21), "{name} in {told}");
+        assert_eq!(reported[name].as_u64(), Some(parts << 21), "{name} in {reported}");
     }
-    for (name, half_parts) in [("page-caches", 5), ("watch-keys", 1)] {
-        assert_eq!(told[name].as_u64(), Some(half_parts << 20), "{name} in {told}");
+    for (name, quarter_parts) in [("page-caches", 5), ("resident-pages", 5), ("watch-keys", 2)] {
+        assert_eq!(
+            reported[name].as_u64(),
+            Some(quarter_parts << 19),
+            "{name} in {reported}"
+        );
     }
 }
 
@@ -121,7 +125,7 @@ fn more_cores_than_cpus_serve_with_a_warning() {
 }
 
 #[test]
-fn a_memory_budget_beyond_the_machine_is_warned_of() {
+fn memory_budget_above_available_memory_warns() {
     let budget = format!("--memory-budget={}", 1u64 << 50);
     let server = Server::start(Program::Ringd, &["--cores=1", &budget]);
     let log = server.log();
@@ -163,7 +167,7 @@ fn no_thread_leaves_the_mask_of_the_process() {
 }
 
 #[test]
-fn calls_that_are_not_built_are_unimplemented() {
+fn unsupported_calls_return_unimplemented() {
     let server = Server::start(Program::Ringd, &[]);
     let paths = ["/grpc.channelz.v1.Channelz/GetServers"];
     block_on(async {

@@ -1,4 +1,4 @@
-//! A member that is filled to its quota and emptied again and again, with nobody there to disarm its alarm.
+//! A member that is repeatedly filled to its quota and emptied, without an operator who disarms its alarm.
 
 use std::time::{Duration, Instant};
 
@@ -15,14 +15,14 @@ use crate::support::{
 const ROUNDS: usize = 20;
 const VALUE_BYTES: usize = 200_000;
 const QUOTA_BYTES: i64 = 16 << 20;
-/// How long writes may be refused after room was made, on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long writes may still be rejected after space was freed, on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn put_one(channel: &Channel, key: String) -> Result<pb::PutResponse, Status> {
     channel.call(PUT, &put(&key, incompressible(&key, VALUE_BYTES))).await
 }
 
-/// Puts until there is no room; how many were acknowledged.
+/// Puts until the quota is exceeded. Returns the number of acknowledged puts.
 async fn fill(channel: &Channel, round: usize) -> usize {
     for number in 0.. {
         if let Err(refused) = put_one(channel, format!("round/{round:02}/{number:04}")).await {
@@ -34,18 +34,18 @@ async fn fill(channel: &Channel, round: usize) -> usize {
 }
 
 #[test]
-fn a_quota_is_filled_and_left_unattended() {
+fn writes_resume_without_a_disarm_after_each_full_quota() {
     let server = Server::start(Program::Ringd, &[&format!("--quota-backend-bytes={QUOTA_BYTES}")]);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         for round in 0..ROUNDS {
             let filled = fill(&channel, round).await;
-            assert!(round > 0 || filled > 20, "{filled} have room in an empty store");
+            assert!(round > 0 || filled > 20, "only {filled} values fit in an empty store");
             let prefix = format!("round/{round:02}/");
             let mut count = get_prefix(&prefix);
             count.count_only = true;
             let kept: pb::RangeResponse = channel.call(RANGE, &count).await.expect("a count");
-            assert_eq!(kept.count, filled as i64, "what was acknowledged is there");
+            assert_eq!(kept.count, filled as i64, "acknowledged puts are missing");
             let delete = pb::DeleteRangeRequest {
                 range_end: prefix_end(prefix.as_bytes()).into(),
                 key: prefix.into(),
@@ -57,10 +57,10 @@ fn a_quota_is_filled_and_left_unattended() {
                 physical: false,
             };
             let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
-            // Checkpoints take out of the file what went, and then writes are taken again.
-            let until = Instant::now() + PATIENCE;
+            // Writes resume once checkpoints have removed the compacted records from the file.
+            let until = Instant::now() + TIMEOUT;
             while let Err(refused) = put_one(&channel, "between".into()).await {
-                assert!(Instant::now() < until, "no room after round {round}: {refused:?}");
+                assert!(Instant::now() < until, "no space after round {round}: {refused:?}");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }

@@ -1,5 +1,5 @@
-//! ringctl beside etcdutl, on files that real servers made: the same is printed, what is restored answers the same, and
-//! what is wrong is refused without a change.
+//! ringctl compared with etcdutl, on files that real servers wrote: the output is the same, restored members return the
+//! same data, and invalid input is rejected without side effects.
 
 mod carried;
 mod command_line;
@@ -25,11 +25,11 @@ fn command(arguments: &[&str]) -> Command {
     command
 }
 
-/// What a program prints that has to succeed.
+/// Runs a command that must succeed, and returns its stdout.
 fn printed(mut command: Command) -> String {
     let output = command.output().expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}");
+    let expected = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {expected}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -43,16 +43,16 @@ pub fn etcdutl(arguments: &[&str]) -> String {
     printed(command)
 }
 
-/// That ringctl fails with this exit code, and says all this.
-fn refuses(arguments: &[&str], code: i32, said: &[&str]) {
-    Ended::of(command(arguments)).expect(code, said);
+/// Asserts that ringctl fails with this exit code and these messages.
+fn refuses(arguments: &[&str], code: i32, expected: &[&str]) {
+    Ended::of(command(arguments)).expect(code, expected);
 }
 
-/// That two servers answered the same; they are long answers.
-fn expect_same(answers: &[String], wanted: &[String]) {
-    assert_eq!(answers.len(), wanted.len());
-    for (answer, wanted) in answers.iter().zip(wanted) {
-        assert!(answer == wanted, "{answer:.300}\nand not\n{wanted:.300}");
+/// Asserts that two lists of responses are equal, and abbreviates them if not.
+fn expect_same(responses: &[String], wanted: &[String]) {
+    assert_eq!(responses.len(), wanted.len());
+    for (response, wanted) in responses.iter().zip(wanted) {
+        assert!(response == wanted, "{response:.300}\nand not\n{wanted:.300}");
     }
 }
 
@@ -71,8 +71,8 @@ fn large_value_offset(page_file: &[u8]) -> usize {
     offset.expect("the large value is stored uncompressed")
 }
 
-/// A history with everything that a backup can hold but users: leases, deletions, transactions, large values, a
-/// compaction. Returns its revision.
+/// Writes a history with everything that a backup can hold except users: leases, deletions, transactions, large values,
+/// a compaction. Returns its revision.
 fn fill(server: &Server) -> i64 {
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -108,7 +108,7 @@ fn fill(server: &Server) -> i64 {
     })
 }
 
-/// A server's backup, as operators make one.
+/// Saves a backup with `etcdctl snapshot save`.
 pub fn save(server: &Server, directory: &Path) -> PathBuf {
     let backup = directory.join(format!("{:?}.backup", server.program()));
     let mut etcdctl = Command::new(tool("reference/etcdctl"));
@@ -120,7 +120,7 @@ pub fn save(server: &Server, directory: &Path) -> PathBuf {
     backup
 }
 
-/// A backup of an etcd that held `fill`, and the revision.
+/// A backup of `program` after `fill`, and its revision.
 fn backup(program: Program, directory: &Path) -> (PathBuf, i64) {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
     let revision = fill(&server);

@@ -1,5 +1,5 @@
-//! Starts from what etcd's users have: its sample file, a manifest of kubeadm's, variables of its containers, a unit of
-//! systemd's. ringd says by systemd's message when it serves.
+//! Startup with the configurations that etcd's users have: its sample file, a kubeadm manifest, container environment
+//! variables, a systemd unit. The tests wait for ringd's sd_notify readiness message.
 
 use crate::support::ending::Ended;
 use crate::support::server::ports::Port;
@@ -15,36 +15,36 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a start or an end may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time limit for startup or shutdown.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A directory to start in, and the socket of its service manager.
-struct Place {
+/// A working directory, and the notification socket of a fake service manager.
+struct Sandbox {
     directory: TempDir,
     manager: UnixDatagram,
 }
 
-/// A ringd that serves. It ends with this.
+/// A running ringd. Dropping it kills the process.
 struct Running<'a> {
-    place: &'a Place,
+    sandbox: &'a Sandbox,
     child: Child,
 }
 
-impl Place {
-    fn new() -> Place {
+impl Sandbox {
+    fn new() -> Sandbox {
         let directory = tempfile::tempdir().expect("a directory");
         let manager = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
         manager
             .set_read_timeout(Some(Duration::from_millis(100)))
-            .expect("a time-out");
-        Place { directory, manager }
+            .expect("a timeout");
+        Sandbox { directory, manager }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// ringd in this directory, with nothing in its environment but what it needs here.
+    /// A command for ringd in this directory, with a minimal environment.
     fn command(&self) -> Command {
         let mut command = bound_to_this_thread(Program::Ringd.path());
         command
@@ -60,42 +60,42 @@ impl Place {
         let log = std::fs::File::create(self.path("log")).expect("a file");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let child = command.spawn().expect("ringd starts");
-        Running { place: self, child }
+        Running { sandbox: self, child }
     }
 
-    /// Starts it, and waits until it says that it serves.
+    /// Starts ringd and waits for its readiness notification.
     fn start(&self, command: Command) -> Running<'_> {
         let mut running = self.spawn(command);
-        assert_eq!(running.told(&self.manager), "READY=1");
+        assert_eq!(running.next_notification(&self.manager), "READY=1");
         running
     }
 }
 
 impl Running<'_> {
-    /// What the service manager is told next.
-    fn told(&mut self, manager: &UnixDatagram) -> String {
-        let until = Instant::now() + PATIENCE;
+    /// The next notification to the service manager.
+    fn next_notification(&mut self, manager: &UnixDatagram) -> String {
+        let until = Instant::now() + TIMEOUT;
         let mut buffer = [0; 64];
         while Instant::now() < until {
             if let Ok(length) = manager.recv(&mut buffer) {
                 return String::from_utf8_lossy(&buffer[..length]).into_owned();
             }
             let ended = self.child.try_wait().expect("a child");
-            assert!(ended.is_none(), "it ended with {ended:?}: {}", self.log());
+            assert!(ended.is_none(), "ringd exited with {ended:?}: {}", self.log());
         }
-        panic!("it says nothing: {}", self.log());
+        panic!("no notification: {}", self.log());
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.place.path("log")).unwrap_or_default()
+        std::fs::read_to_string(self.sandbox.path("log")).unwrap_or_default()
     }
 
-    /// Ends it as systemd does.
+    /// Stops it as systemd does.
     fn stop(mut self) {
         let id = self.child.id().to_string();
-        let told = Command::new("kill").args(["-TERM", &id]).status();
-        assert!(told.expect("kill").success());
-        assert_eq!(self.told(&self.place.manager), "STOPPING=1");
+        let status = Command::new("kill").args(["-TERM", &id]).status();
+        assert!(status.expect("kill").success());
+        assert_eq!(self.next_notification(&self.sandbox.manager), "STOPPING=1");
         assert!(self.child.wait().expect("a child").success(), "{}", self.log());
     }
 }
@@ -107,12 +107,12 @@ impl Drop for Running<'_> {
     }
 }
 
-/// What an HTTP server answers to a GET.
+/// The raw response to a GET.
 fn get(mut stream: impl Read + Write, path: &str) -> String {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").expect("a request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    response
 }
 
 fn is_healthy(port: &Port) -> bool {
@@ -120,10 +120,10 @@ fn is_healthy(port: &Port) -> bool {
     get(stream, "/health").contains(r#"{"health":"true""#)
 }
 
-/// The keys of etcd's `etcd.conf.yml.sample`, with its values but for the addresses.
+/// The keys and values of etcd's `etcd.conf.yml.sample`, except for the addresses.
 #[test]
-fn etcds_sample_file() {
-    let (place, client, peer) = (Place::new(), Port::reserve(), Port::reserve());
+fn starts_with_the_sample_config_of_etcd() {
+    let (sandbox, client, peer) = (Sandbox::new(), Port::reserve(), Port::reserve());
     let (client_url, peer_url) = (local_url(&client), local_url(&peer));
     let text = format!(
         "# Human-readable name for this member.\nname: 'default'\ndata-dir:\nwal-dir:\nsnapshot-count: 10000\n\
@@ -139,12 +139,12 @@ fn etcds_sample_file() {
          auto-compaction-retention: \"1\"\ncipher-suites: [\n  TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,\n\
          \x20 TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384\n]\ntls-min-version: 'TLS1.2'\ntls-max-version: 'TLS1.3'\n"
     );
-    std::fs::write(place.path("etcd.yml"), text).expect("a file");
-    let mut command = place.command();
+    std::fs::write(sandbox.path("etcd.yml"), text).expect("a file");
+    let mut command = sandbox.command();
     command.args(["--config-file=etcd.yml", "--data-dir=elsewhere"]);
-    let running = place.start(command);
+    let running = sandbox.start(command);
     assert!(is_healthy(&client));
-    assert!(place.path("default.etcd/member").is_dir());
+    assert!(sandbox.path("default.etcd/member").is_dir());
     let log = running.log();
     assert!(
         log.contains("ignoring these flags and environment variables: --data-dir, ETCD_CORES"),
@@ -160,13 +160,13 @@ fn local_url(port: &Port) -> String {
 
 /// The command of `/etc/kubernetes/manifests/etcd.yaml`, without its certificates.
 #[test]
-fn kubeadms_manifest() {
-    let (place, client, peer, metrics) = (Place::new(), Port::reserve(), Port::reserve(), Port::reserve());
+fn starts_with_the_flags_of_kubeadm() {
+    let (sandbox, client, peer, metrics) = (Sandbox::new(), Port::reserve(), Port::reserve(), Port::reserve());
     let (client_url, peer_url) = (local_url(&client), local_url(&peer));
-    let mut command = place.command();
+    let mut command = sandbox.command();
     command.args([
         format!("--advertise-client-urls={client_url}"),
-        format!("--data-dir={}", place.path("etcd").display()),
+        format!("--data-dir={}", sandbox.path("etcd").display()),
         "--experimental-initial-corrupt-check=true".to_string(),
         "--feature-gates=InitialCorruptCheck=true".to_string(),
         "--experimental-watch-progress-notify-interval=5s".to_string(),
@@ -178,20 +178,20 @@ fn kubeadms_manifest() {
         "--name=control-plane".to_string(),
         "--snapshot-count=10000".to_string(),
     ]);
-    let running = place.start(command);
+    let running = sandbox.start(command);
     assert!(is_healthy(&client) && is_healthy(&metrics));
     running.stop();
 }
 
-/// What bitnami's image and chart set, and what Kubernetes and a person's shell add to it.
+/// The variables of Bitnami's image and chart, plus some that Kubernetes and a user's shell add.
 #[test]
-fn bitnamis_variables() {
-    let (place, client, peer) = (Place::new(), Port::reserve(), Port::reserve());
+fn starts_with_the_variables_of_bitnami() {
+    let (sandbox, client, peer) = (Sandbox::new(), Port::reserve(), Port::reserve());
     let (client_url, peer_url) = (local_url(&client), local_url(&peer));
-    let (key, key_file) = (KeyPair::generate_for(&PKCS_RSA_SHA256), place.path("jwt-token.pem"));
+    let (key, key_file) = (KeyPair::generate_for(&PKCS_RSA_SHA256), sandbox.path("jwt-token.pem"));
     std::fs::write(&key_file, key.expect("a key").serialize_pem()).expect("the key's file");
     let tokens = format!("jwt,priv-key={},sign-method=RS256,ttl=10m", key_file.display());
-    let mut command = place.command();
+    let mut command = sandbox.command();
     command.envs([
         ("ALLOW_NONE_AUTHENTICATION", "yes"),
         ("ETCD_NAME", "etcd-0"),
@@ -210,7 +210,7 @@ fn bitnamis_variables() {
         ("ETCD_ROOT_PASSWORD", "secret"),
     ]);
     command.env("NACHNAME", OsString::from_vec(b"M\xfcller".to_vec()));
-    let running = place.start(command);
+    let running = sandbox.start(command);
     assert!(is_healthy(&client));
     let log = running.log();
     assert!(
@@ -222,30 +222,29 @@ fn bitnamis_variables() {
 }
 
 #[test]
-fn what_is_not_utf_8_is_named() {
-    let place = Place::new();
-    let mut command = place.command();
+fn setting_with_invalid_utf_8_is_named() {
+    let sandbox = Sandbox::new();
+    let mut command = sandbox.command();
     command.env("ETCD_NAME", OsString::from_vec(b"M\xfcller".to_vec()));
     Ended::of(command).expect(2, &[r#"ETCD_NAME: "M\xFCller" is not UTF-8"#]);
-    let mut command = place.command();
+    let mut command = sandbox.command();
     command.arg(OsString::from_vec(b"--initial-cluster=M\xfcller".to_vec()));
     Ended::of(command).expect(2, &["--initial-cluster: ", "is not UTF-8"]);
 }
 
-/// Clients and peers over sockets in the file system, a directory for the log with a name of one part, and a service
-/// manager with an abstract name.
+/// Unix sockets for clients and peers, a single-component relative WAL directory, and an abstract notification socket.
 #[test]
-fn sockets_and_relative_names() {
-    let place = Place::new();
-    let name = format!("ringd-test-{}", place.directory.path().display());
+fn starts_with_unix_sockets_and_relative_paths() {
+    let sandbox = Sandbox::new();
+    let name = format!("ringd-test-{}", sandbox.directory.path().display());
     let address = SocketAddr::from_abstract_name(&name).expect("an address");
     let manager = UnixDatagram::bind_addr(&address).expect("a socket");
     manager
         .set_read_timeout(Some(Duration::from_millis(100)))
-        .expect("a time-out");
-    let client_url = format!("unix://{}", place.path("client.sock").display());
+        .expect("a timeout");
+    let client_url = format!("unix://{}", sandbox.path("client.sock").display());
     let start = || {
-        let mut command = place.command();
+        let mut command = sandbox.command();
         command.env("NOTIFY_SOCKET", format!("@{name}")).args([
             "--wal-dir=ww",
             "--listen-peer-urls=unix://peer.sock",
@@ -256,21 +255,21 @@ fn sockets_and_relative_names() {
             "--enable-log-rotation",
             "--log-outputs=logs/ringd.log",
         ]);
-        let mut running = place.spawn(command);
-        assert_eq!(running.told(&manager), "READY=1");
+        let mut running = sandbox.spawn(command);
+        assert_eq!(running.next_notification(&manager), "READY=1");
         running
     };
-    let answer = |socket: &str, path| get(UnixStream::connect(place.path(socket)).expect("it listens"), path);
+    let response = |socket: &str, path| get(UnixStream::connect(sandbox.path(socket)).expect("it listens"), path);
     let running = start();
-    assert!(answer("client.sock", "/health").contains(r#""health":"true""#));
-    assert!(answer("peer.sock", "/members").contains(r#""peerURLs":["unix://peer.sock"]"#));
-    assert!(has_segments(&place.path("ww")));
-    // Killed, it leaves its sockets behind.
+    assert!(response("client.sock", "/health").contains(r#""health":"true""#));
+    assert!(response("peer.sock", "/members").contains(r#""peerURLs":["unix://peer.sock"]"#));
+    assert!(has_segments(&sandbox.path("ww")));
+    // A killed process leaves its socket files behind.
     drop(running);
-    assert!(place.path("client.sock").exists());
+    assert!(sandbox.path("client.sock").exists());
     let running = start();
-    assert!(answer("client.sock", "/health").contains(r#""health":"true""#));
-    let log = std::fs::read_to_string(place.path("logs/ringd.log")).expect("a log");
+    assert!(response("client.sock", "/health").contains(r#""health":"true""#));
+    let log = std::fs::read_to_string(sandbox.path("logs/ringd.log")).expect("a log");
     assert_eq!(log.matches("ready to serve client requests").count(), 2, "{log}");
     drop(running);
 }
@@ -281,15 +280,15 @@ fn has_segments(directory: &Path) -> bool {
     names.any(|name| name.extension() == Some(OsStr::new("wal")))
 }
 
-/// Two founders that reach each other by sockets: what one is given the other has.
+/// Two initial members that reach each other over Unix sockets.
 #[test]
-fn members_speak_over_sockets() {
-    let (place, other) = (Place::new(), Place::new());
-    let members = ["a", "b"].map(|name| format!("{name}=unix://{}", place.path(&format!("{name}.peer")).display()));
-    let command = |place_of: &Place, number: usize| {
+fn peers_connect_over_unix_sockets() {
+    let (sandbox, other) = (Sandbox::new(), Sandbox::new());
+    let members = ["a", "b"].map(|name| format!("{name}=unix://{}", sandbox.path(&format!("{name}.peer")).display()));
+    let command = |own_sandbox: &Sandbox, number: usize| {
         let (name, peer_url) = members[number].split_once('=').expect("a name");
-        let client_url = format!("unix://{}", place.path(&format!("{name}.client")).display());
-        let mut command = place_of.command();
+        let client_url = format!("unix://{}", sandbox.path(&format!("{name}.client")).display());
+        let mut command = own_sandbox.command();
         command.args([
             format!("--name={name}"),
             format!("--initial-cluster={}", members.join(",")),
@@ -300,13 +299,13 @@ fn members_speak_over_sockets() {
         ]);
         command
     };
-    let mut first = place.spawn(command(&place, 0));
+    let mut first = sandbox.spawn(command(&sandbox, 0));
     let mut second = other.spawn(command(&other, 1));
-    assert_eq!(first.told(&place.manager), "READY=1");
-    assert_eq!(second.told(&other.manager), "READY=1");
-    // A read that both have to agree to.
+    assert_eq!(first.next_notification(&sandbox.manager), "READY=1");
+    assert_eq!(second.next_notification(&other.manager), "READY=1");
+    // The health check is a linearizable read, which needs both members.
     for name in ["a.client", "b.client"] {
-        let health = get(UnixStream::connect(place.path(name)).expect("it listens"), "/health");
+        let health = get(UnixStream::connect(sandbox.path(name)).expect("it listens"), "/health");
         assert!(health.contains(r#""health":"true""#), "{name}: {health}");
     }
 }

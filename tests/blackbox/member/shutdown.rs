@@ -1,5 +1,5 @@
-//! SIGTERM and SIGINT: nobody is let in any more, what is in flight is finished, streams are ended, a last checkpoint
-//! holds everything, and the process ends with 0 in bounded time, whatever clients do.
+//! SIGTERM and SIGINT: the member stops accepting connections, finishes requests in flight, closes streams, writes a
+//! final checkpoint, and exits with 0 in bounded time, whatever clients do.
 
 use crate::support::block_on;
 use crate::support::etcd;
@@ -15,9 +15,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
 
-/// How long a shutdown may take with a client that does not read: its 5 seconds, a checkpoint, and a slow machine.
+/// Time limit for a shutdown with a client that does not read: the 5-second grace period, a checkpoint, a slow machine.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
-/// Keys and their size in bytes: a list that is many times longer than the windows it is read with.
+/// Enough for a list that is many times larger than the client's flow-control window.
 const KEYS: usize = 40;
 const VALUE_BYTES: usize = 32 << 10;
 
@@ -27,24 +27,24 @@ async fn fill(server: &Server) -> i64 {
     let mut revision = 0;
     for key in 0..KEYS {
         let put = etcd::put(format!("key/{key:03}"), &value);
-        let answer: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
-        revision = answer.header.expect("a header").revision;
+        let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        revision = response.header.expect("a header").revision;
     }
     revision
 }
 
-/// A list of everything, read as far as its first bytes.
+/// Starts a list of all keys and reads its first bytes.
 async fn begin_list(server: &Server) -> (Stream, usize) {
     let channel = Channel::connect_with_windows(&server.address(), 64 << 10, 64 << 10).await;
     let channel = channel.expect("a connection");
     let mut list = channel.stream(etcd::RANGE, &[]).await.expect("a call");
     list.send(&etcd::get_prefix("key/")).expect("a request");
     list.finish_sending().expect("the request's end");
-    let first = list.next_piece().await.expect("the call goes on").expect("a piece");
+    let first = list.next_piece().await.expect("an open call").expect("a piece");
     (list, first.len())
 }
 
-/// Waits until nobody is let in any more.
+/// Waits until connections are refused.
 async fn await_refusal(server: &Server) {
     let until = Instant::now() + SHUTDOWN_MAX;
     while TcpStream::connect(server.address()).is_ok() {
@@ -59,11 +59,11 @@ fn stored_revision(server: &Server) -> i64 {
     let mut disk = ThreadDisk::new(DiskOptions::default(), &bell).expect("a disk");
     let path = server.data_directory().join("member/snap/db.ringd");
     let options = pages::Options::new(0..ringd::limits::pages::OPERATIONS as u64);
-    let store = PageStore::open(&mut disk, &path, options).expect("the page file is sound");
+    let store = PageStore::open(&mut disk, &path, options).expect("a valid page file");
     store.root().fields().revision
 }
 
-fn what_is_in_flight_is_finished(signal: &str) {
+fn check_graceful_shutdown(signal: &str) {
     let mut server = Server::start(Program::Ringd, &["--log-level=info"]);
     let mut acknowledged = 0;
     let local = LocalSet::new();
@@ -74,18 +74,21 @@ fn what_is_in_flight_is_finished(signal: &str) {
         watch
             .send(&etcd::create_watch(pb::WatchCreateRequest::default()))
             .expect("a watch");
-        let created: Option<pb::WatchResponse> = watch.next().await.expect("the call goes on");
-        assert!(created.expect("an answer").created);
+        let created: Option<pb::WatchResponse> = watch.next().await.expect("an open call");
+        assert!(created.expect("a response").created);
         let idle = TcpStream::connect(server.address()).expect("a connection");
         let (mut list, mut received) = begin_list(&server).await;
         server.signal(signal);
         await_refusal(&server).await;
-        while let Some(piece) = list.next_piece().await.expect("a list begun is finished") {
+        while let Some(piece) = list.next_piece().await.expect("a list in flight completes") {
             received += piece.len();
         }
-        assert!(received > KEYS * VALUE_BYTES, "only {received} bytes of the list came");
+        assert!(
+            received > KEYS * VALUE_BYTES,
+            "only {received} bytes of the list arrived"
+        );
         let ended = watch.next::<pb::WatchResponse>().await;
-        assert!(!matches!(ended, Ok(Some(_))), "the watch goes on: {ended:?}");
+        assert!(!matches!(ended, Ok(Some(_))), "the watch is still open: {ended:?}");
         drop(idle);
     }));
     assert!(server.stop_told().success());
@@ -109,17 +112,17 @@ fn what_is_in_flight_is_finished(signal: &str) {
 }
 
 #[test]
-fn sigterm_finishes_what_is_in_flight() {
-    what_is_in_flight_is_finished("TERM");
+fn sigterm_finishes_requests_in_flight() {
+    check_graceful_shutdown("TERM");
 }
 
 #[test]
-fn sigint_finishes_what_is_in_flight() {
-    what_is_in_flight_is_finished("INT");
+fn sigint_finishes_requests_in_flight() {
+    check_graceful_shutdown("INT");
 }
 
 #[test]
-fn a_client_that_does_not_read_holds_nobody_up() {
+fn client_that_does_not_read_does_not_block_shutdown() {
     let mut server = Server::start(Program::Ringd, &[]);
     block_on(async {
         let acknowledged = fill(&server).await;
@@ -135,7 +138,7 @@ fn a_client_that_does_not_read_holds_nobody_up() {
 }
 
 #[test]
-fn writers_hear_no_or_their_write_is_kept() {
+fn writes_acknowledged_during_shutdown_are_kept() {
     let mut server = Server::start(Program::Ringd, &[]);
     let address = server.address();
     let local = LocalSet::new();
@@ -180,7 +183,7 @@ fn writers_hear_no_or_their_write_is_kept() {
             };
             let found: pb::RangeResponse = channel.call(etcd::RANGE, &request).await.expect("a read");
             let found = found.count as usize;
-            // One may have been written whose answer was cut off.
+            // One more may have been written whose response was lost.
             assert!(
                 found == written || found == written + 1,
                 "writer {writer}: {found} of {written}"

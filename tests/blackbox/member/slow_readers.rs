@@ -1,5 +1,5 @@
-//! A compaction waits for no client: what clients read slowly neither keeps it from its end, nor is lost by it, but for
-//! a stream of chunks, which ends between two of them as etcd's does.
+//! A compaction waits for no client. Responses that clients read slowly neither delay it nor are lost, except for
+//! RangeStream, which fails between two chunks as in etcd.
 
 use crate::support::grpc::{Channel, Status, Stream};
 use crate::support::server::{Program, Server};
@@ -9,24 +9,24 @@ use std::time::{Duration, Instant};
 
 const KEYS: usize = 200;
 const VALUE_BYTES: usize = 100 << 10;
-/// What a client takes in before it reads: less than a part of any answer here.
+/// The client's flow-control window: smaller than one part of any response here.
 const WINDOW: u32 = 64 << 10;
-/// `etcdctl compact --physical` waits for so long.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of `etcdctl compact --physical`.
+const TIMEOUT: Duration = Duration::from_secs(5);
 const CODE_OUT_OF_RANGE: i32 = 11;
 
 async fn put_all(channel: &Channel, value: u8) -> i64 {
     let mut revision = 0;
     for key in 0..KEYS {
         let put = etcd::put(format!("key/{key:03}"), vec![value; VALUE_BYTES]);
-        let answer: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
-        revision = answer.header.expect("a header").revision;
+        let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        revision = response.header.expect("a header").revision;
     }
     revision
 }
 
-/// A call whose answer has begun, and is not read any further.
-async fn begun(server: &Server, method: &str, request: &impl prost::Message) -> (Stream, usize) {
+/// Starts a call and reads only the beginning of its response.
+async fn start_call(server: &Server, method: &str, request: &impl prost::Message) -> (Stream, usize) {
     let channel = Channel::connect_with_windows(&server.address(), WINDOW, WINDOW).await;
     let mut stream = channel
         .expect("a connection")
@@ -35,12 +35,12 @@ async fn begun(server: &Server, method: &str, request: &impl prost::Message) -> 
         .expect("a call");
     stream.send(request).expect("a request");
     stream.finish_sending().expect("a request");
-    let piece = stream.next_piece().await.expect("an answer").expect("its beginning");
+    let piece = stream.next_piece().await.expect("a response").expect("its beginning");
     (stream, piece.len())
 }
 
-/// Reads a call to its end: how many bytes, and how it ended.
-async fn rest((mut stream, mut bytes): (Stream, usize)) -> (usize, Status) {
+/// Reads a call to its end. Returns the number of bytes and the status.
+async fn read_to_end((mut stream, mut bytes): (Stream, usize)) -> (usize, Status) {
     loop {
         match stream.next_piece().await {
             Ok(Some(piece)) => bytes += piece.len(),
@@ -61,39 +61,39 @@ fn a_compaction_waits_for_no_client() {
             success: vec![etcd::operation(Request::RequestRange(all.clone()))],
             ..Default::default()
         };
-        // One that writes, too, shows what it read in the log's order.
+        // A transaction that also writes performs its read during apply.
         let mut writing = txn.clone();
         let put = etcd::operation(Request::RequestPut(etcd::put("other", "value")));
         writing.success.push(put);
         let unary = [
-            begun(&server, etcd::RANGE, &all).await,
-            begun(&server, etcd::TXN, &txn).await,
-            begun(&server, etcd::TXN, &writing).await,
+            start_call(&server, etcd::RANGE, &all).await,
+            start_call(&server, etcd::TXN, &txn).await,
+            start_call(&server, etcd::TXN, &writing).await,
         ];
-        let chunks = begun(&server, etcd::RANGE_STREAM, &all).await;
+        let chunks = start_call(&server, etcd::RANGE_STREAM, &all).await;
         let revision = put_all(&channel, 2).await;
         let compaction = pb::CompactionRequest {
             revision,
             physical: true,
         };
-        let asked = Instant::now();
+        let began = Instant::now();
         let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
-        assert!(asked.elapsed() < PATIENCE, "it took {:?}", asked.elapsed());
+        assert!(began.elapsed() < TIMEOUT, "it took {:?}", began.elapsed());
         for call in unary {
-            let (bytes, status) = rest(call).await;
+            let (bytes, status) = read_to_end(call).await;
             assert_eq!(status, Status::ok());
-            assert!(bytes > KEYS * VALUE_BYTES, "{bytes} bytes are not all");
+            assert!(bytes > KEYS * VALUE_BYTES, "the response is truncated at {bytes} bytes");
         }
-        let (bytes, status) = rest(chunks).await;
-        assert!(bytes < KEYS * VALUE_BYTES, "{bytes} bytes are all");
+        let (bytes, status) = read_to_end(chunks).await;
+        assert!(bytes < KEYS * VALUE_BYTES, "the stream completed with {bytes} bytes");
         let compacted = "etcdserver: mvcc: required revision has been compacted";
         assert_eq!((status.code, status.message.as_str()), (CODE_OUT_OF_RANGE, compacted));
     });
 }
 
 #[test]
-fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
-    // Together more than the shares of answers and of long reads.
+fn applied_write_succeeds_although_response_memory_is_exhausted() {
+    // Together more than the shares for responses and buffered reads.
     const PUTS: i64 = 300;
     block_on(async {
         let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--cores=1"]);
@@ -112,11 +112,11 @@ fn an_applied_write_without_memory_for_its_answer_is_not_called_refused() {
                 .expect("a call");
             stream.send(&put).expect("a request");
             stream.finish_sending().expect("a request");
-            // Not for its response, which may wait for memory.
+            // Wait for the put's effect, because its response may have to wait for memory.
             wait_for_version(&other, version).await;
             unread.push(stream);
         }
-        let responses = unread.into_iter().map(|stream| rest((stream, 0)));
+        let responses = unread.into_iter().map(|stream| read_to_end((stream, 0)));
         for (_, status) in futures::future::join_all(responses).await {
             assert_eq!(status, Status::ok());
         }

@@ -1,4 +1,4 @@
-//! Checkpoints, startup and the way out of a full disk with small memory budgets, and how a stall is reported.
+//! Checkpoints, startup and recovery from a full disk with small memory budgets, and how a stall is reported.
 
 use crate::support::grpc::{Channel, Status};
 use crate::support::mount::Mount;
@@ -117,10 +117,10 @@ fn startup_takes_no_more_memory_than_serving_did() {
     assert!(startup <= serving, "startup took {startup} bytes, serving {serving}");
 }
 
-/// The deleted keys alternate with others in the history, and their tombstones exceed the share for unstored changes.
-/// All of it fits into one WAL segment, so no segment can be removed to make space.
+/// The deleted keys alternate with others in the history, and their tombstones exceed the share for uncheckpointed
+/// changes. All of it fits into one WAL segment, so no segment can be removed to make space.
 #[test]
-fn a_mass_deletion_and_a_compaction_get_a_restarted_member_out_of_a_full_disk() {
+fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
     const DISK_BYTES: u64 = 512 << 20;
     const KEYS: usize = 42_000;
     let Some(mount) = Mount::tmpfs(DISK_BYTES) else { return };

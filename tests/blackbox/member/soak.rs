@@ -1,5 +1,5 @@
-//! Hours in minutes: keys overwritten and deleted, leases that come and go, compactions. Memory, the store's file, the
-//! log's directory and the number of descriptors have to level off.
+//! A compressed soak test: overwrites, deletions, short-lived leases and compactions. Memory, the page file, the WAL
+//! directory and the number of file descriptors must level off.
 //!
 //! `RINGD_SOAK_SECONDS` sets the length: 120 in CI, 1800 for the whole soak.
 
@@ -20,49 +20,48 @@ use rand_chacha::ChaCha8Rng;
 use ringd::proto::etcdserverpb as pb;
 use tokio::{task::LocalSet, time::sleep};
 
-/// The length of a run when nothing else is asked, in seconds.
+/// The default length of a run.
 const QUICK_SECONDS: u64 = 120;
-/// How many compactions fit into a run, and how many it has at least on a slow machine; a long one compacts each
-/// minute.
+/// Compactions per run, and the minimum on a slow machine. A long run compacts once a minute.
 const COMPACTIONS: u32 = 12;
 const COMPACTIONS_MIN: u32 = 4;
-/// How many samples are taken between two compactions. What counts is the lowest of them: between two compactions
-/// the store grows by what was written, which on a busy machine is more in one minute than in another.
+/// Samples between two compactions. Only the lowest counts: the store grows by what was written since the last
+/// compaction, which varies on a loaded machine.
 const SAMPLES_PER_COMPACTION: u32 = 20;
-/// A run goes on until this many revisions have come for each second that was planned: figures level off with what was
-/// written, not with time. A machine that is too slow for that has so many times as long.
+/// A run continues until it has this many revisions per planned second, because usage levels off with the amount
+/// written, not with time. A slow machine may stretch the run by up to this factor.
 const REVISIONS_PER_SECOND_MIN: i64 = 300;
 const STRETCH_MAX: u32 = 10;
-/// A line through six lows that scatter by 5 MB, as memory does on a busy machine, can rise by chance.
-/// So a run that seems to grow goes on, up to so many times its length: chance evens out, and a leak rises further.
+/// A line through six minima that scatter by 5 MB, as memory does on a loaded machine, can rise by chance. So a run
+/// that seems to grow is extended, up to this many times its length: noise evens out, and a leak keeps rising.
 const LENGTHS_MAX: u32 = 3;
 const WRITERS: u64 = 16;
 const KEYS: u64 = 2000;
 const VALUE_BYTES_MAX: usize = 6000;
-/// Writes of one writer in a second.
+/// Per writer.
 const WRITES_PER_SECOND: u64 = 150;
-/// gRPC's code for a lease that is not there.
+/// gRPC's code for an unknown lease.
 const NOT_FOUND: i32 = 5;
-/// Leases end by themselves, or are revoked before.
+/// Leases expire unless they are revoked first.
 const LEASE_TTL: i64 = 3;
-/// What the server is told: little memory and few old log segments, so that both reach their bounds in a short run.
+/// Little memory and few old WAL segments, so that both reach their limits in a short run.
 const ARGUMENTS: [&str; 2] = ["--unsafe-no-fsync", "--max-wals=1"];
 const BUDGET: &str = "64MiB";
-/// A figure has leveled off when a straight line through its lows after the start rises at most by this share of the
-/// mean, or by the figure's own step, whichever is more: files grow in steps.
+/// A resource has leveled off if a line fitted to its minima after the warm-up rises by at maximum this fraction of the
+/// mean, or by the resource's step if that is more: files grow in steps.
 const GROWTH_ALLOWED: f64 = 0.05;
-/// One in so many of the lows belongs to the start, in which caches fill: half of a short run, on a busy machine.
+/// The warm-up, in which caches fill, is one in this many minima: half of a short run on a loaded machine.
 const WARM_UP_PART: usize = 2;
 const MEMORY_STEP: f64 = 4e6;
-/// Between two compactions it swings by more than a quarter.
+/// The store size varies by more than a quarter between two compactions.
 const STORE_STEP: f64 = 16e6;
-/// A segment.
-const LOG_STEP: f64 = 64e6;
+/// One WAL segment.
+const WAL_STEP: f64 = 64e6;
 const DESCRIPTORS_STEP: f64 = 4.0;
 
-/// What all parts of a run know.
+/// State shared by the tasks of a run.
 struct Run {
-    /// The highest revision of any answer.
+    /// The highest revision in any response.
     revision: Cell<i64>,
     is_over: Cell<bool>,
 }
@@ -80,14 +79,14 @@ async fn write(address: String, seed: u64, run: Rc<Run>) {
                     0 => vec![random.random(); length],
                     _ => incompressible(random.random::<u64>(), length),
                 };
-                let answer: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(&key, value)).await.expect("a put");
-                Some(answer.header)
+                let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(&key, value)).await.expect("a put");
+                Some(response.header)
             }
             14..18 => {
-                let answer = channel
+                let response = channel
                     .call::<pb::DeleteRangeResponse>(etcd::DELETE_RANGE, &etcd::delete(&key))
                     .await;
-                Some(answer.expect("a delete").header)
+                Some(response.expect("a delete").header)
             }
             18 => {
                 let id = lease(&channel).await;
@@ -95,7 +94,8 @@ async fn write(address: String, seed: u64, run: Rc<Run>) {
                     lease: id,
                     ..etcd::put(&key, "leased")
                 };
-                if_it_lives(channel.call::<pb::PutResponse>(etcd::PUT, &request).await).map(|answer| answer.header)
+                unless_lease_expired(channel.call::<pb::PutResponse>(etcd::PUT, &request).await)
+                    .map(|response| response.header)
             }
             _ => {
                 let request = pb::LeaseRevokeRequest {
@@ -104,7 +104,7 @@ async fn write(address: String, seed: u64, run: Rc<Run>) {
                 let revoked = channel
                     .call::<pb::LeaseRevokeResponse>(etcd::LEASE_REVOKE, &request)
                     .await;
-                if_it_lives(revoked).map(|answer| answer.header)
+                unless_lease_expired(revoked).map(|response| response.header)
             }
         };
         let newest = newest.map_or(0, |header| header.expect("a header").revision);
@@ -113,11 +113,11 @@ async fn write(address: String, seed: u64, run: Rc<Run>) {
     }
 }
 
-/// The answer to a request that names a lease; none if the lease ended before on a machine that is busy.
-fn if_it_lives<T>(answer: Result<T, Status>) -> Option<T> {
-    match answer {
+/// The response to a request that uses a lease; `None` if the lease expired first, as it can on a loaded machine.
+fn unless_lease_expired<T>(response: Result<T, Status>) -> Option<T> {
+    match response {
         Err(status) if status.code == NOT_FOUND => None,
-        answer => Some(answer.expect("a request with a lease")),
+        response => Some(response.expect("a request with a lease")),
     }
 }
 
@@ -150,8 +150,8 @@ async fn compact(address: String, interval: Duration, run: Rc<Run>) -> u32 {
     }
 }
 
-/// Streams and connections that come and go: none of them may stay behind as a descriptor or as memory.
-async fn come_and_go(address: String, run: Rc<Run>) {
+/// Opens and closes streams and connections, which must leak neither descriptors nor memory.
+async fn churn_connections(address: String, run: Rc<Run>) {
     while !run.is_over.get() {
         let channel = Channel::connect(&address).await.expect("a connection");
         let mut watches: Vec<Stream> = Vec::new();
@@ -179,7 +179,7 @@ async fn come_and_go(address: String, run: Rc<Run>) {
     }
 }
 
-/// Samples for a length of time, or longer until enough is written.
+/// Samples for `length`, or longer until enough is written.
 async fn sample(server: &Server, length: Duration, interval: Duration, run: &Run) -> Vec<Usage> {
     let (began, mut samples) = (Instant::now(), Vec::new());
     loop {
@@ -193,13 +193,13 @@ async fn sample(server: &Server, length: Duration, interval: Duration, run: &Run
     }
 }
 
-/// A figure's name, the figure, and its step.
-type Figure = (&'static str, fn(&Usage) -> u64, f64);
+/// A resource's name, its usage, and its step.
+type Resource = (&'static str, fn(&Usage) -> u64, f64);
 
-const FIGURES: [Figure; 4] = [
+const RESOURCES: [Resource; 4] = [
     ("memory", |usage| usage.resident_bytes, MEMORY_STEP),
     ("store", |usage| usage.store_bytes, STORE_STEP),
-    ("log", |usage| usage.wal_bytes, LOG_STEP),
+    ("log", |usage| usage.wal_bytes, WAL_STEP),
     ("descriptors", |usage| usage.descriptors, DESCRIPTORS_STEP),
 ];
 
@@ -218,10 +218,10 @@ fn rise(values: &[f64]) -> (f64, f64) {
     (products / squares * (count - 1.0), mean)
 }
 
-/// The lowest sample between two compactions each.
-fn lows(samples: &[Usage], figure: fn(&Usage) -> u64) -> Vec<u64> {
+/// The lowest sample of each period between two compactions.
+fn minima(samples: &[Usage], resource: fn(&Usage) -> u64) -> Vec<u64> {
     let periods = samples.chunks_exact(SAMPLES_PER_COMPACTION as usize);
-    periods.filter_map(|period| period.iter().map(figure).min()).collect()
+    periods.filter_map(|period| period.iter().map(resource).min()).collect()
 }
 
 fn grows(values: &[f64], step: f64) -> bool {
@@ -229,19 +229,19 @@ fn grows(values: &[f64], step: f64) -> bool {
     rise > (mean * GROWTH_ALLOWED).max(step)
 }
 
-/// The names of the figures that have not leveled off.
+/// The names of the resources that have not leveled off.
 fn growing(samples: &[Usage]) -> Vec<&'static str> {
     let mut grown = Vec::new();
-    for (name, figure, step) in FIGURES {
-        let lows = lows(samples, figure);
-        // The rest is long enough for a trend to be told from the ups and downs of the store.
-        let values: Vec<f64> = lows[lows.len() / WARM_UP_PART..]
+    for (name, resource, step) in RESOURCES {
+        let minima = minima(samples, resource);
+        // The rest is long enough to separate a trend from the store's fluctuation.
+        let values: Vec<f64> = minima[minima.len() / WARM_UP_PART..]
             .iter()
             .map(|low| *low as f64)
             .collect();
         let (rise, mean) = rise(&values);
-        let most = samples.iter().map(figure).max();
-        println!("{name}: at most {most:?}, lows {lows:?}; after the start {mean:.0} and a rise of {rise:.0}");
+        let maximum = samples.iter().map(resource).max();
+        println!("{name}: maximum {maximum:?}, minima {minima:?}; after warm-up mean {mean:.0}, rise {rise:.0}");
         if grows(&values, step) {
             grown.push(name);
         }
@@ -250,7 +250,7 @@ fn growing(samples: &[Usage]) -> Vec<&'static str> {
 }
 
 #[test]
-fn growth_is_noticed() {
+fn trend_detection_finds_growth_and_ignores_noise() {
     let leaking = |per_sample: f64| {
         (0..60)
             .map(move |at| 100e6 + per_sample * f64::from(at))
@@ -260,7 +260,7 @@ fn growth_is_noticed() {
     assert!(!grows(&leaking(0.0), MEMORY_STEP));
     assert!(!grows(&leaking(0.05e6), MEMORY_STEP));
     assert!(grows(&leaking(0.12e6), MEMORY_STEP));
-    // A saw tooth has no trend, and one on a slope has.
+    // A sawtooth has no trend, unless it is on a slope.
     let saw = |slope: f64| (0..60).map(move |at| 100e6 + 2e6 * f64::from(at % 10) + slope * f64::from(at));
     assert!(!grows(&saw(0.0).collect::<Vec<_>>(), MEMORY_STEP));
     assert!(grows(&saw(0.3e6).collect::<Vec<_>>(), MEMORY_STEP));
@@ -268,7 +268,7 @@ fn growth_is_noticed() {
 }
 
 #[test]
-fn nothing_grows_without_end() {
+fn resource_usage_levels_off() {
     let length = Duration::from_secs(number_from_environment("RINGD_SOAK_SECONDS", QUICK_SECONDS));
     let arguments: &[&str] = match Program::subject() {
         Program::Ringd => &ARGUMENTS,
@@ -284,7 +284,7 @@ fn nothing_grows_without_end() {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| tokio::task::spawn_local(write(address.clone(), writer, run.clone())))
             .collect();
-        let visitors = tokio::task::spawn_local(come_and_go(address.clone(), run.clone()));
+        let churn = tokio::task::spawn_local(churn_connections(address.clone(), run.clone()));
         let interval = (length / COMPACTIONS).min(Duration::from_secs(60));
         let compactor = tokio::task::spawn_local(compact(address.clone(), interval, run.clone()));
         let mut samples = sample(&server, length, interval, &run).await;
@@ -298,7 +298,7 @@ fn nothing_grows_without_end() {
         for writer in writers {
             writer.await.expect("a writer");
         }
-        visitors.await.expect("the visitors");
+        churn.await.expect("the churn");
         let compactions = compactor.await.expect("the compactor");
         let revision = run.revision.get();
         println!(

@@ -1,4 +1,4 @@
-//! Distributed tracing: which calls have spans, what these say, beside etcd's, and what a collector costs that is away.
+//! Distributed tracing: which calls have spans, their content compared with etcd's, and an unreachable collector.
 
 mod collector;
 
@@ -18,8 +18,8 @@ use crate::support::{
     server::{Program, Server},
 };
 
-/// How long spans may take, on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time limit for spans to arrive, on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
 
@@ -36,11 +36,11 @@ fn start(program: Program, collector: &Collector, sampling_rate: u32) -> Server 
 
 async fn put(channel: &Channel, metadata: &[(&str, &str)]) {
     let request = etcd::put("key", "value").encode_to_vec();
-    let answer = channel.unary(etcd::PUT, request.into(), metadata).await;
-    answer.message::<pb::PutResponse>().expect("a put");
+    let response = channel.unary(etcd::PUT, request.into(), metadata).await;
+    response.message::<pb::PutResponse>().expect("a put");
 }
 
-/// The spans of calls, without those that etcd has inside of them.
+/// The spans of gRPC calls, without etcd's internal child spans.
 fn spans(collector: &Collector) -> Vec<Span> {
     let scopes = collector.received().into_iter().flat_map(|spans| spans.scope_spans);
     let of_calls = scopes.filter(|spans| {
@@ -50,7 +50,7 @@ fn spans(collector: &Collector) -> Vec<Span> {
     of_calls.flat_map(|spans| spans.spans).collect()
 }
 
-fn told(attribute: KeyValue) -> String {
+fn format_attribute(attribute: KeyValue) -> String {
     let value = match attribute.value.and_then(|value| value.value) {
         Some(Value::Text(text)) => text,
         Some(Value::Integer(number)) => number.to_string(),
@@ -59,16 +59,16 @@ fn told(attribute: KeyValue) -> String {
     format!("{}={value}", attribute.key)
 }
 
-/// What a program tells of calls with and without a sampled parent, sorted, its own port and times left out; and of
-/// itself.
-fn told_by(program: Program) -> (Vec<(Span, Vec<String>)>, BTreeSet<String>) {
+/// The sorted spans of calls with and without a sampled parent, without times and the server's port; and the resource
+/// attributes.
+fn exported_by(program: Program) -> (Vec<(Span, Vec<String>)>, BTreeSet<String>) {
     let collector = Collector::start();
     let mut server = start(program, &collector, 0);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let (sampled, not) = (format!("00-{TRACE}-{PARENT}-01"), format!("00-{TRACE}-{PARENT}-00"));
+        let (sampled, unsampled) = (format!("00-{TRACE}-{PARENT}-01"), format!("00-{TRACE}-{PARENT}-00"));
         put(&channel, &[]).await;
-        put(&channel, &[("traceparent", &not)]).await;
+        put(&channel, &[("traceparent", &unsampled)]).await;
         put(&channel, &[("traceparent", "nonsense")]).await;
         let sampled = [("traceparent", &*sampled), ("tracestate", "vendor=1")];
         put(&channel, &sampled).await;
@@ -88,7 +88,7 @@ fn told_by(program: Program) -> (Vec<(Span, Vec<String>)>, BTreeSet<String>) {
         assert!(span.start_time_unix_nano <= span.end_time_unix_nano && span.span_id.len() == 8);
         (span.start_time_unix_nano, span.end_time_unix_nano) = (0, 0);
         span.span_id.clear();
-        let mut attributes: Vec<_> = span.attributes.drain(..).map(told).collect();
+        let mut attributes: Vec<_> = span.attributes.drain(..).map(format_attribute).collect();
         attributes.sort();
         let own = attributes.iter().position(|attribute| *attribute == port);
         attributes.remove(own.expect("the server's port"));
@@ -98,36 +98,39 @@ fn told_by(program: Program) -> (Vec<(Span, Vec<String>)>, BTreeSet<String>) {
     let resources = collector.received().into_iter().filter_map(|spans| spans.resource);
     (
         found,
-        resources.flat_map(|resource| resource.attributes).map(told).collect(),
+        resources
+            .flat_map(|resource| resource.attributes)
+            .map(format_attribute)
+            .collect(),
     )
 }
 
 #[test]
-fn spans_are_etcds() {
-    let ours = told_by(Program::Ringd);
+fn spans_match_etcd() {
+    let ours = exported_by(Program::Ringd);
     let names: Vec<_> = ours.0.iter().map(|(span, _)| span.name.as_str()).collect();
     assert_eq!(names, ["etcdserverpb.KV/Compact", "etcdserverpb.KV/Put"]);
-    assert_eq!(ours, told_by(Program::Reference));
+    assert_eq!(ours, exported_by(Program::Reference));
 }
 
-/// Waits until there are so many spans, and returns them.
+/// Waits for at least `count` spans, and returns them.
 fn wait_for(collector: &Collector, count: usize) -> Vec<Span> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let spans = spans(collector);
         if spans.len() >= count {
             return spans;
         }
-        assert!(Instant::now() < deadline, "{} spans came", spans.len());
+        assert!(Instant::now() < deadline, "only {} spans arrived", spans.len());
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// More calls than one request has room for, while nobody listens and then.
+/// Makes more calls than fit in one export request, first without a collector and then with one.
 #[test]
-fn a_collector_that_is_away_costs_spans_alone() {
+fn unreachable_collector_only_drops_spans() {
     const CALLS: usize = 500;
-    let collector = Collector::away();
+    let collector = Collector::unreachable();
     let server = start(Program::Ringd, &collector, 1_000_000);
     let put_all = || {
         block_on(async {
@@ -138,7 +141,7 @@ fn a_collector_that_is_away_costs_spans_alone() {
         });
     };
     put_all();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !server.log().contains("dropped tracing spans") {
         assert!(Instant::now() < deadline, "no line in the log:\n{}", server.log());
         thread::sleep(Duration::from_millis(20));

@@ -1,5 +1,5 @@
-//! Every way in which a start is refused, brought about with the program itself: a message of its own that says what to
-//! do, and the exit code, 2 for what the command line can't mean, 1 for what the machine does not offer.
+//! Startup failures of the real binary. Each has its own message that says what to do, and an exit code: 2 for an
+//! invalid command line, 1 for a problem with the environment.
 
 use crate::support::confined;
 use crate::support::ending::Ended;
@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
-/// ringd on a directory, on ports that the system chooses.
+/// A command for ringd in a directory, on ports that the system chooses.
 fn ringd(directory: &Path) -> Command {
     let mut command = bound_to_this_thread(Program::Ringd.path());
     command
@@ -21,7 +21,7 @@ fn ringd(directory: &Path) -> Command {
     command
 }
 
-/// Runs ringd with these flags to its end, which must come before it makes a directory.
+/// Runs ringd with these flags, and asserts that it exits before it creates the data directory.
 fn refused(flags: &[&str]) -> Ended {
     let directory = tempfile::tempdir().expect("a directory");
     let ended = Ended::of({
@@ -34,7 +34,7 @@ fn refused(flags: &[&str]) -> Ended {
 }
 
 #[test]
-fn a_flag_nobody_knows_names_the_nearest() {
+fn unknown_flag_suggests_the_closest_one() {
     refused(&["--data-dri=x"]).expect(
         2,
         &["not defined: --data-dri", "did you mean --data-dir?", "ringd --help"],
@@ -45,7 +45,7 @@ fn a_flag_nobody_knows_names_the_nearest() {
 }
 
 #[test]
-fn what_must_not_be_ignored_is_refused() {
+fn https_without_a_certificate_and_invalid_numbers_are_refused() {
     for (flag, certificate) in [
         ("--listen-client-urls", "(--cert-file, --key-file)"),
         ("--listen-client-http-urls", "(--cert-file, --key-file)"),
@@ -53,15 +53,15 @@ fn what_must_not_be_ignored_is_refused() {
         ("--listen-peer-urls", "(--peer-cert-file, --peer-key-file)"),
     ] {
         let url = "https://127.0.0.1:0";
-        let said = format!("TLS key/cert {certificate} must be provided for url {url}");
-        refused(&[&format!("{flag}={url}")]).expect(2, &[&said]);
+        let expected = format!("TLS key/cert {certificate} must be provided for url {url}");
+        refused(&[&format!("{flag}={url}")]).expect(2, &[&expected]);
     }
-    // All that is refused is said at once.
+    // All invalid flags are reported at once.
     refused(&["--max-wals=many", "--cores=some"]).expect(2, &["--max-wals", "--cores"]);
 }
 
 #[test]
-fn what_makes_no_sense_is_named() {
+fn invalid_and_conflicting_flags_are_named() {
     let endpoints = "--discovery-endpoints=127.0.0.1:1";
     refused(&[endpoints]).expect(2, &["both --discovery-token and --discovery-endpoints must be set"]);
     let both = [endpoints, "--discovery-token=x", "--discovery-srv=example.com"];
@@ -81,28 +81,28 @@ fn what_makes_no_sense_is_named() {
 }
 
 #[test]
-fn why_there_is_no_io_uring_is_told_apart() {
-    for (errno, said) in [
+fn io_uring_setup_errors_name_their_cause() {
+    for (errno, expected) in [
         (libc::ENOSYS, "no io_uring (ENOSYS): run Linux 5.13 or newer"),
         (libc::EPERM, "seccomp profile"),
         (libc::EPERM, "docs/seccomp-ringd.json"),
     ] {
         let disabled = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
-        // Where the machine forbids it as well, that is what is said; `reactor::start` has the mapping's own test.
-        let said = match (errno, disabled.trim()) {
+        // If the sysctl also disables io_uring, that is reported instead. The mapping has a unit test in the reactor.
+        let expected = match (errno, disabled.trim()) {
             (libc::EPERM, "1" | "2") => "sysctl kernel.io_uring_disabled=0",
-            _ => said,
+            _ => expected,
         };
         let directory = tempfile::tempdir().expect("a directory");
         let mut command = ringd(directory.path());
         command.arg("--io-driver=io_uring");
         confined::without_io_uring(&mut command, errno);
-        Ended::of(command).expect(1, &[said]);
+        Ended::of(command).expect(1, &[expected]);
     }
 }
 
 #[test]
-fn a_port_in_use_is_found_whoever_shares_it() {
+fn port_in_use_is_detected_despite_so_reuseport() {
     let address: SocketAddr = "127.0.0.1:0".parse().expect("an address");
     let holder = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
     holder.set_reuse_port(true).expect("a shared port");
@@ -119,7 +119,7 @@ fn a_port_in_use_is_found_whoever_shares_it() {
         let ended = refused(&[&format!("--{flag}=http://{taken}")]);
         ended.expect(1, &[&format!("--{flag}: {taken}: address already in use"), "ss -ltnp"]);
     }
-    // With the flag the port is shared, and the start goes on to the next thing that is wrong.
+    // With this flag the port is shared, and startup proceeds to the next error.
     let shared = format!("--listen-client-urls=http://{taken}");
     let ended = refused(&["--socket-reuse-port", &shared, "--listen-peer-urls=http://192.0.2.1:1"]);
     ended.expect(
@@ -132,7 +132,7 @@ fn a_port_in_use_is_found_whoever_shares_it() {
 }
 
 #[test]
-fn a_directory_in_use_is_left_alone() {
+fn locked_directory_is_refused() {
     let logs = tempfile::tempdir().expect("a directory");
     let log = format!("--wal-dir={}", logs.path().join("wal").display());
     let server = Server::start(Program::Ringd, &[&log]);
@@ -150,7 +150,7 @@ fn a_directory_in_use_is_left_alone() {
 }
 
 #[test]
-fn a_cluster_that_is_not_there_cannot_be_joined() {
+fn joining_an_unreachable_cluster_fails() {
     let existing = "--initial-cluster-state=existing";
     refused(&[existing]).expect(1, &[existing, "lists no other member"]);
     let members = "--initial-cluster=default=http://localhost:2380,other=http://127.0.0.1:1";
@@ -158,13 +158,13 @@ fn a_cluster_that_is_not_there_cannot_be_joined() {
 }
 
 #[test]
-fn a_key_of_tokens_that_cannot_be_read_is_named() {
+fn unreadable_jwt_key_is_named() {
     let flag = "--auth-token=jwt,sign-method=ES256,priv-key=/nowhere/token.key";
     refused(&[flag]).expect(1, &["--auth-token: /nowhere/token.key: No such file"]);
 }
 
 #[test]
-fn a_directory_that_cannot_be_made_is_named() {
+fn directory_that_cannot_be_created_is_named() {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("data"), "a file").expect("a file");
     let ended = Ended::of(ringd(directory.path()));

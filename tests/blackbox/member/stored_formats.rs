@@ -1,5 +1,5 @@
-//! What earlier versions stored opens whole: each `tests/blackbox/fixtures/*.tar.gz` is the data directory of a ringd
-//! that was killed, and what that ringd answered shortly before. `scripts/make-fixture` makes one.
+//! Data directories of earlier versions open without loss. Each `tests/blackbox/fixtures/*.tar.gz` has the directory of
+//! a ringd that was killed, and its responses from just before. `scripts/make-fixture` creates one.
 
 use crate::compression::{self, MIGRATION_FINISHED, MIGRATION_STARTED};
 use crate::support::grpc::Channel;
@@ -17,12 +17,12 @@ const KEYS: usize = 200;
 const LEASES: [i64; 3] = [7, 8, 1 << 40];
 /// Longer than any test runs.
 const TTL_S: i64 = 1_000_000;
-/// The answers beside the data.
-const ANSWERS: &str = "answers";
-/// Among them, where there were users already.
+/// The folder of recorded responses in a fixture.
+const RESPONSES: &str = "answers";
+/// The recorded users and roles. Fixtures from before authentication lack this file.
 const USERS: &str = "users";
 
-/// What is known of users and roles.
+/// Describes all users and roles.
 async fn users_and_roles(channel: &Channel) -> (String, Vec<u8>) {
     let users: pb::AuthUserListResponse =
         (channel.call(etcd::USER_LIST, &pb::AuthUserListRequest {}).await).expect("users");
@@ -30,21 +30,21 @@ async fn users_and_roles(channel: &Channel) -> (String, Vec<u8>) {
         (channel.call(etcd::ROLE_LIST, &pb::AuthRoleListRequest {}).await).expect("roles");
     let status: pb::AuthStatusResponse =
         (channel.call(etcd::AUTH_STATUS, &pb::AuthStatusRequest {}).await).expect("a status");
-    let mut told = format!("revision {}\n", status.auth_revision);
+    let mut description = format!("revision {}\n", status.auth_revision);
     for name in users.users {
-        let asked = pb::AuthUserGetRequest { name: name.clone() };
-        let user: pb::AuthUserGetResponse = channel.call(etcd::USER_GET, &asked).await.expect("a user");
-        told += &format!("user {name}: {:?}\n", user.roles);
+        let request = pb::AuthUserGetRequest { name: name.clone() };
+        let user: pb::AuthUserGetResponse = channel.call(etcd::USER_GET, &request).await.expect("a user");
+        description += &format!("user {name}: {:?}\n", user.roles);
     }
     for role in roles.roles {
-        let asked = pb::AuthRoleGetRequest { role: role.clone() };
-        let found: pb::AuthRoleGetResponse = channel.call(etcd::ROLE_GET, &asked).await.expect("a role");
-        told += &format!("role {role}: {:?}\n", found.perm);
+        let request = pb::AuthRoleGetRequest { role: role.clone() };
+        let found: pb::AuthRoleGetResponse = channel.call(etcd::ROLE_GET, &request).await.expect("a role");
+        description += &format!("role {role}: {:?}\n", found.perm);
     }
-    (USERS.to_string(), told.into_bytes())
+    (USERS.to_string(), description.into_bytes())
 }
 
-/// A user with a role, without authentication.
+/// Adds a user with a role, without enabling authentication.
 async fn make_users(channel: &Channel) {
     let role = pb::AuthRoleAddRequest { name: "role".into() };
     let permit = users::permit("role", Type::Read, "key/", "key0");
@@ -56,9 +56,8 @@ async fn make_users(channel: &Channel) {
         (channel.call(etcd::USER_GRANT_ROLE, &users::grant("ann", "role")).await).expect("a role");
 }
 
-/// Everything that is asked, and what was answered, encoded. Of headers only revisions count, and of leases not the
-/// time that is left.
-async fn answers(channel: &Channel, has_users: bool) -> Vec<(String, Vec<u8>)> {
+/// The encoded responses to a fixed set of requests, by name, without headers and remaining lease TTLs.
+async fn responses(channel: &Channel, has_users: bool) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     if has_users {
         all.push(users_and_roles(channel).await);
@@ -117,7 +116,7 @@ fn value(key: usize, round: usize) -> Vec<u8> {
     vec![b'a' + ((key + round) % 26) as u8; length]
 }
 
-/// Puts every key anew, deletes a few, and changes some together.
+/// Puts every key again, some more in a transaction, and deletes a few.
 async fn write(channel: &Channel, round: usize) -> i64 {
     for key in 0..KEYS {
         let put = pb::PutRequest {
@@ -161,7 +160,7 @@ async fn compact(channel: &Channel, revision: i64) {
     let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
 }
 
-/// A part that the page file has, compacted and not, and one that only the log has.
+/// Writes a partly compacted history to the page file, and more that is only in the WAL.
 async fn fill(server: &mut Server) -> Channel {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     for id in LEASES {
@@ -189,7 +188,7 @@ async fn fill(server: &mut Server) -> Channel {
 
 fn tar(arguments: &[&str], directory: &Path) {
     let done = Command::new("tar").arg("-C").arg(directory).args(arguments).status();
-    assert!(done.expect("tar is there").success(), "tar {arguments:?}");
+    assert!(done.expect("tar runs").success(), "tar {arguments:?}");
 }
 
 /// Run by `scripts/make-fixture`, with the program in `RINGD_BINARY`.
@@ -198,18 +197,18 @@ fn tar(arguments: &[&str], directory: &Path) {
 fn make() {
     let into = std::env::var("RINGD_FIXTURE").expect("RINGD_FIXTURE is the file to make");
     let mut server = Server::start(Program::Ringd, &[]);
-    let answers = block_on(async {
+    let responses = block_on(async {
         let channel = fill(&mut server).await;
-        answers(&channel, true).await
+        responses(&channel, true).await
     });
     server.kill();
     let data = server.data_directory();
-    let directory = data.join(ANSWERS);
+    let directory = data.join(RESPONSES);
     fs::create_dir(&directory).expect("a directory");
-    for (question, answer) in answers {
-        fs::write(directory.join(question), answer).expect("an answer");
+    for (name, response) in responses {
+        fs::write(directory.join(name), response).expect("a response");
     }
-    // Zeros, which are most of it, take no room.
+    // The files are mostly zeros, which a sparse archive omits.
     let pack = [
         "--sparse",
         "--hole-detection=raw",
@@ -222,29 +221,32 @@ fn make() {
     tar(&pack, &data);
 }
 
-/// `/health` tells of the alarm that is stored.
-fn await_start(server: &Server) {
+/// Polls `/readyz`, because `/health` fails on the stored alarm.
+fn wait_until_ready(server: &Server) {
     let began = Instant::now();
     while !server.http_body("/readyz").is_ok_and(|body| body == "ok\n") {
         assert!(
             began.elapsed() < Duration::from_secs(60),
-            "it does not serve: {}",
+            "the server is not ready: {}",
             server.log()
         );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn assert_stored_answers(server: &Server, fixture: &Path) {
-    let stored = server.data_directory().join(ANSWERS);
-    let answers = block_on(async {
+fn assert_recorded_responses(server: &Server, fixture: &Path) {
+    let stored = server.data_directory().join(RESPONSES);
+    let responses = block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
-        answers(&channel, stored.join(USERS).exists()).await
+        responses(&channel, stored.join(USERS).exists()).await
     });
-    assert_eq!(fs::read_dir(&stored).expect("the answers").count(), answers.len());
-    for (name, answer) in answers {
+    assert_eq!(
+        fs::read_dir(&stored).expect("the recorded responses").count(),
+        responses.len()
+    );
+    for (name, response) in responses {
         let expected = fs::read(stored.join(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert!(answer == expected, "{}: {name} differs", fixture.display());
+        assert!(response == expected, "{}: {name} differs", fixture.display());
     }
 }
 
@@ -257,21 +259,21 @@ fn check_fixture(fixture: &Path) -> u32 {
     let format = compression::page_format(&server);
     assert_eq!(compression::has_dictionaries(&server), format > 1);
     server.spawn().expect("a start");
-    await_start(&server);
-    assert_stored_answers(&server, fixture);
+    wait_until_ready(&server);
+    assert_recorded_responses(&server, fixture);
     if format == 1 {
         compression::wait_for_log(&server, 0, MIGRATION_FINISHED);
     }
     assert!(server.stop().success());
     assert_eq!(compression::page_format(&server), 2);
     server.spawn().expect("a start");
-    await_start(&server);
-    assert_stored_answers(&server, fixture);
+    wait_until_ready(&server);
+    assert_recorded_responses(&server, fixture);
     assert_eq!(
         server.log().matches(MIGRATION_STARTED).count(),
         usize::from(format == 1)
     );
-    // It goes on from there, and comes back once more in today's form.
+    // The member accepts new writes, and restarts with them.
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let disarm = pb::AlarmRequest {
@@ -293,7 +295,7 @@ fn check_fixture(fixture: &Path) -> u32 {
 }
 
 #[test]
-fn what_earlier_versions_stored_opens_whole() {
+fn directories_of_earlier_versions_open_and_migrate_without_loss() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let entries = fs::read_dir(&directory).expect("the fixtures");
     let mut fixtures: Vec<PathBuf> = entries.map(|entry| entry.expect("a file").path()).collect();

@@ -1,5 +1,5 @@
-//! Reads of what only the page file holds, as after a restart: values of every size, many at once, more than the page
-//! cache takes, in every form of a read that a key has.
+//! Concurrent reads from the page file after a restart: values of every size, more than fit in memory, by get, range,
+//! transaction and `prev_kv`.
 
 use crate::support::{
     block_on, etcd,
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tokio::task::LocalSet;
 
-/// Far less than what is stored, so that pages come and go.
+/// Leaves far less for pages than is stored, so that pages are evicted.
 const BUDGET: &str = "64MiB";
 const KEYS: usize = 1500;
 const READERS: usize = 40;
@@ -23,7 +23,7 @@ fn key(number: usize) -> String {
     format!("stored/{number:05}")
 }
 
-/// A value in the leaf, in a shared extent, in one of its own, and one that is sent in parts.
+/// Sizes for a value in the leaf, in a shared extent, in its own extent, and for one that is sent in parts.
 fn value(number: usize) -> Vec<u8> {
     let length = match number % 40 {
         0 => 300_000,
@@ -39,7 +39,7 @@ fn value(number: usize) -> Vec<u8> {
     }
 }
 
-fn shown(kvs: &[ringd::proto::mvccpb::KeyValue]) -> Vec<(Bytes, Bytes)> {
+fn pairs(kvs: &[ringd::proto::mvccpb::KeyValue]) -> Vec<(Bytes, Bytes)> {
     kvs.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect()
 }
 
@@ -60,7 +60,7 @@ async fn read(channel: &Channel, reader: usize) {
     for read in 0..READS {
         let number = (reader * 7919 + read * 104_729) % (KEYS - ROWS);
         let one: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(key(number))).await.expect("a get");
-        assert_eq!(shown(&one.kvs), expected(number..number + 1));
+        assert_eq!(pairs(&one.kvs), expected(number..number + 1));
         let short = pb::RangeRequest {
             key: key(number).into(),
             range_end: key(number + ROWS).into(),
@@ -69,7 +69,7 @@ async fn read(channel: &Channel, reader: usize) {
         match read % 3 {
             0 => {
                 let rows: pb::RangeResponse = channel.call(etcd::RANGE, &short).await.expect("a short range");
-                assert_eq!(shown(&rows.kvs), expected(number..number + ROWS));
+                assert_eq!(pairs(&rows.kvs), expected(number..number + ROWS));
             }
             1 => {
                 let success = vec![etcd::operation(Request::RequestRange(short))];
@@ -77,20 +77,20 @@ async fn read(channel: &Channel, reader: usize) {
                     success,
                     ..Default::default()
                 };
-                let mut answer: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a txn");
-                let Some(Response::ResponseRange(rows)) = answer.responses.remove(0).response else {
+                let mut response: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a txn");
+                let Some(Response::ResponseRange(rows)) = response.responses.remove(0).response else {
                     panic!("not a range");
                 };
-                assert_eq!(shown(&rows.kvs), expected(number..number + ROWS));
+                assert_eq!(pairs(&rows.kvs), expected(number..number + ROWS));
             }
             _ => {
                 let put = pb::PutRequest {
                     prev_kv: true,
                     ..etcd::put(key(number), value(number))
                 };
-                let answer: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+                let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
                 assert_eq!(
-                    shown(&answer.prev_kv.into_iter().collect::<Vec<_>>()),
+                    pairs(&response.prev_kv.into_iter().collect::<Vec<_>>()),
                     expected(number..number + 1)
                 );
             }
@@ -99,7 +99,7 @@ async fn read(channel: &Channel, reader: usize) {
 }
 
 #[test]
-fn what_only_the_page_file_holds_is_read_by_many_at_once() {
+fn concurrent_reads_from_the_page_file_return_every_value() {
     let mut server = Server::subject_of_fixed_size(BUDGET, &["--warning-apply-duration=1ns"]);
     block_on(async { fill(&Channel::connect(&server.address()).await.expect("a connection")).await });
     assert!(server.stop().success());
@@ -116,9 +116,9 @@ fn what_only_the_page_file_holds_is_read_by_many_at_once() {
         tasks.await;
     });
     if server.program() == Program::Ringd {
-        // The lines about slow requests tell how long each answer was.
+        // The log lines about slow requests include the response size.
         let log = server.log();
-        assert!(log.contains("\"response\":\"size:"), "no line tells of an answer");
-        assert!(!log.contains("\"response\":\"size:0\""), "an answer was not measured");
+        assert!(log.contains("\"response\":\"size:"), "no response size is logged");
+        assert!(!log.contains("\"response\":\"size:0\""), "a response was not measured");
     }
 }

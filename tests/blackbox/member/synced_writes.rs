@@ -1,4 +1,4 @@
-//! What ringd has acknowledged is synced, on a file system that ignores RWF_DSYNC as well.
+//! Acknowledged writes are synced, even on a file system that ignores RWF_DSYNC.
 
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThrough;
@@ -23,7 +23,7 @@ fn acknowledged_writes_are_synced(writer: &str) {
             );
         }
     });
-    // A stop makes a last checkpoint, whose last write is a meta page.
+    // Shutdown writes a final checkpoint, whose last write is a meta page.
     assert!(server.stop().success());
     let unsynced = files.unsynced();
     assert!(
@@ -42,21 +42,21 @@ fn acknowledged_writes_are_synced(writer: &str) {
 }
 
 #[test]
-fn by_the_ring() {
+fn ring_writer_syncs_before_acknowledging() {
     acknowledged_writes_are_synced("ring");
 }
 
 #[test]
-fn by_the_ring_in_two_steps() {
+fn linked_ring_writer_syncs_before_acknowledging() {
     acknowledged_writes_are_synced("ring-linked");
 }
 
 #[test]
-fn by_a_helper_of_the_ring() {
+fn ring_helper_writer_syncs_before_acknowledging() {
     acknowledged_writes_are_synced("ring-helper");
 }
 
 #[test]
-fn by_threads() {
+fn thread_writer_syncs_before_acknowledging() {
     acknowledged_writes_are_synced("threads");
 }

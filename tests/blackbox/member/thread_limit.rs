@@ -1,10 +1,10 @@
-//! At a thread limit the kernel can't create io_uring's workers and cancels what needs one. Writes are still synced
-//! before they are acknowledged, and the member goes on.
+//! At a thread limit the kernel cannot create io_uring workers, and cancels operations that need one. Writes are still
+//! synced before they are acknowledged, and the member keeps running.
 
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThrough;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, skipped, users};
+use crate::support::{block_on, etcd, incompressible, skipped, users};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::roles::CpuSet;
 use std::ffi::OsString;
@@ -18,7 +18,7 @@ const PUTS: usize = 20;
 const USER: &str = "--reuid=65534";
 /// Idle workers exit after 5 s; kernels before 6.3 keep the last one.
 const WORKERS_GONE: Duration = Duration::from_secs(25);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server that is killed when this is dropped.
 struct Limited(Child);
@@ -30,7 +30,7 @@ impl Drop for Limited {
     }
 }
 
-/// A command of the other user that can still reach the test's files.
+/// A command that runs as the other user, but can still access the test's files.
 fn as_user() -> Command {
     let mut command = Command::new("setpriv");
     command.args([USER, "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]);
@@ -83,7 +83,7 @@ fn start_limited(server: &Server, log: &Path) -> Option<Limited> {
     let limited = Limited(command.spawn().expect("a process"));
     let log = || fs::read_to_string(log).expect("the log");
     let is_healthy = || server.http_get("/health").is_ok_and(|body| body.contains("\"true\""));
-    assert!(eventually(PATIENCE, is_healthy), "{}", log());
+    assert!(eventually(TIMEOUT, is_healthy), "{}", log());
     let process = limited.0.id();
     if log().contains("instead of io_uring") || !eventually(WORKERS_GONE, || evict_workers(process)) {
         skipped("a ring without kernel workers");
@@ -96,11 +96,12 @@ fn start_limited(server: &Server, log: &Path) -> Option<Limited> {
 }
 
 fn puts_succeed(parent: &Path, after_each: impl Fn()) {
-    let flags = ["--wal-writer=ring-linked", "--io-driver=auto"];
+    let flags = ["--wal-writer=ring-linked", "--io-driver=auto", "--memory-budget=64MiB"];
+    let value = incompressible(0, 500_000);
     let mut server = Server::start_in(parent, Program::Ringd, &flags);
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let put = etcd::put("stored", b"before");
+        let put = etcd::put("stored", &value);
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
     });
     assert!(server.stop().success());
@@ -115,10 +116,10 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
             after_each();
         }
-        // It is only in the page file, and the serve core's read may need a worker as well.
+        // The value is too large for the resident set, and the serve core's disk read may need a worker as well.
         let stored: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("stored")).await.expect("a read");
-        assert_eq!(stored.kvs[0].value, "before");
-        // Hashing a password needs a thread of the serve core's that is not started yet.
+        assert!(stored.kvs[0].value == value);
+        // Hashing a password needs a helper thread that has not been started yet.
         let user = users::user("ann", "ann");
         let added = channel.call::<pb::AuthUserAddResponse>(etcd::USER_ADD, &user).await;
         added.expect("a user");

@@ -1,7 +1,7 @@
-//! Certificates, authorities and revocations exchanged under load, as Kubernetes exchanges a mounted secret: whose
-//! certificate counts notices nothing, and who was revoked is out, also with a session that could be resumed.
+//! Certificates, CAs and CRLs are rotated under load, the way Kubernetes updates a mounted secret. Clients with valid
+//! certificates are unaffected, and revoked clients are rejected, even with a resumable session.
 //!
-//! `RINGD_EXCHANGES` says how often; few times by default.
+//! `RINGD_EXCHANGES` sets the number of rotations, which is small by default.
 
 use std::{
     cell::Cell, fs, io, net::TcpStream, os::unix::fs::symlink, path::PathBuf, rc::Rc, sync::Arc, time::Duration,
@@ -26,12 +26,12 @@ use crate::support::{
     server::{Program, Server, ports::Port},
 };
 
-/// How long the server may take to act on what has changed: it looks every other second.
-const SOON: Duration = Duration::from_secs(20);
-/// How long it may bear with who says nothing; etcd's ten seconds, and some for a loaded machine.
-const SILENCE: Duration = Duration::from_secs(20);
+/// Time limit for the server to act on changed files, which it polls every two seconds.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time limit for closing a silent connection: etcd's ten seconds, plus a margin for a loaded machine.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A mounted secret: its files are links into a directory that is exchanged as a whole.
+/// A mounted secret: its files are symlinks into a directory that is replaced atomically.
 struct Secret {
     directory: TempDir,
     version: u32,
@@ -44,15 +44,15 @@ impl Secret {
             directory: tempfile::tempdir().expect("a temporary directory"),
             version: 0,
         };
-        secret.exchange(files);
+        secret.rotate(files);
         for (name, _) in files {
             symlink(format!("..data/{name}"), secret.path(name)).expect("a link");
         }
         secret
     }
 
-    /// Puts others in their place.
-    fn exchange(&mut self, files: &[(&str, Vec<u8>)]) {
+    /// Replaces the files.
+    fn rotate(&mut self, files: &[(&str, Vec<u8>)]) {
         let before = format!("..{}", self.version);
         self.version += 1;
         let next = format!("..{}", self.version);
@@ -62,7 +62,7 @@ impl Secret {
         }
         symlink(&next, self.path("..data_tmp")).expect("a link");
         fs::rename(self.path("..data_tmp"), self.path("..data")).expect("the link is exchanged");
-        // There is none before the first.
+        // The first version has no predecessor.
         let _ = fs::remove_dir_all(self.path(&before));
     }
 
@@ -75,31 +75,31 @@ impl Secret {
     }
 }
 
-/// Whom a server's files are of.
-struct Parties {
+/// The CAs and revoked certificates from which a server's files are made.
+struct Pki {
     authority: Authority,
-    /// Another authority, which is trusted at times.
-    guests: Authority,
+    /// A second CA, which is trusted only in some rounds.
+    second_ca: Authority,
     revoked: Vec<Identity>,
 }
 
-impl Parties {
-    /// The files of a server that shows `own`.
-    fn files(&self, own: &Identity, trusts_guests: bool) -> Vec<(&'static str, Vec<u8>)> {
-        let guests = if trusts_guests {
-            self.guests.pem()
+impl Pki {
+    /// The files of a server that presents `own`.
+    fn files(&self, own: &Identity, trusts_second_ca: bool) -> Vec<(&'static str, Vec<u8>)> {
+        let second_ca = if trusts_second_ca {
+            self.second_ca.pem()
         } else {
             String::new()
         };
         vec![
             ("tls.crt", own.certificate.pem().into()),
             ("tls.key", own.key.serialize_pem().into()),
-            ("ca.crt", (self.authority.pem() + &guests).into()),
+            ("ca.crt", (self.authority.pem() + &second_ca).into()),
             ("revoked.crl", self.authority.revoke(&self.revoked).der().to_vec()),
         ]
     }
 
-    /// Somebody whom an authority has certified, and who trusts the server.
+    /// A client that has a certificate issued by `by`, and trusts the server.
     fn client(&self, by: &Authority) -> (Identity, Arc<ClientConfig>) {
         let identity = by.certify("client");
         let client = self.authority.client(Some(&identity));
@@ -126,7 +126,7 @@ async fn write(channel: &Channel, key: &str, value: u64) -> Result<pb::PutRespon
     channel.call(PUT, &put(key, value.to_string())).await
 }
 
-/// One write on a connection of its own.
+/// Whether a write on a new connection succeeds.
 async fn is_served(address: &str, client: &Arc<ClientConfig>) -> bool {
     match Channel::connect_with_tls(address, client).await {
         Ok(channel) => write(&channel, "visitor", 0).await.is_ok(),
@@ -134,8 +134,8 @@ async fn is_served(address: &str, client: &Arc<ClientConfig>) -> bool {
     }
 }
 
-/// Shakes hands: what the server shows, and whether an earlier session goes on.
-fn shake_hands(address: &str, client: &Arc<ClientConfig>) -> io::Result<(Vec<u8>, bool)> {
+/// Performs a handshake. Returns the server's certificate, and whether the session was resumed.
+fn handshake(address: &str, client: &Arc<ClientConfig>) -> io::Result<(Vec<u8>, bool)> {
     let mut socket = TcpStream::connect(address)?;
     let host = ServerName::from(socket.peer_addr()?.ip());
     let mut connection = ClientConnection::new(client.clone(), host).map_err(io::Error::other)?;
@@ -143,55 +143,56 @@ fn shake_hands(address: &str, client: &Arc<ClientConfig>) -> io::Result<(Vec<u8>
         connection.complete_io(&mut socket)?;
     }
     let certificates = connection.peer_certificates().unwrap_or_default();
-    let shown = certificates.first().map(|first| first.to_vec()).unwrap_or_default();
-    Ok((shown, connection.handshake_kind() == Some(HandshakeKind::Resumed)))
+    let presented = certificates.first().map(|first| first.to_vec()).unwrap_or_default();
+    Ok((presented, connection.handshake_kind() == Some(HandshakeKind::Resumed)))
 }
 
-/// Waits until something holds that the server is to see to.
+/// Waits until a condition holds.
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
     while !holds().await {
-        assert!(Instant::now() < deadline, "{what}: not within {SOON:?}");
+        assert!(Instant::now() < deadline, "{what}: not within {RELOAD_TIMEOUT:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Clients whose certificates count all along, until `is_over`: one that stays, and one that always comes anew.
+/// Clients with valid certificates that run until `is_over`: one keeps its connection, and one keeps reconnecting.
 struct Load {
     is_over: Rc<Cell<bool>>,
     tasks: Vec<JoinHandle<u64>>,
 }
 
 impl Load {
-    fn begin(address: &str, parties: &Parties) -> Self {
+    fn begin(address: &str, pki: &Pki) -> Self {
         let is_over = Rc::new(Cell::new(false));
-        let (_, client) = parties.client(&parties.authority);
-        let staying = tokio::task::spawn_local(stay(address.to_string(), client.clone(), is_over.clone()));
-        let coming = tokio::task::spawn_local(come(address.to_string(), client, is_over.clone()));
+        let (_, client) = pki.client(&pki.authority);
+        let persistent =
+            tokio::task::spawn_local(use_one_connection(address.to_string(), client.clone(), is_over.clone()));
+        let reconnecting = tokio::task::spawn_local(reconnect_repeatedly(address.to_string(), client, is_over.clone()));
         Self {
             is_over,
-            tasks: vec![staying, coming],
+            tasks: vec![persistent, reconnecting],
         }
     }
 
-    /// Ends them. Each has had answers, and no failure.
+    /// Stops the clients, and asserts that each was served without errors.
     async fn end(self) {
         self.is_over.set(true);
         for task in self.tasks {
-            let served = task.await.expect("a client whose certificate counts is served");
+            let served = task.await.expect("a client with a valid certificate is served");
             assert!(served > 0);
         }
     }
 }
 
 /// Puts, gets and watches on one connection.
-async fn stay(address: String, client: Arc<ClientConfig>, is_over: Rc<Cell<bool>>) -> u64 {
+async fn use_one_connection(address: String, client: Arc<ClientConfig>, is_over: Rc<Cell<bool>>) -> u64 {
     let channel = Channel::connect_with_tls(&address, &client)
         .await
         .expect("a connection");
     let mut watch = channel.stream(WATCH, &[]).await.expect("a stream");
     let request = pb::WatchCreateRequest {
-        key: "staying".into(),
+        key: "persistent".into(),
         ..Default::default()
     };
     watch.send(&create_watch(request)).expect("a watch");
@@ -199,10 +200,10 @@ async fn stay(address: String, client: Arc<ClientConfig>, is_over: Rc<Cell<bool>
     let mut number = 0;
     while !is_over.get() {
         number += 1;
-        write(&channel, "staying", number).await.expect("a write");
+        write(&channel, "persistent", number).await.expect("a write");
         let seen = next(&mut watch).await;
         assert_eq!(seen.events.len(), 1, "{seen:?}");
-        let found: pb::RangeResponse = channel.call(RANGE, &get("staying")).await.expect("a read");
+        let found: pb::RangeResponse = channel.call(RANGE, &get("persistent")).await.expect("a read");
         assert_eq!(found.kvs[0].version, number as i64);
         sleep(Duration::from_millis(2)).await;
     }
@@ -210,136 +211,139 @@ async fn stay(address: String, client: Arc<ClientConfig>, is_over: Rc<Cell<bool>
 }
 
 async fn next(watch: &mut Stream) -> pb::WatchResponse {
-    watch.next().await.expect("a watch that goes on").expect("an answer")
+    watch.next().await.expect("an open watch").expect("a response")
 }
 
-/// Connects, writes and goes, over and over; most of these sessions are resumed.
-async fn come(address: String, client: Arc<ClientConfig>, is_over: Rc<Cell<bool>>) -> u64 {
+/// Connects, writes and disconnects in a loop. Most of these sessions are resumed.
+async fn reconnect_repeatedly(address: String, client: Arc<ClientConfig>, is_over: Rc<Cell<bool>>) -> u64 {
     let mut number = 0;
     while !is_over.get() {
         number += 1;
         let channel = Channel::connect_with_tls(&address, &client)
             .await
             .expect("a connection");
-        write(&channel, "coming", number).await.expect("a write");
+        write(&channel, "reconnecting", number).await.expect("a write");
         sleep(Duration::from_millis(5)).await;
     }
     number
 }
 
-/// Once more everything is exchanged: a new certificate is shown, guests come or go, and one more client is revoked.
-async fn exchange(secret: &mut Secret, parties: &mut Parties, server: &Server, round: u64) {
+/// One rotation: a new server certificate, the second CA added or removed, and one more client revoked.
+async fn rotate(secret: &mut Secret, pki: &mut Pki, server: &Server, round: u64) {
     let address = server.address();
-    let (identity, revoked) = parties.client(&parties.authority);
+    let (identity, revoked) = pki.client(&pki.authority);
     let connection = Channel::connect_with_tls(&address, &revoked)
         .await
         .expect("a connection");
     write(&connection, "revoked", round).await.expect("a write before");
-    let (_, goes_on) = shake_hands(&address, &revoked).expect("a handshake before");
-    assert!(goes_on, "no session is resumed: nothing is shown of those that are");
+    let (_, is_resumed) = handshake(&address, &revoked).expect("a handshake before");
+    assert!(is_resumed, "the session was not resumed, so resumption is not tested");
 
-    let (own, trusts_guests) = (parties.authority.certify("server"), round % 2 == 1);
-    parties.revoked.push(identity);
-    secret.exchange(&parties.files(&own, trusts_guests));
+    let (own, trusts_second_ca) = (pki.authority.certify("server"), round % 2 == 1);
+    pki.revoked.push(identity);
+    secret.rotate(&pki.files(&own, trusts_second_ca));
 
-    // What is exchanged counts from the next connection on, sessions that could be resumed included.
+    // The new files apply from the next connection on, even to resumable sessions.
     for _ in 0..3 {
         assert!(!is_served(&address, &revoked).await, "a revoked client is served");
     }
-    let (_, guest) = parties.client(&parties.guests);
-    assert_eq!(is_served(&address, &guest).await, trusts_guests);
-    let (_, friend) = parties.client(&parties.authority);
-    let (shown, _) = shake_hands(&address, &friend).expect("a handshake");
-    assert_eq!(shown, own.certificate.der().to_vec());
-    until("a revoked client's connection ends", async || {
+    let (_, second_client) = pki.client(&pki.second_ca);
+    assert_eq!(is_served(&address, &second_client).await, trusts_second_ca);
+    let (_, valid) = pki.client(&pki.authority);
+    let (presented, _) = handshake(&address, &valid).expect("a handshake");
+    assert_eq!(presented, own.certificate.der().to_vec());
+    until("a revoked client's connection is closed", async || {
         write(&connection, "revoked", round).await.is_err()
     })
     .await;
 }
 
 #[test]
-fn exchanges_are_noticed_by_whom_they_concern_alone() {
-    let mut parties = Parties {
+fn rotation_affects_only_revoked_and_untrusted_clients() {
+    let mut pki = Pki {
         authority: Authority::new("authority"),
-        guests: Authority::new("guests"),
+        second_ca: Authority::new("second_ca"),
         revoked: Vec::new(),
     };
-    let mut secret = Secret::mount(&parties.files(&parties.authority.certify("server"), false));
+    let mut secret = Secret::mount(&pki.files(&pki.authority.certify("server"), false));
     let server = start(&secret, &[]);
     block_on(LocalSet::new().run_until(async {
-        let load = Load::begin(&server.address(), &parties);
+        let load = Load::begin(&server.address(), &pki);
         for round in 1..=number_from_environment("RINGD_EXCHANGES", 4) {
-            exchange(&mut secret, &mut parties, &server, round).await;
+            rotate(&mut secret, &mut pki, &server, round).await;
         }
         load.end().await;
     }));
 }
 
-/// GHSA-3wh4-j44w-pg92: revocations did not count where gRPC has a port of its own.
+/// GHSA-3wh4-j44w-pg92: etcd ignored the CRL when gRPC had its own port.
 #[test]
-fn the_revoked_are_out_at_every_port() {
-    let mut parties = Parties {
+fn revoked_clients_are_rejected_on_every_port() {
+    let mut pki = Pki {
         authority: Authority::new("authority"),
-        guests: Authority::new("guests"),
+        second_ca: Authority::new("second_ca"),
         revoked: Vec::new(),
     };
-    let (identity, revoked) = parties.client(&parties.authority);
-    let (_, friend) = parties.client(&parties.authority);
-    parties.revoked.push(identity);
-    let secret = Secret::mount(&parties.files(&parties.authority.certify("server"), false));
+    let (identity, revoked) = pki.client(&pki.authority);
+    let (_, valid) = pki.client(&pki.authority);
+    pki.revoked.push(identity);
+    let secret = Secret::mount(&pki.files(&pki.authority.certify("server"), false));
     let port = Port::reserve();
     let http = format!("127.0.0.1:{}", port.number());
     let server = start(&secret, &[format!("--listen-client-http-urls=https://{http}")]);
     block_on(async {
-        assert!(is_served(&server.address(), &friend).await);
+        assert!(is_served(&server.address(), &valid).await);
         assert!(!is_served(&server.address(), &revoked).await);
     });
-    assert!(status_with_tls(&http, &friend, "/version").is_ok_and(|status| status.contains("200")));
+    assert!(status_with_tls(&http, &valid, "/version").is_ok_and(|status| status.contains("200")));
     assert!(status_with_tls(&http, &revoked, "/version").is_err());
 }
 
-/// Connects, says this and then nothing, until the server ends it (GHSA-6vch-q96h-7gc3).
-async fn say_nothing_more(address: String, said: &'static [u8]) {
+/// Connects, sends these bytes and then nothing, and expects the server to close the connection (GHSA-6vch-q96h-7gc3).
+async fn expect_idle_close(address: String, sent: &'static [u8]) {
     let mut socket = tokio::net::TcpStream::connect(address).await.expect("a connection");
-    socket.write_all(said).await.expect("it is sent");
-    let ended = timeout(SILENCE, socket.read(&mut [0])).await;
-    assert!(ended.is_ok(), "{said:?} and silence are borne for {SILENCE:?}");
+    socket.write_all(sent).await.expect("it is sent");
+    let ended = timeout(IDLE_TIMEOUT, socket.read(&mut [0])).await;
+    assert!(
+        ended.is_ok(),
+        "the connection is still open {IDLE_TIMEOUT:?} after {sent:?}"
+    );
 }
 
 #[test]
-fn what_cannot_be_used_leaves_what_was_there() {
-    let parties = Parties {
+fn failed_reload_keeps_the_previous_files() {
+    let pki = Pki {
         authority: Authority::new("authority"),
-        guests: Authority::new("guests"),
+        second_ca: Authority::new("second_ca"),
         revoked: Vec::new(),
     };
-    let (first, second) = (parties.authority.certify("server"), parties.authority.certify("server"));
-    let good = parties.files(&first, false);
+    let (first, second) = (pki.authority.certify("server"), pki.authority.certify("server"));
+    let good = pki.files(&first, false);
     let mut secret = Secret::mount(&good);
     let server = start(&secret, &[]);
-    let (_, client) = parties.client(&parties.authority);
-    let is_shown = |identity: &Identity| {
-        let (shown, _) = shake_hands(&server.address(), &client).expect("a handshake");
-        shown == identity.certificate.der().to_vec()
+    let (_, client) = pki.client(&pki.authority);
+    let is_presented = |identity: &Identity| {
+        let (presented, _) = handshake(&server.address(), &client).expect("a handshake");
+        presented == identity.certificate.der().to_vec()
     };
     block_on(LocalSet::new().run_until(async {
-        // A hello is announced by its kind, a version and a length.
+        // The second is the record header of a ClientHello: type, version and length.
         let silent = [&b""[..], b"\x16\x03\x01\x02\x00"];
         let ports = [server.address(), server.peer_address()];
-        let silent = ports.iter().flat_map(|port| silent.map(|said| (port.clone(), said)));
-        let silent = silent.map(|(port, said)| tokio::task::spawn_local(say_nothing_more(port, said)));
+        let silent = ports.iter().flat_map(|port| silent.map(|sent| (port.clone(), sent)));
+        let silent = silent.map(|(port, sent)| tokio::task::spawn_local(expect_idle_close(port, sent)));
         let silent: Vec<_> = silent.collect();
-        let load = Load::begin(&server.address(), &parties);
+        let load = Load::begin(&server.address(), &pki);
 
         let replaced = |name: &str, content: Vec<u8>| {
             let mut files = good.clone();
             files.iter_mut().find(|file| file.0 == name).expect("a file").1 = content;
             files
         };
-        secret.exchange(&replaced("ca.crt", b"garbage".to_vec()));
+        secret.rotate(&replaced("ca.crt", b"garbage".to_vec()));
         assert!(
             is_served(&server.address(), &client).await,
-            "the authorities before are gone"
+            "the previous CAs were dropped"
         );
         let path = secret.path("ca.crt").display().to_string();
         let log = server.log();
@@ -352,14 +356,14 @@ fn what_cannot_be_used_leaves_what_was_there() {
             "{line}"
         );
 
-        // A certificate comes before its key.
-        secret.exchange(&replaced("tls.crt", second.certificate.pem().into()));
-        assert!(is_shown(&first));
-        secret.exchange(&parties.files(&second, false));
-        assert!(is_shown(&second));
+        // A new certificate appears before its key.
+        secret.rotate(&replaced("tls.crt", second.certificate.pem().into()));
+        assert!(is_presented(&first));
+        secret.rotate(&pki.files(&second, false));
+        assert!(is_presented(&second));
 
         for silent in silent {
-            silent.await.expect("a connection that says nothing ends");
+            silent.await.expect("a silent connection is closed");
         }
         load.end().await;
     }));

@@ -1,5 +1,5 @@
-//! Certificates, keys and revocations in the forms in which people have them: ringd serves with each. What can't be
-//! used ends the start with a message that names flag, file and cause.
+//! ringd accepts certificates, keys and CRLs in the encodings that occur in practice. An unusable file fails startup
+//! with a message that names the flag, the file and the cause.
 
 use std::process::Command;
 
@@ -21,10 +21,10 @@ fn ec_key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key")
 }
 
-/// An elliptic key as `openssl ecparam -genkey` writes it, its curve before it and in it.
+/// An EC key as `openssl ecparam -genkey` writes it, with the curve both before the key and inside it.
 fn sec1(key: &KeyPair) -> String {
     const CURVE: [u8; 10] = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
-    // PKCS#8 says the curve outside of what it wraps: a sequence of a version, 32 bytes of key and the public half.
+    // PKCS#8 names the curve outside the wrapped key, which is a sequence of version, 32-byte key and public key.
     let wrapped = unwrapped(key);
     let (private, public) = wrapped[2..].split_at(3 + 34);
     let named = [&[0xa0, CURVE.len() as u8], &CURVE[..]].concat();
@@ -49,7 +49,7 @@ fn described(text: &str) -> String {
     format!("Certificate:\n    Data:\n        Version: 3 (0x2)\n        Serial Number: 1 (0x1)\n{text}")
 }
 
-/// The files of a server with the forms in which one finds them.
+/// A server's files in one combination of encodings.
 struct Form {
     what: &'static str,
     certificate: Vec<u8>,
@@ -58,29 +58,29 @@ struct Form {
     revoked: Vec<u8>,
 }
 
-/// Four servers, each of whose files has another form.
+/// Four such combinations.
 fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4] {
-    let below = authority.authority("intermediate");
+    let intermediate = authority.authority("intermediate");
     let keys = [
         KeyPair::generate_for(&PKCS_RSA_SHA256).expect("a key"),
         ec_key(),
         ec_key(),
         ec_key(),
     ];
-    let [rsa, curve, other, last] = keys.map(|key| below.certify_key("server", &PLACES, key));
-    // The authority between server and root is in the server's file, in either order.
-    let chain = |identity: &Identity| identity.certificate.pem() + &below.pem();
-    let list = revoked.pem().expect("a list as text");
+    let [rsa, curve, other, last] = keys.map(|key| intermediate.certify_key("server", &PLACES, key));
+    // The intermediate CA is in the server's certificate file, before or after the leaf.
+    let chain = |identity: &Identity| identity.certificate.pem() + &intermediate.pem();
+    let list = revoked.pem().expect("a CRL in PEM");
     [
         Form {
-            what: "lines that end as on Windows, an RSA key as PKCS#1, a list as DER",
+            what: "CRLF line endings, an RSA key as PKCS#1, a CRL as DER",
             certificate: with_crlf(&chain(&rsa)).into(),
             key: with_crlf(&text("RSA PRIVATE KEY", unwrapped(&rsa.key))).into(),
             trusted: with_crlf(&authority.pem()).into(),
             revoked: revoked.der().to_vec(),
         },
         Form {
-            what: "a byte order mark, a key as SEC1, a list as text",
+            what: "a byte order mark, a key as SEC1, a CRL as PEM",
             certificate: format!("\u{feff}{}", chain(&curve)).into(),
             key: format!("\u{feff}{}", sec1(&curve.key)).into(),
             trusted: format!("\u{feff}{}", authority.pem()).into(),
@@ -94,8 +94,8 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4
             revoked: utf16(&list),
         },
         Form {
-            what: "text before each block, the authority first, strangers among the trusted",
-            certificate: (described(&below.pem()) + &described(&last.certificate.pem())).into(),
+            what: "text before each block, the intermediate CA first, an unrelated trusted CA",
+            certificate: (described(&intermediate.pem()) + &described(&last.certificate.pem())).into(),
             key: described(&last.key.serialize_pem()).into(),
             trusted: (described(&Authority::new("stranger").pem()) + &described(&authority.pem())).into(),
             revoked: described(&list).into(),
@@ -104,26 +104,21 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4
 }
 
 #[test]
-fn every_form_of_a_file_serves() {
+fn every_file_encoding_is_accepted() {
     let authority = Authority::new("authority");
-    let (friend, revoked) = (authority.certify("friend"), authority.certify("revoked"));
+    let (valid, revoked) = (authority.certify("valid"), authority.certify("revoked"));
     for form in forms(&authority, &authority.revoke([&revoked])) {
-        let files = Files::of(&authority, &friend);
+        let files = Files::of(&authority, &valid);
         files.write("server.crt", &form.certificate);
         files.write("server.key", &form.key);
         files.write("ca.crt", &form.trusted);
         files.write("revoked.crl", &form.revoked);
         let list = format!("--client-crl-file={}", files.path("revoked.crl").display());
         let server = Server::start(Program::Ringd, &words(&[files.for_clients(), vec![list]].concat()));
-        let ask = |client| status_with_tls(&server.address(), &authority.client(Some(client)), "/version");
-        let answer = ask(&friend).unwrap_or_else(|error| panic!("{}: {error}", form.what));
-        assert_eq!(answer, "HTTP/1.1 200 OK", "{}", form.what);
-        assert_ne!(
-            ask(&revoked).ok(),
-            Some(answer),
-            "{}: the list is not heeded",
-            form.what
-        );
+        let get = |client| status_with_tls(&server.address(), &authority.client(Some(client)), "/version");
+        let response = get(&valid).unwrap_or_else(|error| panic!("{}: {error}", form.what));
+        assert_eq!(response, "HTTP/1.1 200 OK", "{}", form.what);
+        assert_ne!(get(&revoked).ok(), Some(response), "{}: the CRL is ignored", form.what);
     }
 }
 
@@ -153,10 +148,10 @@ fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
     }
 }
 
-/// One file for certificate and key, the key first, and a certificate that names no place: clients that verify the
-/// server do not take it, in etcd as well.
+/// One file has the key and then the certificate, which has no SAN. Clients that verify the server reject it, as with
+/// etcd.
 #[test]
-fn a_certificate_behind_its_key_and_without_names_serves() {
+fn combined_key_and_certificate_without_sans_serves() {
     let authority = Authority::new("authority");
     let nameless = authority.certify_key("server", &[], ec_key());
     let files = Files::of(&authority, &nameless);
@@ -164,7 +159,7 @@ fn a_certificate_behind_its_key_and_without_names_serves() {
     files.write("server.crt", &both);
     files.write("server.key", &both);
     let server = Server::subject(&words(&files.for_clients()));
-    let ask = |further: &[&str]| {
+    let get = |extra: &[&str]| {
         let mut etcdctl = Command::new(tool("reference/etcdctl"));
         etcdctl
             .env_clear()
@@ -173,15 +168,15 @@ fn a_certificate_behind_its_key_and_without_names_serves() {
             .arg(format!("--cert={}", files.path("server.crt").display()))
             .arg(format!("--key={}", files.path("server.key").display()))
             .args(["get", "key", "--command-timeout=2s"])
-            .args(further);
+            .args(extra);
         etcdctl.output().expect("etcdctl runs").status.success()
     };
-    assert!(ask(&["--insecure-skip-tls-verify"]));
-    assert!(!ask(&[]), "a client takes a server without a name");
+    assert!(get(&["--insecure-skip-tls-verify"]));
+    assert!(!get(&[]), "the client accepted a server certificate without a SAN");
 }
 
 #[test]
-fn what_cannot_be_used_is_named() {
+fn unusable_file_is_named_at_startup() {
     let authority = Authority::new("authority");
     let (own, other) = (authority.certify("server"), authority.certify("other"));
     let files = Files::of(&authority, &own);
@@ -227,7 +222,7 @@ fn what_cannot_be_used_is_named() {
     );
 }
 
-/// How ringd ends that is given this file beside good ones.
+/// Runs ringd with this file for one flag and valid files for the others.
 fn refused(files: &Files, flag: &str, file: &str) -> Ended {
     let flag = format!("--{flag}=");
     let mut flags = files.for_clients();

@@ -135,7 +135,7 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
             for version in [&TLS12, &TLS13] {
                 let client = chain.client(&authority, version);
                 let kinds = [(); 2].map(|()| served(&address, &client).ok());
-                // A loaded machine may be too late for this part.
+                // On a loaded machine the certificate may have expired already.
                 let is_late = SystemTime::now() + Duration::from_secs(1) >= expiry;
                 assert!(is_late || kinds[1] == Some(HandshakeKind::Resumed), "{kinds:?}");
                 let mut delayed = Attempt::new(&address, &client);
@@ -261,12 +261,12 @@ fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_al
     let server = Server::start(Program::Ringd, &words(&flags));
     let (clients, peers) = (server.address(), server.peer_address());
     let intruder = authority.client(Some(&authority.certify("intruder")));
-    let stranger = authority.client(Some(&Authority::new("stranger").certify("member")));
+    let untrusted = authority.client(Some(&Authority::new("untrusted").certify("member")));
     let began = Instant::now();
     for _ in 0..10 {
         drop(TcpStream::connect(&clients).expect("a connection"));
         Attempt::new(&clients, &intruder).begin_hello();
-        assert!(served(&peers, &intruder).is_err() && served(&clients, &stranger).is_err());
+        assert!(served(&peers, &intruder).is_err() && served(&clients, &untrusted).is_err());
     }
     let reasons = [
         "is not among the allowed ones",

@@ -1,4 +1,4 @@
-//! Users at one member: what was once open in etcd and has an advisory, tokens, passwords, and what is stored.
+//! Authentication on one member: etcd's security advisories, tokens, passwords and persistence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::support::{
 const DENIED: &str = "etcdserver: permission denied";
 const UNKNOWN: &str = "etcdserver: user name is empty";
 
-/// A member with `root` and `ann`, who may read `a`, and write `a` to `c`.
-async fn guarded(flags: &[&str]) -> (Server, Channel, Client, Client) {
+/// Starts a member with `root`, and with `ann`, who may read `a` and write `a` to `c`.
+async fn start_with_auth(flags: &[&str]) -> (Server, Channel, Client, Client) {
     let server = Server::start(Program::Ringd, &[&["--bcrypt-cost=4"], flags].concat());
     let channel = Channel::connect(&server.address()).await.expect("a connection");
     let root = users::enable(&channel).await;
@@ -47,11 +47,11 @@ async fn guarded(flags: &[&str]) -> (Server, Channel, Client, Client) {
 
 async fn refusal(client: &Client, channel: &Channel, method: &str, request: &impl Message) -> String {
     let reply = client.ask(channel, method, request.encode_to_vec().into()).await;
-    assert!(reply.messages.is_empty(), "{method} is answered: {reply:?}");
+    assert!(reply.messages.is_empty(), "{method} succeeded: {reply:?}");
     reply.status.message
 }
 
-/// A watch's first answer.
+/// Creates a watch. Returns its first response and the stream.
 async fn watch(
     client: &Client,
     channel: &Channel,
@@ -65,19 +65,22 @@ async fn watch(
     };
     let mut stream = client.stream(channel, etcd::WATCH).await.expect("a stream");
     stream.send(&etcd::create_watch(create)).expect("it is sent");
-    let answer = stream.next_raw().await.expect("an answer").expect("a message");
-    (pb::WatchResponse::decode(answer).expect("an answer"), stream)
+    let response = stream.next_raw().await.expect("a response").expect("a message");
+    (pb::WatchResponse::decode(response).expect("a response"), stream)
 }
 
-/// What etcd published as advisories, each with its input.
+/// The inputs from etcd's published security advisories.
 #[test]
-fn what_was_once_open_is_closed() {
+fn etcd_auth_advisories_do_not_reproduce() {
     block_on(async {
-        let (_server, channel, _, ann) = guarded(&[]).await;
-        let nobody = Client::default();
-        // GHSA-xg4h-6gfc-h4m8: a right to read one key, and a watch from there on.
-        let (answer, _) = watch(&ann, &channel, "a", "\0").await;
-        assert!(answer.canceled && answer.cancel_reason.ends_with(DENIED), "{answer:?}");
+        let (_server, channel, _, ann) = start_with_auth(&[]).await;
+        let anonymous = Client::default();
+        // GHSA-xg4h-6gfc-h4m8: permission to read one key, and an open-ended watch from that key.
+        let (response, _) = watch(&ann, &channel, "a", "\0").await;
+        assert!(
+            response.canceled && response.cancel_reason.ends_with(DENIED),
+            "{response:?}"
+        );
         // GHSA-q8m4-xhhv-38mg: without a token.
         for method in [
             etcd::MEMBER_LIST,
@@ -87,7 +90,7 @@ fn what_was_once_open_is_closed() {
             etcd::COMPACT,
         ] {
             assert_eq!(
-                refusal(&nobody, &channel, method, &pb::AlarmRequest::default()).await,
+                refusal(&anonymous, &channel, method, &pb::AlarmRequest::default()).await,
                 UNKNOWN,
                 "{method}"
             );
@@ -102,7 +105,7 @@ fn what_was_once_open_is_closed() {
             .await,
             DENIED
         );
-        // GHSA-rfx7-8w68-q57q: what is forbidden, in a nested transaction.
+        // GHSA-rfx7-8w68-q57q: a forbidden read in a nested transaction.
         let txn = |success| pb::TxnRequest {
             success,
             ..Default::default()
@@ -116,16 +119,16 @@ fn what_was_once_open_is_closed() {
     });
 }
 
-/// Those about leases, previous values and passwords.
+/// The advisories about leases, previous values and passwords.
 #[test]
-fn what_once_told_too_much_is_silent() {
+fn etcd_disclosure_advisories_do_not_reproduce() {
     block_on(async {
-        let (server, channel, root, ann) = guarded(&["--log-level=debug"]).await;
+        let (server, channel, root, ann) = start_with_auth(&["--log-level=debug"]).await;
         let txn = |success| pb::TxnRequest {
             success,
             ..Default::default()
         };
-        // GHSA-x35m-3gp4-4fh5: a previous value without the right to read, and a lease of other keys.
+        // GHSA-x35m-3gp4-4fh5: `prev_kv` without read permission, and a lease that has other users' keys.
         let lease = pb::LeaseGrantRequest { id: 7, ttl: 9000 };
         root.call::<pb::LeaseGrantResponse>(&channel, etcd::LEASE_GRANT, &lease)
             .await
@@ -148,24 +151,24 @@ fn what_once_told_too_much_is_silent() {
         // GHSA-3p4g-rcw5-8298: the keys of a lease.
         let keys = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
         assert_eq!(refusal(&ann, &channel, etcd::LEASE_TIME_TO_LIVE, &keys).await, DENIED);
-        // CVE-2026-33186: a path without its slash.
+        // CVE-2026-33186: a path without its leading slash.
         let reply = ann
             .ask(&channel, "etcdserverpb.KV/Range", etcd::get("z").encode_to_vec().into())
             .await;
         assert!(reply.status.code != 0 && reply.messages.is_empty(), "{reply:?}");
-        // CVE-2021-28235: a password in what the member tells.
-        let told = ["/metrics", "/debug/vars", "/debug/requests", "/health"];
-        let told: String = told.iter().filter_map(|path| server.http_get(path).ok()).collect();
-        assert!(!told.contains("secret-of-ann") && !server.log().contains("secret-of-ann"));
+        // CVE-2021-28235: a password in the debug endpoints or the log.
+        let exposed = ["/metrics", "/debug/vars", "/debug/requests", "/health"];
+        let exposed: String = exposed.iter().filter_map(|path| server.http_get(path).ok()).collect();
+        assert!(!exposed.contains("secret-of-ann") && !server.log().contains("secret-of-ann"));
         assert!(server.log().contains("added a user"), "changes are not logged");
     });
 }
 
-/// Wrong names and passwords are not told apart, and are logged. Texts of users stay texts.
+/// A wrong name and a wrong password get the same error, and are logged with control characters escaped.
 #[test]
-fn who_can_not_log_in_learns_nothing() {
+fn failed_logins_all_get_the_same_error() {
     block_on(async {
-        let (server, channel, root, _) = guarded(&[]).await;
+        let (server, channel, root, _) = start_with_auth(&[]).await;
         let without = pb::AuthUserAddRequest {
             options: Some(UserAddOptions { no_password: true }),
             ..users::user("cert", "")
@@ -195,13 +198,13 @@ fn who_can_not_log_in_learns_nothing() {
     });
 }
 
-/// A watch goes on for as long as its user may read.
+/// A watch lasts as long as its user has read permission.
 #[test]
-fn a_watch_ends_with_the_right_to_read() {
+fn watch_is_canceled_when_read_permission_is_revoked() {
     block_on(async {
-        let (_server, channel, root, ann) = guarded(&[]).await;
-        let (answer, mut stream) = watch(&ann, &channel, "a", "").await;
-        assert!(answer.created && !answer.canceled, "{answer:?}");
+        let (_server, channel, root, ann) = start_with_auth(&[]).await;
+        let (response, mut stream) = watch(&ann, &channel, "a", "").await;
+        assert!(response.created && !response.canceled, "{response:?}");
         root.call::<pb::PutResponse>(&channel, etcd::PUT, &etcd::put("a", "1"))
             .await
             .expect("a put");
@@ -214,16 +217,16 @@ fn a_watch_ends_with_the_right_to_read() {
         };
         root.call::<pb::AuthRoleRevokePermissionResponse>(&channel, etcd::ROLE_REVOKE_PERMISSION, &revoke)
             .await
-            .expect("it is taken");
+            .expect("the permission is revoked");
         let end = stream.next_raw().await.expect("an end").expect("a message");
         let end = pb::WatchResponse::decode(end).unwrap();
         assert!(end.canceled && end.cancel_reason.ends_with(DENIED), "{end:?}");
     });
 }
 
-/// They are stored. Of tokens those outlive a member that are signed, and others as far as its log brings them back.
+/// Users are persistent. JWTs survive a restart, and simple tokens do only if WAL replay restores them.
 #[test]
-fn users_outlive_a_kill() {
+fn users_survive_a_kill() {
     block_on(async {
         let secrets = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(secrets.path(), "a secret").expect("it is written");
@@ -232,7 +235,7 @@ fn users_outlive_a_kill() {
             secrets.path().display()
         );
         for (flag, outlives) in [("--auth-token=simple", false), (signed.as_str(), true)] {
-            let (mut server, channel, _, ann) = guarded(&[flag]).await;
+            let (mut server, channel, _, ann) = start_with_auth(&[flag]).await;
             ann.call::<pb::PutResponse>(&channel, etcd::PUT, &etcd::put("a", "1"))
                 .await
                 .expect("a put");
@@ -257,9 +260,9 @@ fn users_outlive_a_kill() {
     });
 }
 
-/// A signed token goes by its key, which may be exchanged, and ends with its user's password.
+/// A JWT is invalidated by replacing the signing key, or by changing its user's password.
 #[test]
-fn signed_tokens_go_by_their_key() {
+fn jwt_is_invalidated_by_a_new_key_or_password() {
     block_on(async {
         let secret = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(secret.path(), "one").expect("it is written");
@@ -267,9 +270,9 @@ fn signed_tokens_go_by_their_key() {
             "--auth-token=jwt,sign-method=HS256,priv-key={}",
             secret.path().display()
         );
-        let (_server, channel, root, ann) = guarded(&[&flag]).await;
+        let (_server, channel, root, ann) = start_with_auth(&[&flag]).await;
         let get = etcd::get("a");
-        // Changes of others leave it as it is.
+        // Changes to other users do not invalidate it.
         root.call::<pb::AuthUserAddResponse>(&channel, etcd::USER_ADD, &users::user("bob", "b"))
             .await
             .expect("a user");
@@ -293,15 +296,15 @@ fn signed_tokens_go_by_their_key() {
         std::fs::write(secret.path(), "another").expect("it is written");
         let deadline = Instant::now() + Duration::from_secs(20);
         while ann.call::<pb::RangeResponse>(&channel, etcd::RANGE, &get).await.is_ok() {
-            assert!(Instant::now() < deadline, "the old key counts still");
+            assert!(Instant::now() < deadline, "the old key is still accepted");
             sleep(Duration::from_millis(100)).await;
         }
     });
 }
 
-/// The common name of a certificate is a user, of who sends no token.
+/// Without a token, the common name of the client certificate is the user.
 #[test]
-fn a_certificate_says_who_it_is() {
+fn certificate_common_name_identifies_the_user() {
     block_on(async {
         let authority = Authority::new("clients");
         let files = Files::of(&authority, &authority.certify("member"));
@@ -315,22 +318,25 @@ fn a_certificate_says_who_it_is() {
         };
         let (root, ann, stranger) = (connect("root").await, connect("ann").await, connect("stranger").await);
         users::enable(&root).await;
-        let nobody = Client::default();
-        nobody
+        let anonymous = Client::default();
+        anonymous
             .call::<pb::PutResponse>(&root, etcd::PUT, &etcd::put("a", "1"))
             .await
-            .expect("root may");
+            .expect("root is permitted");
         let made: Result<pb::AuthUserAddResponse, Status> =
-            nobody.call(&root, etcd::USER_ADD, &users::user("ann", "x")).await;
+            anonymous.call(&root, etcd::USER_ADD, &users::user("ann", "x")).await;
         made.expect("a user");
-        assert_eq!(refusal(&nobody, &ann, etcd::RANGE, &etcd::get("a")).await, DENIED);
-        // Whoever has a certificate that counts is logged in, even if nobody has its name.
-        nobody
+        assert_eq!(refusal(&anonymous, &ann, etcd::RANGE, &etcd::get("a")).await, DENIED);
+        // Any valid certificate authenticates, even if no user has its name.
+        anonymous
             .call::<pb::StatusResponse>(&stranger, etcd::STATUS, &pb::StatusRequest {})
             .await
             .expect("a status");
-        assert_eq!(refusal(&nobody, &stranger, etcd::RANGE, &etcd::get("a")).await, DENIED);
-        // CVE-2018-16886: a browser shows a certificate for any page, so JSON is nobody's without a token.
+        assert_eq!(
+            refusal(&anonymous, &stranger, etcd::RANGE, &etcd::get("a")).await,
+            DENIED
+        );
+        // CVE-2018-16886: a browser presents its certificate for any page, so JSON without a token is anonymous.
         let address = server.address();
         let as_root = authority.client(Some(&authority.certify("root")));
         let json = |fields: &str| {
@@ -343,7 +349,7 @@ fn a_certificate_says_who_it_is() {
             answer_with_tls(&address, &as_root, &request)
         };
         assert!(json("").contains(UNKNOWN), "{}", json(""));
-        // A token goes before it.
+        // A token takes precedence over the certificate.
         let login = pb::AuthenticateRequest {
             name: "root".into(),
             password: "root".into(),

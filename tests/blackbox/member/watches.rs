@@ -1,5 +1,5 @@
-//! Many watches on many streams while keys change quickly and some streams are not read for a while: every watch gets
-//! every event once and in order, with the previous value, and no progress answer is ahead of the events.
+//! Many watches on many streams while keys change quickly and some streams stall: every watch gets every event once and
+//! in order, with the previous value, and no progress response is ahead of the events.
 //!
 //! A key's `version` counts its puts, so that one watch's events alone show a lost or a repeated one. Quick by default;
 //! `RINGD_WATCH_LONG=1` is 20 000 watches on 100 streams, 10 000 puts/s, stalls of 30 s (build it with `--release`).
@@ -25,7 +25,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How large a run is.
+/// The size of a run.
 struct Load {
     watches: usize,
     streams: usize,
@@ -34,7 +34,7 @@ struct Load {
     keys: usize,
     puts_per_second: u64,
     duration: Duration,
-    /// Every so manieth stream is not read for `stall` after the puts began.
+    /// One in this many streams is not read for `stall` after the puts begin.
     stalled_every: usize,
     stall: Duration,
     /// How long the watches may take to catch up after the last put.
@@ -65,7 +65,7 @@ const LONG: Load = Load {
     catch_up: Duration::from_secs(300),
 };
 
-/// Small enough that a stream that is not read soon stops the server's sending.
+/// Small enough that an unread stream soon blocks the server's sending.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 256 << 20;
 /// Streams on one connection.
@@ -73,9 +73,9 @@ const STREAMS_PER_CONNECTION: usize = 10;
 /// Connections that put, and puts in flight on each.
 const PUTTING_CONNECTIONS: usize = 4;
 const PUTS_IN_FLIGHT: usize = 16;
-/// How often a stream asks for progress.
+/// How often a stream requests progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// The most memory the server may ever take, unless `RINGD_WATCH_MEMORY_MIB` says otherwise.
+/// The limit on the server's peak memory, unless `RINGD_WATCH_MEMORY_MIB` is set.
 const MEMORY_MIB: u64 = 640;
 const VALUE_LENGTH: usize = 100;
 
@@ -86,18 +86,18 @@ fn key(number: usize) -> String {
     format!("key{number:05}")
 }
 
-/// What one stream has received.
-struct Watching {
+/// A stream and the events that it has received.
+struct WatchStream {
     stream: Stream,
     /// The key of each watch, by its id.
     keys: Vec<usize>,
     /// The version and the revision of the last event of each watch.
     last: Vec<(i64, i64)>,
     progress: i64,
-    progress_answers: u64,
+    progress_responses: u64,
 }
 
-impl Watching {
+impl WatchStream {
     async fn open(channel: &Channel, keys: Vec<usize>) -> Self {
         let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
         for (id, number) in keys.iter().enumerate() {
@@ -111,11 +111,7 @@ impl Watching {
             stream.send(&etcd::create_watch(request)).expect("a create request");
         }
         for _ in &keys {
-            let created: pb::WatchResponse = stream
-                .next()
-                .await
-                .expect("the stream goes on")
-                .expect("the stream goes on");
+            let created: pb::WatchResponse = stream.next().await.expect("an open stream").expect("an open stream");
             assert!(created.created && !created.canceled, "{created:?}");
         }
         let last = vec![(0, 0); keys.len()];
@@ -124,27 +120,27 @@ impl Watching {
             keys,
             last,
             progress: 0,
-            progress_answers: 0,
+            progress_responses: 0,
         }
     }
 
     /// Reads until every watch has seen the final version of its key.
     async fn run(mut self, stall: Duration, finals: Arc<OnceLock<Versions>>) -> u64 {
         sleep(stall).await;
-        let mut asked = Instant::now();
+        let mut requested_at = Instant::now();
         while !finals.get().is_some_and(|finals| self.is_complete(finals)) {
-            if asked.elapsed() > PROGRESS_INTERVAL {
-                asked = Instant::now();
+            if requested_at.elapsed() > PROGRESS_INTERVAL {
+                requested_at = Instant::now();
                 self.stream.send(&etcd::request_progress()).expect("a progress request");
             }
             if let Ok(response) = timeout(PROGRESS_INTERVAL, self.stream.next::<pb::WatchResponse>()).await {
-                self.absorb(response.expect("the stream goes on").expect("the stream goes on"));
+                self.check_response(response.expect("an open stream").expect("an open stream"));
             }
         }
-        self.progress_answers
+        self.progress_responses
     }
 
-    fn absorb(&mut self, response: pb::WatchResponse) {
+    fn check_response(&mut self, response: pb::WatchResponse) {
         let revision = response.header.as_ref().expect("a header").revision;
         assert!(!response.canceled, "{response:?}");
         if response.events.is_empty() {
@@ -154,7 +150,7 @@ impl Watching {
                 self.progress
             );
             self.progress = revision;
-            self.progress_answers += 1;
+            self.progress_responses += 1;
             return;
         }
         let watch = response.watch_id as usize - 1;
@@ -211,7 +207,7 @@ async fn put_all(address: &str, load: &Load) -> u64 {
                     done.set(number + 1);
                     let due = Duration::from_secs_f64(number as f64 / rate as f64);
                     sleep(due.saturating_sub(began.elapsed())).await;
-                    // A multiplier without a common factor with the number of keys: all keys, in a mixed order.
+                    // The multiplier is coprime to the number of keys, so this visits all keys in a mixed order.
                     let request = etcd::put(key((number * 7919 % keys) as usize), vec![b'v'; VALUE_LENGTH]);
                     channel
                         .call::<pb::PutResponse>(etcd::PUT, &request)
@@ -242,7 +238,7 @@ async fn versions(address: &str) -> Versions {
     all.kvs.iter().map(|kv| (number(&kv.key), kv.version)).collect()
 }
 
-/// The streams of one thread: opens them, says so, and reads until all is there. Returns the progress answers.
+/// Opens one thread's streams, signals `opened`, and reads all events. Returns the number of progress responses.
 fn read_streams(
     address: &str,
     load: &Load,
@@ -267,9 +263,12 @@ fn read_streams(
                 0 => load.stall,
                 _ => Duration::ZERO,
             };
-            watching.push((Watching::open(channel.as_ref().expect("set above"), keys).await, stall));
+            watching.push((
+                WatchStream::open(channel.as_ref().expect("set above"), keys).await,
+                stall,
+            ));
         }
-        opened.send(()).expect("the test goes on");
+        opened.send(()).expect("a running test");
         let running = watching
             .into_iter()
             .map(|(watching, stall)| tokio::task::spawn_local(watching.run(stall, finals.clone())));
@@ -309,7 +308,7 @@ fn watch_under_load(flags: &[&str], streams_per_connection: usize) {
     let reading: Vec<_> = reading.collect();
     drop(opened);
     for _ in 0..load.threads {
-        all_opened.recv().expect("the watches are made");
+        all_opened.recv().expect("the watches are created");
     }
     let began = Instant::now();
     let rate = block_on(LocalSet::new().run_until(async {
@@ -323,7 +322,7 @@ fn watch_under_load(flags: &[&str], streams_per_connection: usize) {
         assert!(all_put.elapsed() < load.catch_up, "the watches do not catch up");
         thread::sleep(Duration::from_millis(20));
     }
-    let (took, behind) = (began.elapsed(), all_put.elapsed());
+    let (took, lag) = (began.elapsed(), all_put.elapsed());
     let progress = reading
         .into_iter()
         .map(|thread| thread.join().expect("nothing was lost"));
@@ -331,8 +330,8 @@ fn watch_under_load(flags: &[&str], streams_per_connection: usize) {
     assert!(progress > 0, "no progress request was ever answered");
     let peak_mib = server.usage().peak_resident_bytes >> 20;
     println!(
-        "{} watches on {} streams: puts at {rate:.0}/s, {progress} progress answers, all caught up {took:?} after the \
-         first put and {behind:?} after the last, peak memory {peak_mib} MiB",
+        "{} watches on {} streams: puts at {rate:.0}/s, {progress} progress responses, caught up {took:?} after the \
+         first put and {lag:?} after the last, peak memory {peak_mib} MiB",
         load.watches, load.streams
     );
     let allowed = number_from_environment("RINGD_WATCH_MEMORY_MIB", MEMORY_MIB);

@@ -1,4 +1,4 @@
-//! Certificates for servers and clients under test: authorities, whom they certify and whom they revoke.
+//! Test CAs, and the certificates and CRLs that they issue for servers and clients.
 
 use std::{
     fs,
@@ -18,10 +18,10 @@ use rustls::{
 };
 use tempfile::TempDir;
 
-/// Where whoever is certified may be found, so that nobody looks up names.
+/// The default SANs. They include the loopback addresses, so that no DNS lookup is needed.
 pub const PLACES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Somebody who certifies others.
+/// A certificate authority.
 pub struct Authority {
     params: CertificateParams,
     key: KeyPair,
@@ -42,7 +42,7 @@ fn named(name: &str) -> DistinguishedName {
 }
 
 impl Authority {
-    /// As kubeadm makes it: of what it signs only certificates are mentioned.
+    /// A root CA like kubeadm's, whose key usage lacks cRLSign.
     pub fn new(name: &str) -> Self {
         Self::with_key(name, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key"))
     }
@@ -52,7 +52,7 @@ impl Authority {
         Self::signed_by(None, name, key)
     }
 
-    /// Another authority, which this one certifies.
+    /// An intermediate CA signed by this one.
     pub fn authority(&self, name: &str) -> Self {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         Self::signed_by(Some(self), name, key)
@@ -82,21 +82,21 @@ impl Authority {
         Issuer::from_params(&self.params, &self.key)
     }
 
-    /// Its certificate as text.
+    /// Its certificate in PEM.
     pub fn pem(&self) -> String {
         self.certificate.pem()
     }
 
-    /// Certifies somebody on this machine, for both ends of a connection.
+    /// Issues a certificate for localhost, valid for both server and client authentication.
     pub fn certify(&self, name: &str) -> Identity {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         self.certify_key(name, &PLACES, key)
     }
 
-    /// Certifies the owner of a key, who is found at these places: a client alone if there are none.
-    pub fn certify_key(&self, name: &str, places: &[&str], key: KeyPair) -> Identity {
-        let places: Vec<String> = places.iter().map(|place| place.to_string()).collect();
-        let mut params = CertificateParams::new(places).expect("addresses and names");
+    /// Issues a certificate for a key with these SANs. Without SANs it is valid for client authentication only.
+    pub fn certify_key(&self, name: &str, sans: &[&str], key: KeyPair) -> Identity {
+        let sans: Vec<String> = sans.iter().map(|place| place.to_string()).collect();
+        let mut params = CertificateParams::new(sans).expect("addresses and names");
         let serial = SerialNumber::from_slice(&rand::random::<u64>().to_be_bytes());
         params.serial_number = Some(serial.clone());
         params.distinguished_name = named(name);
@@ -113,7 +113,7 @@ impl Authority {
         }
     }
 
-    /// The list of these as revoked, which it signs although its certificate does not speak of such lists.
+    /// A CRL that revokes these certificates, signed although the CA's key usage lacks cRLSign.
     pub fn revoke<'a>(&self, revoked: impl IntoIterator<Item = &'a Identity>) -> CertificateRevocationList {
         let begin = date_time_ymd(2020, 1, 1);
         let entry = |identity: &Identity| RevokedCertParams {
@@ -136,20 +136,20 @@ impl Authority {
         list.signed_by(&signer).expect("a list")
     }
 
-    /// What a client needs for TLS that trusts this authority and shows `identity`.
+    /// A client configuration that trusts this CA and presents `identity`.
     pub fn client(&self, identity: Option<&Identity>) -> Arc<ClientConfig> {
         let mut trusted = RootCertStore::empty();
-        trusted.add(self.certificate.der().clone()).expect("an authority");
-        let begun = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        trusted.add(self.certificate.der().clone()).expect("a CA");
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions of TLS")
             .with_root_certificates(trusted);
         Arc::new(match identity {
-            None => begun.with_no_client_auth(),
+            None => builder.with_no_client_auth(),
             Some(identity) => {
                 let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(identity.key.serialize_der()));
                 let chain = vec![identity.certificate.der().clone()];
-                begun
+                builder
                     .with_client_auth_cert(chain, key)
                     .expect("a certificate and its key")
             }
@@ -157,9 +157,9 @@ impl Authority {
     }
 }
 
-/// What PKCS#8 wraps: the key as PKCS#1 or SEC1 has it, by its algorithm.
+/// The key inside the PKCS#8 wrapper: PKCS#1 or SEC1, depending on the algorithm.
 pub fn unwrapped(key: &KeyPair) -> Vec<u8> {
-    // A sequence of the version, the algorithm and the key, each behind its tag and length.
+    // A DER sequence of the version, the algorithm and the key.
     let whole = key.serialized_der();
     let mut rest = element(whole).0;
     for _ in 0..2 {
@@ -168,7 +168,7 @@ pub fn unwrapped(key: &KeyPair) -> Vec<u8> {
     element(rest).0.to_vec()
 }
 
-/// The content of an element of DER, and what follows it.
+/// The content of a DER element, and the bytes after it.
 fn element(der: &[u8]) -> (&[u8], &[u8]) {
     let (length, start) = match der[1] {
         short @ 0..0x80 => (usize::from(short), 2),
@@ -183,13 +183,13 @@ fn element(der: &[u8]) -> (&[u8], &[u8]) {
     der[start..].split_at(length)
 }
 
-/// The files that a server's flags name.
+/// The certificate and key files for a server's flags.
 pub struct Files {
     directory: TempDir,
 }
 
 impl Files {
-    /// Writes what a member needs that shows `identity` to clients and peers and trusts whom `authority` certifies.
+    /// Writes the files of a member that presents `identity` to clients and peers, and trusts `authority`.
     pub fn of(authority: &Authority, identity: &Identity) -> Self {
         let files = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
@@ -210,28 +210,28 @@ impl Files {
         self.directory.path().join(name)
     }
 
-    /// The flags by which clients are served with TLS and show certificates.
+    /// The flags for mutual TLS with clients.
     pub fn for_clients(&self) -> Vec<String> {
         flags(self.directory.path(), "")
     }
 
-    /// The flags by which peers use TLS and show each other certificates.
+    /// The flags for mutual TLS between peers.
     pub fn for_peers(&self) -> Vec<String> {
         flags(self.directory.path(), "peer-")
     }
 }
 
-fn flags(directory: &Path, whom: &str) -> Vec<String> {
-    let file = |flag: &str, name: &str| format!("--{whom}{flag}={}", directory.join(name).display());
+fn flags(directory: &Path, prefix: &str) -> Vec<String> {
+    let file = |flag: &str, name: &str| format!("--{prefix}{flag}={}", directory.join(name).display());
     vec![
         file("cert-file", "server.crt"),
         file("key-file", "server.key"),
         file("trusted-ca-file", "ca.crt"),
-        format!("--{whom}client-cert-auth"),
+        format!("--{prefix}client-cert-auth"),
     ]
 }
 
-/// Flags as the servers of these tests take them.
+/// Borrows flags in the form that `Server` takes.
 pub fn words(flags: &[String]) -> Vec<&str> {
     flags.iter().map(String::as_str).collect()
 }

@@ -15,14 +15,14 @@ use super::{
     server::{Part, Program, Server, tool},
 };
 
-/// How long a cluster may take to agree on something, on a loaded machine.
+/// Time limit for a cluster to converge, on a loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// etcdctl's own time-outs: by itself it gives up after 2 and 5 seconds, which a loaded machine may take.
-const PATIENT: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
-/// Names of the members that found a cluster.
+/// Overrides etcdctl's default timeouts of 2 and 5 seconds, which a loaded machine can exceed.
+const ETCDCTL_TIMEOUTS: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
+/// Names of the initial members.
 const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
-/// What every member of ringd is started with: several share the machine.
+/// Flags of every ringd member, because several share the machine.
 const SMALL: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
 
 /// A cluster. Its members are killed when it is dropped.
@@ -30,7 +30,7 @@ pub struct Cluster {
     pub members: Vec<Server>,
 }
 
-/// What a command printed and how it ended.
+/// A command's output and exit code.
 #[derive(Debug, PartialEq)]
 pub struct Printed {
     pub out: String,
@@ -43,7 +43,7 @@ fn arguments(program: Program) -> &'static [&'static str] {
 }
 
 impl Cluster {
-    /// Founds a cluster of one member of each program, and waits until all of them serve.
+    /// Bootstraps a cluster with one member for each program, and waits until all are healthy.
     pub fn start(programs: &[Program]) -> Self {
         let mut cluster = Self::unfounded(programs, &[]);
         cluster.found();
@@ -51,7 +51,7 @@ impl Cluster {
         cluster
     }
 
-    /// One member of each program, with further flags, and none of them started.
+    /// Prepares one member for each program, with additional flags, and starts none.
     pub fn unfounded(programs: &[Program], flags: &[&str]) -> Self {
         let prepare = |program: &Program| Server::prepare(*program, &[arguments(*program), flags].concat());
         let members = programs.iter().map(prepare).collect();
@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    /// Makes them the members of a new cluster, and starts none.
+    /// Configures them as the initial members of a new cluster, and starts none.
     pub fn name_founders(&mut self) {
         let members = NAMES.iter().zip(&self.members);
         let members = members.map(|(name, member)| format!("{name}={}", member.peer_url()));
@@ -80,19 +80,19 @@ impl Cluster {
         }
     }
 
-    /// Of three members of one program.
+    /// Starts three members of one program.
     pub fn of_three(program: Program) -> Self {
         Self::start(&[program; 3])
     }
 
-    /// A further member, prepared and not started: its peer URL is what `member add` is told.
+    /// Prepares an additional member without starting it. Pass its peer URL to `member add`.
     pub fn prepare(&mut self, program: Program, name: &str) -> usize {
         self.prepare_with(program, name, &[])
     }
 
-    /// As `prepare`, with flags beyond the usual ones.
-    pub fn prepare_with(&mut self, program: Program, name: &str, further: &[&str]) -> usize {
-        let arguments = [arguments(program), further].concat();
+    /// As `prepare`, with additional flags.
+    pub fn prepare_with(&mut self, program: Program, name: &str, extra: &[&str]) -> usize {
+        let arguments = [arguments(program), extra].concat();
         self.members.push(Server::prepare(program, &arguments));
         let new = self.members.len() - 1;
         let all: Vec<usize> = (0..new).collect();
@@ -100,13 +100,13 @@ impl Cluster {
         new
     }
 
-    /// A further member that has its addresses and nothing more.
+    /// Reserves the addresses of an additional member, without configuring it.
     pub fn reserve(&mut self, program: Program) -> usize {
         self.members.push(Server::prepare(program, arguments(program)));
         self.members.len() - 1
     }
 
-    /// Prepares a member to join these.
+    /// Configures member `new` to join these members.
     pub fn join(&mut self, new: usize, name: &str, members: &[usize]) {
         let url = |name: &str, member: &Server| format!("{name}={}", member.peer_url());
         let old = members.iter().map(|member| &self.members[*member]);
@@ -119,7 +119,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until every member that was started serves.
+    /// Waits until every started member is healthy.
     pub fn wait(&mut self) {
         for member in &mut self.members {
             if member.is_started()
@@ -130,12 +130,12 @@ impl Cluster {
         }
     }
 
-    /// The clients' addresses of all members.
+    /// The client addresses of all members.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(Server::address).collect()
     }
 
-    /// Runs etcdctl of 3.7.4 against members, all of them where none are named.
+    /// Runs etcdctl 3.7.4 against these members, or against all if the list is empty.
     pub fn etcdctl(&self, members: &[usize], arguments: &[&str]) -> Printed {
         let all: Vec<usize> = (0..self.members.len()).collect();
         let chosen = if members.is_empty() { &all } else { members };
@@ -143,7 +143,7 @@ impl Cluster {
         let output = Command::new(tool("reference/etcdctl"))
             .env_clear()
             .arg(format!("--endpoints={}", endpoints.join(",")))
-            .args(PATIENT)
+            .args(ETCDCTL_TIMEOUTS)
             .args(arguments)
             .stdin(Stdio::null())
             .output()
@@ -156,37 +156,37 @@ impl Cluster {
         }
     }
 
-    /// A member's status; `None` when it does not answer.
+    /// A member's status; `None` if it does not respond.
     pub async fn status(&self, member: usize) -> Option<pb::StatusResponse> {
         let channel = Channel::connect(&self.members[member].address()).await.ok()?;
-        let asked = channel.call(STATUS, &pb::StatusRequest {});
-        tokio::time::timeout(Duration::from_secs(5), asked).await.ok()?.ok()
+        let request = channel.call(STATUS, &pb::StatusRequest {});
+        tokio::time::timeout(Duration::from_secs(5), request).await.ok()?.ok()
     }
 
-    /// The member that leads, once it says so itself and a majority says the same.
+    /// Waits for a leader that responds and that a majority reports, and returns it.
     pub async fn leader(&self) -> usize {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let mut said: BTreeMap<u64, usize> = BTreeMap::new();
+            let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
             let mut own = Vec::new();
             for member in 0..self.members.len() {
                 if let Some(status) = self.status(member).await {
-                    *said.entry(status.leader).or_default() += 1;
+                    *votes.entry(status.leader).or_default() += 1;
                     own.push((member, status.header.map_or(0, |header| header.member_id)));
                 }
             }
             let majority = self.members.len() / 2 + 1;
-            let leader = said.iter().find(|(id, count)| **id != 0 && **count >= majority);
+            let leader = votes.iter().find(|(id, count)| **id != 0 && **count >= majority);
             let leader = leader.and_then(|(leader, _)| own.iter().find(|(_, id)| id == leader));
             if let Some((member, _)) = leader {
                 return *member;
             }
-            assert!(Instant::now() < deadline, "nobody leads: {said:?}");
+            assert!(Instant::now() < deadline, "no leader: {votes:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Has `member` lead.
+    /// Transfers leadership to `member`.
     pub async fn lead(&self, member: usize) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -206,11 +206,11 @@ impl Cluster {
 
     /// A member's id.
     pub async fn id(&self, member: usize) -> u64 {
-        let status = self.status(member).await.expect("a member that answers");
+        let status = self.status(member).await.expect("a status");
         status.header.expect("a header").member_id
     }
 
-    /// Waits until all members that run have applied the same, and hold the same. Clients have to be quiet.
+    /// Waits until all running members have the same revision and hash. No client may be writing.
     pub async fn settle(&mut self) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -223,10 +223,10 @@ impl Cluster {
                     continue;
                 };
                 let hash = super::etcd::hash_at(&channel, 0).await;
-                // 3.5 does not say up to which revision it hashed: up to its newest.
+                // etcd 3.5 does not report the hashed revision, which is its current one.
                 let revision = |hash: &pb::HashKvResponse| hash.header.as_ref().map(|header| header.revision);
-                let told = |hash: pb::HashKvResponse| (hash.hash, hash.compact_revision, revision(&hash));
-                hashes.push(hash.map(told).ok());
+                let summary = |hash: pb::HashKvResponse| (hash.hash, hash.compact_revision, revision(&hash));
+                hashes.push(hash.map(summary).ok());
             }
             if hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0]) {
                 return;
@@ -237,7 +237,7 @@ impl Cluster {
     }
 }
 
-/// etcdctl's own log on stderr names addresses and times; what it says in words is what counts.
+/// Removes etcdctl's JSON log lines, which contain addresses and times, from its stderr.
 fn without_log(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.starts_with('{'));
     lines.map(|line| format!("{line}\n")).collect()

@@ -1,9 +1,9 @@
-//! What the machine would give a program: taken from it before it starts, and taken in full by a test for itself.
+//! Restricts a program's environment (seccomp, network namespace, locked memory), and raises a test's own limits.
 
 use std::os::{fd::AsRawFd, unix::process::CommandExt};
 use std::{io, net::UdpSocket, process::Command, thread};
 
-/// The capability by which a process may lock as much memory as it likes.
+/// The capability that lifts the limit on locked memory.
 const CAP_IPC_LOCK: libc::c_int = 14;
 
 /// What a seccomp filter does about `io_uring_setup`.
@@ -11,7 +11,7 @@ const CAP_IPC_LOCK: libc::c_int = 14;
 pub enum IoUring {
     /// It fails with this error number, as in containers.
     Fails(i32),
-    /// It ends the process.
+    /// It kills the process.
     Kills,
 }
 
@@ -32,7 +32,7 @@ pub fn without_io_uring(command: &mut Command, errno: i32) {
     }
 }
 
-/// Runs `test` on a thread with such a filter, which every process has that is started there.
+/// Runs `test` on a thread with such a filter. Processes started there inherit it.
 pub fn confine(io_uring: IoUring, test: impl FnOnce() + Send + 'static) {
     let confined = thread::spawn(move || {
         filter(libc::SYS_io_uring_setup as u32, io_uring.action()).expect("a filter for this thread");
@@ -43,12 +43,12 @@ pub fn confine(io_uring: IoUring, test: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Runs `test` on a thread with a network of its own, which every process has that is started there: it holds the
-/// loopback device alone, and all ports are free. Says so where that is not permitted.
+/// Runs `test` on a thread in a new network namespace, which processes started there inherit. It has only the loopback
+/// device, and all ports are free. Reports a skip if that is not permitted.
 pub fn in_a_network_of_its_own(test: impl FnOnce() + Send + 'static) {
     let alone = thread::spawn(move || match make_network() {
         Ok(()) => test(),
-        Err(error) => super::skipped(&format!("a network of its own: {error}")),
+        Err(error) => super::skipped(&format!("a network namespace: {error}")),
     });
     if let Err(panic) = alone.join() {
         std::panic::resume_unwind(panic);
@@ -68,14 +68,14 @@ fn make_network() -> io::Result<()> {
     check(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request) })
 }
 
-/// Lets the program lock no more memory than this, whoever runs it.
+/// Limits the program's locked memory, even for root.
 pub fn with_locked_memory(command: &mut Command, bytes: u64) {
     let limit = libc::rlimit {
         rlim_cur: bytes,
         rlim_max: bytes,
     };
     let confine = move || {
-        // Fails where the capability is not there in the first place.
+        // Fails harmlessly if the process is not privileged.
         // SAFETY: the call takes numbers only.
         let _ = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, CAP_IPC_LOCK, 0, 0, 0) };
         // SAFETY: `limit` outlives the call, which reads it.
@@ -87,7 +87,7 @@ pub fn with_locked_memory(command: &mut Command, bytes: u64) {
     }
 }
 
-/// Has the calling thread, and what it starts, meet `action` at the system call with this number.
+/// Applies `action` to the system call with this number, in the calling thread and its descendants.
 fn filter(number: u32, action: u32) -> io::Result<()> {
     let statement = |code: u32, k: u32| libc::sock_filter {
         code: code as u16,
@@ -116,7 +116,7 @@ fn filter(number: u32, action: u32) -> io::Result<()> {
     check(unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) })
 }
 
-/// Lets this process open as many files as it may: by default that is often 1024, and one test has hundreds of sockets.
+/// Raises RLIMIT_NOFILE to the hard limit: the default is often 1024, and one test has hundreds of sockets.
 pub fn take_all_descriptors() {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
@@ -129,7 +129,7 @@ pub fn take_all_descriptors() {
             check(libc::setrlimit(libc::RLIMIT_NOFILE, &limit))
         })
     };
-    taken.expect("the limit of open files is raised to what is allowed");
+    taken.expect("RLIMIT_NOFILE is raised");
 }
 
 fn check(result: i32) -> io::Result<()> {

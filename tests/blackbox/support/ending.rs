@@ -1,4 +1,4 @@
-//! Programs that are expected to end by themselves: how they ended and what they said.
+//! Runs programs that are expected to exit by themselves, and captures their exit code and output.
 
 use std::{
     fs,
@@ -7,20 +7,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a program may take to refuse its start.
-const END_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for such a program.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a program ended.
+/// The result of a program that has exited.
 #[derive(Debug)]
 pub struct Ended {
-    /// Its exit code; `None` when a signal ended it.
+    /// Its exit code; `None` if a signal killed it.
     pub code: Option<i32>,
-    /// What it wrote to stdout and stderr.
+    /// Its stdout and stderr.
     pub output: String,
 }
 
 impl Ended {
-    /// Runs a program to its end. One that goes on is killed and fails the test.
+    /// Runs a program until it exits. On timeout it is killed and the test fails.
     pub fn of(mut command: Command) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("output");
@@ -31,7 +31,7 @@ impl Ended {
             .stderr(file);
         let mut child = command.spawn().expect("the program starts");
         let output = || String::from_utf8_lossy(&fs::read(&path).expect("the output")).into_owned();
-        let until = Instant::now() + END_TIMEOUT;
+        let until = Instant::now() + EXIT_TIMEOUT;
         loop {
             if let Some(status) = child.try_wait().expect("wait for a child") {
                 return Self {
@@ -42,17 +42,17 @@ impl Ended {
             if Instant::now() > until {
                 child.kill().expect("kill a child");
                 child.wait().expect("wait for a child");
-                panic!("{command:?} did not end within {END_TIMEOUT:?}: {}", output());
+                panic!("{command:?} did not exit within {EXIT_TIMEOUT:?}: {}", output());
             }
             thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Panics unless it ended with this code and said each of these.
-    pub fn expect(&self, code: i32, said: &[&str]) {
+    /// Asserts the exit code, and that the output contains each of these texts.
+    pub fn expect(&self, code: i32, expected: &[&str]) {
         assert_eq!(self.code, Some(code), "{}", self.output);
-        for text in said {
-            assert!(self.output.contains(text), "{text:?} is not said in: {}", self.output);
+        for text in expected {
+            assert!(self.output.contains(text), "{text:?} is missing from: {}", self.output);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! etcd's methods by name, and the requests that tests build often.
+//! etcd's gRPC method paths, and constructors for common requests.
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -130,7 +130,7 @@ pub fn cancel_watch(watch_id: i64) -> pb::WatchRequest {
     }
 }
 
-/// A request for progress.
+/// A watch progress request.
 pub fn request_progress() -> pb::WatchRequest {
     let request = pb::WatchProgressRequest {};
     pb::WatchRequest {
@@ -138,20 +138,20 @@ pub fn request_progress() -> pb::WatchRequest {
     }
 }
 
-/// The hash of the key space at `revision`, 0 for the newest.
+/// HashKV at `revision`; 0 is the current revision.
 pub async fn hash_at(channel: &Channel, revision: i64) -> Result<pb::HashKvResponse, Status> {
     channel.call(HASH_KV, &pb::HashKvRequest { revision }).await
 }
 
-/// What a server answers about everything that it holds at these revisions, headers left aside.
+/// The hash and all keys at each of these revisions, and all leases, formatted for comparison and without headers.
 pub async fn all_at(server: &Server, revisions: &[i64]) -> Vec<String> {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for &revision in revisions {
         let hash = hash_at(&channel, revision)
             .await
             .map(|hash| (hash.hash, hash.compact_revision));
-        answers.push(format!("hash at {revision}: {hash:?}"));
+        responses.push(format!("hash at {revision}: {hash:?}"));
         let all = pb::RangeRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
@@ -159,7 +159,7 @@ pub async fn all_at(server: &Server, revisions: &[i64]) -> Vec<String> {
             ..Default::default()
         };
         let range: Result<pb::RangeResponse, _> = channel.call(RANGE, &all).await;
-        answers.push(format!(
+        responses.push(format!(
             "range at {revision}: {:?}",
             range.map(|range| (range.count, range.kvs))
         ));
@@ -171,11 +171,11 @@ pub async fn all_at(server: &Server, revisions: &[i64]) -> Vec<String> {
     let mut ids: Vec<i64> = leases.leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     for id in ids {
-        let asked = pb::LeaseTimeToLiveRequest { id, keys: true };
-        let lease: pb::LeaseTimeToLiveResponse = channel.call(LEASE_TIME_TO_LIVE, &asked).await.expect("a lease");
+        let request = pb::LeaseTimeToLiveRequest { id, keys: true };
+        let lease: pb::LeaseTimeToLiveResponse = channel.call(LEASE_TIME_TO_LIVE, &request).await.expect("a lease");
         let mut keys = lease.keys;
         keys.sort_unstable();
-        answers.push(format!("lease {id}: {} {keys:?}", lease.granted_ttl));
+        responses.push(format!("lease {id}: {} {keys:?}", lease.granted_ttl));
     }
-    answers
+    responses
 }

@@ -1,4 +1,4 @@
-//! HTTP/2 frames by hand: a blocking client that sends whatever it is told to and writes down what comes back.
+//! A blocking HTTP/2 client at the frame level: it sends arbitrary bytes and parses the frames that come back.
 
 use std::{
     io::{self, Read, Write},
@@ -23,14 +23,14 @@ pub const CONTINUATION: u8 = 9;
 pub const END_STREAM: u8 = 1;
 pub const ACK: u8 = 1;
 pub const END_HEADERS: u8 = 4;
-/// The bytes of a frame's head.
+/// The length of a frame header.
 const HEAD: usize = 9;
-/// The longest payload that may be sent without asking.
+/// The default SETTINGS_MAX_FRAME_SIZE.
 const LONGEST_PAYLOAD: usize = 16_384;
-/// Bytes of header lists that are read.
+/// The size limit for received header lists.
 const HEADER_LIST: usize = 1 << 20;
 
-/// A frame as it came.
+/// A received frame.
 #[derive(Clone, Debug)]
 pub struct Frame {
     pub kind: u8,
@@ -39,7 +39,7 @@ pub struct Frame {
     pub payload: Vec<u8>,
 }
 
-/// A frame's bytes.
+/// Encodes a frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD + payload.len());
     bytes.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
@@ -49,7 +49,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A header block of literals that enter no table.
+/// An HPACK block of literals without indexing.
 pub fn header_block(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
@@ -60,7 +60,7 @@ pub fn header_block(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
     block
 }
 
-/// A length of seven bits and more, then the text as it is.
+/// Appends an HPACK string literal without Huffman coding.
 fn push_text(block: &mut Vec<u8>, text: &[u8]) {
     if text.len() < 0x7f {
         block.push(text.len() as u8);
@@ -98,7 +98,7 @@ impl Raw {
         })
     }
 
-    /// The socket beneath.
+    /// The underlying socket.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
@@ -113,20 +113,20 @@ impl Raw {
         self.send(&header_frames(stream, fields, end))
     }
 
-    /// Sends data, in as many frames as it takes. Windows are not looked at.
+    /// Sends data, in as many frames as it takes, ignoring flow control.
     pub fn data(&mut self, stream: u32, bytes: &[u8], end: bool) -> io::Result<()> {
         let pieces: Vec<&[u8]> = match bytes {
             [] => vec![b""],
             bytes => bytes.chunks(LONGEST_PAYLOAD).collect(),
         };
-        for (place, piece) in pieces.iter().enumerate() {
-            let last = end && place + 1 == pieces.len();
+        for (index, piece) in pieces.iter().enumerate() {
+            let last = end && index + 1 == pieces.len();
             self.send(&frame(DATA, if last { END_STREAM } else { 0 }, stream, piece))?;
         }
         Ok(())
     }
 
-    /// The next frame; `None` when none comes before `deadline`. An error when the connection ends.
+    /// The next frame; `None` if none arrives before `deadline`. An error if the connection closes.
     pub fn next(&mut self, deadline: Instant) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.take() {
@@ -163,7 +163,7 @@ impl Raw {
         })
     }
 
-    /// The fields of a HEADERS frame that stands alone, without padding or priority, as text.
+    /// Decodes a HEADERS frame that has no continuation, padding or priority.
     pub fn fields(&mut self, frame: &Frame) -> Vec<(String, String)> {
         let mut list = HeaderList::new(HEADER_LIST);
         self.decoder.decode(&frame.payload, &mut list).expect("a header block");

@@ -1,11 +1,11 @@
-//! The tests' own Go programs, which do with etcd's code or Go's library what ringd is compared with.
+//! Builds the Go helpers, which use etcd's code or Go's library as a reference for ringd.
 
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 
-/// Builds the program that lies in this folder of `tests/blackbox`.
+/// Builds the program in this folder of `tests/blackbox`.
 pub fn build(name: &str) -> PathBuf {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);

@@ -1,5 +1,5 @@
-//! A small gRPC client on the `h2` crate: it shows an answer's status, headers and raw messages, and interprets
-//! nothing.
+//! A small gRPC client on the `h2` crate. It exposes a response's status, headers and raw messages without interpreting
+//! them.
 
 use std::{
     fmt,
@@ -19,24 +19,24 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-/// The bytes in front of each message: a compression flag and a length of four bytes.
+/// The length of a message's prefix: a compression flag and a four-byte length.
 pub const PREFIX_LENGTH: usize = 5;
 /// The flow-control window of a stream, unless a test asks for a smaller one.
 const STREAM_WINDOW: u32 = 16 << 20;
 /// The flow-control window of a connection.
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
-/// How a call ended.
+/// The final status of a call.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Status {
     /// gRPC's code; [`Status::TRANSPORT`] when the server sent none.
     pub code: i32,
-    /// gRPC's message, percent-decoded; for a call without a status, what happened instead.
+    /// gRPC's message, percent-decoded; or the transport error, if there was no status.
     pub message: String,
 }
 
 impl Status {
-    /// Stands for a call that ended without a gRPC status.
+    /// The code of a call that ended without a gRPC status.
     pub const TRANSPORT: i32 = -1;
 
     /// The status of a call that succeeded.
@@ -70,14 +70,14 @@ impl fmt::Debug for Status {
     }
 }
 
-/// The whole answer to a unary or server-streaming call.
+/// The complete response to a unary or server-streaming call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     /// The status, from the trailers or from headers without a body.
     pub status: Status,
     /// HTTP's status and the content type, which gRPC fixes: 200 and `application/grpc`.
     pub head: Option<(u16, String)>,
-    /// All other fields of the headers and the trailers, but for the status: names with their values.
+    /// All other headers and trailers except the status, as names and values.
     pub metadata: Vec<(String, String)>,
     /// The messages, without their prefixes.
     pub messages: Vec<Bytes>,
@@ -91,7 +91,10 @@ impl Reply {
         }
         match self.messages.as_slice() {
             [message] => R::decode(message.clone()).map_err(Status::transport),
-            other => Err(Status::transport(format!("{} messages in a unary answer", other.len()))),
+            other => Err(Status::transport(format!(
+                "{} messages in a unary response",
+                other.len()
+            ))),
         }
     }
 }
@@ -144,7 +147,7 @@ impl Channel {
             .max_send_buffer_size(64 << 20);
         let (sender, driver) = builder.handshake(socket).await.map_err(io::Error::other)?;
         tokio::spawn(async move {
-            // A connection that breaks shows in the calls that were on it.
+            // A connection error surfaces in the calls on that connection.
             let _ = driver.await;
         });
         Ok(Self { sender, server })
@@ -155,12 +158,12 @@ impl Channel {
         self.unary(path, request.encode_to_vec().into(), &[]).await.message()
     }
 
-    /// A call with one request message, given as raw bytes; collects the whole answer.
+    /// A call with one request message, given as raw bytes. Collects the complete response.
     pub async fn unary(&self, path: &str, request: Bytes, metadata: &[(&str, &str)]) -> Reply {
         self.framed(path, frame(&request), metadata).await
     }
 
-    /// A call whose body is sent as it is: for framing that is wrong on purpose.
+    /// A call whose body is sent unchanged, for deliberately invalid framing.
     pub async fn framed(&self, path: &str, body: Bytes, metadata: &[(&str, &str)]) -> Reply {
         let (response, mut sender) = match self.open(path, metadata).await {
             Ok(opened) => opened,
@@ -173,7 +176,7 @@ impl Channel {
                 };
             }
         };
-        // An error here means that the server ended the call early; its answer tells why.
+        // An error here means that the server ended the call early; its status has the reason.
         let _ = sender.send_data(body, true);
         let mut stream = Stream::new(response, sender);
         let mut messages = Vec::new();
@@ -245,7 +248,7 @@ impl Stream {
         self.sender.send_data(frame(message), false).map_err(Status::transport)
     }
 
-    /// Ends the sending direction.
+    /// Half-closes the stream.
     pub fn finish_sending(&mut self) -> Result<(), Status> {
         self.sender.send_data(Bytes::new(), true).map_err(Status::transport)
     }
@@ -255,7 +258,7 @@ impl Stream {
         self.sender.send_reset(h2::Reason::CANCEL);
     }
 
-    /// The next message decoded; `None` at the end of a call that succeeded. Safe to drop and call again.
+    /// The next message, decoded; `None` at the end of a successful call. Cancel safe.
     pub async fn next<R: Message + Default>(&mut self) -> Result<Option<R>, Status> {
         match self.next_raw().await? {
             None => Ok(None),
@@ -263,7 +266,7 @@ impl Stream {
         }
     }
 
-    /// The bytes of the next message; `None` at the end of a call that succeeded. Safe to drop and call again.
+    /// The bytes of the next message; `None` at the end of a successful call. Cancel safe.
     pub async fn next_raw(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.take_message()? {
@@ -282,8 +285,8 @@ impl Stream {
         }
     }
 
-    /// The next piece of the body as it came, prefixes and cut messages included; `None` at the end of a call that
-    /// succeeded. For answers too large to be kept. Not to be mixed with [`Stream::next_raw`].
+    /// The next chunk of the raw body, including prefixes and partial messages; `None` at the end of a successful call.
+    /// For responses too large to keep. Do not mix with [`Stream::next_raw`].
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if !self.received.is_empty() {
@@ -306,13 +309,13 @@ impl Stream {
             return Ok(None);
         }
         if self.received[0] != 0 {
-            return Err(Status::transport("a compressed message, which was not asked for"));
+            return Err(Status::transport("unexpected compressed message"));
         }
         self.received.advance(PREFIX_LENGTH);
         Ok(Some(self.received.split_to(length).freeze()))
     }
 
-    /// Takes in the next piece of the answer. An error is the end of the call, whatever its status.
+    /// Receives the next part of the response. `Err` means that the call has ended, with any status.
     async fn receive(&mut self) -> Result<(), Status> {
         if let Some(response) = self.response.as_mut() {
             let response = response.await;
@@ -335,7 +338,7 @@ impl Stream {
         let trailers = receiver.trailers().await.map_err(Status::transport)?;
         self.metadata.extend(trailers.iter().flat_map(metadata));
         let status = trailers.as_ref().and_then(Status::from_headers);
-        Err(status.unwrap_or_else(|| Status::transport("the answer ended without a status")))
+        Err(status.unwrap_or_else(|| Status::transport("the response ended without a status")))
     }
 
     fn begin(&mut self, response: Response<RecvStream>) -> Result<(), Status> {
@@ -360,7 +363,7 @@ fn metadata(headers: &HeaderMap) -> impl Iterator<Item = (String, String)> {
     others.map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned()))
 }
 
-/// A message behind gRPC's prefix.
+/// A message with gRPC's prefix.
 pub fn frame(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(PREFIX_LENGTH + message.len());
     framed.put_u8(0);
@@ -369,7 +372,7 @@ pub fn frame(message: &[u8]) -> Bytes {
     framed.freeze()
 }
 
-/// A message compressed with gzip, behind gRPC's prefix.
+/// A gzip-compressed message with gRPC's prefix.
 pub fn compressed_frame(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(message).expect("writing to memory");

@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 client that shows an answer as it came.
+//! A minimal HTTP/1.1 client that exposes raw responses.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -9,7 +9,7 @@ use std::{
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 
-/// An answer, its fields by lower-case name.
+/// An HTTP response. Header names are in lower case.
 #[derive(Debug, PartialEq)]
 pub struct Answer {
     pub status: u16,
@@ -18,13 +18,13 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The value of a field.
+    /// The value of a header.
     pub fn field(&self, name: &str) -> Option<&str> {
         let (_, value) = self.fields.iter().find(|(found, _)| found == name)?;
         Some(value)
     }
 
-    /// Without what may differ: the time, the way the length is told, and the order of fields and checks.
+    /// Normalizes what may differ between servers: the date, the body framing, and the order of headers and checks.
     pub fn comparable(mut self) -> Self {
         let varies = ["date", "content-length", "transfer-encoding", "connection"];
         self.fields.retain(|(name, _)| !varies.contains(&name.as_str()));
@@ -36,8 +36,7 @@ impl Answer {
     }
 }
 
-/// The head of a request as a member makes it to another: `from` and `cluster` in hex, `rest` the further fields and
-/// the empty line.
+/// The head of a peer request. `from` and `cluster` are in hex; `rest` has further headers and the empty line.
 pub fn peer_request(line: &str, from: &str, cluster: &str, version: &str, rest: &str) -> Vec<u8> {
     let head = format!(
         "{line} HTTP/1.1\r\nHost: peer\r\nX-Etcd-Cluster-ID: {cluster}\r\nX-Server-From: {from}\r\n\
@@ -46,30 +45,30 @@ pub fn peer_request(line: &str, from: &str, cluster: &str, version: &str, rest: 
     head.into_bytes()
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 pub fn request(address: &str, method: &str, target: &str) -> Answer {
     let request = format!("{method} {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     answer_to(address, method, request.as_bytes())
 }
 
-/// The status line of the answer to a GET over TLS; an error if either side refuses the other.
+/// The status line of a GET over TLS; an error if either side rejects the other.
 pub fn status_with_tls(address: &str, client: &Arc<ClientConfig>, target: &str) -> io::Result<String> {
     let request = format!("GET {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let mut line = String::new();
-    BufReader::new(ask_with_tls(address, client, &request)?).read_line(&mut line)?;
+    BufReader::new(send_with_tls(address, client, &request)?).read_line(&mut line)?;
     Ok(line.trim_end().to_string())
 }
 
-/// The whole answer to a request over TLS, which asks for the connection's end.
+/// The complete response to a request over TLS. The request must have `Connection: close`.
 pub fn answer_with_tls(address: &str, client: &Arc<ClientConfig>, request: &str) -> String {
-    let mut answer = Vec::new();
-    let mut stream = ask_with_tls(address, client, request).expect("a connection");
-    // Who ends without saying so has answered, too.
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let mut stream = send_with_tls(address, client, request).expect("a connection");
+    // A close without close_notify still ends a complete response.
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-fn ask_with_tls(
+fn send_with_tls(
     address: &str,
     client: &Arc<ClientConfig>,
     request: &str,
@@ -83,11 +82,11 @@ fn ask_with_tls(
     Ok(stream)
 }
 
-/// The answer to a request that is written out, on a connection of its own.
+/// Sends a raw request on a new connection, and parses the response.
 pub fn answer_to(address: &str, method: &str, request: &[u8]) -> Answer {
-    // etcd leaves a peer's connection open for seconds after the answer.
-    let text = exchange_until(address, request, |answer| is_whole(answer, method));
-    let text = String::from_utf8(text).expect("an answer in UTF-8");
+    // etcd keeps a peer connection open for seconds after the response.
+    let text = exchange_until(address, request, |response| is_complete(response, method));
+    let text = String::from_utf8(text).expect("an response in UTF-8");
     let (head, body) = text
         .split_once("\r\n\r\n")
         .unwrap_or_else(|| panic!("no head in {text:?}"));
@@ -110,7 +109,7 @@ pub fn answer_to(address: &str, method: &str, request: &[u8]) -> Answer {
     }
 }
 
-/// The body that chunks make.
+/// Decodes a chunked body.
 fn join_chunks(mut rest: &str) -> String {
     let mut body = String::new();
     while let Some((length, tail)) = rest.split_once("\r\n") {
@@ -121,9 +120,9 @@ fn join_chunks(mut rest: &str) -> String {
     body
 }
 
-/// Whether an answer has come to the end that its head names.
-fn is_whole(answer: &[u8], method: &str) -> bool {
-    let text = String::from_utf8_lossy(answer).to_ascii_lowercase();
+/// Whether a response has reached its Content-Length.
+fn is_complete(response: &[u8], method: &str) -> bool {
+    let text = String::from_utf8_lossy(response).to_ascii_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else {
         return false;
     };
@@ -131,25 +130,25 @@ fn is_whole(answer: &[u8], method: &str) -> bool {
     method == "HEAD" || length.is_some_and(|length| body.len() >= length.parse().expect("a number"))
 }
 
-/// Sends bytes on a connection of its own; all that comes back until its end.
+/// Sends bytes on a new connection, and returns everything received until it closes.
 pub fn exchange(address: &str, sent: &[u8]) -> Vec<u8> {
     exchange_until(address, sent, |_| false)
 }
 
-pub fn exchange_until(address: &str, sent: &[u8], is_whole: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+pub fn exchange_until(address: &str, sent: &[u8], is_complete: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("the server listens");
     stream
         .set_read_timeout(Some(Duration::from_secs(60)))
         .expect("a timeout");
     stream.write_all(sent).expect("the request is sent");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut part = [0; 16 << 10];
-    while !is_whole(&answer) {
+    while !is_complete(&response) {
         match stream.read(&mut part) {
-            Ok(length) if length > 0 => answer.extend_from_slice(&part[..length]),
-            // A reset is an answer, too.
+            Ok(length) if length > 0 => response.extend_from_slice(&part[..length]),
+            // A reset also ends the response.
             _ => break,
         }
     }
-    answer
+    response
 }

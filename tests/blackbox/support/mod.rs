@@ -1,7 +1,7 @@
-//! What the black-box tests share: servers as processes, and a small gRPC client that shows raw answers.
+//! Shared by the black-box tests: servers as child processes, and a small gRPC client that exposes raw responses.
 //!
-//! The tests know a server by its command line and its ports only. Which program is under test is chosen by the
-//! environment variable `RINGD_TEST_SUBJECT` (see [`server::Program::subject`]).
+//! The tests use a server only through its command line and its ports. The environment variable `RINGD_TEST_SUBJECT`
+//! selects the program under test (see [`server::Program::subject`]).
 
 #![allow(dead_code)]
 
@@ -27,7 +27,7 @@ use std::io::Write;
 
 use rand::{RngCore, SeedableRng};
 
-/// Runs a test's future on a runtime of its own, on the calling thread.
+/// Runs a test's future on a new runtime, on the calling thread.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -63,8 +63,8 @@ pub fn number_from_environment(name: &str, default: u64) -> u64 {
     }
 }
 
-/// Tells what a test lacks on this machine. Not by `eprintln!`, whose output is hidden when a test passes.
-pub fn skipped(lack: &str) {
-    let line = format!("SKIPPED, this test shows nothing here: {lack}\n");
+/// Reports that a test is skipped, and why. Avoids `eprintln!`, whose output is hidden when a test passes.
+pub fn skipped(requirement: &str) {
+    let line = format!("SKIPPED, not available on this machine: {requirement}\n");
     std::io::stderr().write_all(line.as_bytes()).expect("standard error");
 }

@@ -1,25 +1,25 @@
-//! File systems of a test's own, for full and failing disks. They take the right to mount.
+//! Private file systems, for full and failing disks. They require permission to mount.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
 
-/// A mounted file system, unmounted and gone with this.
+/// A mounted file system. Dropping it unmounts and deletes it.
 pub struct Mount {
     directory: TempDir,
-    /// The file that an ext4 lies in.
+    /// The image file of an ext4 file system.
     image: Option<PathBuf>,
 }
 
 impl Mount {
-    /// A file system in memory of so many bytes. `None`, said loudly, where this process may not mount.
+    /// A tmpfs of this size. Reports a skip and returns `None` if this process may not mount.
     pub fn tmpfs(bytes: u64) -> Option<Self> {
         Self::in_memory("tmpfs", &format!("size={bytes}"))
     }
 
-    /// A file system in memory that refuses O_DIRECT, which tmpfs no longer does. `None`, said loudly, where this
-    /// process may not mount.
+    /// A ramfs, which rejects O_DIRECT, unlike recent tmpfs. Reports a skip and returns `None` if this process may not
+    /// mount.
     pub fn ramfs() -> Option<Self> {
         Self::in_memory("ramfs", "mode=700")
     }
@@ -35,7 +35,7 @@ impl Mount {
         Some(mount)
     }
 
-    /// An ext4 in a file of so many bytes, through a loop device. `None`, said loudly, where this process may not
+    /// An ext4 file system of this size on a loop device. Reports a skip and returns `None` if this process may not
     /// mount.
     pub fn ext4(bytes: u64) -> Option<Self> {
         let directory = temporary_directory();
@@ -52,7 +52,7 @@ impl Mount {
         Some(mount)
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> PathBuf {
         match self.image {
             Some(_) => self.directory.path().join("mounted"),
@@ -60,7 +60,7 @@ impl Mount {
         }
     }
 
-    /// Takes the medium away from `bytes` on: reads there fail with EIO from now on.
+    /// Truncates the image to `bytes`, so that reads beyond that fail with EIO.
     pub fn cut_medium(&self, bytes: u64) {
         let image = self.image.as_ref().expect("a file system in a file");
         let file = std::fs::File::options()

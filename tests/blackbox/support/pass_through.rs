@@ -1,6 +1,5 @@
-//! A FUSE file system that passes everything on to a directory, and remembers which files were written since they were
-//! last synced: what a power cut may take. It ignores flags of writes, as virtiofs does, and is as slow as a test
-//! wants.
+//! A FUSE file system that forwards everything to a directory, and tracks which files were written since their last
+//! sync, and so could lose data in a power cut. It ignores write flags, as virtiofs does, and can delay syncs.
 
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, Owner,
@@ -19,19 +18,19 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
-/// How long the kernel may believe what it was told. Nobody else changes the directory.
-const BELIEVED: Duration = Duration::from_secs(60);
+/// How long the kernel may cache entries and attributes. Nothing else changes the directory.
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// A mounted pass-through, unmounted with this.
+/// A mounted pass-through file system. Dropping it unmounts it.
 pub struct PassThrough {
-    // Dropped in this order: what is mounted, then the directories.
+    // Dropped in this order: the mount, then the directories.
     _session: fuser::BackgroundSession,
     mounted: TempDir,
-    _behind: TempDir,
+    _backing: TempDir,
     table: Arc<Mutex<Table>>,
 }
 
-/// Files by inode number, which is that of the directory behind, but for the root's.
+/// Files by inode number. Except for the root, the numbers are those of the backing directory.
 #[derive(Default)]
 struct Table {
     paths: HashMap<INodeNo, PathBuf>,
@@ -42,7 +41,7 @@ struct Table {
 }
 
 impl PassThrough {
-    /// `None`, said loudly, where this process may not mount.
+    /// Reports a skip and returns `None` if this process may not mount.
     pub fn mount() -> Option<PassThrough> {
         Self::mount_with(&fuser::Config::default())
     }
@@ -56,15 +55,15 @@ impl PassThrough {
 
     fn mount_with(config: &fuser::Config) -> Option<PassThrough> {
         let directory = || tempfile::tempdir().expect("a temporary directory");
-        let (mounted, behind) = (directory(), directory());
+        let (mounted, backing) = (directory(), directory());
         let table = Arc::new(Mutex::new(Table::default()));
-        lock(&table).paths.insert(INodeNo::ROOT, behind.path().to_path_buf());
+        lock(&table).paths.insert(INodeNo::ROOT, backing.path().to_path_buf());
         let files = Files { table: table.clone() };
         match fuser::spawn_mount(files, mounted.path(), config) {
             Ok(session) => Some(PassThrough {
                 _session: session,
                 mounted,
-                _behind: behind,
+                _backing: backing,
                 table,
             }),
             Err(error) => {
@@ -78,7 +77,7 @@ impl PassThrough {
         self.mounted.path()
     }
 
-    /// Has every sync take at least so long from now on.
+    /// Makes every later sync take at least this long.
     pub fn sync_for(&self, time: Duration) {
         lock(&self.table).sync_time = time;
     }
@@ -97,7 +96,7 @@ fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
     table.lock().expect("no request panics")
 }
 
-/// What the kernel talks to.
+/// The FUSE request handler.
 struct Files {
     table: Arc<Mutex<Table>>,
 }
@@ -124,7 +123,7 @@ impl Files {
         FileHandle(handle)
     }
 
-    /// The attributes of a path, whose inode is known from now on.
+    /// The attributes of a path. Also records its inode.
     fn entry(&self, path: PathBuf) -> io::Result<FileAttr> {
         let attributes = FileAttr::try_from(&fs::symlink_metadata(&path)?)?;
         lock(&self.table).paths.insert(attributes.ino, path);
@@ -167,37 +166,37 @@ impl Files {
     }
 }
 
-fn answer(result: io::Result<()>, reply: ReplyEmpty) {
+fn reply_empty(result: io::Result<()>, reply: ReplyEmpty) {
     match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(error.into()),
     }
 }
 
-fn answer_entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
+fn reply_entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
     match result {
-        Ok(attributes) => reply.entry(&BELIEVED, &attributes, Generation(0)),
+        Ok(attributes) => reply.entry(&CACHE_TTL, &attributes, Generation(0)),
         Err(error) => reply.error(error.into()),
     }
 }
 
-fn answer_attributes(result: io::Result<FileAttr>, reply: ReplyAttr) {
+fn reply_attributes(result: io::Result<FileAttr>, reply: ReplyAttr) {
     match result {
-        Ok(attributes) => reply.attr(&BELIEVED, &attributes),
+        Ok(attributes) => reply.attr(&CACHE_TTL, &attributes),
         Err(error) => reply.error(error.into()),
     }
 }
 
 impl Filesystem for Files {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        answer_entry(self.below(parent, name).and_then(|path| self.entry(path)), reply);
+        reply_entry(self.below(parent, name).and_then(|path| self.entry(path)), reply);
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let attributes = self
             .path(inode)
             .and_then(|path| FileAttr::try_from(&fs::symlink_metadata(path)?));
-        answer_attributes(attributes, reply);
+        reply_attributes(attributes, reply);
     }
 
     fn setattr(
@@ -225,7 +224,7 @@ impl Filesystem for Files {
             }
             FileAttr::try_from(&fs::symlink_metadata(path)?)
         };
-        answer_attributes(self.path(inode).and_then(set), reply);
+        reply_attributes(self.path(inode).and_then(set), reply);
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
@@ -233,15 +232,15 @@ impl Filesystem for Files {
             fs::DirBuilder::new().mode(mode).create(&path)?;
             self.entry(path)
         };
-        answer_entry(self.below(parent, name).and_then(make), reply);
+        reply_entry(self.below(parent, name).and_then(make), reply);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.below(parent, name).and_then(|path| self.remove(&path)), reply);
+        reply_empty(self.below(parent, name).and_then(|path| self.remove(&path)), reply);
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.below(parent, name).and_then(fs::remove_dir), reply);
+        reply_empty(self.below(parent, name).and_then(fs::remove_dir), reply);
     }
 
     fn rename(
@@ -256,7 +255,7 @@ impl Filesystem for Files {
         reply: ReplyEmpty,
     ) {
         let paths = || Ok((self.below(parent, name)?, self.below(new_parent, new_name)?));
-        answer(paths().and_then(|(from, to)| self.rename(&from, &to)), reply);
+        reply_empty(paths().and_then(|(from, to)| self.rename(&from, &to)), reply);
     }
 
     fn create(
@@ -281,7 +280,9 @@ impl Filesystem for Files {
             Ok((self.entry(path)?, self.open_file(file)))
         };
         match self.below(parent, name).and_then(create) {
-            Ok((entry, handle)) => reply.created(&BELIEVED, &entry, Generation(0), handle, FopenFlags::FOPEN_DIRECT_IO),
+            Ok((entry, handle)) => {
+                reply.created(&CACHE_TTL, &entry, Generation(0), handle, FopenFlags::FOPEN_DIRECT_IO)
+            }
             Err(error) => reply.error(error.into()),
         }
     }
@@ -340,7 +341,7 @@ impl Filesystem for Files {
         if time.is_zero() {
             return reply.ok();
         }
-        // Others are served meanwhile.
+        // Reply from another thread, so that other requests are served meanwhile.
         thread::spawn(move || {
             thread::sleep(time);
             reply.ok();

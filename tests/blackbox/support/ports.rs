@@ -1,9 +1,9 @@
-//! Loopback ports that a test has for itself for as long as it wants them.
+//! Loopback ports that are reserved for one test.
 //!
-//! A port that the kernel handed out and that was closed again may be handed out a second time before a server listens
-//! on it, or while one is killed and started anew: to another test, or to somebody's outgoing connection. So ports are
-//! taken from where the kernel takes none by itself, and each is reserved, across processes, by a name that exists as
-//! long as the reservation: that of a Unix socket in the abstract namespace, which is the network namespace's own.
+//! A port that the kernel assigned and that was closed again may be reassigned, to another test or to an outgoing
+//! connection, before a server listens on it or while one restarts. So ports are chosen outside the ephemeral range.
+//! Each is reserved across processes by binding an abstract Unix socket, whose name is private to the network
+//! namespace.
 
 use std::{
     fs, io,
@@ -14,11 +14,11 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-/// Where ports are looked for, as far as the kernel does not take them for itself.
+/// Candidate ports, except for those in the ephemeral range.
 const CANDIDATES: RangeInclusive<u16> = 10_000..=65_000;
-/// Linux's range of ports for those who ask for none, where it can't be read.
+/// Linux's default ephemeral range, used if the actual one cannot be read.
 const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
-/// Processes begin their search this far apart, so that they rarely meet.
+/// Processes begin their search this far apart, so that they rarely collide.
 const STRIDE: u32 = 64;
 
 /// A port that is reserved until this is dropped.
@@ -28,18 +28,18 @@ pub struct Port {
 }
 
 impl Port {
-    /// A port that nobody listens on, and that no other test takes.
+    /// Reserves a port that has no listener and that no other test has reserved.
     pub fn reserve() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let ephemeral = ephemeral();
         let candidates: Vec<u16> = CANDIDATES.filter(|number| !ephemeral.contains(number)).collect();
         assert!(
             !candidates.is_empty(),
-            "the kernel takes all ports for itself: {ephemeral:?}"
+            "the ephemeral range covers all candidate ports: {ephemeral:?}"
         );
         for _ in 0..candidates.len() {
-            let place = process::id() * STRIDE + NEXT.fetch_add(1, Ordering::Relaxed);
-            if let Some(port) = Self::try_reserve(candidates[place as usize % candidates.len()]) {
+            let index = process::id() * STRIDE + NEXT.fetch_add(1, Ordering::Relaxed);
+            if let Some(port) = Self::try_reserve(candidates[index as usize % candidates.len()]) {
                 return port;
             }
         }
@@ -53,7 +53,7 @@ impl Port {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return None,
             Err(error) => panic!("port {number} can't be reserved: {error}"),
         };
-        // Whoever is no test of ours may listen there.
+        // An unrelated process may be listening there.
         TcpListener::bind(("127.0.0.1", number)).ok()?;
         Some(Self {
             number,
@@ -67,7 +67,7 @@ impl Port {
     }
 }
 
-/// The ports that the kernel gives to those who ask for none.
+/// The kernel's ephemeral port range.
 fn ephemeral() -> RangeInclusive<u16> {
     let text = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut numbers = text.split_whitespace().filter_map(|number| number.parse().ok());

@@ -1,9 +1,9 @@
-//! What stands between members: each is reached by its peers through a proxy that can stop forwarding, in one direction
-//! or both, as a network that drops what is sent, or that takes its time.
+//! TCP proxies between members. Peers reach each member through a proxy that can stop forwarding in one or both
+//! directions, like a network partition, or add latency.
 //!
-//! A cut is from one member to another, whoever opened the connection. Bytes that are on their way stay there until the
-//! cut is mended, the end of a connection included, so a member learns of a cut by silence alone. Whose a connection is
-//! the kernel's tables tell, because not every request between members says it.
+//! A cut applies to the traffic from one member to another, regardless of which opened the connection. Bytes in flight
+//! and connection closes are held until the cut is healed, so a member sees only silence. A connection's owner is
+//! looked up in `/proc`, because not every peer request names its sender.
 
 use std::{
     fs,
@@ -34,7 +34,7 @@ const PIECE: usize = 64 * 1024;
 /// Which links are cut: from the first index to the second.
 type Cuts = Vec<Vec<bool>>;
 
-/// A proxy in front of every member of a cluster. They end with the process.
+/// A proxy in front of every member of a cluster. They run until the test process exits.
 pub struct Proxies {
     cuts: watch::Sender<Cuts>,
     processes: Arc<[AtomicU32]>,
@@ -42,7 +42,7 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// Has the members of a cluster that is not founded yet reach each other through proxies.
+    /// Routes the peer traffic of a cluster through proxies. Call this before it is bootstrapped.
     pub fn between(cluster: &mut Cluster) -> Self {
         let count = cluster.members.len();
         let (cuts, _) = watch::channel(vec![vec![false; count]; count]);
@@ -67,7 +67,7 @@ impl Proxies {
         }
     }
 
-    /// Tells the proxies the members' processes. Connections of others are not forwarded.
+    /// Registers the members' process ids. Connections from other processes are not forwarded.
     pub fn know(&self, cluster: &Cluster) {
         for (process, member) in self.processes.iter().zip(&cluster.members) {
             let id = if member.is_started() { member.process_id() } else { 0 };
@@ -75,17 +75,17 @@ impl Proxies {
         }
     }
 
-    /// Cuts what goes from one member to another.
+    /// Cuts the traffic from one member to another.
     pub fn cut(&self, from: usize, to: usize) {
         self.cuts.send_modify(|cuts| cuts[from][to] = true);
     }
 
-    /// Has all that is sent take so long in each direction from now on.
+    /// Adds this latency in each direction.
     pub fn delay(&self, time: Duration) {
         self.delay_ms.store(time.as_millis() as u64, Ordering::SeqCst);
     }
 
-    /// Mends all cuts.
+    /// Heals all cuts.
     pub fn mend(&self) {
         self.cuts
             .send_modify(|cuts| cuts.iter_mut().for_each(|cuts| cuts.fill(false)));
@@ -108,10 +108,10 @@ impl Proxy {
             listener.set_nonblocking(true).expect("a listener that does not block");
             let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
             while let Ok((stream, _)) = listener.accept().await {
-                // Whoever is nobody's any more has ended by itself.
+                // A connection without an owner has already been closed.
                 let Ok(Some(from)) = self.owner(&stream) else { continue };
-                let (there, back) = (self.link(from, self.to), self.link(self.to, from));
-                tokio::spawn(forward(stream, self.member.clone(), there, back));
+                let (outbound, inbound) = (self.link(from, self.to), self.link(self.to, from));
+                tokio::spawn(forward(stream, self.member.clone(), outbound, inbound));
             }
         });
     }
@@ -144,29 +144,29 @@ impl Proxy {
     }
 }
 
-/// The inode of the socket that is bound here and connected there.
+/// The inode of the socket that is bound here and connected outbound.
 fn inode(bound: SocketAddr, connected: SocketAddr) -> Result<Option<String>> {
     let text = |address: SocketAddr| match address {
         SocketAddr::V4(address) => Ok(hexadecimal(address)),
-        SocketAddr::V6(_) => Err(Error::other("not of IPv4")),
+        SocketAddr::V6(_) => Err(Error::other("not an IPv4 address")),
     };
     let (bound, connected) = (text(bound)?, text(connected)?);
     let table = fs::read_to_string("/proc/net/tcp")?;
     let found = table.lines().find_map(|line| {
         let mut columns = line.split_whitespace().skip(1);
-        let is_it = columns.next() == Some(&bound) && columns.next() == Some(&connected);
-        is_it.then(|| columns.nth(6)).flatten()
+        let is_match = columns.next() == Some(&bound) && columns.next() == Some(&connected);
+        is_match.then(|| columns.nth(6)).flatten()
     });
     Ok(found.map(str::to_string))
 }
 
-/// An address as the kernel's table has it.
+/// An address in the format of `/proc/net/tcp`.
 fn hexadecimal(address: SocketAddrV4) -> String {
     let number = u32::from_ne_bytes(Ipv4Addr::octets(address.ip()));
     format!("{number:08X}:{:04X}", address.port())
 }
 
-/// What leads from one member to another.
+/// One direction of the traffic between two members.
 struct Link {
     from: usize,
     to: usize,
@@ -182,7 +182,7 @@ impl Link {
         open.map(|_| ()).map_err(Error::other)
     }
 
-    async fn carry(&mut self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> Result<()> {
+    async fn forward(&mut self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> Result<()> {
         let mut piece = vec![0; PIECE];
         loop {
             self.open().await?;
@@ -200,14 +200,14 @@ impl Link {
     }
 }
 
-/// Forwards a connection until either side is done with it.
-async fn forward(stream: TcpStream, member: String, mut there: Link, mut back: Link) -> Result<()> {
-    there.open().await?;
+/// Forwards a connection until it is closed or fails.
+async fn forward(stream: TcpStream, member: String, mut outbound: Link, mut inbound: Link) -> Result<()> {
+    outbound.open().await?;
     let other = TcpStream::connect(member).await?;
     stream.set_nodelay(true)?;
     other.set_nodelay(true)?;
     let (from, to) = stream.into_split();
     let (other_from, other_to) = other.into_split();
-    tokio::try_join!(there.carry(from, other_to), back.carry(other_from, to))?;
+    tokio::try_join!(outbound.forward(from, other_to), inbound.forward(other_from, to))?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A client of a cluster that goes from a member that fails it to the next.
+//! A cluster client that fails over to the next member.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use super::{
     grpc::{Channel, Status, Stream},
 };
 
-/// How long a client that does not give up waits for one answer before it tries another member.
-const ATTEMPT: Duration = Duration::from_secs(10);
+/// The timeout of one attempt, before a retrying call tries the next member.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection to one of some members, made anew when it breaks.
+/// A connection to one of several members, reopened after an error.
 pub struct Roaming {
     addresses: Vec<String>,
     at: usize,
@@ -21,7 +21,7 @@ pub struct Roaming {
 }
 
 impl Roaming {
-    /// Begins at the member with this number.
+    /// Starts with the member at index `at`.
     pub fn new(addresses: Vec<String>, at: usize) -> Self {
         let at = at % addresses.len();
         Self {
@@ -31,30 +31,29 @@ impl Roaming {
         }
     }
 
-    /// Calls one member after the other until one answers.
+    /// Tries the members in turn until a call succeeds.
     pub async fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> R {
         let deadline = Instant::now() + 2 * PATIENCE;
         loop {
-            match self.once(path, request, ATTEMPT).await {
-                Ok(answer) => return answer,
+            match self.once(path, request, ATTEMPT_TIMEOUT).await {
+                Ok(response) => return response,
                 Err(problem) => {
-                    assert!(Instant::now() < deadline, "no member answers: {problem:?}");
+                    assert!(Instant::now() < deadline, "the call fails on every member: {problem:?}");
                     sleep(Duration::from_millis(20)).await;
                 }
             }
         }
     }
 
-    /// Calls the current member once. After an error, or without an answer in time, the next call goes to the next
-    /// member.
+    /// Calls the current member once. After an error or a timeout, the next call goes to the next member.
     pub async fn once<R: Message + Default>(
         &mut self,
         path: &str,
         request: &impl Message,
-        patience: Duration,
+        limit: Duration,
     ) -> Result<R, Status> {
         let called = async { self.connected().await?.call(path, request).await };
-        let result = timeout(patience, called).await.unwrap_or_else(|_| Err(silence()));
+        let result = timeout(limit, called).await.unwrap_or_else(|_| Err(silence()));
         if result.is_err() {
             self.move_on();
         }
@@ -71,7 +70,7 @@ impl Roaming {
         result
     }
 
-    /// Leaves the current member.
+    /// Switches to the next member.
     pub fn move_on(&mut self) {
         self.channel = None;
         self.at = (self.at + 1) % self.addresses.len();
@@ -85,14 +84,14 @@ impl Roaming {
                 message: error.to_string(),
             })?);
         }
-        Ok(self.channel.as_ref().expect("it was just made"))
+        Ok(self.channel.as_ref().expect("a connection"))
     }
 }
 
-/// Stands for an answer that did not come.
+/// The status of a call that timed out on the client.
 pub fn silence() -> Status {
     Status {
         code: Status::TRANSPORT,
-        message: "no answer in time".to_string(),
+        message: "no response in time".to_string(),
     }
 }

@@ -1,12 +1,12 @@
 //! Servers as child processes: ringd, the reference etcd 3.7.4, and older etcds, all started with the same flags.
 //!
-//! Every server has a temporary directory and loopback ports of its own. All advertise the same addresses, so that
-//! cluster and member ids, which derive from them, are the same number on every server. A server that is dropped is
-//! killed by its process id; when the test is failing, the end of its log is printed.
+//! Every server has its own temporary directory and loopback ports. Single-node servers all advertise the same
+//! addresses, so the cluster and member ids, which derive from them, are the same everywhere. Dropping a server kills
+//! it, and prints the end of its log if the test is failing.
 //!
-//! A server that is given certificates uses them: its URLs are https then, and a plain port tells its health.
+//! A server that is given certificates uses https URLs, and serves health checks on an extra plaintext port.
 
-// Where this file is part of another package it is not `support/mod.rs` that names the module beside it.
+// Declared here because other packages include this file without `support/mod.rs`.
 #[path = "ports.rs"]
 pub mod ports;
 
@@ -23,11 +23,11 @@ use std::{
 use ports::Port;
 use tempfile::TempDir;
 
-/// How long a server may take from start to its first answer; recovery after a kill included.
+/// Time limit from spawn to the first healthy response, including crash recovery.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a server may take to end after SIGTERM, on a loaded machine.
+/// Time limit for exiting after SIGTERM, on a loaded machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a start is tried again because another process took the port in between.
+/// Startup attempts, in case another process takes a port in between.
 const PORT_ATTEMPTS: u32 = 5;
 /// The bytes of a server's log that a failing test prints.
 const LOG_TAIL: usize = 8 * 1024;
@@ -38,7 +38,7 @@ const DEFAULT_SUBJECT: Program = Program::Ringd;
 /// A program that serves etcd's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
-    /// Ours.
+    /// ringd.
     Ringd,
     /// etcd 3.7.4, started by `tests/reference`.
     Reference,
@@ -60,7 +60,7 @@ impl Program {
         }
     }
 
-    /// The program's file. A missing one fails the test and says how to get it.
+    /// The path of the binary. If it is missing, the test fails with instructions.
     pub fn path(self) -> PathBuf {
         match self {
             Self::Ringd => ringd_path(),
@@ -94,7 +94,7 @@ fn target_directory() -> PathBuf {
     root.expect("the project's root has scripts/setup-tests").join("target")
 }
 
-/// ringd's program: cargo names it for the tests of its own package; other packages find it in the target directory.
+/// The ringd binary. Cargo provides its path to this package's tests; other packages find it in the target directory.
 fn ringd_path() -> PathBuf {
     if let Some(path) = std::env::var_os("RINGD_BINARY") {
         return PathBuf::from(path);
@@ -115,26 +115,26 @@ pub struct Server {
     client_port: Port,
     peer_port: Port,
     metrics_port: Port,
-    /// Where its peers are told to reach it, if not where it listens.
+    /// The advertised peer address, if it differs from the listen address.
     peers_at: Option<SocketAddr>,
     part: Option<Part>,
     child: Option<Child>,
 }
 
-/// The part of a server in a cluster of several.
+/// A server's initial membership settings in a multi-member cluster.
 #[derive(Clone, Debug)]
 pub struct Part {
     /// The member's name.
     pub name: String,
-    /// `--initial-cluster`; empty where others say it.
+    /// `--initial-cluster`; empty if discovery provides it.
     pub members: String,
     /// Whether the cluster exists already.
     pub joins: bool,
 }
 
 impl Server {
-    /// A member of a cluster, with its ports reserved and nothing started. Unlike a server that is alone it advertises
-    /// where it listens.
+    /// Reserves a directory and ports without starting the server. With membership settings it advertises its real
+    /// addresses, unlike a single-node server.
     pub fn prepare(program: Program, arguments: &[&str]) -> Self {
         Self::prepare_in(&std::env::temp_dir(), program, arguments)
     }
@@ -157,38 +157,38 @@ impl Server {
         }
     }
 
-    /// Says which part it has from its next start on.
+    /// Sets the membership settings for the next startup.
     pub fn set_part(&mut self, part: Part) {
         self.part = Some(part);
     }
 
-    /// Has its peers reach it at another address than the one where it listens, from its first start on.
+    /// Advertises a peer address other than the listen address. Call this before the first startup.
     pub fn advertise_peers_at(&mut self, address: SocketAddr) {
         self.peers_at = Some(address);
     }
 
-    /// The address that it tells its peers.
+    /// The peer address that it advertises.
     pub fn advertised_peer_address(&self) -> String {
         self.peers_at
             .map_or_else(|| self.peer_address(), |address| address.to_string())
     }
 
-    /// Flags that it gets from its next start on, beside the usual ones.
+    /// Sets the flags, in addition to the usual ones, for the next startup.
     pub fn set_arguments(&mut self, arguments: &[&str]) {
         self.arguments = arguments.iter().map(|argument| argument.to_string()).collect();
     }
 
-    /// Flags that replace the usual ones from its next start on.
+    /// Sets flags that override the usual ones for the next startup.
     pub fn set_overrides(&mut self, flags: &[String]) {
         self.overrides = flags.to_vec();
     }
 
-    /// The name it has in its cluster.
+    /// Its member name.
     pub fn name(&self) -> &str {
         self.part.as_ref().map_or("default", |part| &part.name)
     }
 
-    /// Starts `program` with an empty directory and flags beyond the usual ones, and waits until it serves.
+    /// Starts `program` with an empty directory and additional flags, and waits until it is healthy.
     pub fn start(program: Program, arguments: &[&str]) -> Self {
         Self::start_in(&std::env::temp_dir(), program, arguments)
     }
@@ -213,8 +213,8 @@ impl Server {
         Self::start(Program::subject(), arguments)
     }
 
-    /// Starts the program under test; if that is ringd, on two cores at most and with this memory budget, so that what
-    /// it takes of memory does not depend on the machine.
+    /// Starts the program under test. ringd gets at most two cores and this memory budget, so that its memory usage
+    /// does not depend on the machine.
     pub fn subject_of_fixed_size(memory_budget: &str, arguments: &[&str]) -> Self {
         if Program::subject() != Program::Ringd {
             return Self::subject(arguments);
@@ -242,22 +242,22 @@ impl Server {
         self.wait_for_versions()
     }
 
-    /// etcd is healthy before it has decided on the cluster's version and written that of its storage, and shows both
-    /// in `/version`, Status, metrics and backups. Alone it needs nobody for that.
+    /// etcd reports healthy before it has decided the cluster version and written the storage version. Both appear in
+    /// `/version`, Status, metrics and backups. A single node sets them without waiting for peers.
     fn wait_for_versions(&self) -> Result<(), String> {
         if self.part.is_some() || !matches!(self.program, Program::Reference | Program::Etcd36) {
             return Ok(());
         }
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            // Where clients use TLS the plain port has no such page, and so neither field.
-            let told = self.http_body("/version").map_err(|error| error.to_string())?;
-            let field = |name: &str| told.split_once(&format!("\"{name}\":\""))?.1.split('"').next();
+            // With client TLS the plaintext port has no `/version`, so both fields are absent.
+            let versions = self.http_body("/version").map_err(|error| error.to_string())?;
+            let field = |name: &str| versions.split_once(&format!("\"{name}\":\""))?.1.split('"').next();
             if field("storage") == field("etcdcluster") {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(format!("{:?} still tells {told}", self.program));
+                return Err(format!("{:?} still reports {versions}", self.program));
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -283,7 +283,7 @@ impl Server {
         Ok(())
     }
 
-    /// A program on this server's directory and ports, with the flags that every server gets and this one's own.
+    /// The command that runs `program` on this server's directory and ports, with the usual flags and its own.
     pub fn command(&self, program: Program) -> Command {
         let mut command = bound_to_this_thread(program.path());
         let (clients, peers) = (self.scheme("--cert-file="), self.scheme("--peer-cert-file="));
@@ -313,10 +313,10 @@ impl Server {
         command
     }
 
-    /// Waits until the process answers that it is healthy.
+    /// Waits until `/health` succeeds.
     pub fn wait_until_healthy(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + START_TIMEOUT;
-        let mut last = String::from("no answer");
+        let mut last = String::from("no response");
         while Instant::now() < deadline {
             if let Some(status) = self
                 .child
@@ -324,11 +324,11 @@ impl Server {
                 .and_then(|child| child.try_wait().expect("wait for a child"))
             {
                 self.child = None;
-                return Err(format!("{:?} ended before it served: {status}", self.program));
+                return Err(format!("{:?} exited during startup: {status}", self.program));
             }
             match self.http_get("/health") {
-                Ok(answer) if answer.contains("\"health\":\"true\"") => return Ok(()),
-                Ok(answer) => last = answer,
+                Ok(response) if response.contains("\"health\":\"true\"") => return Ok(()),
+                Ok(response) => last = response,
                 Err(error) => last = error.to_string(),
             }
             thread::sleep(Duration::from_millis(20));
@@ -339,13 +339,13 @@ impl Server {
         ))
     }
 
-    /// The scheme of its URLs for those whom it shows the certificate that this flag names.
+    /// The URL scheme, which depends on whether this certificate flag is set.
     fn scheme(&self, certificate: &str) -> &'static str {
         let has_one = self.arguments.iter().any(|argument| argument.starts_with(certificate));
         if has_one { "https" } else { "http" }
     }
 
-    /// The whole answer, head included, to an HTTP/1.1 GET on a port without TLS.
+    /// The raw response, including headers, to an HTTP/1.1 GET on the plaintext port.
     pub fn http_get(&self, path: &str) -> std::io::Result<String> {
         let host = self.plain_address();
         let mut stream = TcpStream::connect(&host)?;
@@ -354,15 +354,15 @@ impl Server {
             stream,
             "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
         )?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer)?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response)?;
+        Ok(String::from_utf8_lossy(&response).into_owned())
     }
 
-    /// The body of the answer to a GET, its chunks joined.
+    /// The response body of a GET, with chunked encoding removed.
     pub fn http_body(&self, path: &str) -> std::io::Result<String> {
-        let answer = self.http_get(path)?;
-        let (head, mut rest) = answer.split_once("\r\n\r\n").unwrap_or_default();
+        let response = self.http_get(path)?;
+        let (head, mut rest) = response.split_once("\r\n\r\n").unwrap_or_default();
         if !head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
             return Ok(rest.to_string());
         }
@@ -375,20 +375,20 @@ impl Server {
         Ok(body)
     }
 
-    /// Kills the server at once (SIGKILL) and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         let mut child = self.child.take().expect("the server is running");
         child.kill().expect("kill a child");
         child.wait().expect("wait for a child");
     }
 
-    /// Asks the server to end (SIGTERM) and returns how it ended. Panics when it takes too long.
+    /// Sends SIGTERM and returns the exit status. Panics on timeout.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.stop_told()
     }
 
-    /// Waits for a server that was sent SIGTERM and returns how it ended. Panics when it takes too long.
+    /// Waits for the process to exit, usually after SIGTERM, and returns its status. Panics on timeout.
     pub fn stop_told(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the server is running");
         let deadline = Instant::now() + STOP_TIMEOUT;
@@ -399,13 +399,13 @@ impl Server {
             if Instant::now() > deadline {
                 child.kill().expect("kill a child");
                 child.wait().expect("wait for a child");
-                panic!("{:?} did not end within {STOP_TIMEOUT:?}", self.program);
+                panic!("{:?} did not exit within {STOP_TIMEOUT:?}", self.program);
             }
             thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Sends a signal, given by its name without `SIG`, to this server's process. After `STOP` it does nothing more.
+    /// Sends a signal, named without `SIG`. For `STOP`, waits until the process has stopped.
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill")
             .arg(format!("-{name}"))
@@ -417,7 +417,8 @@ impl Server {
         }
     }
 
-    /// One thread takes the signal, when it gets a CPU, and only then stops the others: until then they serve.
+    /// One thread receives the signal when it is next scheduled, and only then stops the others, which serve until
+    /// then.
     fn wait_until_paused(&self) {
         let deadline = Instant::now() + STOP_TIMEOUT;
         let status = format!("/proc/{}/status", self.process_id());
@@ -437,12 +438,12 @@ impl Server {
         self.child.is_some()
     }
 
-    /// True while the process has not ended.
+    /// Whether the process is running.
     pub fn is_running(&mut self) -> bool {
         self.child.is_some() && self.ended().is_none()
     }
 
-    /// How the process ended, if it did by itself.
+    /// The exit status, if the process has exited by itself.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().expect("wait for a child")
     }
@@ -457,7 +458,7 @@ impl Server {
         format!("127.0.0.1:{}", self.client_port.number())
     }
 
-    /// Where health and metrics are told without TLS: to clients, or apart from them if these use TLS.
+    /// The plaintext address for health checks and metrics: the client address, or a separate one if clients use TLS.
     pub fn plain_address(&self) -> String {
         match self.scheme("--cert-file=") {
             "http" => self.address(),
@@ -465,7 +466,7 @@ impl Server {
         }
     }
 
-    /// The URL that it tells its peers.
+    /// The peer URL that it advertises.
     pub fn peer_url(&self) -> String {
         let scheme = self.scheme("--peer-cert-file=");
         format!("{scheme}://{}", self.advertised_peer_address())
@@ -499,7 +500,7 @@ impl Server {
         format!("--- end of the log of {:?} ---\n{}", self.program, &log[start..])
     }
 
-    /// What the process uses now.
+    /// The process's current resource usage.
     pub fn usage(&self) -> Usage {
         Usage::read(self.process_id(), &self.data_directory())
     }
@@ -517,8 +518,8 @@ impl Drop for Server {
     }
 }
 
-/// A command whose process the kernel kills when the test's thread ends in any way, an abort included, where the
-/// `setpriv` program is there to ask for that. It replaces itself by the program, so that the process id stays.
+/// A command whose process the kernel kills when the calling thread exits, even by an abort. This needs `setpriv`,
+/// which execs the program, so the process id is unchanged.
 pub fn bound_to_this_thread(program: PathBuf) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     if !setpriv.exists() {
@@ -529,12 +530,12 @@ pub fn bound_to_this_thread(program: PathBuf) -> Command {
     command
 }
 
-/// What a server process uses.
+/// Resource usage of a server process.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     /// Resident memory.
     pub resident_bytes: u64,
-    /// The most resident memory since the process started.
+    /// Peak resident memory.
     pub peak_resident_bytes: u64,
     /// Open file descriptors.
     pub descriptors: u64,

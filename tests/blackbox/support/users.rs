@@ -1,4 +1,4 @@
-//! Users as tests make them, and calls in their names.
+//! Requests that create users, and a client that calls as one.
 
 use bytes::Bytes;
 use prost::Message;
@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb as pb;
 use super::etcd;
 use super::grpc::{Channel, Reply, Status, Stream};
 
-/// A new user with a password.
+/// A request that adds a user with a password.
 pub fn user(name: &str, password: &str) -> pb::AuthUserAddRequest {
     pb::AuthUserAddRequest {
         name: name.into(),
@@ -17,13 +17,13 @@ pub fn user(name: &str, password: &str) -> pb::AuthUserAddRequest {
     }
 }
 
-/// A role for a user.
+/// A request that grants a role to a user.
 pub fn grant(user: &str, role: &str) -> pb::AuthUserGrantRoleRequest {
     let (user, role) = (user.into(), role.into());
     pb::AuthUserGrantRoleRequest { user, role }
 }
 
-/// A permission for a role.
+/// A request that grants a permission to a role.
 pub fn permit(role: &str, kind: Type, key: &str, range_end: &str) -> pb::AuthRoleGrantPermissionRequest {
     pb::AuthRoleGrantPermissionRequest {
         name: role.into(),
@@ -35,7 +35,7 @@ pub fn permit(role: &str, kind: Type, key: &str, range_end: &str) -> pb::AuthRol
     }
 }
 
-/// Somebody who may have logged in.
+/// A caller with an auth token, or an anonymous one.
 #[derive(Clone, Default)]
 pub struct Client {
     token: Option<String>,
@@ -46,17 +46,17 @@ impl Client {
     pub async fn login(channel: &Channel, name: &str, password: &str) -> Result<Client, Status> {
         let (name, password) = (name.into(), password.into());
         let request = pb::AuthenticateRequest { name, password };
-        let answer: pb::AuthenticateResponse = channel.call(etcd::AUTHENTICATE, &request).await?;
-        Ok(Client::with(&answer.token))
+        let response: pb::AuthenticateResponse = channel.call(etcd::AUTHENTICATE, &request).await?;
+        Ok(Client::with(&response.token))
     }
 
-    /// Who has this token.
+    /// A caller with this token.
     pub fn with(token: &str) -> Client {
         let token = Some(token.into());
         Client { token }
     }
 
-    /// Makes a call whose whole answer is wanted.
+    /// Makes a call and returns the raw response.
     pub async fn ask(&self, channel: &Channel, method: &str, request: Bytes) -> Reply {
         let metadata: Vec<(&str, &str)> = self.token.iter().map(|token| ("token", token.as_str())).collect();
         channel.unary(method, request, &metadata).await
@@ -81,17 +81,17 @@ impl Client {
     }
 }
 
-/// Makes `root`, whose password is its name, and turns authentication on.
+/// Adds `root` with the password `root`, and enables authentication.
 pub async fn enable(channel: &Channel) -> Client {
-    let nobody = Client::default();
+    let anonymous = Client::default();
     let made = async {
-        nobody
+        anonymous
             .call::<pb::AuthUserAddResponse>(channel, etcd::USER_ADD, &user("root", "root"))
             .await?;
-        nobody
+        anonymous
             .call::<pb::AuthUserGrantRoleResponse>(channel, etcd::USER_GRANT_ROLE, &grant("root", "root"))
             .await?;
-        nobody
+        anonymous
             .call::<pb::AuthEnableResponse>(channel, etcd::AUTH_ENABLE, &pb::AuthEnableRequest {})
             .await?;
         Client::login(channel, "root", "root").await

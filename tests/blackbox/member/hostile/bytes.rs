@@ -1,4 +1,4 @@
-//! What the clients that mean harm send.
+//! Raw HTTP/2 input for the abusive clients.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub fn unary(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A header block with one field of 3900 bytes, which enters the table.
+/// A header block that adds one field of 3900 bytes to the HPACK table.
 pub fn large_entry() -> Vec<u8> {
     let mut block = vec![0x40, 1, b'a', 0x7f];
     prost::encoding::encode_varint(3900 - 0x7f, &mut block);
@@ -44,11 +44,11 @@ pub fn connect(server: &Server) -> Raw {
     Raw::connect(&server.address()).expect("a connection")
 }
 
-/// Sends and reads nothing, until the server has had enough or all is sent.
+/// Sends without reading. Returns false if the server closed the connection or stopped reading.
 pub fn push(raw: &mut Raw, bytes: &[u8]) -> bool {
     let socket = raw.socket();
     socket
         .set_write_timeout(Some(Duration::from_millis(500)))
-        .expect("a time-out");
+        .expect("a timeout");
     raw.send(bytes).is_ok()
 }

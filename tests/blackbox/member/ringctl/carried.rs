@@ -1,5 +1,5 @@
-//! One store carried by backups from each etcd to ringd and from ringd to each etcd, with a million keys by
-//! `scripts/soak backups`.
+//! One store is passed by backup and restore from each etcd version to ringd, and from ringd to each etcd version.
+//! `scripts/soak backups` runs this with a million keys.
 
 use super::{command, expect_same, printed, save, text};
 use crate::support::cluster::PATIENCE;
@@ -22,13 +22,13 @@ const CHAIN: [Program; 6] = [
 ];
 const LEASE: i64 = 0x1ea5e;
 const OPERATIONS: usize = 100;
-/// How many keys are listed at once. etcd counts all others for each page, so pages are large.
+/// Keys per page of a list. etcd counts all remaining keys for each page, so pages are large.
 const PAGE: i64 = 100_000;
-/// Who raised the alarm: no member of any of the clusters.
+/// The member id in the alarm, which belongs to none of the clusters.
 const ALARMED: u64 = 9;
 
-/// Each key once, a tenth of them again, values of all lengths, a lease, a compaction, a learner that never came, and
-/// an alarm. Returns the compacted revision and the newest.
+/// Writes each key once and a tenth of them again, with values of many lengths, and adds a lease, a compaction, a
+/// learner that never starts, and an alarm. Returns the compacted revision and the current one.
 async fn fill(channel: &Channel, keys: usize) -> [i64; 2] {
     let grant = pb::LeaseGrantRequest {
         ttl: 1 << 20,
@@ -76,7 +76,7 @@ async fn alarm(channel: &Channel, action: pb::alarm_request::AlarmAction) -> pb:
     channel.call(etcd::ALARM, &request).await.expect("alarms")
 }
 
-/// All keys at a revision: a line for each page, so that a difference says where it is.
+/// All keys at a revision, as one line per page, so that a difference can be located.
 async fn list(channel: &Channel, revision: i64) -> Vec<String> {
     let (mut lines, mut from) = (Vec::new(), vec![0]);
     loop {
@@ -100,30 +100,30 @@ async fn list(channel: &Channel, revision: i64) -> Vec<String> {
     }
 }
 
-/// What is the same on every server that has the data.
-async fn told(server: &Server, [compacted, newest]: [i64; 2]) -> Vec<String> {
+/// Hashes, keys, the lease and alarms, which must be equal on every server that has the data.
+async fn summary(server: &Server, [compacted, newest]: [i64; 2]) -> Vec<String> {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
-    let mut told = Vec::new();
+    let mut summary = Vec::new();
     for revision in [newest, newest - newest / 50, compacted] {
-        // 3.5.1 hashes a compacted history in a way of its own.
+        // etcd 3.5.1 hashes a compacted history differently.
         if server.program() != Program::Etcd351 {
             let hash = etcd::hash_at(&channel, revision).await.expect("a hash");
-            told.push(format!("hash at {revision}: {} {}", hash.hash, hash.compact_revision));
+            summary.push(format!("hash at {revision}: {} {}", hash.hash, hash.compact_revision));
         }
-        told.extend(list(&channel, revision).await);
+        summary.extend(list(&channel, revision).await);
     }
-    let asked = pb::LeaseTimeToLiveRequest { id: LEASE, keys: true };
+    let request = pb::LeaseTimeToLiveRequest { id: LEASE, keys: true };
     let mut lease: pb::LeaseTimeToLiveResponse =
-        (channel.call(etcd::LEASE_TIME_TO_LIVE, &asked).await).expect("a lease");
+        (channel.call(etcd::LEASE_TIME_TO_LIVE, &request).await).expect("a lease");
     lease.keys.sort_unstable();
-    told.push(format!("lease of {}: {:?}", lease.granted_ttl, lease.keys));
+    summary.push(format!("lease of {}: {:?}", lease.granted_ttl, lease.keys));
     let alarms = alarm(&channel, pb::alarm_request::AlarmAction::Get).await;
-    told.push(format!("{:?}", alarms.alarms));
-    told
+    summary.push(format!("{:?}", alarms.alarms));
+    summary
 }
 
-/// Waits until a server answers; with an alarm it is never healthy.
-async fn serves(server: &Server) {
+/// Waits until a server responds. With an alarm it is never healthy.
+async fn wait_until_serving(server: &Server) {
     let until = Instant::now() + PATIENCE;
     loop {
         if let Ok(channel) = Channel::connect(&server.address()).await
@@ -144,7 +144,7 @@ async fn serves(server: &Server) {
     }
 }
 
-/// Goes back to 3.6, without which etcd 3.6 refuses the data, or cancels that. It takes as long as the cluster has no
+/// Enables or cancels a downgrade to 3.6, without which etcd 3.6 refuses the data. Retries while the cluster has no
 /// version yet.
 async fn downgrade(server: &Server, is_enabled: bool) {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
@@ -158,7 +158,7 @@ async fn downgrade(server: &Server, is_enabled: bool) {
     };
     let until = Instant::now() + PATIENCE;
     loop {
-        let answer: Result<pb::DowngradeResponse, _> = channel.call(etcd::DOWNGRADE, &request).await;
+        let response: Result<pb::DowngradeResponse, _> = channel.call(etcd::DOWNGRADE, &request).await;
         let status: pb::StatusResponse = channel
             .call(etcd::STATUS, &pb::StatusRequest {})
             .await
@@ -167,19 +167,19 @@ async fn downgrade(server: &Server, is_enabled: bool) {
         if now == is_enabled && (status.storage_version == "3.6.0" || !is_enabled) {
             return;
         }
-        assert!(Instant::now() < until, "no downgrade: {answer:?}");
+        assert!(Instant::now() < until, "no downgrade: {response:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 async fn members(server: &Server) -> usize {
     let channel = Channel::connect(&server.address()).await.expect("a connection");
-    let asked = pb::MemberListRequest::default();
-    let members: pb::MemberListResponse = channel.call(etcd::MEMBER_LIST, &asked).await.expect("members");
+    let request = pb::MemberListRequest::default();
+    let members: pb::MemberListResponse = channel.call(etcd::MEMBER_LIST, &request).await.expect("members");
     members.members.len()
 }
 
-/// The program that makes a data directory for a server.
+/// The tool that restores a backup for this program.
 fn restorer(program: Program) -> Command {
     match program {
         Program::Ringd => command(&[]),
@@ -190,18 +190,18 @@ fn restorer(program: Program) -> Command {
 }
 
 #[test]
-fn backups_carry_a_store_through_every_version() {
+fn backups_preserve_a_store_across_every_version() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut server = Server::start(Program::Etcd351, &["--unsafe-no-fsync"]);
     let revisions = block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         fill(&channel, number_from_environment("RINGD_BACKUP_KEYS", 2_000) as usize).await
     });
-    let mut wanted = block_on(told(&server, revisions));
+    let mut wanted = block_on(summary(&server, revisions));
     for program in CHAIN {
         match program {
             Program::Etcd36 => block_on(downgrade(&server, true)),
-            // A backup keeps it, and etcd 3.5 refuses to start with it.
+            // A backup includes the downgrade, and etcd 3.5 refuses to start with it.
             Program::Reference => block_on(downgrade(&server, false)),
             Program::Ringd | Program::Etcd351 => {}
         }
@@ -213,15 +213,19 @@ fn backups_carry_a_store_through_every_version() {
         restore.args(["snapshot", "restore", text(&backup), "--data-dir", text(&data)]);
         printed(restore);
         server.spawn().expect("it starts");
-        block_on(serves(&server));
-        assert_eq!(block_on(members(&server)), 1, "{program:?} forgets the others");
-        let found = block_on(told(&server, revisions));
-        let hashed = |told: &[String]| told.iter().any(|line| line.starts_with("hash"));
+        block_on(wait_until_serving(&server));
+        assert_eq!(block_on(members(&server)), 1, "{program:?} kept other members");
+        let found = block_on(summary(&server, revisions));
+        let hashed = |summary: &[String]| summary.iter().any(|line| line.starts_with("hash"));
         if hashed(&wanted) == hashed(&found) {
             expect_same(&found, &wanted);
         } else {
-            let listed = |told: &[String]| -> Vec<String> {
-                told.iter().filter(|line| !line.starts_with("hash")).cloned().collect()
+            let listed = |summary: &[String]| -> Vec<String> {
+                summary
+                    .iter()
+                    .filter(|line| !line.starts_with("hash"))
+                    .cloned()
+                    .collect()
             };
             expect_same(&listed(&found), &listed(&wanted));
         }

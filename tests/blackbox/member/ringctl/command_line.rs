@@ -1,4 +1,4 @@
-//! Command lines mean to ringctl what they mean to etcdutl.
+//! ringctl parses command lines as etcdutl does.
 
 use super::{backup, command};
 use crate::support::server::{Program, tool};

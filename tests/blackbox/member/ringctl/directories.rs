@@ -1,4 +1,4 @@
-//! Work on ringd's own directories.
+//! ringctl's commands on ringd's data directories.
 
 use super::{expect_same, fill, large_value_offset, refuses, ringctl, text};
 use crate::data_directory::contents;
@@ -22,7 +22,7 @@ fn flip(file: &Path, offset: u64) {
 }
 
 #[test]
-fn a_directory_is_looked_at_without_a_change() {
+fn inspection_commands_leave_a_directory_unchanged() {
     let mut server = Server::start(Program::Ringd, &[]);
     let revision = fill(&server);
     let data = server.data_directory();
@@ -49,15 +49,15 @@ fn a_directory_is_looked_at_without_a_change() {
     assert!(server.stop().success());
     let before = contents(&data);
     assert!(ringctl(&of_directory("verify")).contains(&format!("valid; revision {revision}, compacted at 200,")));
-    let told = ringctl(&["hashkv", text(&page_file)]);
-    assert_eq!(told, format!("{}, {revision}, 200\n", hash.hash));
+    let output = ringctl(&["hashkv", text(&page_file)]);
+    assert_eq!(output, format!("{}, {revision}, 200\n", hash.hash));
     let dumped = ringctl(&["dump-db", text(&page_file), "--bucket=lease"]);
     assert_eq!(dumped.lines().count(), 1, "{dumped}");
     assert_eq!(contents(&data), before, "something has changed");
 }
 
 #[test]
-fn damage_in_a_directory_is_named() {
+fn verify_names_the_corrupt_file() {
     let mut server = Server::start(Program::Ringd, &[]);
     fill(&server);
     assert!(server.stop().success());
@@ -68,7 +68,7 @@ fn damage_in_a_directory_is_named() {
     flip(&segment, 30_000);
     refuses(&verify, 1, &[text(&segment), "is corrupt at offset"]);
     flip(&segment, 30_000);
-    // Whatever is in use: the large value is most of it.
+    // The large value is certain to be in use.
     let page_file = data.join("member/snap/db.ringd");
     let bytes = fs::read(&page_file).expect("the page file");
     flip(&page_file, large_value_offset(&bytes) as u64);
@@ -76,7 +76,7 @@ fn damage_in_a_directory_is_named() {
 }
 
 #[test]
-fn a_directory_gets_shorter_and_keeps_what_it_holds() {
+fn defrag_shrinks_the_page_file_and_keeps_its_data() {
     const VALUES: usize = 20;
     let mut server = Server::start(Program::Ringd, &[]);
     block_on(async {
@@ -88,7 +88,7 @@ fn a_directory_gets_shorter_and_keeps_what_it_holds() {
     });
     assert!(server.stop().success());
     server.restart();
-    // Less than what has a server shorten the file by itself.
+    // Too little for the server to shrink the file by itself.
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         let delete = pb::DeleteRangeRequest {
@@ -122,7 +122,7 @@ fn a_directory_gets_shorter_and_keeps_what_it_holds() {
 }
 
 #[test]
-fn versions_and_completions_are_told() {
+fn version_and_completions_are_printed() {
     let version = ringctl(&["version"]);
     assert!(
         version.starts_with("ringctl version: ") && version.ends_with("\nAPI version: 3.7\n"),

@@ -78,7 +78,7 @@ fn page_file_is_restored_at_its_last_checkpoint() {
     let bumped = restore(&server, newest, &["--bump-revision=1000", "--mark-compacted"]);
     assert_eq!(put(&bumped), newest + 1001);
 
-    // Damage within the large value, which a startup would not read.
+    // Corrupt the large value, which startup would not read.
     let mut bytes = fs::read(&pages).expect("the page file");
     let offset = large_value_offset(&bytes);
     bytes[offset] ^= 1;

@@ -1,4 +1,4 @@
-//! Backups and targets that are refused: with a word, and without a trace.
+//! Invalid backups and targets are rejected with a message, and leave no files behind.
 
 use super::{backup, command, refuses, ringctl, text};
 use crate::support::server::Program;
@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-fn is_refused(file: &Path, flags: &[&str], said: &[&str]) {
+fn expect_restore_fails(file: &Path, flags: &[&str], expected: &[&str]) {
     let (bytes, parent) = (fs::read(file).expect("the file"), file.parent().expect("a parent"));
     let target = parent.join("refused");
     let arguments = [
@@ -14,7 +14,7 @@ fn is_refused(file: &Path, flags: &[&str], said: &[&str]) {
         flags,
     ]
     .concat();
-    refuses(&arguments, 1, said);
+    refuses(&arguments, 1, expected);
     assert!(fs::read(file).expect("the file") == bytes, "the backup has changed");
     let left = fs::read_dir(parent).expect("the directory").flatten();
     let left: Vec<_> = left
@@ -24,22 +24,22 @@ fn is_refused(file: &Path, flags: &[&str], said: &[&str]) {
 }
 
 #[test]
-fn damaged_and_foreign_files_are_refused() {
+fn corrupt_and_foreign_backups_are_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (backup, _) = backup(Program::Reference, directory.path());
-    let sound = fs::read(&backup).expect("the backup");
+    let valid = fs::read(&backup).expect("the backup");
     let file = directory.path().join("file");
     let skip = ["--skip-hash-check"];
-    let check = |bytes: &[u8], flags: &[&str], said: &[&str]| {
+    let check = |bytes: &[u8], flags: &[&str], expected: &[&str]| {
         fs::write(&file, bytes).expect("a file");
-        is_refused(&file, flags, said);
+        expect_restore_fails(&file, flags, expected);
     };
-    // A copy of a data directory's file ends without the hash, and so does a cut one.
-    let unhashed = &sound[..sound.len() - 32];
+    // A database copied from a data directory has no trailing hash, and neither has a truncated backup.
+    let unhashed = &valid[..valid.len() - 32];
     check(unhashed, &[], &["missing hash", "--skip-hash-check"]);
-    check(&sound[..sound.len() / 2], &[], &["missing hash", "copy it again"]);
+    check(&valid[..valid.len() / 2], &[], &["missing hash", "copy it again"]);
     check(
-        &sound[..sound.len() / 2],
+        &valid[..valid.len() / 2],
         &skip,
         &["is truncated", "copy or send it again"],
     );
@@ -47,13 +47,13 @@ fn damaged_and_foreign_files_are_refused() {
     check(b"", &skip, &["not a bbolt file"]);
     check(&[b'x'; 100_000], &skip, &["not a bbolt file"]);
     check(b"ringd data directory\n", &skip, &["not a bbolt file"]);
-    for place in (0..sound.len()).step_by(sound.len() / 40) {
-        let mut flipped = sound.clone();
-        flipped[place] ^= 1 << (place % 8);
+    for offset in (0..valid.len()).step_by(valid.len() / 40) {
+        let mut flipped = valid.clone();
+        flipped[offset] ^= 1 << (offset % 8);
         check(&flipped, &[], &["expected sha256", "take another copy"]);
-        // Without the hash not all of it is noticed, for a value may be any; but nothing panics.
+        // Without the hash check a flipped bit in a value goes unnoticed, but nothing may panic.
         let ended = command(&["dump-db", text(&file)]).output().expect("ringctl");
-        assert!(matches!(ended.status.code(), Some(0 | 1)), "{ended:?} at {place}");
+        assert!(matches!(ended.status.code(), Some(0 | 1)), "{ended:?} at {offset}");
     }
 }
 
@@ -70,8 +70,12 @@ fn a_target_that_is_in_use_is_refused() {
             .map(ToString::to_string)
             .collect::<Vec<_>>()
     };
-    let refuses = |arguments: Vec<String>, code, said: &[&str]| {
-        refuses(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), code, said);
+    let refuses = |arguments: Vec<String>, code, expected: &[&str]| {
+        refuses(
+            &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
+            code,
+            expected,
+        );
     };
     refuses(vec!["snapshot".into(), "status".into()], 128, &["FILE"]);
     refuses(
@@ -104,7 +108,7 @@ fn a_target_that_is_in_use_is_refused() {
     refuses(restore(&at("new"), &beyond), 1, &["the bumped revision is too large"]);
     assert!(!at("new").exists());
     assert_eq!(fs::read_dir(at("full")).expect("a directory").count(), 1);
-    // One that is there and empty, as a mounted volume is, is taken; and so is a place for the log alone.
+    // An existing empty directory, such as a mounted volume, is accepted, and so is a separate WAL directory.
     fs::create_dir(at("empty")).expect("a directory");
     let wal = format!("--wal-dir={}", text(&at("log")));
     let arguments = restore(&at("empty"), &[&wal]);
@@ -112,7 +116,7 @@ fn a_target_that_is_in_use_is_refused() {
     ringctl(&["verify", "--data-dir", text(&at("empty")), &wal]);
 }
 
-/// Killed at any moment it leaves all or nothing under the name, and the next attempt is not in its way.
+/// A killed restore leaves either a complete target or none, and does not obstruct the next attempt.
 #[test]
 fn a_restore_that_is_killed_leaves_all_or_nothing() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -128,7 +132,7 @@ fn a_restore_that_is_killed_leaves_all_or_nothing() {
         let mut child = command(&arguments).spawn().expect("ringctl starts");
         let until = Instant::now() + Duration::from_secs(60);
         while !directory.path().join(stage).exists() && !target.exists() {
-            assert!(Instant::now() < until, "it does not get to {stage}");
+            assert!(Instant::now() < until, "the restore did not reach {stage}");
             std::thread::yield_now();
         }
         child.kill().expect("kill a child");

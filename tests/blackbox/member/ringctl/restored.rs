@@ -1,4 +1,4 @@
-//! Backups of ringd and of every etcd, looked at and restored.
+//! Inspecting and restoring backups of ringd and of every etcd version.
 
 use super::{backup, etcdutl, expect_same, fill, ringctl, save, text};
 use crate::support::cluster::{Cluster, PATIENCE};
@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-/// On a copy, for etcdutl writes to what it hashes.
+/// etcdutl gets a copy, because it modifies the file that it hashes.
 fn hashes(backup: &Path, revision: &str, form: &str) -> [String; 2] {
     let copy = backup.with_extension("copy");
     fs::copy(backup, &copy).expect("a copy");
@@ -18,7 +18,7 @@ fn hashes(backup: &Path, revision: &str, form: &str) -> [String; 2] {
     [ringctl(&arguments(text(backup))), etcdutl(&arguments(text(&copy)))]
 }
 
-fn is_restored(program: Program) {
+fn check_restore(program: Program) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut server = Server::start(program, &["--unsafe-no-fsync"]);
     let newest = fill(&server);
@@ -37,35 +37,35 @@ fn is_restored(program: Program) {
 
     let mut restored = Server::prepare(Program::Ringd, &[]);
     let data = restored.data_directory();
-    // As a shell completes it, and as Go's flags take booleans.
+    // A trailing slash as from shell completion, and a boolean spelling that Go's flags accept.
     let (target, flag) = (format!("{}/", text(&data)), "--skip-hash-check=FALSE");
     ringctl(&["snapshot", "restore", text(&backup), "--data-dir", &target, flag]);
     restored.restart();
     expect_same(&block_on(etcd::all_at(&restored, &revisions)), &wanted);
-    // It goes on from there.
+    // The restored data survives a kill.
     restored.kill();
     restored.restart();
     expect_same(&block_on(etcd::all_at(&restored, &revisions)), &wanted);
 }
 
 #[test]
-fn a_backup_of_ringds_is_restored() {
-    is_restored(Program::Ringd);
+fn a_backup_of_ringd_is_restored() {
+    check_restore(Program::Ringd);
 }
 
 #[test]
 fn a_backup_of_3_5_1_is_restored() {
-    is_restored(Program::Etcd351);
+    check_restore(Program::Etcd351);
 }
 
 #[test]
 fn a_backup_of_3_6_is_restored() {
-    is_restored(Program::Etcd36);
+    check_restore(Program::Etcd36);
 }
 
 #[test]
 fn a_backup_of_3_7_is_restored() {
-    is_restored(Program::Reference);
+    check_restore(Program::Reference);
 }
 
 async fn newest(server: &Server) -> i64 {
@@ -74,9 +74,9 @@ async fn newest(server: &Server) -> i64 {
     range.header.expect("a header").revision
 }
 
-/// The revision rises, and what was before it is compacted, as by etcdutl.
+/// `--bump-revision` raises the revision and marks earlier ones as compacted, as in etcdutl.
 #[test]
-fn a_revision_is_raised_as_by_etcdutl() {
+fn bump_revision_matches_etcdutl() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (backup, before) = backup(Program::Reference, directory.path());
     let mut servers = [Program::Ringd, Program::Reference].map(|program| Server::prepare(program, &[]));
@@ -92,21 +92,22 @@ fn a_revision_is_raised_as_by_etcdutl() {
     ringctl(&arguments(text(&ours)));
     etcdutl(&arguments(text(&theirs)));
     let raised = before + 1_000_000;
-    let answers = servers.each_mut().map(|server| {
+    let responses = servers.each_mut().map(|server| {
         server.restart();
         assert_eq!(block_on(newest(server)), raised, "{:?}", server.program());
-        let mut answers = block_on(etcd::all_at(server, &[0, raised, raised - 1, before]));
-        // etcd hashes the mark that etcdutl leaves in its database, for it takes it for a key without a name.
-        answers.retain(|answer| !answer.starts_with("hash") || answer.contains("compacted"));
-        answers
+        let mut responses = block_on(etcd::all_at(server, &[0, raised, raised - 1, before]));
+        // etcd hashes the marker that etcdutl leaves in its database, because it reads it as a record with an empty
+        // key.
+        responses.retain(|response| !response.starts_with("hash") || response.contains("compacted"));
+        responses
     });
-    expect_same(&answers[0], &answers[1]);
+    expect_same(&responses[0], &responses[1]);
 }
 
-/// The members of a new cluster, two made by ringctl and one by etcdutl, hold the same and agree; who joins later gets
-/// all of it.
+/// A new cluster of two members restored by ringctl and one by etcdutl has the same data everywhere, and a member that
+/// joins later receives all of it.
 #[test]
-fn a_backup_founds_a_cluster_with_members_of_etcds() {
+fn backup_bootstraps_a_mixed_cluster() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (backup, revision) = backup(Program::Reference, directory.path());
     let mut cluster = Cluster::unfounded(&[Program::Ringd, Program::Reference, Program::Ringd], &[]);
@@ -154,7 +155,7 @@ fn a_backup_founds_a_cluster_with_members_of_etcds() {
         if added.code == Some(0) {
             break;
         }
-        // So it is answered until the members have known each other for five seconds.
+        // This error is returned until the members have been connected for five seconds.
         assert!(
             added.error.contains("unhealthy cluster") && began.elapsed() < PATIENCE,
             "{added:?}"

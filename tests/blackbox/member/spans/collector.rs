@@ -1,4 +1,4 @@
-//! A collector of spans on the loopback device.
+//! An OTLP trace collector on the loopback device.
 
 use std::{
     net::SocketAddr,
@@ -14,15 +14,15 @@ use socket2::{Domain, Socket, Type};
 
 use crate::support::block_on;
 
-/// Keeps what it is sent. Until it listens, whoever connects is refused.
+/// Stores the spans that it receives. Until it listens, connections are refused.
 pub struct Collector {
     socket: Socket,
     received: Arc<Mutex<Vec<ResourceSpans>>>,
 }
 
 impl Collector {
-    /// With a port of its own, not listening yet.
-    pub fn away() -> Self {
+    /// Binds a port without listening yet.
+    pub fn unreachable() -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         socket.bind(&any.into()).expect("a port");
@@ -33,12 +33,12 @@ impl Collector {
     }
 
     pub fn start() -> Self {
-        let collector = Self::away();
+        let collector = Self::unreachable();
         collector.listen();
         collector
     }
 
-    /// Begins to take spans, for as long as the test runs.
+    /// Starts accepting spans, until the test process exits.
     pub fn listen(&self) {
         self.socket.listen(16).expect("it listens");
         self.socket.set_nonblocking(true).expect("it does not block");
@@ -52,7 +52,7 @@ impl Collector {
         address.as_socket().expect("of TCP").to_string()
     }
 
-    /// All that came so far.
+    /// Everything received so far.
     pub fn received(&self) -> Vec<ResourceSpans> {
         self.received.lock().expect("no panic").clone()
     }
@@ -65,8 +65,8 @@ async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>) {
         let received = received.clone();
         tokio::spawn(async move {
             let mut connection = h2::server::handshake(connection).await.expect("HTTP/2");
-            // A client may go when it has its answer.
-            while let Some(Ok((request, mut answer))) = connection.accept().await {
+            // A client may disconnect as soon as it has its response.
+            while let Some(Ok((request, mut responder))) = connection.accept().await {
                 let received = received.clone();
                 tokio::spawn(async move {
                     assert_eq!(request.uri().path(), EXPORT);
@@ -80,9 +80,9 @@ async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>) {
                     let request = ExportTraceServiceRequest::decode(&message[5..]).expect("spans");
                     received.lock().expect("no panic").extend(request.resource_spans);
                     let head = Response::builder().header("content-type", "application/grpc");
-                    let mut stream = answer
+                    let mut stream = responder
                         .send_response(head.body(()).expect("a head"), false)
-                        .expect("an answer");
+                        .expect("an responder");
                     stream.send_data(Bytes::from_static(&[0; 5]), false).expect("a message");
                     let status = [("grpc-status".parse().expect("a name"), "0".parse().expect("a value"))];
                     stream.send_trailers(HeaderMap::from_iter(status)).expect("trailers");
