@@ -293,6 +293,12 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     let offset = server.log().len();
     server.restart();
     wait_for_log(&server, offset, "preloaded the page file");
+    // The preload covers the tree of records. The first checkpoint reads the small trees that it changes.
+    block_on(async {
+        let channel = connect(&server).await;
+        write(&channel, OBJECTS..OBJECTS + 1, 0).await;
+        checkpoint(&channel).await;
+    });
     let before = misses(&server);
     update(&server, 2);
     assert_eq!(misses(&server), before, "after the restart");

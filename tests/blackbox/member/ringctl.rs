@@ -28,8 +28,8 @@ fn command(arguments: &[&str]) -> Command {
 /// Runs a command that must succeed, and returns its stdout.
 fn printed(mut command: Command) -> String {
     let output = command.output().expect("the program starts");
-    let expected = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {expected}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
