@@ -205,11 +205,16 @@ impl Calls {
         let state = self.get_mut(caller)?;
         let (method, writable, times) = (state.method, state.writable.take(), state.times);
         let (progress, response_length) = (state.progress, state.response_length);
+        let has_request = !matches!(state.request, RequestState::Awaiting);
         let (held, span_context) = (state.request.take_held(), state.span_context.take());
         self.held_bytes -= held.map_or(0, |message| message.len());
         let tag = caller.tag as usize;
         self.states.remove(tag);
         if self.slow_log.is_slow(&times, now) {
+            if !has_request {
+                // The slot still has the request of the call that used it before.
+                self.slow_log.record_request(tag, method, &[]);
+            }
             let result = result.map(|length| length.max(response_length));
             let call = SlowCall {
                 tag,
