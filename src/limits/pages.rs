@@ -27,6 +27,11 @@ pub const DICTIONARY_TARGET_BYTES: usize = 48 << 10;
 pub const DICTIONARIES_BYTES: usize = 64 << 20;
 /// Longest key prefix that names a class or a family. Part of the file format.
 pub const DICTIONARY_NAME_BYTES_MAX: usize = 255;
+/// Cache lines of a block and of its dictionary that are prefetched before the block is decoded.
+pub const DECODE_PREFETCH_LINES: usize = 256;
+/// Buffers for decoded values that each thread keeps, and the largest of them.
+pub const DECODE_SPARE_BUFFERS: usize = 8;
+pub const DECODE_SPARE_BYTES: usize = 64 << 10;
 /// Bytes of one read when the dictionaries are loaded at startup.
 pub const DICTIONARY_READ_BYTES: usize = 256 << 10;
 /// Key classes that the encoder tracks.

@@ -48,6 +48,8 @@ pub const WATCH_CONCURRENT_LOADS_CACHE_BYTES: usize = 32 << 20;
 pub const WATCH_BACKLOG_SYNCED: i64 = 16;
 pub const WATCH_BACKLOG_UNSYNCED: i64 = 256;
 pub const WATCH_BACKLOG_TIME: std::time::Duration = std::time::Duration::from_millis(10);
+/// A group whose cursor has not moved for this long no longer does.
+pub const WATCH_BACKLOG_STUCK: std::time::Duration = std::time::Duration::from_secs(2);
 /// Unsynced groups whose lag is sampled: the oldest ones, which a compaction would reach first.
 pub const WATCH_BACKLOG_GROUPS: usize = 64;
 /// Bytes of a stored value that count as one unit of `WATCH_ADVANCE_WORK`, since it may have to be decompressed.

@@ -70,7 +70,7 @@ impl Block {
     }
 }
 
-type Key = (u32, u64, Kind);
+type Key = (u32, u64, Kind, u32);
 
 /// The map's value. It has all that a reader needs, so a hit only writes to `entries` and never waits to read it.
 struct Slot {
@@ -184,7 +184,7 @@ impl PageCache {
     }
 
     fn key(address: &PageAddress) -> Key {
-        (address.number, address.generation, address.kind)
+        (address.number, address.generation, address.kind, address.pages)
     }
 
     /// Returns the complete page and marks it as used.

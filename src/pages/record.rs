@@ -8,8 +8,13 @@ use super::codec::{put_varint, take, take_u8, take_u32, take_u64, take_varint};
 use super::compression::{Dictionaries, EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, PageAddress};
-use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, VALUE_MAX_BYTES};
+use super::prefetch::prefetch_bytes;
+use crate::limits::pages::{
+    DECODE_PREFETCH_LINES, DECODE_SPARE_BUFFERS, DECODE_SPARE_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES,
+    VALUE_MAX_BYTES,
+};
 use bytes::Bytes;
+use std::cell::RefCell;
 
 /// Bytes of an encoded `RecordId`.
 pub(super) const ID_BYTES: usize = 12;
@@ -319,6 +324,9 @@ impl<'a> Parsed<'a> {
         let corrupt = |problem: String| leaf.corrupt(format!("the value of revision {} {problem}", stored.id.main));
         let dictionary = dictionaries.content(id);
         let dictionary = dictionary.ok_or_else(|| corrupt(format!("needs dictionary {id}, which does not exist")))?;
+        // The decoder would miss the CPU cache once for each match, one after the other.
+        prefetch_bytes(stored.value, DECODE_PREFETCH_LINES);
+        prefetch_bytes(dictionary, DECODE_PREFETCH_LINES);
         buffer.resize(self.head.value_length, 0);
         if !decompress(stored.value, dictionary, buffer) {
             return Err(corrupt(format!("is not an LZ4 block of {} bytes", buffer.len())));
@@ -345,7 +353,28 @@ pub struct Record {
     index: usize,
     extent: Option<Block>,
     /// The decoded value, if it is stored compressed.
-    value: Option<Vec<u8>>,
+    value: Option<ValueBuffer>,
+}
+
+thread_local! {
+    /// Allocating and zeroing a buffer costs about as much as decoding into it.
+    static SPARE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A decoded value, whose memory the thread reuses.
+#[derive(Clone)]
+struct ValueBuffer(Vec<u8>);
+
+impl Drop for ValueBuffer {
+    fn drop(&mut self) {
+        // This fails only while the thread exits.
+        let _ = SPARE_BUFFERS.try_with(|spare| {
+            let mut spare = spare.borrow_mut();
+            if spare.len() < DECODE_SPARE_BUFFERS && self.0.capacity() <= DECODE_SPARE_BYTES {
+                spare.push(std::mem::take(&mut self.0));
+            }
+        });
+    }
 }
 
 impl Record {
@@ -364,8 +393,8 @@ impl Record {
         };
         let (parsed, overflow) = record.parse().ok_or_else(|| not_a_record(address))?;
         if parsed.dictionary.is_some() {
-            let mut value = Vec::new();
-            parsed.decode(overflow, dictionaries, address, &mut value)?;
+            let mut value = ValueBuffer(SPARE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default());
+            parsed.decode(overflow, dictionaries, address, &mut value.0)?;
             record.value = Some(value);
         }
         Ok(record)
@@ -384,7 +413,7 @@ impl Record {
     pub fn view(&self) -> RecordView<'_> {
         let (parsed, overflow) = self.parse().expect("checked when it was found");
         let stored = parsed.stored_view(overflow);
-        let value = self.value.as_deref().unwrap_or(stored.value);
+        let value = self.value.as_ref().map_or(stored.value, |value| &value.0);
         RecordView { value, ..stored }
     }
 }

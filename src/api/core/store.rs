@@ -70,7 +70,7 @@ impl Store {
     }
 
     /// The store that has replaced this one, if any.
-    pub(super) fn successor(&self) -> Option<&Arc<Store>> {
+    pub(in crate::api) fn successor(&self) -> Option<&Arc<Store>> {
         self.next.get().map(|(next, _)| next)
     }
 }

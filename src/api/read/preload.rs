@@ -17,7 +17,8 @@ pub fn spawn(core: &ApiCore) {
 async fn run(store: Arc<Store>) {
     let (file, started_at) = (PageFileReader::new(store.file()), Instant::now());
     let (mut preload, mut bytes) = (Preload::default(), 0);
-    loop {
+    // A store that a snapshot has replaced must not fill its resident set beside the new one.
+    while store.successor().is_none() {
         let root = store.index().pin().view().pages.clone();
         let Some(reads) = preload.step(&root) else { break };
         for reads in reads.chunks(PRELOAD_READS) {

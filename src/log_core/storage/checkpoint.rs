@@ -546,7 +546,7 @@ impl Checkpoints {
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();
-        if matches!(reason, Aborted::Corrupt(_)) {
+        if matches!(reason, Aborted::Corrupt(_) | Aborted::Read(_)) {
             self.compression.skip_migrating();
         }
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));

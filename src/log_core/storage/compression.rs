@@ -98,8 +98,8 @@ impl Compression {
         }
     }
 
-    /// The running checkpoint met a corrupt page. It may be one that only the migration reads, which must not keep
-    /// later checkpoints from committing, so this part is skipped until the next startup.
+    /// The running checkpoint met a corrupt or unreadable page. It may be one that only the migration reads, which must
+    /// not keep later checkpoints from committing, so this part is skipped until the next startup.
     pub fn skip_migrating(&mut self) {
         self.migration.advance(&std::mem::take(&mut self.migrating));
     }

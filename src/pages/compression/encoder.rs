@@ -19,8 +19,8 @@ pub struct EncodedValue {
 }
 
 /// A dictionary can outlive the record that it was sampled from, which a deleted Kubernetes Secret must not.
-fn may_sample(class: &[u8], value: &[u8]) -> bool {
-    value.len() <= DICTIONARY_BYTES_MAX && !class.ends_with(b"secrets/")
+fn may_sample(key: &[u8], value: &[u8]) -> bool {
+    value.len() <= DICTIONARY_BYTES_MAX && memchr::memmem::find(key, b"/secrets/").is_none()
 }
 
 /// The dictionary that new values of a class or family use.
@@ -145,12 +145,12 @@ impl Encoder {
 
     /// Compresses into `block`, and returns the id of the dictionary. `None` if the value does not shrink enough.
     fn compress(&mut self, key: &[u8], value: &[u8]) -> Option<u32> {
-        let class = class_of(key);
-        let family = family_of(key).filter(|_| value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample(class, value));
+        let may_sample = may_sample(key, value);
+        let family = family_of(key).filter(|_| value.len() >= FAMILY_VALUE_BYTES_MIN && may_sample);
         if let Some(id) = family.and_then(|family| self.compress_in_family(family, value)) {
             return Some(id);
         }
-        let id = self.compress_in_class(class, value)?;
+        let id = self.compress_in_class(class_of(key), value, may_sample)?;
         let is_wanted = |family: &&[u8]| !self.registry.current.contains_key(*family);
         let family = family
             .filter(is_wanted)
@@ -182,7 +182,7 @@ impl Encoder {
         Some(adopted.map_or(id, |dictionary| dictionary.id))
     }
 
-    fn compress_in_class(&mut self, name: &[u8], value: &[u8]) -> Option<u32> {
+    fn compress_in_class(&mut self, name: &[u8], value: &[u8], may_sample: bool) -> Option<u32> {
         self.add_class(name);
         let class = self.classes.get_mut(name)?;
         self.values += 1;
@@ -192,7 +192,7 @@ impl Encoder {
             && self.compressor.compress(value, base, &mut self.block)
             && self.block.len() <= value.len() - value.len() / 8;
         class.failures = if shrinks { 0 } else { class.failures + 1 };
-        if !shrinks || !may_sample(name, value) {
+        if !shrinks || !may_sample {
             return shrinks.then_some(id);
         }
         let content = class.observe(value, self.block.len(), &mut self.compressor);

@@ -42,7 +42,13 @@ impl DictionaryTable {
     /// The new count of each changed dictionary that is stored or new.
     fn counts(&self, changes: &ReferenceChanges, new: &NewDictionaries) -> Vec<(u32, u64)> {
         let count = |(id, change): (&u32, &i64)| {
-            let before = self.references.get(id).copied().or(new.get(id).map(|_| 0))?;
+            let before = self.references.get(id).copied().or(new.get(id).map(|_| 0));
+            let is_known = before.is_some() || *id == NO_DICTIONARY;
+            assert!(
+                is_known || *change <= 0,
+                "new records use dictionary {id}, which does not exist"
+            );
+            let before = before?;
             Some((*id, before.saturating_add_signed(*change))).filter(|(_, after)| *after != before)
         };
         changes.iter().filter_map(count).collect()

@@ -157,7 +157,7 @@ fn dictionaries_stay_within_their_limit() {
 
 #[test]
 fn secrets_are_compressed_but_never_sampled() {
-    let check = Setup::new(compressing()).commit(&batch(2..102, "secrets", |main| object(1, main, 10_000)));
+    let check = Setup::new(compressing()).commit(&batch(2..102, "cluster-a/secrets", |main| object(1, main, 10_000)));
     assert_eq!((check.compressed, check.dictionaries), (100, 0));
 }
 

@@ -5,7 +5,9 @@
 //! neither does a replay of old history that gains on the writes.
 
 use super::Hub;
-use crate::limits::{WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED};
+use crate::limits::{
+    WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED, WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED,
+};
 use crate::mvcc::watch::watch::SYNCED;
 use std::time::Duration;
 
@@ -15,16 +17,23 @@ pub(in crate::mvcc::watch) struct Backlog {
     smallest: Option<i64>,
     /// Since when the lag has exceeded the smallest by more than the slack.
     growing_since: Option<Duration>,
+    /// The group's cursor, and when it last moved or had nothing to do.
+    progress: (i64, Duration),
 }
 
 impl Backlog {
-    /// Takes a sample. Returns whether the group has been losing ground for a while.
-    fn sample(&mut self, lag: i64, slack: i64, now: Duration) -> bool {
+    /// Samples a group whose cursor is at `next`. Returns whether the group has been losing ground for a while.
+    fn sample(&mut self, next: i64, revision: i64, slack: i64, now: Duration) -> bool {
+        let lag = (revision + 1 - next).max(0);
+        if next != self.progress.0 || self.growing_since.is_none() {
+            self.progress = (next, now);
+        }
         let smallest = self.smallest.map_or(lag, |smallest| smallest.min(lag));
         self.smallest = Some(smallest);
         self.growing_since = (lag - smallest > slack).then(|| self.growing_since.unwrap_or(now));
-        self.growing_since
-            .is_some_and(|since| now >= since + WATCH_BACKLOG_TIME)
+        // Delaying writes does not help a group that is stuck, for example on an unreadable page.
+        let is_stuck = now > self.progress.1 + WATCH_BACKLOG_STUCK;
+        !is_stuck && (self.growing_since).is_some_and(|since| now >= since + WATCH_BACKLOG_TIME)
     }
 }
 
@@ -33,13 +42,11 @@ impl Hub {
     pub(super) fn is_overloaded(&mut self, revision: i64, now: Duration) -> bool {
         let synced = &mut self.groups[SYNCED];
         synced.backlog.smallest = Some(0);
-        let lag = (revision + 1 - synced.next).max(0);
-        let mut is_overloaded = synced.backlog.sample(lag, WATCH_BACKLOG_SYNCED, now);
+        let mut is_overloaded = synced.backlog.sample(synced.next, revision, WATCH_BACKLOG_SYNCED, now);
         let waiting = self.waiting.iter().map(|(_, group)| *group).take(WATCH_BACKLOG_GROUPS);
         for group in waiting.chain(self.catching_up.as_ref().map(|(group, _)| *group)) {
             let group = &mut self.groups[group];
-            let lag = (revision + 1 - group.next).max(0);
-            is_overloaded |= group.backlog.sample(lag, WATCH_BACKLOG_UNSYNCED, now);
+            is_overloaded |= group.backlog.sample(group.next, revision, WATCH_BACKLOG_UNSYNCED, now);
         }
         is_overloaded
     }

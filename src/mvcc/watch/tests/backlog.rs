@@ -64,3 +64,16 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
     assert!((22..1000).any(|number| !turn(&mut setup, number, 0).0.is_overloaded));
     assert_eq!(setup.hub.sizes().2, 1, "writes resume long before the replay ends");
 }
+
+#[test]
+fn a_group_that_is_stuck_stops_causing_backpressure() {
+    let mut setup = Setup::new();
+    turn(&mut setup, 0, 10);
+    // Its pages are never loaded.
+    setup.world.checkpoint(3);
+    setup.create(from("k", 2));
+    assert!(!turn(&mut setup, 1, 0).0.missing.is_empty());
+    turn(&mut setup, 2, 400);
+    assert!(turn(&mut setup, 3, 1).0.is_overloaded);
+    assert!(!turn(&mut setup, 1000, 1).0.is_overloaded);
+}
