@@ -18,7 +18,6 @@ const TEST_ONLY: &[&str] = &[
     "peers::transport::driver::served_connections",
     "reactor::mailbox::pop_lane",
     "reactor::socket::from_host",
-    "state::backend::import::paths",
     "state::lease::is_primary",
     "state::plan::decide_read_only",
 ];

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::rules::{Labels, Scrape};
 
 /// ringd's own dashboard.
-const RINGD_DASHBOARD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/grafana-ringd.json");
+const OWN_DASHBOARD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/grafana-ringd.json");
 
 /// The series that etcd's dashboards read: both variants in its mixin, and the one in kube-prometheus.
 const ETCD_EXPRESSIONS: [&str; 21] = [
@@ -119,7 +119,7 @@ pub fn expect_series(scrape: &Scrape) {
         .iter()
         .flat_map(|expression| missing(scrape, expression, &[]));
     assert_eq!(of_etcd.collect::<Vec<_>>(), [""; 0]);
-    let own: Value = serde_json::from_str(&fs::read_to_string(RINGD_DASHBOARD).expect("the dashboard")).expect("JSON");
+    let own: Value = serde_json::from_str(&fs::read_to_string(OWN_DASHBOARD).expect("the dashboard")).expect("JSON");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let panels = own["panels"].as_array().expect("panels").iter();
     let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();

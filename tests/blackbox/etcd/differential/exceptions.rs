@@ -60,7 +60,7 @@ const SINCE_3_5_1: &[Exception] = &[
 ///
 /// For a RangeStream with a sort target but no sort order, etcd sorts each page separately and continues after the
 /// page's last key in sorted order, so it skips or repeats rows. ringd sorts the whole range.
-const RINGD_EXCEPTIONS: &[Exception] = &[Exception {
+const OWN_EXCEPTIONS: &[Exception] = &[Exception {
     change: "RangeStream with a sort target loses no rows between pages",
     explain: sorted_stream,
 }];
@@ -76,7 +76,7 @@ impl Exceptions {
     pub fn of(subject: Program) -> Self {
         let list = match subject {
             Program::Etcd351 => SINCE_3_5_1,
-            Program::Ringd => RINGD_EXCEPTIONS,
+            Program::Ringd => OWN_EXCEPTIONS,
             // etcd 3.6 is only used in cluster tests.
             Program::Reference | Program::Etcd36 => &[],
         };
