@@ -207,16 +207,16 @@ pub fn repeated(number: u32) -> Vec<u8> {
 pub fn with_timeout(number: u32) -> Vec<u8> {
     const PERIOD: u32 = 40;
     let mut block = vec![0x83, 0x86];
-    let behind = number % PERIOD;
+    let calls_since_insert = number % PERIOD;
     for (position, (name, value)) in FIELDS.iter().enumerate() {
-        if behind == 0 {
+        if calls_since_insert == 0 {
             field(&mut block, 0x40, name, value);
         } else {
-            block.push(0x80 | (61 + FIELDS.len() - position + behind as usize) as u8);
+            block.push(0x80 | (61 + FIELDS.len() - position + calls_since_insert as usize) as u8);
         }
     }
     let timeout = format!("{}u", 4_999_000 + number % 1_000);
-    if behind == 0 {
+    if calls_since_insert == 0 {
         field(&mut block, 0x40, "grpc-timeout", &timeout);
     } else {
         // The name of the newest entry, the last call's timeout.

@@ -60,7 +60,7 @@ fn access_code(error: AuthError) -> Code {
 }
 
 /// The status for an authentication or authorization error.
-pub fn access(error: AuthError) -> Status {
+pub fn auth(error: AuthError) -> Status {
     status(&error.into())
 }
 

@@ -4,7 +4,7 @@ use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::tokens::Tokens;
 use super::{Principal, ROOT};
-use crate::limits::access::SIMPLE_TOKEN_TTL;
+use crate::limits::auth::SIMPLE_TOKEN_TTL;
 use crate::limits::pages::KEY_MAX_BYTES;
 use crate::proto::authpb::{self, Permission, Role};
 use crate::proto::etcdserverpb::{
@@ -102,7 +102,7 @@ impl Default for Accounts {
 
 impl Accounts {
     /// Sets how long simple tokens stay valid after their last use, and revokes all existing ones.
-    pub fn set_token_life(&mut self, ttl: Duration) {
+    pub fn set_simple_token_ttl(&mut self, ttl: Duration) {
         Arc::make_mut(&mut self.permissions).tokens = Tokens::new(ttl);
     }
 

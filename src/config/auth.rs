@@ -3,7 +3,7 @@
 use super::raw::RawConfig;
 use super::security::NamedFile;
 use super::{ConfigError, unsigned, values};
-use crate::limits::access::{JWT_TTL, SIMPLE_TOKEN_TTL};
+use crate::limits::auth::{JWT_TTL, SIMPLE_TOKEN_TTL};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub struct AuthConfig {
     /// `--auth-token`.
     pub tokens: TokenKind,
     /// `--auth-token-ttl`: the TTL of a simple token, counted from its last use.
-    pub token_life: Duration,
+    pub simple_token_ttl: Duration,
     /// `--bcrypt-cost`.
     pub bcrypt_cost: u32,
     /// `--client-cert-auth`: the common name of a client certificate is used as the user name.
@@ -43,7 +43,7 @@ pub struct JwtConfig {
     /// `pub-key`.
     pub public_key: Option<NamedFile>,
     /// `ttl`.
-    pub life: Duration,
+    pub ttl: Duration,
 }
 
 /// The JWT signing algorithms that etcd supports.
@@ -61,7 +61,7 @@ impl AuthConfig {
         let ttl_s = unsigned(raw, "auth-token-ttl")?;
         Ok(AuthConfig {
             tokens: TokenKind::from_text(raw.get("auth-token"))?,
-            token_life: match ttl_s {
+            simple_token_ttl: match ttl_s {
                 0 => SIMPLE_TOKEN_TTL,
                 ttl_s => Duration::from_secs(ttl_s),
             },
@@ -90,7 +90,7 @@ impl TokenKind {
             method: String::new(),
             private_key: None,
             public_key: None,
-            life: JWT_TTL,
+            ttl: JWT_TTL,
         };
         let mut seen = Vec::new();
         for part in parts {
@@ -113,7 +113,7 @@ impl TokenKind {
                 "priv-key" => jwt.private_key = file(),
                 "pub-key" => jwt.public_key = file(),
                 "ttl" if value.is_empty() => {}
-                "ttl" => jwt.life = values::duration(value).map_err(invalid)?,
+                "ttl" => jwt.ttl = values::duration(value).map_err(invalid)?,
                 _ => return Err(invalid(format!("{name:?} is not a known JWT option"))),
             }
         }
@@ -155,7 +155,7 @@ mod tests {
             method: "RS256".into(),
             private_key: file("/k"),
             public_key: file("/p"),
-            life: Duration::from_secs(600),
+            ttl: Duration::from_secs(600),
         };
         let text = "jwt, pub-key=/p, priv-key=/k, sign-method=rs256, ttl=10m";
         assert_eq!(kind(text), Ok(TokenKind::Jwt(jwt)));

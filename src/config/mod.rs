@@ -142,7 +142,7 @@ pub struct Config {
     /// `--enable-grpc-gateway`.
     pub has_gateway: bool,
     /// `--cors` and `--host-whitelist`.
-    pub browsers: HttpAccess,
+    pub http_access: HttpAccess,
     /// `--socket-reuse-port`.
     pub reuse_port: bool,
     /// `--socket-reuse-address`.
@@ -170,7 +170,7 @@ pub struct Config {
     /// `--log-level` and the other logging flags.
     pub log: Log,
     /// `--auth-token` and the other authentication flags.
-    pub access: AuthConfig,
+    pub auth: AuthConfig,
     /// The tracing settings, if `--enable-distributed-tracing` is set.
     pub distributed_tracing: Option<DistributedTracing>,
     /// `--cores`; 0 for all this process may use.
@@ -249,7 +249,7 @@ impl Config {
             keepalive_interval: duration(&raw, "grpc-keepalive-interval")?,
             keepalive_timeout: duration(&raw, "grpc-keepalive-timeout")?,
             has_gateway: boolean(&raw, "enable-grpc-gateway")?,
-            browsers: HttpAccess::from_raw(&raw)?,
+            http_access: HttpAccess::from_raw(&raw)?,
             reuse_port: boolean(&raw, "socket-reuse-port")?,
             reuse_address: boolean(&raw, "socket-reuse-address")?,
             pre_vote: boolean(&raw, "pre-vote")?,
@@ -259,7 +259,7 @@ impl Config {
             extensive_metrics: extensive_metrics(&mut raw),
             expected_duration: duration(&raw, "warning-apply-duration")?,
             log: Log::from_raw(&raw)?,
-            access: AuthConfig::from_raw(&mut raw)?,
+            auth: AuthConfig::from_raw(&mut raw)?,
             distributed_tracing: DistributedTracing::from_raw(&raw)?,
             cores: unsigned(&raw, "cores")? as usize,
             memory_budget: memory_budget(raw.get("memory-budget"))?,

@@ -33,7 +33,7 @@ pub use stream::StreamKey;
 
 /// The protocol detected from the first bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sniffed {
+pub enum SniffedProtocol {
     /// The HTTP/2 preface, or enough of it that no HTTP/1 request can follow.
     Http2,
     /// Anything else.
@@ -43,15 +43,15 @@ pub enum Sniffed {
 }
 
 /// Distinguishes HTTP/2 with prior knowledge from HTTP/1.x by the first bytes received.
-pub fn sniff(bytes: &[u8]) -> Sniffed {
+pub fn sniff(bytes: &[u8]) -> SniffedProtocol {
     // By the design of the preface, no HTTP/1 request begins with "PRI ".
     const ENOUGH: usize = 4;
     let length = bytes.len().min(ENOUGH);
     if bytes[..length] != frame::PREFACE[..length] {
-        Sniffed::Http1
+        SniffedProtocol::Http1
     } else if length < ENOUGH {
-        Sniffed::More
+        SniffedProtocol::More
     } else {
-        Sniffed::Http2
+        SniffedProtocol::Http2
     }
 }

@@ -3,7 +3,7 @@
 //! Every queue, buffer, batch and count in ringd takes its limit from here, so that worst-case memory use and latency
 //! can be reviewed together. Relations between limits are checked at compile time.
 
-pub mod access;
+pub mod auth;
 pub mod backup;
 pub mod bbolt;
 pub mod client;

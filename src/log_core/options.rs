@@ -25,7 +25,7 @@ pub struct Options {
     /// The log core's shares of the memory budget.
     pub memory: Memory,
     /// The TTL of auth tokens, counted from their last use.
-    pub token_life: Duration,
+    pub simple_token_ttl: Duration,
     /// The auto compaction mode and retention.
     pub auto_compaction: AutoCompaction,
 }

@@ -9,7 +9,7 @@ use super::plain::PlainEvent;
 use super::protocol::{Http1, Protocol, ResponseState};
 use super::table::Net;
 use crate::grpc::{self, Code, Event, Status};
-use crate::http::{self, Sniffed, http1};
+use crate::http::{self, SniffedProtocol, http1};
 use crate::limits;
 use crate::tls::{Revocations, Security};
 use bytes::Bytes;
@@ -56,10 +56,10 @@ impl<H: Handler> Driver<H> {
                     .get(listener)
                     .map(|listener| listener.protocols);
                 match (protocols.unwrap_or_default(), sniffed) {
-                    (_, Sniffed::More) => return,
-                    (Protocols::Grpc, Sniffed::Http1) => return self.disconnect(slot),
-                    (Protocols::Http1, _) | (Protocols::Both, Sniffed::Http1) => self.begin_http1(slot, now),
-                    (Protocols::Grpc | Protocols::Both, Sniffed::Http2) => self.begin_http2(slot, now),
+                    (_, SniffedProtocol::More) => return,
+                    (Protocols::Grpc, SniffedProtocol::Http1) => return self.disconnect(slot),
+                    (Protocols::Http1, _) | (Protocols::Both, SniffedProtocol::Http1) => self.begin_http1(slot, now),
+                    (Protocols::Grpc | Protocols::Both, SniffedProtocol::Http2) => self.begin_http2(slot, now),
                 }
             }
         }

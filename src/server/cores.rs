@@ -108,15 +108,15 @@ fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
 /// Creates the mailboxes between the log core and the peer transport, which runs on the core that owns `bell`.
 fn peer_mailboxes(log_bell: &Doorbell, bell: &Doorbell) -> (PeerPort, PeerMailboxes) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_bell, bell);
-    let (order_sender, orders) = mailbox([PEER_MAILBOX], bell, log_bell);
+    let (command_sender, commands) = mailbox([PEER_MAILBOX], bell, log_bell);
     let port = PeerPort {
         events,
-        orders: order_sender,
+        commands: command_sender,
         backlog: Vec::new(),
     };
     let mailboxes = PeerMailboxes {
         events: event_sender,
-        commands: orders,
+        commands,
     };
     (port, mailboxes)
 }
@@ -172,7 +172,7 @@ impl Cores {
             let init = ServeCoreInit {
                 number,
                 settings: settings.clone(),
-                token_keys: jwt::open(&config.access.tokens)?,
+                token_keys: jwt::open(&config.auth.tokens)?,
                 net: net.clone(),
                 page_file: config.data_directory.join("member").join("snap").join(PAGE_FILE),
                 compression: budget.compression(config),
@@ -403,10 +403,10 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
         activities: Arc::default(),
         peers: Arc::default(),
         local,
-        standing: member.standing.clone(),
+        raft_status: member.raft_status.clone(),
         log_core_epoch: member.began,
         election_timeout: config.election_timeout,
-        access: config.access.clone(),
+        auth: config.auth.clone(),
         write_limits: WriteLimits {
             count: (WRITES_IN_FLIGHT_MAX / cores).max(WRITES_PER_CORE_MIN),
             bytes: budget.log_core.pending_max / 2 / cores,
@@ -417,7 +417,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
         listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
-        browsers: config.browsers.clone(),
+        http_access: config.http_access.clone(),
     }
 }
 

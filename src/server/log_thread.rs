@@ -56,7 +56,7 @@ pub struct PeerPort {
     /// Messages and events from the transport.
     pub events: Receiver<FromPeers, 1>,
     /// Messages and commands to the transport.
-    pub orders: Sender<ToPeers, 1>,
+    pub commands: Sender<ToPeers, 1>,
     /// Commands that did not fit in the mailbox and must not be dropped. At most a few of each kind.
     pub backlog: Vec<ToPeers>,
 }
@@ -134,7 +134,7 @@ pub struct Member {
     /// The store that serve cores read.
     pub store: Arc<Store>,
     /// The published raft status.
-    pub standing: Arc<SharedRaftStatus>,
+    pub raft_status: Arc<SharedRaftStatus>,
     /// The origin of the log core's clock.
     pub began: Instant,
     /// The cluster's members, as known locally.
@@ -160,7 +160,7 @@ impl LogThread {
         let _ = started.send(Ok(Member {
             identity: core.identity(),
             store: store.clone(),
-            standing: core.raft_status().clone(),
+            raft_status: core.raft_status().clone(),
             began,
             members: core.state().members().iter().cloned().collect(),
             activity: activity.clone(),
@@ -323,17 +323,17 @@ fn handle_peer_events(core: &mut LogCore, port: &mut PeerPort, now: Duration) ->
 fn send_to_peers(core: &mut LogCore, port: &mut PeerPort) {
     let mut dropped = Vec::new();
     let waiting = std::mem::take(&mut port.backlog);
-    for order in waiting.into_iter().chain(core.take_to_peers()) {
-        match port.orders.push(PEER_LANE, order) {
+    for command in waiting.into_iter().chain(core.take_to_peers()) {
+        match port.commands.push(PEER_LANE, command) {
             Err(SendError::Full(ToPeers::Messages(messages))) => dropped.extend(messages),
-            Err(SendError::Full(order)) => port.backlog.push(order),
+            Err(SendError::Full(command)) => port.backlog.push(command),
             Ok(()) | Err(SendError::Closed(_)) => {}
         }
     }
     for message in dropped {
         core.unreachable(message.to);
     }
-    port.orders.ring();
+    port.commands.ring();
 }
 
 /// Handles a batch of requests, reserving a reply slot for each (rule 18). Returns whether more may be queued.

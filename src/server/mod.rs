@@ -175,7 +175,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     logging::log_resources(&roles, &budget);
     let security = TlsContexts::open(config)?;
     // Each core loads the JWT keys itself. Validate them here, before any files are created.
-    jwt::open(&config.access.tokens)?;
+    jwt::open(&config.auth.tokens)?;
     let listeners = listen(config)?;
     let (events, event_receiver) = mpsc::channel();
     watch_signals(termination, events.clone())?;
@@ -424,7 +424,7 @@ fn boot(config: &Config, roles: &Roles, budget: &Budget, readers: &Readers, boot
             catchup_entries: config.catchup_entries,
             quota_bytes: config.quota_bytes,
             memory: budget.log_core,
-            token_life: config.access.token_life,
+            simple_token_ttl: config.auth.simple_token_ttl,
             auto_compaction: config.auto_compaction,
         },
         lessor: LessorConfig {

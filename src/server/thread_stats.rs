@@ -24,7 +24,7 @@ pub fn collect(serving: &[ServeCore], log: &Activity, ports: &Ports, targets: &[
     // The peer transport runs on the first serve core.
     if let Some((name, _)) = serve.first() {
         add(name, "from-peers", ports.peers.events.gauge());
-        add(name, "to-peers", ports.peers.orders.gauge());
+        add(name, "to-peers", ports.peers.commands.gauge());
     }
     ThreadStats {
         serve,

@@ -11,61 +11,61 @@ use crate::state::lease::Lessor;
 type Permitted = Result<(), AuthError>;
 
 /// Checks the key or lease request of a log entry.
-pub(super) fn check_entry(asker: Principal<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> Permitted {
+pub(super) fn check_entry(principal: Principal<'_>, request: &InternalRaftRequest, lessor: &Lessor) -> Permitted {
     if let Some(range) = &request.range {
-        check_range(asker, range)
+        check_range(principal, range)
     } else if let Some(put) = &request.put {
-        check_put(asker, put, lessor)
+        check_put(principal, put, lessor)
     } else if let Some(delete) = &request.delete_range {
-        check_delete(asker, delete)
+        check_delete(principal, delete)
     } else if let Some(txn) = &request.txn {
-        check_txn(asker, txn, &|put| check_put(asker, put, lessor))
+        check_txn(principal, txn, &|put| check_put(principal, put, lessor))
     } else if let Some(revoke) = &request.lease_revoke {
-        may_write_lease(asker, revoke.id, lessor)
+        may_write_lease(principal, revoke.id, lessor)
     } else {
         Ok(())
     }
 }
 
 /// Checks a range.
-pub fn check_range(asker: Principal<'_>, range: &RangeRequest) -> Permitted {
-    asker.may_read(&range.key, &range.range_end)
+pub fn check_range(principal: Principal<'_>, range: &RangeRequest) -> Permitted {
+    principal.may_read(&range.key, &range.range_end)
 }
 
 /// Checks a transaction that only reads.
-pub fn check_read_txn(asker: Principal<'_>, txn: &TxnRequest) -> Permitted {
-    check_txn(asker, txn, &|put| asker.may_write(&put.key, b""))
+pub fn check_read_txn(principal: Principal<'_>, txn: &TxnRequest) -> Permitted {
+    check_txn(principal, txn, &|put| principal.may_write(&put.key, b""))
 }
 
-fn check_put(asker: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
-    asker.may_write(&put.key, b"")?;
+fn check_put(principal: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> Permitted {
+    principal.may_write(&put.key, b"")?;
     // Attaching a key to a lease requires permission to revoke that lease.
-    may_write_lease(asker, put.lease, lessor)?;
+    may_write_lease(principal, put.lease, lessor)?;
     match put.prev_kv {
-        true => asker.may_read(&put.key, b""),
+        true => principal.may_read(&put.key, b""),
         false => Ok(()),
     }
 }
 
-fn check_delete(asker: Principal<'_>, delete: &DeleteRangeRequest) -> Permitted {
-    asker.may_write(&delete.key, &delete.range_end)?;
+fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> Permitted {
+    principal.may_write(&delete.key, &delete.range_end)?;
     match delete.prev_kv {
-        true => asker.may_read(&delete.key, &delete.range_end),
+        true => principal.may_read(&delete.key, &delete.range_end),
         false => Ok(()),
     }
 }
 
 /// Checks both branches and all nested transactions. `depth` has bounded the nesting, and with it the recursion.
-fn check_txn(asker: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> Permitted) -> Permitted {
+fn check_txn(principal: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequest) -> Permitted) -> Permitted {
     for compare in &txn.compare {
-        asker.may_read(&compare.key, &compare.range_end)?;
+        principal.may_read(&compare.key, &compare.range_end)?;
     }
     for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
         match request {
-            Some(Request::RequestRange(range)) => check_range(asker, range)?,
+            Some(Request::RequestRange(range)) => check_range(principal, range)?,
             Some(Request::RequestPut(put)) => check_put(put)?,
-            Some(Request::RequestDeleteRange(delete)) => check_delete(asker, delete)?,
-            Some(Request::RequestTxn(nested)) => check_txn(asker, nested, check_put)?,
+            Some(Request::RequestDeleteRange(delete)) => check_delete(principal, delete)?,
+            Some(Request::RequestTxn(nested)) => check_txn(principal, nested, check_put)?,
             None => {}
         }
     }
@@ -73,18 +73,18 @@ fn check_txn(asker: Principal<'_>, txn: &TxnRequest, check_put: &dyn Fn(&PutRequ
 }
 
 /// Requires write permission on every key of the lease. An unknown lease has no keys, so it passes.
-fn may_write_lease(asker: Principal<'_>, id: i64, lessor: &Lessor) -> Permitted {
-    check_leases(asker, Some(id), true, lessor)
+fn may_write_lease(principal: Principal<'_>, id: i64, lessor: &Lessor) -> Permitted {
+    check_leases(principal, Some(id), true, lessor)
 }
 
 /// Requires read (or, if `writes`, write) permission on every key of the lease, or of all leases if `id` is `None`.
-pub(super) fn check_leases(asker: Principal<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> Permitted {
-    if asker.may_administer().is_ok() {
+pub(super) fn check_leases(principal: Principal<'_>, id: Option<i64>, writes: bool, lessor: &Lessor) -> Permitted {
+    if principal.may_administer().is_ok() {
         return Ok(());
     }
     let check = |key: &[u8]| match writes {
-        true => asker.may_write(key, b""),
-        false => asker.may_read(key, b""),
+        true => principal.may_write(key, b""),
+        false => principal.may_read(key, b""),
     };
     match id {
         Some(id) => lessor.keys(id).try_for_each(check),

@@ -32,14 +32,14 @@ pub(crate) enum Step {
     },
     Put {
         request: PutRequest,
-        inherited: Option<Inherited>,
+        inherited: Option<InheritedFields>,
     },
     Delete(DeleteRangeRequest),
     Empty,
 }
 
 /// The parts of the previous record that a put with `ignore_value` or `ignore_lease` inherits.
-pub(crate) struct Inherited {
+pub(crate) struct InheritedFields {
     pub meta: KeyMeta,
     /// Empty unless `ignore_value` is set. Shares the previous record's memory, since a transaction may inherit many
     /// large values.
@@ -127,7 +127,7 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
     }
 
     /// Checks a put and returns what it inherits from the previous record.
-    pub fn check_put(&self, request: &PutRequest) -> Result<Option<Inherited>, StateError> {
+    pub fn check_put(&self, request: &PutRequest) -> Result<Option<InheritedFields>, StateError> {
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(StateError::LeaseNotFound);
         }
@@ -143,7 +143,7 @@ impl<K: KeyReader, R: Records> Planner<'_, K, R> {
         } else {
             Bytes::new()
         };
-        Ok(Some(Inherited { meta, value }))
+        Ok(Some(InheritedFields { meta, value }))
     }
 }
 

@@ -13,7 +13,7 @@ use crate::proto::interval::RangeEnd;
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
-use crate::state::plan::Inherited;
+use crate::state::plan::InheritedFields;
 use crate::state::run::txn::TxnRun;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -128,7 +128,7 @@ impl State {
     pub(crate) fn run_one_put(
         &mut self,
         request: &PutRequest,
-        inherited: Option<&Inherited>,
+        inherited: Option<&InheritedFields>,
         wants_response: bool,
     ) -> ApplyResponse {
         let mut writing = Writing::new(self.revision, wants_response);
@@ -141,7 +141,7 @@ impl State {
         &mut self,
         writing: &mut Writing,
         request: &PutRequest,
-        inherited: Option<&Inherited>,
+        inherited: Option<&InheritedFields>,
     ) -> PutOutcome {
         let previous_lease = inherited.map_or(0, |inherited| inherited.meta.lease);
         let lease = if request.ignore_lease {

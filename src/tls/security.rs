@@ -8,7 +8,7 @@ use super::reload::Reloadable;
 use super::resumption::{Expiry, Sessions};
 use super::verifier::Verifier;
 use super::{generated, protocol, sni};
-use crate::config::security::{Allowed, KeyPair, TlsSettings};
+use crate::config::security::{AllowedNames, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -176,7 +176,7 @@ impl Security {
     fn verifier(&self, state: &State, authorities: Option<Arc<TrustedCas>>, revocations: Arc<Revocations>) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
-            None => Allowed::All,
+            None => AllowedNames::All,
         };
         let algorithms = self.provider.signature_verification_algorithms;
         Verifier::new(authorities, revocations, allowed, algorithms, state.expiry.clone())

@@ -8,7 +8,7 @@ use super::material::Revocations;
 use super::rejection::{Rejection, certificate_error};
 use super::resumption::Expiry;
 use super::sni::unmasked;
-use crate::config::security::Allowed;
+use crate::config::security::AllowedNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -23,7 +23,7 @@ use x509_parser::asn1_rs::{Any, FromDer};
 pub(super) struct Verifier {
     cas: Option<Arc<TrustedCas>>,
     revocations: Arc<Revocations>,
-    allowed: Allowed,
+    allowed: AllowedNames,
     algorithms: WebPkiSupportedAlgorithms,
     /// The CA subjects, sent to clients so that they can choose a certificate.
     subjects: Vec<DistinguishedName>,
@@ -35,7 +35,7 @@ impl Verifier {
     pub fn new(
         cas: Option<Arc<TrustedCas>>,
         revocations: Arc<Revocations>,
-        allowed: Allowed,
+        allowed: AllowedNames,
         algorithms: WebPkiSupportedAlgorithms,
         expiry: Arc<Expiry>,
     ) -> Verifier {
@@ -76,13 +76,13 @@ impl Verifier {
         };
         self.expiry.include(search.run(&certificate)?);
         match &self.allowed {
-            Allowed::CommonNames(names) if !names.contains(&certificate.common_name) => Err(certificate_error(
+            AllowedNames::CommonNames(names) if !names.contains(&certificate.common_name) => Err(certificate_error(
                 Rejection::CommonName(certificate.common_name, names.clone()),
             )),
-            Allowed::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
+            AllowedNames::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
                 Err(not_valid_for(&certificate, hosts))
             }
-            Allowed::All | Allowed::CommonNames(_) | Allowed::Hosts(_) => Ok(certificate),
+            AllowedNames::All | AllowedNames::CommonNames(_) | AllowedNames::Hosts(_) => Ok(certificate),
         }
     }
 

@@ -24,9 +24,9 @@ struct Position {
 
 /// A sparse index from entry index to WAL offset, in ascending order.
 #[derive(Clone, Debug, Default)]
-pub struct Positions(VecDeque<Position>);
+pub struct OffsetIndex(VecDeque<Position>);
 
-impl Positions {
+impl OffsetIndex {
     /// Records that entry `index` is written at `place`, or in the batch that begins there.
     pub fn note(&mut self, index: u64, segment: SegmentName, place: FramePosition) {
         while self.0.back().is_some_and(|last| last.index >= index) {
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn positions_of_replaced_entries_are_forgotten() {
-        let mut positions = Positions::default();
+        let mut positions = OffsetIndex::default();
         let segment = SegmentName::default();
         for index in 1..=10 {
             let offset = index * WAL_POSITION_BYTES;

@@ -9,7 +9,7 @@ mod reader;
 pub(super) mod repair;
 
 use super::frame::MarkKey;
-use super::readback::Positions;
+use super::readback::OffsetIndex;
 use super::record::{Entry, HardState, Malformed, Metadata, RecordKind, Snapshot};
 use super::segment::{ActiveSegment, Corruption, FramePosition, HEAD_MAX, ScanResult, SegmentName, write_head};
 use super::writer::Writer;
@@ -430,7 +430,7 @@ struct Replay {
     applied: u64,
     peak_bytes: usize,
     last_index: u64,
-    positions: Positions,
+    positions: OffsetIndex,
     /// A snapshot record beyond the commit index, whose own commit index has not been read yet. It supersedes all
     /// earlier entries, however many there are.
     installed: Option<Snapshot>,
@@ -448,7 +448,7 @@ impl Replay {
             applied,
             peak_bytes: 0,
             last_index: 0,
-            positions: Positions::default(),
+            positions: OffsetIndex::default(),
             installed: None,
         }
     }

@@ -54,17 +54,17 @@ pub enum TrackerError {
 
 /// The parsed name of the tracker file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Tracked {
+struct TrackerName {
     segment: SegmentName,
     /// Of the segment's random key. Member and cluster IDs would not do: all members with default flags share them.
     fingerprint: u32,
 }
 
-impl Tracked {
-    fn new(segment: SegmentName, key: MarkKey) -> Tracked {
+impl TrackerName {
+    fn new(segment: SegmentName, key: MarkKey) -> TrackerName {
         // Not a CRC: marks are CRCs over the key, and this name may appear in logs.
         let fingerprint = (key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
-        Tracked { segment, fingerprint }
+        TrackerName { segment, fingerprint }
     }
 
     fn file_name(self) -> String {
@@ -72,9 +72,9 @@ impl Tracked {
         format!("{PREFIX}{sequence:016x}-{first_index:016x}-{:08x}", self.fingerprint)
     }
 
-    fn parse(name: &str) -> Option<Tracked> {
+    fn parse(name: &str) -> Option<TrackerName> {
         let (segment, fingerprint) = name.strip_prefix(PREFIX)?.rsplit_once('-')?;
-        let tracked = Tracked {
+        let tracked = TrackerName {
             segment: SegmentName::parse(&format!("{segment}.wal"))?,
             fingerprint: u32::from_str_radix(fingerprint, 16).ok()?,
         };
@@ -116,7 +116,7 @@ impl Tracked {
             Ok::<_, Infallible>(())
         });
         match head.key {
-            Some(key) if Tracked::new(name, key) == self => Ok(()),
+            Some(key) if TrackerName::new(name, key) == self => Ok(()),
             Some(_) => Err(TrackerError::Foreign { path, metadata }),
             None => Err(TrackerError::HeadCorrupt {
                 path,
@@ -138,7 +138,7 @@ fn list<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<Vec<String>,
 enum Step {
     Create,
     Close(FileId),
-    Rename(Tracked),
+    Rename(TrackerName),
     SyncDirectory,
 }
 
@@ -147,9 +147,9 @@ enum Step {
 pub struct Tracker {
     directory: PathBuf,
     /// The file that exists.
-    current: Option<Tracked>,
+    current: Option<TrackerName>,
     /// The segment of the last update.
-    wanted: Option<Tracked>,
+    wanted: Option<TrackerName>,
     /// The next or in-flight step of that update; `None` when it is over.
     step: Option<Step>,
 }
@@ -160,7 +160,7 @@ impl Tracker {
     pub fn open<D: Disk + ?Sized>(disk: &mut D, directory: &Path, wal: &Path) -> Result<Tracker, TrackerError> {
         let names = list(disk, directory)?;
         // A copy of a running member may have caught two names.
-        let current = names.iter().filter_map(|name| Tracked::parse(name)).max();
+        let current = names.iter().filter_map(|name| TrackerName::parse(name)).max();
         if let Some(tracked) = current {
             tracked.verify(disk, wal)?;
         }
@@ -174,11 +174,11 @@ impl Tracker {
 
     /// The next operation that has to complete before a batch may be written to `active`, whose name is durable.
     pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
-        let wanted = Tracked::new(active.name, active.key?);
+        let wanted = TrackerName::new(active.name, active.key?);
         if self.wanted.replace(wanted) != Some(wanted) {
             self.step = Some(self.current.map_or(Step::Create, Step::Rename));
         }
-        let path = |tracked: Tracked| self.directory.join(tracked.file_name());
+        let path = |tracked: TrackerName| self.directory.join(tracked.file_name());
         Some(match self.step? {
             Step::Create => Operation::Open {
                 path: path(wanted),

@@ -16,7 +16,7 @@ use super::frame::{FRAME_OVERHEAD_MAX, FrameWriter, MarkKey};
 use super::housekeeping::Housekeeping;
 use super::payload::Payload;
 use super::preallocate::Preallocator;
-use super::readback::{Positions, ReadBack};
+use super::readback::{OffsetIndex, ReadBack};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
 use super::{Error, Options, TOKENS, Tracker};
@@ -101,7 +101,7 @@ pub struct Writer {
     /// Entries below `released` are not needed for recovery, and those below `wanted` not by followers either.
     released: u64,
     wanted: u64,
-    positions: Positions,
+    positions: OffsetIndex,
     spare: Option<AlignedBuffer>,
     /// The buffer of the previous tail, kept for reuse.
     spare_tail: Vec<u8>,
@@ -143,7 +143,7 @@ impl Writer {
             written_bytes: 0,
             released: 0,
             wanted: 0,
-            positions: Positions::default(),
+            positions: OffsetIndex::default(),
             spare: None,
             spare_tail: Vec::new(),
             tracker: None,
@@ -312,7 +312,7 @@ impl Writer {
             .read_back(&self.directory, low, high, self.active.name, self.active.offset)
     }
 
-    pub(super) fn set_positions(&mut self, positions: Positions) {
+    pub(super) fn set_positions(&mut self, positions: OffsetIndex) {
         self.positions = positions;
     }
 

@@ -58,7 +58,7 @@ fn catch_up(
     let server_cpu = || options.process.map(cpu_time).transpose();
     let (began, server_began, client_began) = (Instant::now(), server_cpu()?, cpu_time(std::process::id())?);
     let mut watching = (0..options.connections)
-        .map(|_| Watching::open(options, start_revision))
+        .map(|_| WatchConnection::open(options, start_revision))
         .collect::<io::Result<Vec<_>>>()?;
     let (mut events, mut latency_ns) = (0, series::histogram()?);
     start(client, templates, GET);
@@ -127,7 +127,7 @@ fn describe(results: &Results, revision_increase: i64) -> serde_json::Value {
 }
 
 /// A connection and the watches that it has yet to request.
-struct Watching {
+struct WatchConnection {
     streams: Streams,
     stream_ids: Vec<u32>,
     watch: WatchCreateRequest,
@@ -135,10 +135,10 @@ struct Watching {
     wanted: usize,
 }
 
-impl Watching {
-    fn open(options: &Options, start_revision: i64) -> io::Result<Watching> {
+impl WatchConnection {
+    fn open(options: &Options, start_revision: i64) -> io::Result<WatchConnection> {
         let mut streams = Streams::open(options.address)?;
-        Ok(Watching {
+        Ok(WatchConnection {
             stream_ids: (0..options.streams).map(|_| streams.open_stream()).collect(),
             streams,
             watch: WatchCreateRequest {
@@ -186,7 +186,7 @@ fn put(client: &mut Connection, templates: &[Template; 2]) -> io::Result<()> {
     }
 }
 
-fn await_all(client: &Connection, watching: &[Watching]) -> io::Result<Vec<libc::pollfd>> {
+fn await_all(client: &Connection, watching: &[WatchConnection]) -> io::Result<Vec<libc::pollfd>> {
     let watching = watching.iter().map(|connection| &connection.streams.wire);
     let wires: Vec<&Wire> = std::iter::once(&client.wire).chain(watching).collect();
     await_any(wires.into_iter(), STALL_TIMEOUT)

@@ -5,7 +5,7 @@
 //! lacks ES512 and validates times differently from etcd; apart from the cryptography, this file is all that is needed.
 
 use crate::config::auth::TokenKind;
-use crate::limits::access::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
+use crate::limits::auth::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
 use crate::reactor::serve;
 use crate::tls::{File, Reloadable, TlsError};
 use aws_lc_rs::error::{KeyRejected, Unspecified};
@@ -211,7 +211,7 @@ fn pair(kind: &Scheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, KeyRejecte
 
 /// Issues and verifies JWTs on one serve core.
 pub(in crate::api) struct JwtProvider {
-    life: Duration,
+    ttl: Duration,
     keys: RefCell<Arc<Keys>>,
     /// Cache of verified tokens: checking a signature costs more than serving a request.
     verified: RefCell<HashMap<Box<[u8]>, Rc<Claims>>>,
@@ -262,10 +262,10 @@ fn now_s() -> f64 {
 }
 
 impl JwtProvider {
-    /// `life` is the TTL of new tokens.
-    pub fn new(files: &KeyFiles, life: Duration) -> JwtProvider {
+    /// `ttl` is the TTL of new tokens.
+    pub fn new(files: &KeyFiles, ttl: Duration) -> JwtProvider {
         JwtProvider {
-            life,
+            ttl,
             keys: RefCell::new(files.value().clone()),
             verified: RefCell::default(),
         }
@@ -297,10 +297,10 @@ impl JwtProvider {
 
     /// Returns a closure that issues a token. Signing is slow, so it should run on a worker thread.
     pub fn signer(&self, username: String, revision: u64) -> impl FnOnce() -> Result<String, String> + Send + use<> {
-        let (keys, life) = (self.keys.borrow().clone(), self.life);
+        let (keys, ttl) = (self.keys.borrow().clone(), self.ttl);
         move || {
             let claims = NewClaims {
-                exp: now_s() as u64 + life.as_secs(),
+                exp: now_s() as u64 + ttl.as_secs(),
                 revision,
                 username: &username,
             };
@@ -348,14 +348,14 @@ mod tests {
     }
 
     fn tokens(method: &str, [private_key, public_key]: [Option<NamedFile>; 2]) -> JwtProvider {
-        let life = Duration::from_secs(60);
+        let ttl = Duration::from_secs(60);
         let settings = JwtConfig {
             method: method.into(),
             private_key,
             public_key,
-            life,
+            ttl,
         };
-        JwtProvider::new(&open(&TokenKind::Jwt(settings)).unwrap().unwrap(), life)
+        JwtProvider::new(&open(&TokenKind::Jwt(settings)).unwrap().unwrap(), ttl)
     }
 
     #[test]
@@ -412,7 +412,7 @@ mod tests {
                 method: method.into(),
                 private_key,
                 public_key,
-                life: Duration::ZERO,
+                ttl: Duration::ZERO,
             };
             open(&TokenKind::Jwt(settings)).err().unwrap().to_string()
         };

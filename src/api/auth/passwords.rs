@@ -3,7 +3,7 @@
 //! bcrypt is deliberately slow. Verified passwords are therefore cached in memory as keyed digests, so that thousands
 //! of clients of one user that reconnect after a restart cost a single hash.
 
-use crate::limits::access::{PASSWORD_CACHE_ENTRIES, PASSWORD_MAX_BYTES};
+use crate::limits::auth::{PASSWORD_CACHE_ENTRIES, PASSWORD_MAX_BYTES};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The checks, and the timer for streams that require a leader.
 pub(super) struct Admission {
-    standing: Arc<SharedRaftStatus>,
+    raft_status: Arc<SharedRaftStatus>,
     /// How long streams that require a leader stay open without one.
     grace: Duration,
     leaderless_since: Option<Duration>,
@@ -23,9 +23,9 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub fn new(standing: Arc<SharedRaftStatus>, election_timeout: Duration) -> Admission {
+    pub fn new(raft_status: Arc<SharedRaftStatus>, election_timeout: Duration) -> Admission {
         Admission {
-            standing,
+            raft_status,
             grace: LEADERLESS_ELECTIONS * election_timeout,
             leaderless_since: None,
             has_expired: false,
@@ -34,7 +34,7 @@ impl Admission {
 
     /// Fails if this member is a learner and learners do not serve the call. `message` is a unary call's request.
     pub fn check_learner(&self, method: Method, message: Option<&Bytes>) -> Result<(), Status> {
-        if !self.standing.is_learner() {
+        if !self.raft_status.is_learner() {
             return Ok(());
         }
         let is_allowed = match (method, message) {
@@ -54,7 +54,7 @@ impl Admission {
 
     /// Fails if the call requires a leader and there is none.
     pub fn check_leader(&self, wants_leader: bool) -> Result<(), Status> {
-        if wants_leader && self.standing.leader() == 0 {
+        if wants_leader && self.raft_status.leader() == 0 {
             return Err(error::no_leader());
         }
         Ok(())
@@ -63,7 +63,7 @@ impl Admission {
     /// Returns true once per outage, when streams that require a leader are to be closed. Like etcd, it waits before
     /// that, because streams are expensive to re-establish.
     pub fn poll_leaderless(&mut self, now: Duration) -> bool {
-        if self.standing.leader() != 0 {
+        if self.raft_status.leader() != 0 {
             (self.leaderless_since, self.has_expired) = (None, false);
             return false;
         }

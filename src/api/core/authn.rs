@@ -14,7 +14,7 @@ use crate::api::error;
 use crate::api::method::Permission;
 use crate::auth::{AuthError, Permissions, Principal};
 use crate::grpc::Status;
-use crate::limits::access::LOGINS_WAITING_MAX;
+use crate::limits::auth::LOGINS_WAITING_MAX;
 use crate::mvcc::index::Index;
 use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
@@ -78,7 +78,7 @@ impl Authenticator {
             now_s: 0,
             log_core_epoch: settings.log_core_epoch,
             jwt: None,
-            passwords: Arc::new(Passwords::new(settings.access.bcrypt_cost)),
+            passwords: Arc::new(Passwords::new(settings.auth.bcrypt_cost)),
             password_jobs: 0,
             token_waits: TokenWaits::default(),
         }
@@ -128,8 +128,8 @@ impl Authenticator {
             token: token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token).into()),
             ..Default::default()
         };
-        let principal = self.identify(&credentials, permissions).map_err(error::access)?;
-        principal.may_administer().map_err(error::access)
+        let principal = self.identify(&credentials, permissions).map_err(error::auth)?;
+        principal.may_administer().map_err(error::auth)
     }
 
     fn identify<'a>(
@@ -199,12 +199,12 @@ impl<'a> CallAuth<'a> {
     #[inline]
     pub fn readable(self, view: &View, target: ReadTarget<'_>) -> Result<ReadableRevisions, Status> {
         if let Some(permissions) = &view.permissions {
-            let principal = self.principal(permissions).map_err(error::access)?;
+            let principal = self.principal(permissions).map_err(error::auth)?;
             let permitted = match target {
                 ReadTarget::Range(range) => authz::check_range(principal, range),
                 ReadTarget::Txn(txn) => authz::check_read_txn(principal, txn),
             };
-            permitted.map_err(error::access)?;
+            permitted.map_err(error::auth)?;
         }
         Ok(all_readable(view))
     }
@@ -219,13 +219,13 @@ impl<'a> CallAuth<'a> {
         let Some(permissions) = &pinned.view().permissions else {
             return Ok(());
         };
-        let principal = self.principal(permissions).map_err(error::access)?;
+        let principal = self.principal(permissions).map_err(error::auth)?;
         let permitted = match permission {
             Permission::Root => principal.may_administer(),
             _ if principal.revision == 0 => Err(AuthError::UserEmpty),
             _ => Ok(()),
         };
-        permitted.map_err(error::access)
+        permitted.map_err(error::auth)
     }
 
     /// The call's token, for forwarding to the leader.
@@ -252,9 +252,9 @@ impl<'a> CallAuth<'a> {
         let Some(permissions) = &pinned.view().permissions else {
             return Ok(None);
         };
-        let principal = self.principal(permissions).map_err(error::access)?;
+        let principal = self.principal(permissions).map_err(error::auth)?;
         match principal.revision {
-            0 => Err(error::access(AuthError::UserEmpty)),
+            0 => Err(error::auth(AuthError::UserEmpty)),
             _ if principal.may_administer().is_ok() => Ok(None),
             revision => Ok(Some((principal.name.to_string(), revision))),
         }
@@ -268,7 +268,7 @@ impl<'a> CallAuth<'a> {
             ..Default::default()
         };
         if let Some(permissions) = &pinned.view().permissions {
-            let principal = self.principal(permissions).map_err(error::access)?;
+            let principal = self.principal(permissions).map_err(error::auth)?;
             (header.username, header.auth_revision) = (principal.name.to_string(), principal.revision);
         }
         Ok(header)

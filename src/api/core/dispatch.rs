@@ -108,7 +108,7 @@ impl Handler for ApiCore {
         {
             return Head::Refused(status);
         }
-        let by_certificate = self.settings.access.users_by_certificate && gateway.is_none();
+        let by_certificate = self.settings.auth.users_by_certificate && gateway.is_none();
         let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
         let credentials = self.authenticator.credentials(token, common_name);
         let tracer = self.calls.tracer.as_ref();
@@ -324,7 +324,7 @@ impl ApiCore {
         for delayed in self.authenticator.token_waits.take_due(applied_index, cutoff) {
             match delayed.is_ready(applied_index) {
                 true => self.dispatch(net, delayed.caller, delayed.method, delayed.message),
-                false => self.fail(net, delayed.caller, &error::access(AuthError::InvalidToken)),
+                false => self.fail(net, delayed.caller, &error::auth(AuthError::InvalidToken)),
             }
         }
     }

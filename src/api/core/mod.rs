@@ -125,7 +125,7 @@ pub struct Settings {
     /// Whether each listener's URL requires TLS, by listener index.
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
-    pub browsers: HttpAccess,
+    pub http_access: HttpAccess,
     /// The metrics of all serve cores.
     pub metrics: Arc<Registry>,
     /// Thread and mailbox statistics. Set once all threads have started.
@@ -135,13 +135,13 @@ pub struct Settings {
     /// The identity that this member presents to its peers.
     pub local: LocalMember,
     /// The current leader and this member's role, as published by the log core.
-    pub standing: Arc<SharedRaftStatus>,
+    pub raft_status: Arc<SharedRaftStatus>,
     /// The instant from which the log core's clock counts.
     pub log_core_epoch: Instant,
     /// `--election-timeout`.
     pub election_timeout: Duration,
     /// `--auth-token` and related flags.
-    pub access: AuthConfig,
+    pub auth: AuthConfig,
 }
 
 /// The handlers of gRPC calls and HTTP requests. A trait, so that this module does not depend on them.
@@ -220,7 +220,7 @@ impl ApiCore {
             number,
             connections: None,
             is_stopping: false,
-            admission: Admission::new(settings.standing.clone(), settings.election_timeout),
+            admission: Admission::new(settings.raft_status.clone(), settings.election_timeout),
             calls: Calls::new(settings.slow_request_threshold, metrics.clone()),
             authenticator: Authenticator::new(&settings),
             watches: Watches::new(&settings, number, revision),
@@ -247,8 +247,8 @@ impl ApiCore {
 
     /// Issues and verifies JWTs with the keys in `files`, if `--auth-token` selects them.
     pub fn sign_tokens(&mut self, files: KeyFiles) {
-        if let TokenKind::Jwt(JwtConfig { life, .. }) = self.settings.access.tokens {
-            self.authenticator.enable_jwt(files, life);
+        if let TokenKind::Jwt(JwtConfig { ttl, .. }) = self.settings.auth.tokens {
+            self.authenticator.enable_jwt(files, ttl);
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::caller::Caller;
 use crate::api::method::Method;
-use crate::limits::access::TOKEN_WAITERS_MAX;
+use crate::limits::auth::TOKEN_WAITERS_MAX;
 use bytes::Bytes;
 use std::time::Duration;
 

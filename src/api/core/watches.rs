@@ -250,10 +250,10 @@ impl Watches {
 
     /// Updates the watch gauges.
     fn count(&self, metrics: &CoreMetrics) {
-        let (streams, watches, lagging) = self.hub.sizes();
+        let (streams, watches, unsynced) = self.hub.sizes();
         metrics.watch_streams.set(streams as u64);
         metrics.watches.set(watches as u64);
-        metrics.slow_watches.set(lagging as u64);
+        metrics.slow_watches.set(unsynced as u64);
         metrics.events.set(self.hub.counters().events);
         metrics.pending_events.set(self.hub.pending_events() as u64);
     }

@@ -96,13 +96,13 @@ pub(super) fn handle(core: &mut ApiCore, net: &mut Net, exchange: Exchange, requ
         return;
     }
     let is_tls = core.settings.listener_tls.get(listener) == Some(&true);
-    let browsers = &core.settings.browsers;
+    let http_access = &core.settings.http_access;
     let host = hostname(request.host());
-    if role == ListenerRole::Client && !is_tls && !browsers.is_host_allowed(host) {
+    if role == ListenerRole::Client && !is_tls && !http_access.is_host_allowed(host) {
         return respond(net, exchange, &None, &misdirected(host));
     }
     let allowed_origin = match role {
-        ListenerRole::Client => browsers.allowed_origin(request.get("origin")),
+        ListenerRole::Client => http_access.allowed_origin(request.get("origin")),
         ListenerRole::Metrics | ListenerRole::Peer => None,
     };
     let endpoint = match route(role, core.settings.has_gateway, request) {
@@ -153,7 +153,7 @@ fn misdirected(host: &[u8]) -> Response {
 /// Queries the log core, then responds.
 async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointRequest) {
     // Without a leader, /health reports that instead of attempting ReadIndex.
-    let has_leader = connections.with(|core, _| core.settings.standing.leader() != 0);
+    let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
     let reports_no_leader = matches!(pending.endpoint, Endpoint::Health { .. }) && !has_leader;
     let read_index_error = match pending.endpoint.is_linearizable() && !reports_no_leader {
         true => read_index(&connections).await.err(),

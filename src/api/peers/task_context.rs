@@ -18,7 +18,7 @@ pub(in crate::api) struct PeerTaskContext {
     /// The timeout of a request to another member.
     pub timeout: Duration,
     client: PeerClient,
-    standing: Arc<SharedRaftStatus>,
+    raft_status: Arc<SharedRaftStatus>,
 }
 
 impl PeerTaskContext {
@@ -29,7 +29,7 @@ impl PeerTaskContext {
             member_id: core.settings.identity.member_id,
             timeout: core.settings.request_timeout,
             client: core.peers.client.clone(),
-            standing: core.settings.standing.clone(),
+            raft_status: core.settings.raft_status.clone(),
         })
     }
 
@@ -48,7 +48,7 @@ impl PeerTaskContext {
 
     /// Whether this member believes that it is the leader.
     pub fn is_leader(&self) -> bool {
-        self.standing.leader() == self.member_id
+        self.raft_status.leader() == self.member_id
     }
 
     /// The member's status, from the log core.

@@ -11,7 +11,7 @@ use crate::api::method::Method;
 use crate::api::read::memory::Grant;
 use crate::api::read::output::Output;
 use crate::api::read::records::Records;
-use crate::api::read::walk::{Measured, Walk, measure, row_size};
+use crate::api::read::walk::{Walk, WalkSize, measure, row_size};
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
 use crate::mvcc::view::View;
@@ -129,7 +129,7 @@ pub(in crate::api) async fn find(
 
 /// Sends a `RangeResponse`.
 async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Result<(), TaskExit> {
-    let Measured { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
+    let WalkSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
     let (mut head, mut tail) = (Vec::new(), Vec::new());
     head.extend_from_slice(&HeaderField::new(header));
     if let Some((more, count)) = end {
@@ -158,7 +158,7 @@ async fn send_stream(
         cx.unpin_revision();
         cx.wait_writable().await?;
         cx.pin_revision(at_main)?;
-        let Measured { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
+        let WalkSize { rows, length, end } = measure(cx, walk.clone(), chunk_bytes).await?;
         let (mut first, mut tail) = (Vec::new(), Vec::new());
         if let Some((more, count)) = end {
             first.extend_from_slice(&HeaderField::new(header));

@@ -79,7 +79,7 @@ pub(super) fn row_size(row: &Row) -> usize {
 }
 
 /// The size of a walk, or of one chunk of it.
-pub(super) struct Measured {
+pub(super) struct WalkSize {
     pub rows: usize,
     /// Bytes of the rows in a `RangeResponse`.
     pub length: usize,
@@ -196,7 +196,7 @@ pub(super) async fn row_length(
 }
 
 /// Measures to the end of the walk, or until a chunk has `chunk_bytes` and the minimum of rows and more rows follow.
-pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<Measured, TaskExit> {
+pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<WalkSize, TaskExit> {
     let (mut rows, mut length) = (0, 0);
     let (mut view, mut buffer) = (None, Vec::new());
     loop {
@@ -205,10 +205,10 @@ pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) ->
         }
         if !fill(cx, &mut walk).await? {
             let end = Some(walk.summary());
-            return Ok(Measured { rows, length, end });
+            return Ok(WalkSize { rows, length, end });
         }
         if rows >= API_STREAM_ROWS_MIN && length >= chunk_bytes {
-            return Ok(Measured {
+            return Ok(WalkSize {
                 rows,
                 length,
                 end: None,

@@ -10,7 +10,7 @@ use crate::api::error;
 use crate::api::read::memory::Grant;
 use crate::api::read::output::Output;
 use crate::api::read::value_order;
-use crate::api::read::walk::{Measured, Walk, measure, row_size};
+use crate::api::read::walk::{Walk, WalkSize, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
 use crate::log_core::mailbox::messages::Request as LogRequest;
 use crate::mvcc::index::KeyReader;
@@ -200,7 +200,7 @@ impl WriteResponse {
                 }
                 Piece::Rows { .. } => unreachable!("a response is measured once"),
             };
-            let Measured { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
+            let WalkSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
             let (mut tail, (more, count)) = (Vec::new(), end.unwrap_or_default());
             encode::put_range_end(&mut tail, more, count);
             total += length + tail.len();

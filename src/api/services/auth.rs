@@ -117,7 +117,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
     let password: Arc<str> = password.into();
     cx.read_index().await?;
     loop {
-        let permissions = cx.permissions().ok_or_else(|| error::access(AuthError::NotEnabled))?;
+        let permissions = cx.permissions().ok_or_else(|| error::auth(AuthError::NotEnabled))?;
         let hash = permissions
             .user(&name)
             .account()
@@ -129,7 +129,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
         if !run_password_job(cx, move || passwords.verify(&given, hash.as_deref())).await? {
             let error = "invalid user ID or password";
             tracing::warn!(user = name, error, "invalid authentication was requested");
-            return Err(error::access(AuthError::AuthFailed));
+            return Err(error::auth(AuthError::AuthFailed));
         }
         let signed = cx.connections.with(|core, _| core.authenticator.jwt());
         let letters = (0..TOKEN_LETTERS).map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char);

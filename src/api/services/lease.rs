@@ -75,7 +75,7 @@ async fn authorize_read(cx: &Context, id: Option<i64>) -> Result<(), Status> {
     let Some(user) = user else { return Ok(()) };
     let writes = false;
     let permitted = cx.query(rpc::CheckLease { user, id, writes }).await?;
-    permitted.map_err(error::access)
+    permitted.map_err(error::auth)
 }
 
 fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLive>) -> LeaseTimeToLiveResponse {
@@ -165,7 +165,7 @@ fn renew_if_permitted(core: &mut ApiCore, caller: Caller, nth: u64, id: i64, use
             writes: true,
         };
         let permitted = query(&connections, question).await;
-        let permitted = permitted.and_then(|permitted| permitted.map_err(error::access));
+        let permitted = permitted.and_then(|permitted| permitted.map_err(error::auth));
         connections.with(|core, net| match permitted {
             Ok(()) => renew(core, net, caller, nth, id),
             Err(status) => core.fail(net, caller, &status),

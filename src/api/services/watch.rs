@@ -172,7 +172,7 @@ fn cancel_unauthorized(core: &mut ApiCore, net: &mut Net, view: &View) {
 
 /// Formats an error as Go prints its gRPC status, which is the form that etcd's client library expects.
 fn cancel_reason(error: AuthError) -> String {
-    let Status { code, message } = error::access(error);
+    let Status { code, message } = error::auth(error);
     format!("rpc error: code = {code:?} desc = {message}")
 }
 

@@ -92,12 +92,12 @@ fn interleave(exchanges: &[Exchange], order: &[u8]) -> Vec<u8> {
 
 /// The server's side: collects bodies, and responds to each complete request.
 #[derive(Default)]
-struct Served {
+struct ServerSide {
     bodies: BTreeMap<u32, Vec<u8>>,
     names: BTreeMap<u32, Vec<u8>>,
 }
 
-impl Served {
+impl ServerSide {
     fn on(&mut self, connection: &mut Connection, event: Event, exchanges: &[Exchange]) {
         match event {
             Event::Request { stream, .. } => {
@@ -169,9 +169,9 @@ impl Received {
     }
 }
 
-fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (Served, Received) {
+fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (ServerSide, Received) {
     let mut connection = Connection::new(Arc::new(Config::default()), NOW);
-    let mut served = Served::default();
+    let mut served = ServerSide::default();
     let mut received = Received {
         connection_window: 65_535,
         ..Received::default()

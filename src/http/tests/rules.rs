@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::{Client, POST, frame_bytes};
 use crate::http::frame::{flag, kind, setting};
-use crate::http::{CloseReason, Config, ErrorCode, Event, Field, SendError, Sniffed, sniff};
+use crate::http::{CloseReason, Config, ErrorCode, Event, Field, SendError, SniffedProtocol, sniff};
 
 const END_HEADERS: u8 = flag::END_HEADERS;
 const WHOLE: u8 = flag::END_HEADERS | flag::END_STREAM;
@@ -191,12 +191,12 @@ fn a_wrong_preface_ends_the_connection() {
 
 #[test]
 fn sniff_detects_the_protocol() {
-    assert_eq!(sniff(b""), Sniffed::More);
-    assert_eq!(sniff(b"PR"), Sniffed::More);
-    assert_eq!(sniff(b"PRI "), Sniffed::Http2);
-    assert_eq!(sniff(b"PUT"), Sniffed::Http1);
-    assert_eq!(sniff(b"G"), Sniffed::Http1);
-    assert_eq!(sniff(b"\x16\x03"), Sniffed::Http1);
+    assert_eq!(sniff(b""), SniffedProtocol::More);
+    assert_eq!(sniff(b"PR"), SniffedProtocol::More);
+    assert_eq!(sniff(b"PRI "), SniffedProtocol::Http2);
+    assert_eq!(sniff(b"PUT"), SniffedProtocol::Http1);
+    assert_eq!(sniff(b"G"), SniffedProtocol::Http1);
+    assert_eq!(sniff(b"\x16\x03"), SniffedProtocol::Http1);
 }
 
 #[test]

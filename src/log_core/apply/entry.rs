@@ -25,7 +25,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Applier {
     /// The partly applied entry: it waits for records or has used up its budget.
-    current: Option<Current>,
+    current: Option<CurrentEntry>,
     /// The WAL ticket of the commit index that must be durable before the next entry, a membership change, is applied.
     commit_ticket: Option<Ticket>,
     /// Reused across entries: an allocation this large makes malloc consolidate its small free chunks.
@@ -44,7 +44,7 @@ pub struct Decoded {
     pub waiter: Option<Waiter>,
 }
 
-struct Current {
+struct CurrentEntry {
     entry: Decoded,
     /// Bytes of the records that the entry has written so far.
     record_bytes: u64,
@@ -108,7 +108,7 @@ impl Applier {
             let root = checkpoints.store().root().clone();
             loader.start(root, needed, state.placeholders(&entry.request));
         }
-        self.current = Some(Current {
+        self.current = Some(CurrentEntry {
             entry,
             record_bytes: 0,
             counted_bytes: 0,

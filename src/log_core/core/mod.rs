@@ -108,7 +108,7 @@ impl LogCore {
     ) -> LogCore {
         let member_id = replica.identity().member_id;
         let startup_bytes = space::index_bytes(&state) + replica.recovery_bytes();
-        state.accounts_mut().set_token_life(options.token_life);
+        state.accounts_mut().set_simple_token_ttl(options.simple_token_ttl);
         LogCore {
             ticker: Ticker::new(options.tick),
             replica,

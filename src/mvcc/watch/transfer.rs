@@ -35,7 +35,7 @@ pub(super) struct Transfer {
 }
 
 enum Phase {
-    Measuring(Measured),
+    Measuring(MeasuredEvents),
     /// Sends the events before sub revision `end`, of which `unsent` bytes are left.
     Sending {
         end: u32,
@@ -45,7 +45,7 @@ enum Phase {
 
 /// The events of a message, up to the sub revision `end`.
 #[derive(Clone, Copy, Default)]
-struct Measured {
+struct MeasuredEvents {
     end: u32,
     events: usize,
     bytes: usize,
@@ -151,7 +151,7 @@ impl Transfer {
 
     fn measure<H: History>(
         &mut self,
-        mut so_far: Measured,
+        mut so_far: MeasuredEvents,
         source: &mut Source<'_, H>,
     ) -> Result<Step, HistoryFailure> {
         let Some(slice) = self.read(so_far.end..self.rest.end, source)? else {
@@ -192,7 +192,7 @@ impl Transfer {
         Ok(self.begin(so_far))
     }
 
-    fn begin(&mut self, Measured { end, events, bytes }: Measured) -> Step {
+    fn begin(&mut self, MeasuredEvents { end, events, bytes }: MeasuredEvents) -> Step {
         let head = self.encode_head(end < self.rest.end);
         self.phase = Phase::Sending { end, unsent: bytes };
         Step::Begin {
@@ -391,9 +391,9 @@ impl Transfer {
 
 impl Phase {
     fn measuring(from: u32) -> Phase {
-        Phase::Measuring(Measured {
+        Phase::Measuring(MeasuredEvents {
             end: from,
-            ..Measured::default()
+            ..MeasuredEvents::default()
         })
     }
 }

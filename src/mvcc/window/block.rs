@@ -161,7 +161,7 @@ impl Block {
 
     /// The bytes of all records that are readable now, without a copy.
     pub fn shared(&self) -> Bytes {
-        Bytes::from_owner(Filled(self.bytes.clone()))
+        Bytes::from_owner(FilledBlock(self.bytes.clone()))
     }
 
     /// The memory that holds the records' bytes.
@@ -175,9 +175,9 @@ impl Block {
     }
 }
 
-struct Filled(Arc<AppendBlock>);
+struct FilledBlock(Arc<AppendBlock>);
 
-impl AsRef<[u8]> for Filled {
+impl AsRef<[u8]> for FilledBlock {
     fn as_ref(&self) -> &[u8] {
         self.0.filled()
     }

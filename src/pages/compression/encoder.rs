@@ -24,7 +24,7 @@ fn may_sample(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// The dictionary that new values of a class or family use.
-struct Current {
+struct CurrentDictionary {
     dictionary: Dictionary,
     /// Consecutive values of a family that it compressed poorly.
     poor: u32,
@@ -32,7 +32,7 @@ struct Current {
 
 /// The dictionaries in use, and the limit on all of them.
 struct Registry {
-    current: HashMap<Arc<[u8]>, Current>,
+    current: HashMap<Arc<[u8]>, CurrentDictionary>,
     /// Adopted since the last commit.
     new: NewDictionaries,
     /// Memory of the stored and the new dictionaries.
@@ -44,7 +44,7 @@ struct Registry {
 
 impl Registry {
     fn select(&mut self, dictionary: Dictionary) {
-        (self.current).insert(dictionary.name.clone(), Current { dictionary, poor: 0 });
+        (self.current).insert(dictionary.name.clone(), CurrentDictionary { dictionary, poor: 0 });
     }
 
     /// Makes `content` the dictionary of `name`, if there is memory for it.

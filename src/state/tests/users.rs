@@ -134,8 +134,8 @@ fn users_survive_a_restart() {
     let revision = member.state.accounts().revision();
     let token_user = |member: &Member| {
         let permissions = member.state.accounts().permissions().expect("authentication is on");
-        let asker = permissions.token(format!("abc.{index}").as_bytes(), Default::default());
-        asker.map(|asker| asker.name.to_string())
+        let principal = permissions.token(format!("abc.{index}").as_bytes(), Default::default());
+        principal.map(|principal| principal.name.to_string())
     };
     assert_eq!(token_user(&member).as_deref(), Some("ann"));
     for _ in 0..2 {

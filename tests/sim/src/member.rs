@@ -93,7 +93,7 @@ pub fn draw(random: &mut Random, value_bytes_max: u64) -> Boot {
                 window: 64 << 10,
                 ..Memory::default()
             },
-            token_life: Duration::from_secs(300),
+            simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
         },
         lessor: LessorConfig::default(),

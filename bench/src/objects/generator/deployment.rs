@@ -59,12 +59,12 @@ pub fn managed(names: &[&str]) -> String {
 
 /// A message and the managedFields JSON that describes it, built side by side.
 #[derive(Default)]
-struct Described {
+struct DescribedMessage {
     encoded: Vec<u8>,
     fields: String,
 }
 
-impl Described {
+impl DescribedMessage {
     fn len(&self) -> usize {
         self.encoded.len() + self.fields.len()
     }
@@ -82,7 +82,7 @@ impl Deployment {
         let tag = format!("{}.{}-{}", noise.below(9), noise.below(40), text(noise.hex::<7>()));
         let repository = format!("images.example.org/{namespace}/{app}");
         let mut containers = vec![container(noise, &app, &repository, &tag)];
-        let mut sidecar = Described::default();
+        let mut sidecar = DescribedMessage::default();
         if bytes >= SIDECAR_FROM_BYTES {
             // The same image in every Deployment, as a service mesh injects it.
             let mesh = container(&mut Noise::of(&[0]), "mesh", "quay.example.net/mesh/agent", "v2.8.1");
@@ -113,7 +113,7 @@ impl Deployment {
     }
 }
 
-fn metadata(noise: &mut Noise, app: &str, namespace: &str, hash: &str) -> Described {
+fn metadata(noise: &mut Noise, app: &str, namespace: &str, hash: &str) -> DescribedMessage {
     let mut encoded = Vec::new();
     let labels = [
         ("app.kubernetes.io/name", app),
@@ -137,10 +137,10 @@ fn metadata(noise: &mut Noise, app: &str, namespace: &str, hash: &str) -> Descri
         managed(&["example.org/settings-digest"]),
         managed(&labels.map(|(name, _)| name)),
     );
-    Described { encoded, fields }
+    DescribedMessage { encoded, fields }
 }
 
-fn pod_settings(app: &str) -> Described {
+fn pod_settings(app: &str) -> DescribedMessage {
     let mut encoded = Vec::new();
     encoded.pair(1, "settings", app);
     encoded.bytes(3, "Always");
@@ -159,7 +159,7 @@ fn pod_settings(app: &str) -> Described {
         r#""f:dnsPolicy":{{}},"f:restartPolicy":{{}},"f:schedulerName":{{}},"f:securityContext":{}"#,
         managed(&["fsGroup", "runAsNonRoot", "runAsUser"])
     );
-    Described { encoded, fields }
+    DescribedMessage { encoded, fields }
 }
 
 fn container(noise: &mut Noise, name: &str, repository: &str, tag: &str) -> Container {
@@ -181,8 +181,8 @@ fn container(noise: &mut Noise, name: &str, repository: &str, tag: &str) -> Cont
 }
 
 /// A container's spec, with environment variables added until it takes `bytes`.
-fn container_spec(noise: &mut Noise, container: &Container, probes: &[&str], bytes: usize) -> Described {
-    let mut spec = Described::default();
+fn container_spec(noise: &mut Noise, container: &Container, probes: &[&str], bytes: usize) -> DescribedMessage {
+    let mut spec = DescribedMessage::default();
     spec.encoded.bytes(1, &container.name);
     spec.encoded.bytes(2, &container.image);
     spec.encoded.bytes(4, format!("--listen=:{}", 3000 + noise.below(6000)));
@@ -203,10 +203,10 @@ fn container_spec(noise: &mut Noise, container: &Container, probes: &[&str], byt
     spec.fields += "}},";
     let mut encoded = Vec::new();
     encoded.bytes(2, &spec.encoded);
-    Described { encoded, ..spec }
+    DescribedMessage { encoded, ..spec }
 }
 
-fn variable(noise: &mut Noise, spec: &mut Described) {
+fn variable(noise: &mut Noise, spec: &mut DescribedMessage) {
     let (word, other) = (noise.pick(&WORDS), noise.pick(&WORDS));
     let (suffix, value) = match noise.below(8) {
         0 | 1 => {

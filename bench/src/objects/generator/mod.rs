@@ -75,7 +75,7 @@ struct Pod<'a> {
     deployment: &'a Deployment,
     name_suffix: [u8; 5],
     /// Identifies this life of the pod.
-    life: u64,
+    incarnation: u64,
     stage: Stage,
 }
 
@@ -110,7 +110,7 @@ impl Generator {
             deployment: &self.deployments[deployment as usize],
             // The factor is coprime to 27, so names within a Deployment are distinct.
             name_suffix: name_suffix(object * 8_868_113),
-            life: Noise::of(&[self.seed, 3, object, step / STAGES.len() as u64]).next(),
+            incarnation: Noise::of(&[self.seed, 3, object, step / STAGES.len() as u64]).next(),
             stage: STAGES[step as usize % STAGES.len()],
         }
     }
@@ -188,12 +188,12 @@ impl Generator {
 impl Pod<'_> {
     /// Randomness for what is decided at `stage` of this life.
     fn noise(&self, stage: Stage, index: u64) -> Noise {
-        Noise::of(&[self.life ^ (stage as u64) << 8 ^ index])
+        Noise::of(&[self.incarnation ^ (stage as u64) << 8 ^ index])
     }
 
     /// Appends the time at which this life reached `stage`.
     fn time(&self, field: u64, stage: Stage, out: &mut Vec<u8>) {
-        let seconds = EPOCH_SECONDS + self.life % 3600 + 200 * stage as u64;
+        let seconds = EPOCH_SECONDS + self.incarnation % 3600 + 200 * stage as u64;
         out.message(field, |out| out.number(1, seconds));
     }
 
@@ -231,7 +231,7 @@ impl Pod<'_> {
     }
 
     fn spec(&self, out: &mut Vec<u8>) {
-        out.pair(1, "api-access", name_suffix::<5>(self.life));
+        out.pair(1, "api-access", name_suffix::<5>(self.incarnation));
         out.extend_from_slice(&self.deployment.spec);
         if self.stage >= Stage::Scheduled {
             out.message(10, |out| {

@@ -73,7 +73,7 @@ fn boot() -> Boot {
                 window: 1 << 20,
                 ..Memory::default()
             },
-            token_life: Duration::from_secs(300),
+            simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
         },
         lessor: LessorConfig::default(),

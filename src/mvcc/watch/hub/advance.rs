@@ -172,9 +172,9 @@ impl Hub {
     ) -> Option<(usize, Batch)> {
         loop {
             let end = (context.view.revision + 1, 0);
-            let behind = (self.last_cursor + 1, 0);
-            let turn = if behind < end {
-                self.waiting.range(behind..end).next()
+            let after_last = (self.last_cursor + 1, 0);
+            let turn = if after_last < end {
+                self.waiting.range(after_last..end).next()
             } else {
                 None
             };
@@ -478,8 +478,8 @@ impl Hub {
                 total += event.len();
                 total < limit
             });
-            let (piece, behind) = rest.split_at(1 + more.count());
-            rest = behind;
+            let (piece, remaining) = rest.split_at(1 + more.count());
+            rest = remaining;
             let head = Head {
                 fragment: !rest.is_empty(),
                 ..head

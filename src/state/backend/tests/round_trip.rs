@@ -21,7 +21,7 @@ fn fields() -> StateFields {
 }
 
 /// A user, a role, and authentication turned on.
-fn access() -> Vec<(TreeId, Row)> {
+fn auth_rows() -> Vec<(TreeId, Row)> {
     vec![
         (
             TreeId::Users,
@@ -98,7 +98,7 @@ fn rows() -> Vec<(TreeId, Vec<u8>, Vec<u8>)> {
         // The page store keeps removed members in the members tree.
         (tree, key, value)
     };
-    rows.into_iter().chain(access()).map(encode).collect()
+    rows.into_iter().chain(auth_rows()).map(encode).collect()
 }
 
 fn live(main: i64, sub: u32, key: &[u8], value: Vec<u8>) -> NewRecord {

@@ -46,8 +46,8 @@ fn first_election_is_early_once_two_peers_are_connected() {
         (0..ticks).any(|_| {
             harness.now += TICK;
             harness.settle();
-            let mut orders = harness.core.take_to_peers();
-            orders.any(|order| matches!(order, ToPeers::Messages(_)))
+            let mut commands = harness.core.take_to_peers();
+            commands.any(|command| matches!(command, ToPeers::Messages(_)))
         })
     };
     for id in [2, 3] {

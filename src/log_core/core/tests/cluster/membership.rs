@@ -181,15 +181,15 @@ fn only_reachable_members_count_toward_the_quorum() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.connect_all();
-    let (lives, died) = match leader {
+    let (reachable, unreachable) = match leader {
         1 => (2, 3),
         2 => (1, 3),
         _ => (1, 2),
     };
-    let mut change = |change| cluster.change_with_reachable(leader, change, Some(vec![lives]));
-    assert_eq!(change(MemberChange::Remove(lives)), Err(MemberError::Unhealthy));
+    let mut change = |change| cluster.change_with_reachable(leader, change, Some(vec![reachable]));
+    assert_eq!(change(MemberChange::Remove(reachable)), Err(MemberError::Unhealthy));
     assert_eq!(change(add(4)), Err(MemberError::Unhealthy));
-    assert_eq!(change(MemberChange::Remove(died)).map(|left| left.len()), Ok(2));
+    assert_eq!(change(MemberChange::Remove(unreachable)).map(|left| left.len()), Ok(2));
 }
 
 #[test]

@@ -324,9 +324,9 @@ impl World {
     fn import(&mut self, transfer: &mut Transfer, incoming: SnapshotReceiver) -> Next {
         let (to, left) = (transfer.message.to, self.operations_until_crash());
         let receiver = self.members.get_mut(&to).expect("the member is up");
-        let mut aside = receiver.disk.helper(left);
-        let finished = incoming.finish(&mut aside, ringd::pages::CompressionOptions::enabled(true));
-        if aside.is_dead() {
+        let mut helper_disk = receiver.disk.helper(left);
+        let finished = incoming.finish(&mut helper_disk, ringd::pages::CompressionOptions::enabled(true));
+        if helper_disk.is_dead() {
             self.crash(to);
             return self.fails();
         }
@@ -359,9 +359,9 @@ impl World {
         // Staging takes two operations, and the crash may fall between them.
         let left = if left == u64::MAX { left } else { 1 + left % 3 };
         let receiver = self.members.get_mut(&to).expect("the member is up");
-        let mut aside = receiver.disk.helper(left);
-        let staged = snapshot_receiver::stage(&mut aside, &directory());
-        if aside.is_dead() {
+        let mut helper_disk = receiver.disk.helper(left);
+        let staged = snapshot_receiver::stage(&mut helper_disk, &directory());
+        if helper_disk.is_dead() {
             self.crash(to);
             return self.fails();
         }
