@@ -1,6 +1,7 @@
-//! What is fuzzed, by name. Shared by the fuzzers and by the test that replays the corpus (`tests/fuzz_corpus.rs`).
+//! The fuzz targets, by name. Shared by the fuzzers and by the test that replays the corpus (`tests/fuzz_corpus.rs`).
 //!
-//! Every entry takes any bytes. It must not panic, and not hold memory out of proportion to the input and the bounds.
+//! Every target accepts arbitrary bytes. It must not panic, nor use memory out of proportion to the input and the
+//! limits.
 
 use bytes::Bytes;
 use prost::Message;
@@ -15,14 +16,14 @@ use ringd::state::{StateError, validate};
 use ringd::{bbolt, grpc, http, pages, wal};
 use std::fmt::Debug;
 
-/// Compares and operations of one transaction, as etcd has it by default.
+/// The maximum number of compares and operations in a transaction: etcd's default.
 const MAX_TXN_OPS: usize = 128;
 
-/// A fuzzer.
+/// A fuzz target.
 pub struct Entry {
     /// Names its corpus, `fuzz/corpus/<name>`.
     pub name: &'static str,
-    /// Takes one input.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
     /// The largest input tried, in bytes.
     pub length_max: usize,
@@ -32,7 +33,7 @@ const fn entry(name: &'static str, length_max: usize, run: fn(&[u8])) -> Entry {
     Entry { name, run, length_max }
 }
 
-/// All fuzzers.
+/// All fuzz targets.
 pub const ENTRIES: &[Entry] = &[
     entry("http2", 8_192, http::fuzz::connection),
     entry("http1", 4_096, http::fuzz::http1),
@@ -64,14 +65,14 @@ pub const ENTRIES: &[Entry] = &[
     entry("peer_gate", 4_096, transport::fuzz::validation),
 ];
 
-/// The beginning of a page file; the rest of its first piece of 2 MiB is zeros.
+/// Treats the input as the beginning of a page file, padded with zeros to cover the first 2 MiB.
 fn page_file(input: &[u8]) {
     let mut file = input.to_vec();
     file.resize(file.len().next_multiple_of(8_192).max(2_129_920), 0);
     pages::fuzz::file(&file);
 }
 
-/// A client's request in JSON. What is understood has to come back from its own text.
+/// Treats the input as a JSON request. A request that parses must survive a round trip through JSON.
 fn requests_in_json(input: &[u8]) {
     for schema in [
         pb::TxnRequest::SCHEMA,
@@ -137,7 +138,7 @@ fn requests(input: &[u8]) {
     }
 }
 
-/// What was decoded must come back from its own encoding.
+/// A message that decodes must survive a round trip through its encoding.
 fn again<M: HasSchema + Message + Default + PartialEq + Debug>(bytes: Bytes) {
     if let Ok(request) = depth::decode::<M>(bytes) {
         assert_eq!(depth::decode(request.encode_to_vec().into()), Ok(request));
@@ -152,7 +153,7 @@ fn checked<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: Bytes, che
     }
 }
 
-/// The one pass decodes nothing in another way than the long one.
+/// If the single-pass decoder accepts the input, it must agree with prost's decoder.
 fn plain_is_prosts<M: HasSchema + Message + Plain + PartialEq + Debug>(bytes: &Bytes) {
     if let Some(request) = plain::decode::<M>(bytes) {
         assert_eq!(depth::decode(bytes.clone()), Ok(request));
@@ -171,7 +172,7 @@ fn transaction(bytes: Bytes) {
     }
 }
 
-/// Panics on the one input that only guidance by coverage finds soon: a fuzzer that does not find it is set up wrongly.
+/// Panics on an input that only coverage guidance finds quickly. A fuzzer that misses it is misconfigured.
 pub const CANARY: Entry = entry("canary", 64, |input| {
     let wanted = b"canary";
     let right = wanted.iter().zip(input).take_while(|(wanted, byte)| wanted == byte);

@@ -1,4 +1,4 @@
-//! libFuzzer's side of the fuzzers: one program for all of them; `FUZZ_ENTRY` names the one to run.
+//! The libFuzzer entry point: one program for all targets; `FUZZ_ENTRY` names the one to run.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! Group commit, alike on every runtime: requests that come while a write is under way share the next one, and are
-//! answered when it has ended.
+//! Group commit, shared by all runtimes: requests that arrive while a write is in flight share the next write, and get
+//! their responses when it completes.
 
 use crate::job::{self, Answer, BLOCK_BYTES, FILE_BYTES, NOWHERE, Request};
 use std::cell::{Cell, RefCell};
@@ -8,12 +8,12 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// Joins the tasks of the connections to the one that writes.
+/// Connects the connection tasks to the writer task.
 pub struct GroupCommit {
     writes: bool,
     gathering: RefCell<Rc<Batch>>,
     writer: Cell<Option<Waker>>,
-    /// Where in the log the last write ends.
+    /// The log position at which the last write ends.
     end: Cell<u64>,
 }
 
@@ -22,19 +22,19 @@ pub struct GroupCommit {
 struct Batch {
     requests: RefCell<Vec<u8>>,
     waiting: RefCell<Vec<Waker>>,
-    /// Where in the log the first of them lies, once they are durable.
+    /// The log position of the first request, once the batch is durable.
     place: Cell<Option<u64>>,
 }
 
-/// A write to be done.
+/// A pending write.
 pub struct Write {
     batch: Rc<Batch>,
-    /// In the log.
+    /// The log position.
     place: u64,
 }
 
 impl GroupCommit {
-    /// Without `writes` every request is answered at once.
+    /// If `writes` is false, every request gets its response immediately.
     pub fn new(writes: bool) -> Rc<GroupCommit> {
         Rc::new(GroupCommit {
             writes,
@@ -44,7 +44,7 @@ impl GroupCommit {
         })
     }
 
-    /// The answer to a request, when it may leave.
+    /// Returns the response to a request, once the request is durable.
     pub async fn answer(&self, request: &Request) -> Answer {
         let place = match self.writes {
             true => self.commit(request).await,
@@ -70,7 +70,7 @@ impl GroupCommit {
         .await
     }
 
-    /// Waits for requests. The one task that calls this ends each write before it asks for the next.
+    /// Waits for requests. The only caller is the writer task, which completes each write before it calls this again.
     pub async fn next_write(&self) -> Write {
         let batch = poll_fn(|context| {
             if self.gathering.borrow().requests.borrow().is_empty() {
@@ -94,23 +94,23 @@ impl GroupCommit {
 }
 
 impl Write {
-    /// Where in the file it begins.
+    /// The file offset of the write.
     pub fn offset(&self) -> u64 {
         self.place % FILE_BYTES
     }
 
-    /// How long it is: whole blocks.
+    /// The length of the write: a whole number of blocks.
     pub fn length(&self) -> usize {
         self.batch.requests.borrow().len().next_multiple_of(BLOCK_BYTES)
     }
 
-    /// Puts the requests into a buffer of zeros.
+    /// Copies the requests into a zeroed buffer.
     pub fn fill(&self, buffer: &mut [u8]) {
         let requests = self.batch.requests.borrow();
         buffer[..requests.len()].copy_from_slice(&requests);
     }
 
-    /// For runtimes without aligned buffers of their own: bytes to write, and the part of the vector that they are.
+    /// For runtimes without aligned buffers: a vector, and its aligned range that holds the bytes to write.
     pub fn aligned(&self) -> (Vec<u8>, Range<usize>) {
         let mut bytes = vec![0; self.length() + BLOCK_BYTES];
         let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
@@ -119,7 +119,7 @@ impl Write {
         (bytes, part)
     }
 
-    /// It is durable: its requests are answered.
+    /// Marks the write as durable and wakes its requests.
     pub fn end(self) {
         self.batch.place.set(Some(self.place));
         self.batch.waiting.take().into_iter().for_each(Waker::wake);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_written_round_and_round() {
+    fn writes_wrap_around_at_the_end_of_the_file() {
         let commits = GroupCommit::new(true);
         commits.end.set(3 * FILE_BYTES);
         block_on(async {

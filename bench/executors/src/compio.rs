@@ -53,7 +53,7 @@ async fn write(mut file: File, commits: Rc<GroupCommit>) {
         let (bytes, part) = write.aligned();
         match file.write_all_at(bytes.slice(part), write.offset()).await {
             BufResult(Ok(()), _) => write.end(),
-            BufResult(Err(error), _) => job::give_up(error),
+            BufResult(Err(error), _) => job::exit_on_write_error(error),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::io;
 use std::rc::Rc;
 
 pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
-    // Where it runs was settled for the whole process.
+    // CPU affinity is already set for the whole process.
     let executor = LocalExecutorBuilder::new(Placement::Unbound).ring_depth(RING_ENTRIES as usize);
     Ok(executor.make()?.run(accept(job))?)
 }
@@ -46,8 +46,8 @@ async fn write(file: DmaFile, commits: Rc<GroupCommit>) {
         write.fill(buffer.as_bytes_mut());
         match file.write_at(buffer, write.offset()).await {
             Ok(written) if written == write.length() => write.end(),
-            Ok(written) => job::give_up(format_args!("only {written} bytes")),
-            Err(error) => job::give_up(error),
+            Ok(written) => job::exit_on_write_error(format_args!("only {written} bytes")),
+            Err(error) => job::exit_on_write_error(error),
         }
     }
 }

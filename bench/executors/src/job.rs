@@ -1,4 +1,4 @@
-//! What is alike on every runtime: the sizes, the file, and what requests and answers say.
+//! Definitions shared by all runtimes: the sizes, the log file, and the request and response formats.
 
 use clap::Args;
 use ringd::io::buffer::AlignedBuffer;
@@ -9,23 +9,23 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
-/// Bytes of a request: its number, again and again.
+/// The size of a request, which consists of its number, repeated.
 pub const REQUEST_BYTES: usize = 256;
-/// Bytes of an answer: the request's number, and its place in the log.
+/// The size of a response: the request's number and its log position.
 pub const ANSWER_BYTES: usize = 16;
-/// Writes begin and end at multiples of this, as O_DIRECT wants it.
+/// The alignment of writes, as O_DIRECT requires.
 pub const BLOCK_BYTES: usize = 4096;
-/// The log is endless. The file has the end of it: it is written from its beginning to its end, and then anew.
+/// The size of the file, a circular buffer that holds the tail of an unbounded log.
 pub const FILE_BYTES: u64 = 16 << 20;
-/// The file is made in pieces of this size.
+/// The file is created with writes of this size.
 const PIECE_BYTES: usize = 1 << 20;
-/// The place of a request that was not written.
+/// The log position of a request that was not written.
 pub const NOWHERE: u64 = u64::MAX;
-/// Entries of every runtime's ring: room for an operation of each connection.
+/// The io_uring size for every runtime: enough for one operation per connection.
 pub const RING_ENTRIES: u32 = limits::SERVE_RING_ENTRIES;
 
-/// How the file is opened by all but ringd, which asks for RWF_DSYNC with each write: none of them can. O_DSYNC has the
-/// kernel do the same.
+/// Open flags for all runtimes but ringd's. ringd sets RWF_DSYNC on each write, which the others cannot; O_DSYNC has
+/// the same effect.
 pub const DURABLE: i32 = libc::O_DIRECT | libc::O_DSYNC;
 
 const NUMBER_BYTES: usize = size_of::<u64>();
@@ -33,28 +33,28 @@ const NUMBER_BYTES: usize = size_of::<u64>();
 pub type Request = [u8; REQUEST_BYTES];
 pub type Answer = [u8; ANSWER_BYTES];
 
-/// What a server is to do.
+/// The server's options.
 #[derive(Args)]
 pub struct Job {
-    /// Where to listen; the system chooses port 0
+    /// The listen address; with port 0, the system chooses a port
     #[arg(long, default_value = "127.0.0.1:0")]
     pub listen: SocketAddr,
-    /// A folder for the file `log`
+    /// The directory for the file `log`
     #[arg(long)]
     pub directory: PathBuf,
-    /// Answer at once, without a write
+    /// Respond immediately, without writing
     #[arg(long)]
     pub no_write: bool,
 }
 
 impl Job {
-    /// Where the file is.
+    /// The path of the log file.
     pub fn path(&self) -> PathBuf {
         self.directory.join("log")
     }
 
-    /// Makes the file with all of its blocks written, so that a later write changes nothing but data. None of it may be
-    /// in the page cache, or the kernel would have a worker do the first write there.
+    /// Creates the file with all blocks written, so that later writes change no metadata. None of it may be in the page
+    /// cache, or the kernel would hand the first write there to a worker thread.
     pub fn make_file(&self) -> io::Result<()> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true);
@@ -66,19 +66,19 @@ impl Job {
         file.sync_all()
     }
 
-    /// Opens it for durable writes, for runtimes that take a file of the standard library.
+    /// Opens the file for durable writes, for runtimes that accept a `std::fs::File`.
     pub fn open_file(&self) -> io::Result<File> {
         OpenOptions::new().write(true).custom_flags(DURABLE).open(self.path())
     }
 }
 
-/// Tells whoever started the server where it listens.
+/// Prints the listen address for the parent process.
 pub fn announce(address: impl std::fmt::Display) {
     println!("listening on {address}");
 }
 
-/// A server that can't write has nothing to answer any more.
-pub fn give_up(error: impl std::fmt::Display) -> ! {
+/// Exits after a failed write, since no further request can be acknowledged.
+pub fn exit_on_write_error(error: impl std::fmt::Display) -> ! {
     eprintln!("executors: a write failed: {error}");
     std::process::exit(1)
 }
@@ -92,7 +92,7 @@ pub fn request(number: u64) -> Request {
     request
 }
 
-/// The answer to a request that lies at `place`.
+/// The response to a request stored at log position `place`.
 pub fn answer(request: &Request, place: u64) -> Answer {
     let mut answer = [0; ANSWER_BYTES];
     answer[..NUMBER_BYTES].copy_from_slice(&request[..NUMBER_BYTES]);
@@ -100,7 +100,7 @@ pub fn answer(request: &Request, place: u64) -> Answer {
     answer
 }
 
-/// Number and place that an answer names.
+/// Decodes a response into the request number and the log position.
 pub fn read_answer(answer: &Answer) -> (u64, u64) {
     let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| answer[at + byte]));
     (word(0), word(NUMBER_BYTES))

@@ -1,5 +1,5 @@
-//! The load: connections with one request under way each, on a serve core of ringd. It makes sure that each answer is
-//! its request's, and in the end that the file has what was acknowledged.
+//! The load generator: connections with one request in flight each, on a ringd serve core. It verifies that each
+//! response matches its request and, at the end, that the file holds the acknowledged requests.
 
 use crate::job::{self, ANSWER_BYTES, BLOCK_BYTES, FILE_BYTES, NOWHERE, REQUEST_BYTES};
 use clap::Args;
@@ -15,28 +15,28 @@ use std::rc::Rc;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Before anything is counted.
+/// The time before measurement starts.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// How long the last answers may take.
+/// The timeout for the last responses.
 const LAST_ANSWERS: Duration = Duration::from_secs(10);
-/// What takes longer counts as this.
+/// Longer latencies are recorded as this value.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 
-/// What a load is to do.
+/// The load generator's options.
 #[derive(Args)]
 pub struct Load {
-    /// Where the server listens
+    /// The server's address
     address: SocketAddr,
-    /// The server's process, whose CPU time is taken
+    /// The server's process ID, for measuring its CPU time
     #[arg(long)]
     process: u32,
-    /// Each has one request under way
+    /// The number of connections, each with one request in flight
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// How long requests are counted
+    /// The duration of the measurement
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// The server's file, in which acknowledged requests have to be; leave it out for a server that does not write
+    /// The server's log file, to verify acknowledged requests; omit it for a server that does not write
     #[arg(long)]
     file: Option<PathBuf>,
 }
@@ -48,36 +48,36 @@ enum Phase {
     Over,
 }
 
-/// A request that the log has. The later one is the greater.
+/// An acknowledged request, ordered by log position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Acknowledged {
     place: u64,
     number: u64,
 }
 
-/// What the connections share.
+/// State shared by the connections.
 struct Run {
     phase: Cell<Phase>,
     last_number: Cell<u64>,
     latencies: RefCell<Histogram<u32>>,
-    /// For each place of the file the last request that was acknowledged there.
+    /// For each slot of the file, the last request that was acknowledged there.
     acknowledged: RefCell<Vec<Option<Acknowledged>>>,
     open: Cell<usize>,
     all_ended: Notify,
     failure: RefCell<Option<io::Error>>,
 }
 
-/// Runs the load and prints what it saw as JSON.
+/// Runs the load and prints the results as JSON.
 pub fn run(load: Load) -> Result<(), Box<dyn Error>> {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let options = CoreOptions {
         name: "load".to_string(),
         ..CoreOptions::default()
     };
     let _core = ServeCore::start(options, move || async move {
-        let _ = tell.send(measure(&load).await);
+        let _ = sender.send(measure(&load).await);
     })?;
-    println!("{}", told.recv()??);
+    println!("{}", receiver.recv()??);
     Ok(())
 }
 
@@ -138,7 +138,7 @@ impl Run {
 
     async fn converse(self: Rc<Run>, stream: Stream) {
         while self.phase.get() != Phase::Over {
-            if let Err(error) = self.ask(&stream).await {
+            if let Err(error) = self.round_trip(&stream).await {
                 self.failure.replace(Some(error));
                 break;
             }
@@ -149,8 +149,8 @@ impl Run {
         }
     }
 
-    /// One request and its answer.
-    async fn ask(&self, stream: &Stream) -> io::Result<()> {
+    /// Sends one request and verifies its response.
+    async fn round_trip(&self, stream: &Stream) -> io::Result<()> {
         let number = self.last_number.get() + 1;
         self.last_number.set(number);
         let began = Instant::now();
@@ -173,8 +173,8 @@ impl Run {
         Ok(())
     }
 
-    /// Looks into the file for all acknowledged requests that no later write has covered; how many there are. A write
-    /// covers whole blocks, with requests or without.
+    /// Verifies that the file holds every acknowledged request that was not overwritten, and returns their count. A
+    /// write overwrites whole blocks, including their padding.
     fn check(&self, file: &Path) -> io::Result<usize> {
         let written = std::fs::read(file)?;
         let acknowledged = self.acknowledged.borrow();
@@ -196,13 +196,13 @@ impl Run {
     }
 }
 
-/// What the threads of a process have run so far, kernel workers included. To the nanosecond, unlike /proc/PID/stat:
-/// one connection keeps no server busy.
+/// The CPU time of a process's threads, including kernel workers. Reads schedstat for nanosecond resolution:
+/// /proc/PID/stat is too coarse for a server with one connection.
 fn cpu_time(process: u32) -> io::Result<Duration> {
     let mut nanoseconds = 0;
     for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
         let Ok(text) = std::fs::read_to_string(thread?.path().join("schedstat")) else {
-            // It has just ended.
+            // The thread has just exited.
             continue;
         };
         let first = text
@@ -221,7 +221,7 @@ async fn receive(stream: &Stream) -> io::Result<[u8; ANSWER_BYTES]> {
         let place = answer.get_mut(length..length + bytes.len());
         match (place, bytes.len()) {
             (_, 0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            (None, _) => return Err(io::Error::other("more came than an answer")),
+            (None, _) => return Err(io::Error::other("received more bytes than one response")),
             (Some(place), more) => {
                 place.copy_from_slice(&bytes);
                 length += more;

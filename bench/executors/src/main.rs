@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes the file and serves, with one CPU for all threads that a runtime may have.
+/// Creates the file and serves, with all of the runtime's threads pinned to one CPU.
 fn serve(job: &Job, on_runtime: fn(&Job) -> Result<(), Box<dyn Error>>) -> Result<(), Box<dyn Error>> {
     let cpus = CpuSet::of_this_thread()?.cpus();
     CpuSet::of(&cpus[..1]).pin_this_thread();

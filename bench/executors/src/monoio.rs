@@ -46,7 +46,7 @@ async fn write(file: File, commits: Rc<GroupCommit>) {
         let (bytes, part) = write.aligned();
         match file.write_all_at(bytes.slice(part), write.offset()).await {
             (Ok(()), _) => write.end(),
-            (Err(error), _) => job::give_up(error),
+            (Err(error), _) => job::exit_on_write_error(error),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The job on ringd's own parts, put together as in the server: connections on a serve core, the file on a log core,
-//! a mailbox between them. These are two threads, which share the CPU that the others have for one.
+//! The job on ringd's reactor, arranged as in the server: connections on a serve core, the file on a log core, and a
+//! mailbox between them. The two threads share one CPU, as much as the other runtimes get.
 
 use crate::commit::GroupCommit;
 use crate::job::{self, Job, REQUEST_BYTES};
@@ -18,10 +18,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::mpsc;
 
-/// A write on its way to the log core: its offset in the file, and its bytes.
-type Ordered = (u64, AlignedBuffer);
+/// A write request to the log core: the file offset and the bytes.
+type WriteRequest = (u64, AlignedBuffer);
 
-/// Messages in a mailbox: one write is under way at a time.
+/// The mailbox capacity. Only one write is in flight at a time.
 const MAILBOX: usize = 2;
 
 pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
@@ -30,7 +30,7 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
         ["serve", "accepted", "log", "accept"].map(Doorbell::new);
     let (serve_bell, accepted_bell, log_bell) = (serve_bell?, accepted_bell?, log_bell?);
     let acceptor_bell = acceptor_bell?;
-    let (orders, ordered) = mailbox([MAILBOX], &log_bell, &serve_bell);
+    let (write_sender, write_receiver) = mailbox([MAILBOX], &log_bell, &serve_bell);
     let (done, written) = mailbox([MAILBOX], &serve_bell, &log_bell);
     let (give_connections, connections) = mpsc::channel();
     let writes = !job.no_write;
@@ -40,7 +40,12 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
     };
     let core = ServeCore::start(options, move || async move {
         let commits = GroupCommit::new(writes);
-        spawn(write(commits.clone(), orders, written, BellWaiter::new(&serve_bell)));
+        spawn(write(
+            commits.clone(),
+            write_sender,
+            written,
+            BellWaiter::new(&serve_bell),
+        ));
         if let Ok((accepted, bell)) = connections.recv() {
             accept(accepted, BellWaiter::new(&bell), commits).await;
         }
@@ -51,7 +56,7 @@ pub fn serve(job: &Job) -> Result<(), Box<dyn Error>> {
     let address = listener.local_address();
     let _acceptor = Acceptor::start(vec![(listener, Placement::LeastLoaded)], vec![target], &acceptor_bell)?;
     job::announce(address);
-    run_log(&job.path(), &log_bell, ordered, done)
+    run_log(&job.path(), &log_bell, write_receiver, done)
 }
 
 async fn accept(mut accepted: AcceptedReceiver, mut bell: BellWaiter, commits: Rc<GroupCommit>) {
@@ -63,7 +68,7 @@ async fn accept(mut accepted: AcceptedReceiver, mut bell: BellWaiter, commits: R
     }
 }
 
-/// Ends when its client has gone.
+/// Serves one connection until the client disconnects.
 async fn converse(stream: Stream, commits: Rc<GroupCommit>) {
     let mut received = Vec::with_capacity(REQUEST_BYTES);
     while let Ok(bytes) = stream.receive().await
@@ -82,7 +87,7 @@ async fn converse(stream: Stream, commits: Rc<GroupCommit>) {
 /// The serve core's side of the writes.
 async fn write(
     commits: Rc<GroupCommit>,
-    mut orders: Sender<Ordered, 1>,
+    mut write_sender: Sender<WriteRequest, 1>,
     mut written: Receiver<(), 1>,
     mut bell: BellWaiter,
 ) {
@@ -90,8 +95,8 @@ async fn write(
         let write = commits.next_write().await;
         let mut buffer = AlignedBuffer::zeroed(write.length());
         write.fill(&mut buffer);
-        if let Err(refused) = orders.send(0, (write.offset(), buffer)) {
-            job::give_up(refused);
+        if let Err(refused) = write_sender.send(0, (write.offset(), buffer)) {
+            job::exit_on_write_error(refused);
         }
         while written.pop().is_none() {
             bell.wait_unless(|| !written.is_empty()).await;
@@ -100,11 +105,11 @@ async fn write(
     }
 }
 
-/// The log core's turns.
+/// The log core's event loop.
 fn run_log(
     path: &Path,
     bell: &Doorbell,
-    mut ordered: Receiver<Ordered, 1>,
+    mut write_receiver: Receiver<WriteRequest, 1>,
     mut done: Sender<(), 1>,
 ) -> Result<(), Box<dyn Error>> {
     let mut reactor = LogReactor::new(Writer::default(), DiskOptions::default(), bell)?;
@@ -112,7 +117,7 @@ fn run_log(
     let mut completions = Vec::new();
     loop {
         reactor.begin_turn();
-        while let Some((offset, buffer)) = ordered.pop() {
+        while let Some((offset, buffer)) = write_receiver.pop() {
             let operation = Operation::Write {
                 file,
                 offset,
@@ -127,6 +132,6 @@ fn run_log(
             done.send(0, ()).map_err(|refused| refused.to_string())?;
         }
         reactor.end_turn();
-        reactor.wait(None, || !ordered.is_empty());
+        reactor.wait(None, || !write_receiver.is_empty());
     }
 }

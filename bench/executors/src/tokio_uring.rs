@@ -37,7 +37,7 @@ async fn converse(stream: TcpStream, commits: Rc<GroupCommit>) -> io::Result<()>
     }
 }
 
-/// Fills a buffer, which its sockets don't do by themselves.
+/// Reads until the buffer is full; tokio-uring's sockets have no `read_exact`.
 async fn read_exact(stream: &TcpStream, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
     let mut filled = 0;
     while filled < buffer.len() {
@@ -57,7 +57,7 @@ async fn write(file: File, commits: Rc<GroupCommit>) {
         let (bytes, part) = write.aligned();
         match file.write_all_at(bytes.slice(part), write.offset()).await {
             (Ok(()), _) => write.end(),
-            (Err(error), _) => job::give_up(error),
+            (Err(error), _) => job::exit_on_write_error(error),
         }
     }
 }
