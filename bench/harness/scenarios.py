@@ -164,7 +164,7 @@ POINTS = Stage(
         Scenario("get-1", "Linearizable gets, one at a time", "get", SHALLOW, goals=(Goal("p50_us", at_most=1),)),
         Scenario(
             "put-same-load",
-            "Durable puts arriving at the most that etcd carries",
+            "Durable puts arriving near etcd's peak rate",
             "put",
             share_of="put",
             share=STEADY_SHARE,
@@ -227,7 +227,7 @@ LISTS = Stage(
         ),
         Scenario(
             "apiserver-restart",
-            "An apiserver starts anew: 20 resources listed by pages of 500 and watched, beside 500 puts a second",
+            "An apiserver restarts: 20 resources listed by pages of 500 and watched, with 500 puts a second",
             "apiserver-restart",
             ("--connections", 1, "--streams", 20, "--limit", 500, "--put-rate", 500),
             rounds=1,
@@ -286,7 +286,7 @@ WATCHES = Stage(
         Scenario("heartbeats", "Kubernetes nodes' heartbeats", "heartbeats", full_flags=("--nodes", 200_000)),
         Scenario(
             "heartbeats-same-load",
-            "Kubernetes nodes' heartbeats arriving at the most that etcd carries",
+            "Kubernetes nodes' heartbeats arriving near etcd's peak rate",
             "heartbeats",
             share_of="heartbeats",
             share=STEADY_SHARE,
@@ -305,7 +305,7 @@ WATCHES = Stage(
         ),
         Scenario(
             "list-storm",
-            "Four clients list all keys beside pods' churn at half of what etcd carries",
+            "Four clients list all keys during pods' churn at half of etcd's peak rate",
             "list-storm",
             share_of="churn",
             share=0.5,

@@ -15,7 +15,7 @@ OWN_TABLES = {
     "--one-core": "Server and load on one core",
     "scripts/cross-check": "Calls by h2load",
     "scripts/overload": "Overload",
-    "scripts/backup": "A backup beside puts",
+    "scripts/backup": "A backup during puts",
     "scripts/growth": "One, ten and thirty million keys",
     "scripts/stages": "CPU by stage",
     "scripts/executors": "One job on several runtimes",

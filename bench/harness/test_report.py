@@ -377,7 +377,7 @@ class PerfMd(unittest.TestCase):
 
     def test_of_calls_at_a_fixed_rate_the_p99_is_compared(self):
         rows = {row[0]: row[-1] for row in tables.work_rows(stored())}
-        self.assertEqual(rows["Durable puts arriving at the most that etcd carries"], "1/26.2 (p99)")
+        self.assertEqual(rows["Durable puts arriving near etcd's peak rate"], "1/26.2 (p99)")
 
     def test_parts_of_a_comparison_come_together_and_the_last_run_of_a_work_counts(self):
         whole, again = stored(), stored()
