@@ -19,7 +19,7 @@ const ABOUT_FLAGS: &[&str] = &[
     "docs/tls.md",
     "docs/sizing.md",
 ];
-/// The exceptions on those pages.
+/// Flags on the `ABOUT_FLAGS` pages that are not ringd server flags.
 const OTHER_FLAGS: &[&str] = &["help", "rev"];
 
 fn read(page: &str) -> String {

@@ -52,7 +52,7 @@ pub enum DatabaseError {
     Page {
         /// The page file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         failure: ReadFailure,
     },
     /// The visitor rejected a pair.
@@ -64,7 +64,7 @@ pub enum DatabaseError {
         bucket: Vec<u8>,
         /// The key.
         key: Vec<u8>,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
 }

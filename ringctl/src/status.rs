@@ -19,7 +19,7 @@ pub struct Arguments {
     backup: PathBuf,
 }
 
-/// What etcdutl calls the status of a snapshot.
+/// The output of `snapshot status`, as in etcdutl.
 #[derive(Default, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {

@@ -28,7 +28,7 @@ pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// What raft needs persisted before it can advance.
+/// The state that must be persisted before raft can advance.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// Entries to append to the log.
@@ -54,7 +54,7 @@ pub struct Options {
     pub pre_vote: bool,
 }
 
-/// What happened to a batch of proposals.
+/// The outcome of a batch of proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposed {
     /// Appended to this leader's log; holds the position of the first of the consecutive entries.

@@ -26,7 +26,7 @@ pub struct InitialMember {
     pub context: Bytes,
 }
 
-/// What the state machine holds when a replica starts.
+/// The state machine's applied state when a replica starts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Applied {
     /// The last entry contained.

@@ -50,7 +50,7 @@ pub struct Retained {
 }
 
 impl Retained {
-    /// As little as can be.
+    /// Retains as few entries as possible.
     pub const NOTHING: Retained = Retained {
         entries: 0,
         bytes_max: 0,

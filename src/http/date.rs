@@ -6,14 +6,14 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Civil {
     pub year: u64,
-    /// From 1.
+    /// The month, starting at 1.
     pub month: u64,
-    /// From 1.
+    /// The day of the month, starting at 1.
     pub day: u64,
     pub hour: u64,
     pub minute: u64,
     pub second: u64,
-    /// From 0, Sunday.
+    /// The day of the week; 0 is Sunday.
     pub weekday: u64,
 }
 

@@ -254,7 +254,7 @@ pub trait Disk {
         Ok(())
     }
 
-    /// `call(List)`.
+    /// Lists the names in a directory, blocking until the operation completes.
     fn list(&mut self, path: &Path) -> Result<Vec<String>, DiskError> {
         match self.call(Operation::List {
             path: path.to_path_buf(),

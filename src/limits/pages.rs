@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Size of a page, the unit of allocation and of every tree node. Part of the file format.
 pub const PAGE_BYTES: usize = 8192;
-/// Longest key of a small tree. A record's user key is stored in the leaf up to this length.
+/// The maximum key length in the small trees, which hold all state but the MVCC records. A record's user key is stored
+/// in its leaf up to this length.
 pub const KEY_MAX_BYTES: usize = 1024;
 /// Longest value stored in a leaf; longer ones go into an extent.
 pub const INLINE_VALUE_MAX_BYTES: usize = 512;
@@ -41,7 +42,7 @@ pub const FAMILY_VALUE_BYTES_MIN: usize = 2 << 10;
 /// Families whose candidate dictionaries the encoder keeps, and the longest backoff of one, in values.
 pub const FAMILY_CANDIDATES_MAX: usize = 128;
 pub const FAMILY_BACKOFF_MAX: u32 = 128;
-/// A family gives up its dictionary after this many values in a row that are unlike it.
+/// A key family drops its dictionary after this many consecutive values that compress poorly with it.
 pub const FAMILY_POOR_RUN: u32 = 8;
 /// Values that a candidate dictionary is tried on, and how much smaller they must get for it to be adopted.
 pub const TRIAL_VALUES: usize = 16;

@@ -37,7 +37,7 @@ pub enum Fatal {
     Entry {
         /// Its index.
         index: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         reason: String,
     },
 }

@@ -337,7 +337,7 @@ impl PageCache {
         self.entries.len()
     }
 
-    /// The page at index `position`, if it is a record leaf that has not recently been needed in full.
+    /// The page at index `position`, if it is a record leaf whose grace period for version eviction has passed.
     pub(super) fn eviction_candidate(&self, position: usize) -> Option<Block> {
         let entry = &self.entries[position];
         let is_leaf = matches!(entry.key.2, Kind::Node { tree, level: 0 } if tree == TreeId::Records as u8);

@@ -12,7 +12,7 @@ pub enum StoreFailure {
     /// A disk operation failed during startup, or its failure leaves the state of the file unknown.
     #[error("page file: disk error while {doing}: {source}")]
     Disk {
-        /// What the store was doing.
+        /// The operation that failed.
         doing: &'static str,
         /// The disk's error.
         source: DiskError,

@@ -315,7 +315,7 @@ impl FreeSpace {
         } else {
             vec![Batch { generation, runs }]
         };
-        // The file does not record which free pages have blocks.
+        // The file does not record which free pages have disk blocks allocated, so assume that any may be a hole.
         let unbacked = available.clone();
         Some(FreeSpace {
             available,

@@ -144,7 +144,7 @@ impl Preload {
     }
 }
 
-/// Where to begin: at the first record if the store fits, else at about the newest part that does.
+/// The first key to preload: the first record if the whole store fits, else roughly the newest part that does.
 fn start(root: &Root, first_key: &[u8]) -> Vec<u8> {
     let fitting = root.inner.resident.usage().capacity as f64 / root.bytes_in_use().max(1) as f64;
     let first = RecordId::decode(first_key).map_or(0, |id| id.main);

@@ -50,7 +50,7 @@ impl Frame {
     }
 }
 
-/// What happens to an extent whose leaf is rewritten.
+/// The action to take on an extent whose leaf is rewritten.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ExtentAction {
     Keep,

@@ -86,7 +86,7 @@ pub(super) struct Published {
     pub superseded_ms: Option<u64>,
 }
 
-/// What the store is doing.
+/// The store's current activity.
 pub(super) enum Activity {
     Idle,
     Checkpoint(Box<Checkpoint>),

@@ -38,7 +38,7 @@ struct LogCoreLink {
     events: RefCell<Sender<FromPeers, 1>>,
     /// Events that must not be dropped and did not fit into the mailbox. At most a few per peer.
     backlog: RefCell<VecDeque<FromPeers>>,
-    /// Where snapshots are received.
+    /// The directory for received snapshots.
     directory: PathBuf,
     /// How their values are compressed on import.
     compression: CompressionOptions,

@@ -6,7 +6,7 @@
 /// The `range_end` that means "every key from the start on".
 const FROM_KEY: &[u8] = b"\0";
 
-/// Where an interval that starts at a key ends.
+/// The end of a key interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeEnd<'a> {
     /// The start key alone.

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-/// Where control groups are mounted.
+/// The cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The CPU quota in CPU seconds per second, if there is one.

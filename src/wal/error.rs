@@ -16,7 +16,7 @@ pub enum Error {
         path: PathBuf,
         /// The byte offset in the segment.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the problem.
         reason: String,
     },
     /// A running member found corrupt bytes while reading entries back for a follower. The member keeps running.
@@ -25,7 +25,7 @@ pub enum Error {
         path: PathBuf,
         /// The byte offset in the segment.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the problem.
         reason: String,
     },
     /// The directory has no WAL.

@@ -86,7 +86,7 @@ impl<'a> FrameWriter<'a> {
         FrameWriter { buffer, position, crc }
     }
 
-    /// Where the next frame begins.
+    /// The offset of the next frame.
     pub fn position(&self) -> usize {
         self.position
     }

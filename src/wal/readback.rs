@@ -105,7 +105,7 @@ enum Step {
 pub struct ReadBack {
     path: PathBuf,
     start: FramePosition,
-    /// Where the range ends; `None` for the end of the segment.
+    /// The end offset of the range; `None` for the end of the segment.
     end: Option<u64>,
     low: u64,
     high: u64,

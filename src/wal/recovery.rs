@@ -226,7 +226,7 @@ pub fn recover<D: Disk + ?Sized>(
     }
     let scanned = read_segment(disk, &mut last, previous, &mut log)?;
     let repair = torn_tail(&last, &scanned, &options)?;
-    // A ringd segment truncated within its head has lost the format record and would pass for one of etcd's.
+    // A ringd segment truncated within its header records has lost its format record and looks like an etcd segment.
     if scanned.key.is_some() || last.length < HEAD_MAX as u64 {
         check_length(&last, &options)?;
     }

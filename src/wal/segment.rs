@@ -71,12 +71,12 @@ pub fn write_head(
     (writer.position(), writer.crc())
 }
 
-/// Where and why reading a segment stopped before its end.
+/// The offset and reason of an invalid record that stopped the scan of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
-    /// Where the first invalid record begins; everything before it is valid.
+    /// The offset of the first invalid record; everything before it is valid.
     pub offset: u64,
-    /// What is wrong.
+    /// The reason why the record is invalid.
     pub reason: String,
     /// Whether a write interrupted by power loss would explain it.
     pub torn: bool,
@@ -89,7 +89,7 @@ pub struct Corruption {
 /// The result of scanning a segment, apart from its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanResult {
-    /// Where the valid records end.
+    /// The end offset of the valid records.
     pub end: u64,
     /// The running checksum there.
     pub crc: u32,
@@ -106,7 +106,7 @@ pub fn crc_mismatch(found: u32, running: u32) -> String {
     format!("crc mismatch: found {found:#010x}, expected {running:#010x}")
 }
 
-/// Where a frame begins, and the running checksum before it.
+/// A frame's offset, and the running checksum before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FramePosition {
     pub offset: u64,
@@ -168,7 +168,7 @@ impl Scanner {
         }
     }
 
-    /// Where the newest batch so far begins.
+    /// The offset of the newest batch so far.
     pub fn last_mark(&self) -> Option<u64> {
         self.scanned.last_mark
     }
@@ -290,7 +290,7 @@ pub fn scan<E>(
 pub struct ActiveSegment {
     pub(super) file: FileId,
     pub(super) name: SegmentName,
-    /// Where the next batch begins.
+    /// The offset of the next batch.
     pub(super) offset: u64,
     /// The bytes before `offset` in its block.
     pub(super) tail: Vec<u8>,

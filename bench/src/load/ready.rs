@@ -55,7 +55,7 @@ impl Poller {
             tv_sec: timeout.as_secs() as libc::time_t,
             tv_nsec: timeout.subsec_nanos().into(),
         };
-        // SAFETY: `events` has room for EVENTS entries; both outlive the call; no signal mask.
+        // SAFETY: `events` has capacity for EVENTS entries; both outlive the call; no signal mask.
         let count = unsafe {
             libc::epoll_pwait2(
                 self.epoll.as_raw_fd(),

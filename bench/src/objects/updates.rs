@@ -176,7 +176,7 @@ impl Writer {
     }
 }
 
-/// `objects-load`.
+/// Runs the `objects-load` subcommand.
 pub fn load(options: &Options, generator: &Generator) -> io::Result<Value> {
     let mut pool = Pool::connect(&options.endpoints, options.connections)?;
     let mut pods = Writer::new(Kind::Pod, options.keys as usize, 0..options.connections, None)?;
@@ -394,7 +394,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// `objects`.
+/// Runs the `objects` subcommand.
 pub fn run(options: &Options, generator: &Generator) -> io::Result<Value> {
     let mut run = Run::prepare(options, generator)?;
     let (start, before) = run.run_until(run.progress.measured.start)?;

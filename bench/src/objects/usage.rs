@@ -87,7 +87,7 @@ pub fn percentiles(latency_ns: &Histogram<u64>) -> Value {
     })
 }
 
-/// A report as text, one figure a line.
+/// Formats a report as text, one metric per line.
 pub fn summary(report: &Value) -> String {
     const MIB: f64 = (1 << 20) as f64;
     let mut text = String::new();

@@ -12,7 +12,7 @@ pub mod eraftpb;
 
 pub use confchange::{ConfChangeI, conf_state_eq, new_conf_change_single, parse_conf_change, stringify_conf_change};
 
-/// What a user of raft usually imports.
+/// The types that users of raft usually import.
 pub mod prelude {
     pub use crate::eraftpb::{
         ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType,

@@ -150,7 +150,7 @@ impl WriteBackpressure {
         let last = std::mem::replace(&mut self.interval, next);
         self.is_stalled = last.completed == 0 && last.started_busy;
         match last.shortest_wait {
-            // Aim for three quarters of `WAIT_LONG`, which falls in the band where the limit stays unchanged.
+            // Aim for three quarters of the target, which falls in the band where the limit stays unchanged.
             Some(wait) if wait > WRITE_LATENCY_TARGET => {
                 let in_time =
                     last.completed as f64 * 0.75 * WRITE_LATENCY_TARGET.div_duration_f64(WRITE_LATENCY_INTERVAL);

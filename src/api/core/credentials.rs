@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// What a client presented to identify itself.
+/// The credentials that a client presented.
 #[derive(Debug, Default)]
 pub(super) struct Credentials {
     /// A simple token or a JWT.

@@ -1,4 +1,4 @@
-//! What a serve core reads: the current store, with this core's page cache for it.
+//! A serve core's read state: the current store, with this core's page cache for it.
 
 use super::caller::Caller;
 use super::horizon::Horizon;

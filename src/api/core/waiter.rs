@@ -1,4 +1,4 @@
-//! What waits for a reply from the log core. Hot calls have their own variants and need no task.
+//! The recipients of the log core's replies. Hot calls have their own variants and need no task.
 
 use super::caller::Caller;
 use crate::grpc::Status;

@@ -43,7 +43,8 @@ impl Tally<'_> {
         self.count(&Outcome::Different) > 0 && !self.is_quorum(self.count(&Outcome::Equal))
     }
 
-    /// Whether to wait for unreachable peers: they may overturn a mismatch, or there is no quorum without them anyway.
+    /// Whether to wait for unreachable peers: their hashes could still form a matching quorum after a mismatch, or too
+    /// few peers have responded for a quorum.
     fn needs_more(&self) -> bool {
         let reached = self.0.iter().filter(|found| !matches!(found, Outcome::Unreachable(_)));
         let reached = reached.count();

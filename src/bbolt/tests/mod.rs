@@ -34,7 +34,7 @@ pub(crate) fn written(contents: &Contents) -> Result<Vec<u8>, WriteError> {
     Ok(file)
 }
 
-/// What a file holds, two levels of buckets deep.
+/// Reads a file's contents, two levels of buckets deep.
 pub(crate) fn contents(source: &mut dyn Source) -> Result<Contents, ReadError> {
     let file = File::open(source, "test.db")?;
     let mut contents = Contents::new();

@@ -26,7 +26,7 @@ pub(super) struct Entry {
 pub(super) struct Table {
     entries: VecDeque<Entry>,
     bytes: Vec<u8>,
-    /// Where the oldest entry starts in `bytes`.
+    /// The offset of the oldest entry in `bytes`.
     front: usize,
     /// Size by the RFC's count.
     size: usize,

@@ -130,7 +130,7 @@ pub enum BootError {
          last checkpoint with `ringctl snapshot restore {pages} --data-dir NEW-DIR`"
     )]
     WalLost {
-        /// What is missing.
+        /// A description of the missing data.
         problem: String,
         /// The page file.
         pages: PathBuf,

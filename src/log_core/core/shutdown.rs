@@ -38,7 +38,7 @@ impl Shutdown {
     }
 }
 
-/// What a log core passes to its successor. It holds nothing of the state machine.
+/// The state that a log core passes to its successor. It holds nothing of the state machine.
 ///
 /// As in etcd, a request whose entry is contained in the snapshot times out, since this member never applies it.
 pub struct Handoff {

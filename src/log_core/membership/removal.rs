@@ -7,7 +7,7 @@ use crate::state::members::Members;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What this member knows about its own removal.
+/// The state of this member's own removal.
 #[derive(Default)]
 pub struct Removal {
     /// When it learned of the removal.

@@ -66,7 +66,7 @@ impl Retention {
         });
     }
 
-    /// What to retain after a checkpoint at `index` whose size is `stored_bytes`: nothing on a full disk, and nothing
+    /// The entries to retain after a checkpoint at `index` whose size is `stored_bytes`: none on a full disk, and none
     /// in memory in a single-member cluster.
     pub fn retained_after(
         &mut self,

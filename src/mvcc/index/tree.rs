@@ -48,7 +48,7 @@ struct Split {
     right: *mut Node,
 }
 
-/// What an allocation of `size` bytes costs with the allocator's own overhead.
+/// The memory cost of an allocation of `size` bytes, including the allocator's overhead.
 fn cost(size: usize) -> usize {
     (size + size_of::<usize>()).next_multiple_of(16)
 }

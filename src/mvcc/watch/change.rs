@@ -5,7 +5,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::window::RecordRef;
 use crate::pages::RecordView;
 
-/// Where the previous record of an event is.
+/// The location of an event's previous record.
 #[derive(Clone, Copy)]
 pub(super) enum Previous {
     At(Revision),

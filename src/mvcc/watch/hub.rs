@@ -1,4 +1,5 @@
-//! The hub's state and its handling of client requests. Event delivery is in `advance`.
+//! The watch hub, which holds one serve core's watches: its state and its handling of client requests. Event delivery
+//! is in `advance`.
 
 pub(super) mod advance;
 mod backlog;

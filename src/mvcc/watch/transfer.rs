@@ -69,7 +69,7 @@ pub(super) enum Interrupted {
     Unreadable(HistoryFailure),
 }
 
-/// What a step reads from, and where it reports missing pages.
+/// The data sources of a step, and the destination for its missing pages.
 pub(super) struct Source<'a, H> {
     pub view: &'a View,
     pub history: &'a mut H,

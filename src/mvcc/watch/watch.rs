@@ -89,7 +89,7 @@ impl Watch {
 pub(super) struct Stream {
     /// All watches by id, including those that the server canceled.
     pub watches: BTreeMap<i64, u32>,
-    /// Where the search for a free id resumes.
+    /// The ID at which the search for a free watch ID resumes.
     pub next_id: i64,
     /// Unsynced watches.
     pub unsynced: BTreeSet<u32>,

@@ -22,7 +22,7 @@ struct Head {
     /// The record this one replaced; `ZERO` for none.
     previous: Revision,
     tombstone: bool,
-    /// Where the encoded event `KeyValue` starts in the block's bytes, and its length.
+    /// The offset of the event's encoded `KeyValue` in the block's bytes, and its length.
     start: u32,
     length: u32,
     /// Length of the prefix that is the stored form: the whole event, or only the key field of a tombstone.

@@ -77,7 +77,7 @@ impl PreparedDictionary {
     }
 }
 
-/// What a block is compressed against.
+/// The reference data that a block is compressed against.
 #[derive(Clone, Copy)]
 pub enum Base<'a> {
     None,

@@ -132,7 +132,7 @@ struct Metadata {
     bump: i64,
 }
 
-/// What goes into the next checkpoint.
+/// The imported data for the next checkpoint.
 #[derive(Default)]
 struct Batch {
     records: Vec<NewRecord>,

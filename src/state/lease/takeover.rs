@@ -7,7 +7,7 @@ use crate::limits::LEASE_EXPIRIES_PER_SECOND;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// The progress of assigning expiries after a promotion.
+/// The progress of assigning lease expiries after this member became leader.
 #[derive(Debug)]
 pub(super) struct Takeover {
     /// When leadership began.

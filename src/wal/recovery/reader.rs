@@ -101,7 +101,7 @@ impl Segment {
         while !scanner.records(self.window(), &mut visit)? {
             self.slide(disk, scanner.last_mark().unwrap_or(0))?;
         }
-        // Frames are aligned, and one that straddles two pieces lies within this overlap.
+        // Overlap consecutive reads by one block. Frames are aligned, so one that spans two reads lies in the overlap.
         let mut rest = self.bytes[self.bytes.len().saturating_sub(ALIGNMENT)..].to_vec();
         let mut offset = self.window().end();
         scanner.remainder(self.window());

@@ -26,11 +26,11 @@ const ENTRY_OVERHEAD: usize = 2 * ALIGNMENT;
 pub struct Repair {
     /// The segment.
     pub path: PathBuf,
-    /// Where the tail began; the file is zeroed from here on.
+    /// The offset of the torn tail; the file is zeroed from here on.
     pub offset: u64,
     /// The tail's length, through its last non-zero byte.
     pub bytes: u64,
-    /// What was wrong.
+    /// The reason why the tail was invalid.
     pub reason: String,
 }
 

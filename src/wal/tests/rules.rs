@@ -20,7 +20,7 @@ fn three_batches(length: usize) -> (Harness, [u64; 4]) {
     (harness, ends)
 }
 
-/// Where the last segment's records end.
+/// The end offset of the last segment's records.
 fn end(harness: &Harness) -> u64 {
     let bytes = contents(&harness.disk, &last_path(harness)).to_vec();
     let last = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);

@@ -225,7 +225,7 @@ async fn compacted_revisions_are_refused() {
 async fn next(stream: &mut WatchStream) -> etcd_client::WatchResponse {
     loop {
         let response = timeout(PATIENCE, stream.next()).await.expect("a response in time");
-        let response = response.expect("the watch goes on").expect("no error");
+        let response = response.expect("the watch stays open").expect("no error");
         if !response.created() {
             return response;
         }

@@ -1,4 +1,4 @@
-//! Clients in Python and for Node.js with the program under test, each run by a script or by its own tests.
+//! Runs Python and Node.js clients against the server under test, each through a script or its own test suite.
 
 #[path = "../../blackbox/support/server.rs"]
 #[allow(dead_code)]
@@ -8,7 +8,7 @@ use std::process::Command;
 
 use server::{Part, Program, Server, tool};
 
-/// A server that advertises where it listens: Patroni asks for the members, and goes on with those.
+/// Starts a server that advertises its listen address: Patroni fetches the member list and uses those URLs.
 fn start() -> Server {
     let mut server = Server::prepare(Program::subject(), &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
     let name = String::from("one");

@@ -3,7 +3,6 @@
 //! By default a suite runs as many seeds as fit into a short time. The first failure stops it and prints a command that
 //! reproduces the seed. For a suite with the prefix `X`, the environment variable `X_SEEDS` selects a number of seeds
 //! or a range `from..to`, `X_SEED` selects one seed, and `X_ALL` continues after a failure.
-//! number of seeds or a range `from..to`, `X_SEED` one; with `X_ALL` the run goes on behind a failure.
 
 use super::report::Failure;
 use std::env;

@@ -16,7 +16,7 @@ const ROLES: [&str; 6] = ["server", "worker", "frontend", "sync", "gateway", "in
 const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Smaller pods have no sidecar.
 const SIDECAR_FROM_BYTES: usize = 7000;
-/// Mean bytes that a pod adds to the shared parts over its life, and that each container's status adds.
+/// Mean bytes that a pod adds to the shared parts in its lifetime, and that each container's status adds.
 const POD_BYTES: usize = 1480;
 const CONTAINER_STATUS_BYTES: usize = 325;
 

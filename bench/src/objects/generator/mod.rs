@@ -74,7 +74,7 @@ pub struct Generator {
 struct Pod<'a> {
     deployment: &'a Deployment,
     name_suffix: [u8; 5],
-    /// Identifies this life of the pod.
+    /// Identifies this incarnation of the pod.
     incarnation: u64,
     stage: Stage,
 }
@@ -186,12 +186,12 @@ impl Generator {
 }
 
 impl Pod<'_> {
-    /// Randomness for what is decided at `stage` of this life.
+    /// Randomness for what is decided at `stage` of this incarnation.
     fn noise(&self, stage: Stage, index: u64) -> Noise {
         Noise::of(&[self.incarnation ^ (stage as u64) << 8 ^ index])
     }
 
-    /// Appends the time at which this life reached `stage`.
+    /// Appends the time at which this incarnation reached `stage`.
     fn time(&self, field: u64, stage: Stage, out: &mut Vec<u8>) {
         let seconds = EPOCH_SECONDS + self.incarnation % 3600 + 200 * stage as u64;
         out.message(field, |out| out.number(1, seconds));

@@ -60,7 +60,7 @@ struct World {
     compact_revision: i64,
 }
 
-/// What the hub reads, borrowed from the world.
+/// The hub's data sources, borrowed from the test fixture.
 struct Reader<'a> {
     cache: &'a mut PageCache,
     history: &'a [NewRecord],

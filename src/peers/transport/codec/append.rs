@@ -21,7 +21,7 @@ const HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const APPEND: u8 = 2;
 
-/// Where the last append ended.
+/// The log position at which the last append ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct AppendEnd {
     term: u64,

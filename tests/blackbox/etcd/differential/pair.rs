@@ -206,7 +206,8 @@ impl Pair {
         Self::start_with(subject, &[], 1).await
     }
 
-    /// As `start`, with flags for the subject. Consecutive steps and the watch streams use different connections.
+    /// Like `start`, with flags for the server under test. Consecutive steps and the watch streams use different
+    /// connections.
     pub async fn start_with(subject: Program, flags: &[&str], connections: usize) -> Self {
         Self::try_start(subject, flags, connections)
             .await

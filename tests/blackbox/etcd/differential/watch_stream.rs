@@ -155,7 +155,7 @@ impl WatchStream {
         self.seen.values().map(Vec::len).sum()
     }
 
-    /// What each watch received since the last call.
+    /// The items that each watch received since the last call.
     pub fn take_seen(&mut self) -> BTreeMap<i64, Vec<WatchItem>> {
         std::mem::take(&mut self.seen)
     }

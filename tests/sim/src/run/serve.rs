@@ -100,7 +100,7 @@ impl Run {
         for index in last_index + 1..=core.last_index() {
             let entry = core.node().entry(index).filter(|entry| entry.data.len() < 64);
             let request = entry.and_then(|entry| InternalRaftRequest::decode(&entry.data[..]).ok());
-            // Only the member's own requests have a header here.
+            // In this simulation, only requests that the member proposes itself carry a header; clients' do not.
             let alarm = request.and_then(|request| request.header.and(request.alarm));
             if alarm.is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32) {
                 self.in_flight.push_back(InFlightRequest {
