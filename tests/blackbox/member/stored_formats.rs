@@ -125,11 +125,15 @@ async fn write(channel: &Channel, round: usize) -> i64 {
         };
         let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
     }
-    // Two key classes that get dictionaries, one that is never sampled, and a value that is stored uncompressed.
-    for (class, count, length) in [("pods", 40, 3000), ("minions", 30, 1000), ("secrets", 3, 1000)] {
+    // Values for a family dictionary and a class dictionary, some that are never sampled, and an incompressible one.
+    for (prefix, count, length) in [
+        ("pods/a/web-", 40, 3000),
+        ("minions/", 30, 1000),
+        ("secrets/a/", 3, 3000),
+    ] {
         for number in 0..count {
             let put = etcd::put(
-                format!("/registry/{class}/{number}"),
+                format!("/registry/{prefix}{number}"),
                 compression::object(number, round, length),
             );
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
@@ -301,5 +305,5 @@ fn directories_of_earlier_versions_open_and_migrate_without_loss() {
     let mut fixtures: Vec<PathBuf> = entries.map(|entry| entry.expect("a file").path()).collect();
     fixtures.sort();
     let formats: Vec<u32> = fixtures.iter().map(|fixture| check_fixture(fixture)).collect();
-    assert!(formats.contains(&1), "{formats:?}");
+    assert!(formats.contains(&1) && formats.contains(&2), "{formats:?}");
 }
