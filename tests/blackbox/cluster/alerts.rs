@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use self::rules::{Scrape, firing};
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd,
     grpc::{Channel, Status},
     pass_through::PassThrough,
@@ -29,7 +29,7 @@ const PROBE_WAIT: Duration = Duration::from_millis(4500);
 /// Expects `cause` to fire exactly these alerts. Retries for a while, because a loaded machine also slows requests
 /// down.
 async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let before = Scrape::all(members);
         cause().await;
@@ -70,8 +70,8 @@ async fn work(server: &Server) {
 
 #[test]
 fn leader_changes_and_member_loss_fire_alerts() {
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &FLAGS);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &FLAGS);
+    cluster.bootstrap();
     cluster.wait();
     block_on(async {
         expect(&cluster.members, &[], async || {
@@ -84,7 +84,7 @@ fn leader_changes_and_member_loss_fire_alerts() {
         Scrape::all(&cluster.members).iter().for_each(dashboards::expect_series);
         let changes = async || {
             for member in [0, 1, 2, 0, 1, 2] {
-                cluster.lead(member).await;
+                cluster.transfer_leadership(member).await;
             }
         };
         expect(&cluster.members, &["etcdHighNumberOfLeaderChanges"], changes).await;
@@ -111,11 +111,11 @@ fn leader_changes_and_member_loss_fire_alerts() {
 
 #[test]
 fn slow_network_fires_alerts() {
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 2], &FLAGS);
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 2], &FLAGS);
     let proxies = Proxies::between(&mut cluster);
     proxies.delay(Duration::from_millis(120));
-    cluster.found();
-    proxies.know(&cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
     cluster.wait();
     let expected = ["etcdGRPCRequestsSlow", "etcdMemberCommunicationSlow"];
     block_on(expect(&cluster.members, &expected, async || {
@@ -132,7 +132,7 @@ async fn force_checkpoint(server: &Server) {
         page.lines()
             .find_map(|line| line.strip_prefix(name).map(str::to_string))
     };
-    let (before, deadline) = (commits(), Instant::now() + PATIENCE);
+    let (before, deadline) = (commits(), Instant::now() + CLUSTER_TIMEOUT);
     for _ in 0..2 {
         assert_eq!(put_concurrently(server, 8, 200_000).await, 8);
     }
@@ -149,7 +149,7 @@ fn slow_disk_fires_alerts() {
     let members = [Server::start_in(files.path(), Program::subject(), &flags)];
     block_on(async {
         expect(&members, &[], async || force_checkpoint(&members[0]).await).await;
-        files.sync_for(Duration::from_millis(1200));
+        files.delay_syncs(Duration::from_millis(1200));
         let expected = [
             "etcdGRPCRequestsSlow",
             "etcdHighFsyncDurations 0.5",
@@ -158,7 +158,7 @@ fn slow_disk_fires_alerts() {
         ];
         expect(&members, &expected, async || force_checkpoint(&members[0]).await).await;
     });
-    files.sync_for(Duration::ZERO);
+    files.delay_syncs(Duration::ZERO);
     if members[0].program() == Program::Ringd {
         assert_slow_put_logged(&members[0].log());
     }

@@ -6,10 +6,10 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{COMPACT, DELETE_RANGE, PUT, delete, hash_at, put},
+    failover::FailoverClient,
     grpc::Channel,
-    roaming::Roaming,
     server::Program,
 };
 
@@ -18,13 +18,13 @@ const ETCD: Program = Program::Reference;
 /// Longer than the timeout after which silent peer streams are closed.
 const SILENCE: Duration = Duration::from_secs(7);
 
-async fn write(client: &mut Roaming, key: &str, value: &[u8]) -> i64 {
+async fn write(client: &mut FailoverClient, key: &str, value: &[u8]) -> i64 {
     let written: pb::PutResponse = client.call(PUT, &put(key, value)).await;
     written.header.expect("a header").revision
 }
 
 /// Overwrites a few keys many times, so that the log is much larger than the state. Returns the latest revision.
-async fn overwrite(client: &mut Roaming) -> i64 {
+async fn overwrite(client: &mut FailoverClient) -> i64 {
     let mut newest = 0;
     for number in 0..150 {
         newest = write(client, &format!("{}", number % 5), &[b'v'; 100_000]).await;
@@ -33,11 +33,11 @@ async fn overwrite(client: &mut Roaming) -> i64 {
 }
 
 /// Compacts, and waits until `members` have stored the compaction's hash.
-async fn compact(cluster: &Cluster, client: &mut Roaming, revision: i64, members: &[usize]) {
+async fn compact(cluster: &Cluster, client: &mut FailoverClient, revision: i64, members: &[usize]) {
     let physical = false;
     let request = pb::CompactionRequest { revision, physical };
     client.call::<pb::CompactionResponse>(COMPACT, &request).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     for member in members {
         while member_hash(cluster, *member, revision)
             .await
@@ -77,10 +77,10 @@ fn printed(cluster: &Cluster, revision: i64) -> Vec<String> {
 fn compaction_hashes_are_equal_on_all_members() {
     let mut cluster = Cluster::start(&[RINGD, ETCD, RINGD]);
     block_on(async {
-        let mut client = Roaming::new(cluster.addresses(), 0);
+        let mut client = FailoverClient::new(cluster.addresses(), 0);
         let mut newest = 1;
         for round in 0..4 {
-            cluster.lead(round % 2).await;
+            cluster.transfer_leadership(round % 2).await;
             for key in ["a", "b", "c", "d"] {
                 newest = write(&mut client, key, format!("{round}").as_bytes()).await;
             }
@@ -104,12 +104,12 @@ fn compaction_hashes_are_equal_on_all_members() {
 /// one, and the next one.
 fn hashes_after_catch_up(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
-    let mut cluster = Cluster::unfounded(&programs, &flags);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&programs, &flags);
+    cluster.bootstrap();
     cluster.wait();
     block_on(async {
-        cluster.lead(0).await;
-        let mut client = Roaming::new(cluster.addresses()[..2].to_vec(), 0);
+        cluster.transfer_leadership(0).await;
+        let mut client = FailoverClient::new(cluster.addresses()[..2].to_vec(), 0);
         for key in ["a", "b", "a", "c"] {
             write(&mut client, key, b"first").await;
         }

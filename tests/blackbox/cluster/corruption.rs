@@ -14,7 +14,7 @@ use ringd::wal::{self, Entry, HardState};
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{ALARM, COMPACT, PUT, hash_at, put},
     grpc::{Channel, Status},
     http,
@@ -58,7 +58,7 @@ async fn write(cluster: &Cluster, member: usize, key: &str, value: &str) -> Resu
 /// stays stopped.
 fn diverge(cluster: &mut Cluster, leader: usize) {
     block_on(async {
-        cluster.lead(leader).await;
+        cluster.transfer_leadership(leader).await;
         write(cluster, leader, "key", "value").await.expect("a write");
     });
     // Once the cluster version is set, the leader proposes nothing more on its own.
@@ -96,7 +96,7 @@ fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
         let channel = Channel::connect(&cluster.members[member].address())
             .await
             .expect("a connection");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let listed: pb::AlarmResponse = channel.call(ALARM, &pb::AlarmRequest::default()).await.expect("a list");
             let raised = listed
@@ -116,8 +116,8 @@ fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
 }
 
 fn start_cluster(programs: &[Program; 3], flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unfounded(programs, flags);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(programs, flags);
+    cluster.bootstrap();
     cluster.wait();
     cluster
 }
@@ -130,7 +130,7 @@ fn diverged_member_fails_the_initial_check() {
         &[RINGD, Program::Reference, RINGD],
         &["--feature-gates=InitialCorruptCheck=true"],
     );
-    block_on(cluster.lead(0));
+    block_on(cluster.transfer_leadership(0));
     block_on(write(&cluster, 0, "key", "value")).expect("a write");
     block_on(cluster.settle());
     // Members with consistent data pass the check, both ringd and etcd.
@@ -246,7 +246,7 @@ fn consistent_members_raise_no_alarm() {
             .await
             .expect("a connection");
         for leader in [0, 1] {
-            cluster.lead(leader).await;
+            cluster.transfer_leadership(leader).await;
             for round in 0..6 {
                 let mut revision = 0;
                 for key in ["a", "b", "c"] {
@@ -284,7 +284,7 @@ fn peer_hashkv_endpoint_matches_etcd() {
             "{method} /members/hashkv HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{fields}Content-Length: \
              {length}\r\n\r\n{body}"
         );
-        http::answer_to(address, method, request.as_bytes()).comparable()
+        http::send_raw(address, method, request.as_bytes()).comparable()
     };
     let same = |fields: &str, body: &str, status: u16| {
         let ours = request_hash(0, "GET", fields, body);
@@ -293,7 +293,7 @@ fn peer_hashkv_endpoint_matches_etcd() {
         ours
     };
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         for key in ["a", "b", "a", "c"] {
             write(&cluster, 0, key, "value").await.expect("a write");
         }
@@ -319,7 +319,7 @@ fn peer_hashkv_endpoint_matches_etcd() {
             let request = pb::CompactionRequest { revision, physical };
             let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
             // The other members compact on their own.
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + CLUSTER_TIMEOUT;
             while hash_compacted(&cluster, revision).await.is_none() {
                 assert!(
                     Instant::now() < deadline,
@@ -349,7 +349,7 @@ async fn hash_compacted(cluster: &Cluster, revision: i64) -> Option<()> {
             "GET /members/hashkv HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: \
              {length}\r\n\r\n{body}"
         );
-        let answer = http::answer_to(&address, "GET", request.as_bytes());
+        let answer = http::send_raw(&address, "GET", request.as_bytes());
         let is_kept = !answer.body.contains(&format!(r#""compact_revision":{revision},"#));
         (answer.status == 200 && is_kept).then_some(())?;
         let channel = Channel::connect(&cluster.members[member].address()).await.ok()?;

@@ -7,7 +7,7 @@ use crate::support::{
     cluster::Cluster,
     etcd::{PUT, put},
     grpc::Channel,
-    server::{Part, Program, Server},
+    server::{InitialCluster, Program, Server},
     users,
 };
 
@@ -23,9 +23,9 @@ fn bootstrap_through(registry: Program) {
         users::enable(&channel).await;
     });
     let user = "--discovery-user=root:root";
-    let mut cluster = Cluster::unfounded(&[Program::Ringd; 4], &[&endpoints, token, user]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 4], &[&endpoints, token, user]);
     for (number, member) in cluster.members.iter_mut().enumerate() {
-        member.set_part(Part {
+        member.set_initial_cluster(InitialCluster {
             name: format!("m{number}"),
             members: String::new(),
             joins: false,
@@ -66,9 +66,9 @@ fn cluster_bootstraps_through_etcd() {
 #[test]
 fn member_waiting_for_discovery_can_be_stopped() {
     let flags = ["--discovery-endpoints=http://127.0.0.1:1", "--discovery-token=x"];
-    let mut cluster = Cluster::unfounded(&[Program::Ringd], &flags);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd], &flags);
     let member = &mut cluster.members[0];
-    member.set_part(Part {
+    member.set_initial_cluster(InitialCluster {
         name: "one".to_string(),
         members: String::new(),
         joins: false,

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, thread, time::Duration};
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, Printed},
+    cluster::{Cluster, CommandOutput},
     server::Program,
 };
 
@@ -38,7 +38,7 @@ impl MaskedCluster {
         let cluster = Cluster::of_three(program);
         let mut ids = BTreeMap::new();
         block_on(async {
-            cluster.lead(0).await;
+            cluster.transfer_leadership(0).await;
             for member in 0..3 {
                 let name = cluster.members[member].name().to_string();
                 ids.insert(name, format!("{:x}", cluster.id(member).await));
@@ -54,7 +54,7 @@ impl MaskedCluster {
     }
 
     /// Runs etcdctl. In the arguments, `{name}` stands for that member's ID and `{url of name}` for its peer URL.
-    fn run(&mut self, members: &[usize], arguments: &[&str]) -> Printed {
+    fn run(&mut self, members: &[usize], arguments: &[&str]) -> CommandOutput {
         let mut arguments: Vec<String> = arguments.iter().map(|argument| argument.to_string()).collect();
         for argument in &mut arguments {
             for (name, id) in &self.ids {
@@ -75,7 +75,7 @@ impl MaskedCluster {
         {
             self.ids.insert(name.to_string(), id.to_string());
         }
-        Printed {
+        CommandOutput {
             out: self.mask(&printed.out),
             error: self.mask(&printed.error),
             code: printed.code,

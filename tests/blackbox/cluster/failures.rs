@@ -11,10 +11,10 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{PUT, RANGE, get, get_prefix, put},
+    failover::FailoverClient,
     grpc::Channel,
-    roaming::Roaming,
     server::Program,
 };
 
@@ -33,7 +33,7 @@ struct Load {
 
 /// Writes keys through one member, and reads each back immediately through another.
 async fn write(load: Rc<Load>, addresses: Vec<String>, number: usize) {
-    let client = |at: usize| Roaming::new(addresses.clone(), at);
+    let client = |at: usize| FailoverClient::new(addresses.clone(), at);
     let (mut writer, mut reader) = (client(number), client(number + 1));
     let mut last_revision = 0;
     for count in 0.. {
@@ -103,7 +103,7 @@ async fn progress(load: &Load, writes: u64) -> Duration {
     let began = tokio::time::Instant::now();
     let wanted = load.acknowledged.get() + writes;
     while load.acknowledged.get() < wanted {
-        assert!(began.elapsed() < 2 * PATIENCE, "writes make no progress");
+        assert!(began.elapsed() < 2 * CLUSTER_TIMEOUT, "writes make no progress");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     began.elapsed()
@@ -151,7 +151,7 @@ fn a_rolling_restart_loses_nothing() {
         for member in 0..cluster.members.len() {
             cluster.members[member].signal("TERM");
             progress(load, 20).await;
-            let status = cluster.members[member].stop_told();
+            let status = cluster.members[member].wait_for_exit();
             assert!(status.success(), "{status}");
             cluster.members[member].spawn().expect("the member restarts");
             cluster.wait();

@@ -7,10 +7,10 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{PUT, RANGE, get_prefix, put},
+    failover::FailoverClient,
     grpc::{Channel, Status},
-    roaming::Roaming,
     server::Program,
 };
 
@@ -20,7 +20,7 @@ const WRITES: i64 = 50;
 /// Writes through each member in turn, retrying until each write is acknowledged.
 async fn write(cluster: &Cluster, part: &str) {
     for number in 0..WRITES {
-        let mut client = Roaming::new(cluster.addresses(), number as usize);
+        let mut client = FailoverClient::new(cluster.addresses(), number as usize);
         let key = format!("five/{part}/{number}");
         let _: pb::PutResponse = client.call(PUT, &put(&key, part)).await;
     }
@@ -31,7 +31,7 @@ async fn refusal(cluster: &Cluster, member: usize, metadata: &[(&str, &str)]) ->
     let address = cluster.members[member].address();
     let channel = Channel::connect(&address).await.expect("a connection");
     let write = put("refused", "").encode_to_vec();
-    let reply = tokio::time::timeout(PATIENCE, channel.unary(PUT, write.into(), metadata)).await;
+    let reply = tokio::time::timeout(CLUSTER_TIMEOUT, channel.unary(PUT, write.into(), metadata)).await;
     reply.expect("a response").status
 }
 

@@ -45,7 +45,7 @@ fn last_member_forms_a_new_cluster_that_others_can_join() {
     let program = Program::subject();
     let mut cluster = Cluster::of_three(program);
     block_on(async {
-        cluster.lead(2).await;
+        cluster.transfer_leadership(2).await;
         for key in 0..50 {
             write(&cluster, key % 3, &format!("kept/{key}")).await.expect("a write");
         }
@@ -100,7 +100,7 @@ fn last_member_forms_a_new_cluster_that_others_can_join() {
 fn writes_acknowledged_before_a_crash_are_kept() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         for key in 0..20 {
             write(&cluster, 0, &format!("kept/{key}")).await.expect("a write");
         }

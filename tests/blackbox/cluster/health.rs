@@ -14,11 +14,11 @@ use crate::support::{
 /// The delay makes the time between the election and the publication longer than a request takes.
 #[test]
 fn member_is_healthy_only_after_it_has_published() {
-    let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     let proxies = Proxies::between(&mut cluster);
     proxies.delay(std::time::Duration::from_millis(30));
-    cluster.found();
-    proxies.know(&cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
     let check = |member: &Server, path: &str| {
         eventually("it is healthy", || {
             member
@@ -44,7 +44,7 @@ fn member_is_healthy_only_after_it_has_published() {
 fn debug_vars_has_the_variables_of_etcd() {
     let cluster = Cluster::start(&[Program::Ringd, Program::Reference]);
     for leader in [0, 1] {
-        block_on(cluster.lead(leader));
+        block_on(cluster.transfer_leadership(leader));
         let [ours, theirs] = [0, 1].map(|member| {
             let response = http::request(&cluster.members[member].address(), "GET", "/debug/vars");
             assert_eq!(response.field("content-type"), Some("application/json; charset=utf-8"));

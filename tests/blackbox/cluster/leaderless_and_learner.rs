@@ -7,7 +7,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{
         ALARM, COMPACT, HASH_KV, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_TIME_TO_LIVE, MEMBER_LIST,
         MEMBER_PROMOTE, PUT, RANGE, RANGE_STREAM, STATUS, TXN, WATCH, create_watch, get, put,
@@ -26,7 +26,7 @@ const REQUIRE_LEADER: &[(&str, &str)] = &[("hasleader", "true")];
 /// The status of a call, ignoring any response message.
 async fn outcome(channel: &Channel, path: &str, message: Vec<u8>, metadata: &[(&str, &str)]) -> String {
     let called = channel.unary(path, message.into(), metadata);
-    match tokio::time::timeout(PATIENCE, called).await {
+    match tokio::time::timeout(CLUSTER_TIMEOUT, called).await {
         // Go's protobuf writes a no-break space in some builds, to discourage relying on its error texts.
         Ok(reply) => format!("{:?}", reply.status).replace("\\u{a0}", " "),
         Err(_) => "no response".to_string(),
@@ -78,7 +78,7 @@ async fn first(channel: &Channel, path: &str, message: &[u8], metadata: &[(&str,
         let first = stream.next_raw().await?;
         Ok::<_, Status>((first.is_some(), stream))
     };
-    match tokio::time::timeout(PATIENCE, begun).await {
+    match tokio::time::timeout(CLUSTER_TIMEOUT, begun).await {
         Ok(Ok((came, stream))) => (format!("begun {came}"), Some(stream)),
         Ok(Err(status)) => (format!("{status:?}"), None),
         Err(_) => ("no response".to_string(), None),
@@ -116,7 +116,7 @@ fn health(address: &str) -> Vec<String> {
 async fn leaderless_responses(program: Program) -> Vec<String> {
     let mut responses = Vec::new();
     let mut cluster = Cluster::of_three(program);
-    cluster.lead(1).await;
+    cluster.transfer_leadership(1).await;
     let address = cluster.members[0].address();
     let channel = Channel::connect(&address).await.expect("a connection");
     let (_, path, watch) = streams().swap_remove(0);
@@ -149,7 +149,7 @@ async fn leaderless_responses(program: Program) -> Vec<String> {
         async move { format!("{name}: {}", outcome(channel, path, message, &[]).await) }
     });
     responses.extend(futures::future::join_all(slow).await);
-    let end = tokio::time::timeout(PATIENCE, requiring.expect("it began").next_raw()).await;
+    let end = tokio::time::timeout(CLUSTER_TIMEOUT, requiring.expect("it began").next_raw()).await;
     responses.push(format!(
         "the watch that requires a leader: {:?}",
         end.map(|end| end.map(|message| message.is_some()))
@@ -170,10 +170,10 @@ async fn leaderless_responses(program: Program) -> Vec<String> {
 /// The responses of a learner.
 async fn learner_responses(program: Program) -> Vec<String> {
     let mut cluster = Cluster::of_three(program);
-    cluster.lead(0).await;
+    cluster.transfer_leadership(0).await;
     let new = cluster.prepare(program, "four");
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let added = cluster.etcdctl(&[0], &["member", "add", "four", "--learner", &url]);
         if added.code == Some(0) {
@@ -223,7 +223,7 @@ async fn learner_responses(program: Program) -> Vec<String> {
 /// Promotes the learner through a follower, and appends its responses as a voter.
 async fn promoted(cluster: &mut Cluster, new: usize, mut responses: Vec<String>) -> Vec<String> {
     let id = format!("{:x}", cluster.id(new).await);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let printed = cluster.etcdctl(&[1], &["member", "promote", &id]);
         if printed.code == Some(0) {
@@ -235,7 +235,7 @@ async fn promoted(cluster: &mut Cluster, new: usize, mut responses: Vec<String>)
     let channel = Channel::connect(&cluster.members[new].address())
         .await
         .expect("a connection");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     while outcome(&channel, PUT, put("b", "2").encode_to_vec(), &[]).await != "status 0 \"\"" {
         assert!(Instant::now() < deadline, "the promoted member does not accept writes");
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,7 +1,7 @@
 //! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
 use crate::support::block_on;
-use crate::support::cluster::{Cluster, PATIENCE};
+use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::etcd::{self, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, MOVE_LEADER, PUT, STATUS};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::Program;
@@ -13,7 +13,7 @@ const STOPS_WITHIN: Duration = Duration::from_secs(5);
 const READY: &str = "ready to serve client requests";
 
 fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + CLUSTER_TIMEOUT;
     while !done() {
         assert!(Instant::now() < until, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
@@ -23,8 +23,8 @@ fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
 /// Scripts wait for this log line before they write.
 #[test]
 fn readiness_is_logged_only_once_there_is_a_leader() {
-    let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &["--log-level=info"]);
-    cluster.name_founders();
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &["--log-level=info"]);
+    cluster.configure_initial_cluster();
     cluster.members[0].spawn().expect("a member starts");
     wait_for("it answers", || cluster.members[0].http_get("/version").is_ok());
     assert!(!cluster.members[0].log().contains(READY), "there is no leader yet");
@@ -90,7 +90,7 @@ fn live_member_is_not_removed_right_after_another_died() {
             peer_ur_ls: vec!["http://127.0.0.1:1".into()],
             is_learner: true,
         };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CLUSTER_TIMEOUT;
         while let Err(refused) = channel.call::<pb::MemberAddResponse>(MEMBER_ADD, &learner).await {
             assert!(refused.message.contains("unhealthy cluster"), "{refused:?}");
             assert!(Instant::now() < until, "the cluster never became healthy");

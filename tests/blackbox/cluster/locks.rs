@@ -1,6 +1,6 @@
 //! Locks and campaigns that are canceled while their keys are being written. A paused follower holds up the write.
 
-use crate::support::cluster::{Cluster, PATIENCE};
+use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
@@ -19,7 +19,7 @@ async fn begin(server: &Server, channel: &Channel, (method, name): (&str, &str),
     };
     call.send(&request).expect("a request");
     let (deadline, line) = (
-        Instant::now() + PATIENCE,
+        Instant::now() + CLUSTER_TIMEOUT,
         format!("\netcd_server_proposals_pending {pending}\n"),
     );
     while !server.http_body("/metrics").expect("metrics").contains(&line) {
@@ -36,8 +36,8 @@ async fn keys(channel: &Channel) -> Vec<String> {
 
 #[test]
 fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
-    let mut cluster = Cluster::unfounded(&[Program::Ringd; 2], &["--election-timeout=3000"]);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 2], &["--election-timeout=3000"]);
+    cluster.bootstrap();
     cluster.wait();
     block_on(async {
         let leader = cluster.leader().await;
@@ -68,7 +68,7 @@ fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
 
         let locked: Option<LockResponse> = retry.next().await.expect("the retry gets the lock");
         assert_eq!(locked.expect("a response").key, "job-retried/7");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         while keys(&channel).await.len() > 2 {
             assert!(Instant::now() < deadline, "{:?}", keys(&channel).await);
             tokio::time::sleep(Duration::from_millis(20)).await;

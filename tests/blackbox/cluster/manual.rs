@@ -89,7 +89,7 @@ fn run(script: &str, expected: &[&str]) {
 /// Runs the commands of a page, or of some of its sections, between the commands `before` and `after`.
 fn run_page(page: &str, headings: &[&str], before: &[&str], after: &[&str], expected: &'static [&str]) {
     let script = [&before.concat(), &commands(page, headings), &after.concat()[..]].concat();
-    confined::in_a_network_of_its_own(move || run(&script, expected));
+    confined::in_network_namespace(move || run(&script, expected));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{
         LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT, RANGE, WATCH, create_watch,
         get, put,
@@ -66,7 +66,7 @@ async fn watch(channel: &Channel, prefix: &str) -> Stream {
 async fn events(watch: &mut Stream, count: usize) -> Vec<String> {
     let mut keys = Vec::new();
     while keys.len() < count {
-        let next = tokio::time::timeout(PATIENCE, watch.next::<pb::WatchResponse>());
+        let next = tokio::time::timeout(CLUSTER_TIMEOUT, watch.next::<pb::WatchResponse>());
         let response = next.await.expect("events in time").expect("no error").expect("no end");
         let events = response.events.iter().filter_map(|event| event.kv.as_ref());
         keys.extend(events.map(|row| String::from_utf8(row.key.to_vec()).expect("text")));
@@ -102,7 +102,7 @@ async fn leases_work_everywhere(cluster: &Cluster) {
             assert_eq!(remaining.keys, [format!("leased/{granter}").into_bytes()]);
             let unknown = time_to_live(channel, 77).await.expect("a response");
             assert_eq!((unknown.ttl, unknown.granted_ttl, unknown.id), (-1, 0, 77));
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + CLUSTER_TIMEOUT;
             // LeaseLeases reads the member's locally applied state.
             while !lists(channel, id).await {
                 assert!(Instant::now() < deadline, "listed at {other}");
@@ -144,7 +144,7 @@ fn writes_and_watches_work_through_every_member() {
     let mut cluster = Cluster::of_three(Program::subject());
     block_on(async {
         for leader in 0..2 {
-            cluster.lead(leader).await;
+            cluster.transfer_leadership(leader).await;
             writes_are_seen_everywhere(&cluster, &format!("led by {leader}")).await;
         }
         cluster.settle().await;
@@ -162,7 +162,7 @@ fn leases_work_through_every_member() {
 fn keep_alives_at_a_follower_renew_a_lease() {
     let cluster = Cluster::of_three(Program::subject());
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let channels = channels(&cluster).await;
         let request = pb::LeaseGrantRequest { ttl: 3, id: 5 };
         let _: pb::LeaseGrantResponse = channels[1].call(LEASE_GRANT, &request).await.expect("a lease");
@@ -170,7 +170,7 @@ fn keep_alives_at_a_follower_renew_a_lease() {
             tokio::time::sleep(Duration::from_millis(500)).await;
             assert_eq!(keep_alive(&channels[2], 5).await, Ok(3));
         }
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + CLUSTER_TIMEOUT;
         while time_to_live(&channels[1], 5).await.expect("a response").ttl != -1 {
             assert!(tokio::time::Instant::now() < deadline, "the lease does not expire");
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -185,7 +185,7 @@ fn a_mixed_cluster_replicates_both_ways() {
     let mut cluster = Cluster::start(&[Program::Ringd, Program::Reference, Program::Ringd]);
     block_on(async {
         for leader in [1, 0, 2] {
-            cluster.lead(leader).await;
+            cluster.transfer_leadership(leader).await;
             writes_are_seen_everywhere(&cluster, &format!("led by {leader}")).await;
             leases_work_everywhere(&cluster).await;
             cluster.settle().await;
@@ -198,17 +198,17 @@ fn a_mixed_cluster_replicates_both_ways() {
 fn etcd_leader_promotes_a_ringd_learner() {
     let loose = ["--strict-reconfig-check=false"];
     let programs = [Program::Ringd, Program::Reference, Program::Ringd];
-    let mut cluster = Cluster::unfounded(&programs, &loose);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&programs, &loose);
+    cluster.bootstrap();
     cluster.wait();
-    block_on(cluster.lead(1));
+    block_on(cluster.transfer_leadership(1));
     let new = cluster.prepare(Program::Ringd, "four");
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());
     let added = cluster.etcdctl(&[1], &["member", "add", "four", "--learner", &url]);
     assert_eq!(added.code, Some(0), "{added:?}");
     let id = added.out.split_whitespace().nth(1).expect("an id").to_string();
     cluster.members[new].spawn().expect("a member starts");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let promoted = cluster.etcdctl(&[1], &["member", "promote", &id]);
         if promoted.code == Some(0) {

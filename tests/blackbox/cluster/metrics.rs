@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{RANGE, get},
     grpc::Channel,
     server::Program,
@@ -29,7 +29,7 @@ fn number(cluster: &Cluster, member: usize, name: &str) -> f64 {
 }
 
 fn wait_for(cluster: &Cluster, member: usize, name: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     while number(cluster, member, name) == 0.0 {
         assert!(Instant::now() < deadline, "{name} stays 0");
         std::thread::sleep(Duration::from_millis(100));
@@ -58,9 +58,9 @@ fn refusals(cluster: &Cluster, member: usize) -> Vec<String> {
 /// Attempts promotions that fail. Returns the metrics of the leader and a follower, and the leader's log events.
 fn promotions(program: Program) -> Vec<Vec<String>> {
     let cluster = Cluster::of_three(program);
-    block_on(cluster.lead(0));
+    block_on(cluster.transfer_leadership(0));
     let etcdctl = |arguments: &[&str]| cluster.etcdctl(&[0], arguments);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let add = ["member", "add", "four", "--learner", "--peer-urls=http://127.0.0.1:1"];
     let added = loop {
         let added = etcdctl(&add);
@@ -93,8 +93,8 @@ fn promotion_metrics_and_logs_match_etcd() {
 
 #[test]
 fn late_heartbeats_are_counted() {
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &["--election-timeout=10000"]);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &["--election-timeout=10000"]);
+    cluster.bootstrap();
     cluster.wait();
     let leader = block_on(cluster.leader());
     cluster.members[leader].signal("STOP");
@@ -107,7 +107,7 @@ fn late_heartbeats_are_counted() {
 fn reads_that_lose_their_leader_are_counted() {
     let mut cluster = Cluster::of_three(Program::subject());
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let channel = Channel::connect(&cluster.members[1].address())
             .await
             .expect("a connection");
@@ -115,7 +115,7 @@ fn reads_that_lose_their_leader_are_counted() {
         let get = get("key");
         let read = channel.call::<pb::RangeResponse>(RANGE, &get);
         // The ReadIndex request goes to the paused leader, and is pending when the next one is elected.
-        let _ = tokio::time::timeout(PATIENCE, read).await.expect("a response");
+        let _ = tokio::time::timeout(CLUSTER_TIMEOUT, read).await.expect("a response");
     });
     cluster.members[0].kill();
     wait_for(&cluster, 1, "etcd_server_read_indexes_failed_total");

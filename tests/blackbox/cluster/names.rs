@@ -9,8 +9,8 @@ use rcgen::KeyPair;
 
 use self::resolver::{Records, with_resolver};
 use crate::support::{
-    certificates::{Authority, Files, Identity, words},
-    cluster::{Cluster, PATIENCE},
+    certificates::{Authority, Files, Identity, as_args},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     http::status_with_tls,
     server::{Program, Server},
 };
@@ -25,7 +25,7 @@ pub fn peer_port(member: &Server) -> String {
 
 /// Gives each member of a new cluster a listen URL and an advertised URL, in which `PORT` stands for its peer port.
 pub fn set_peer_urls(cluster: &mut Cluster, urls: &[(&str, &str)]) {
-    cluster.name_founders();
+    cluster.configure_initial_cluster();
     let members = cluster.members.iter().zip(urls);
     let named =
         members.map(|(member, (_, url))| format!("{}={url}", member.name()).replace("PORT", &peer_port(member)));
@@ -47,7 +47,7 @@ pub fn spawn_all(cluster: &mut Cluster) {
 }
 
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(50));
@@ -82,7 +82,7 @@ fn every_address_of_a_name_is_dialled() {
             } else {
                 Program::subject()
             };
-            let mut cluster = Cluster::unfounded(&[program; 2], &[]);
+            let mut cluster = Cluster::unstarted(&[program; 2], &[]);
             let advertised = format!("http://{host}:PORT");
             set_peer_urls(&mut cluster, &[("http://localhost:PORT", &*advertised); 2]);
             let ports = cluster.members.iter().map(peer_port);
@@ -102,7 +102,7 @@ fn hanging_lookups_of_a_dead_member_do_not_block_other_peers() {
         hosts.iter().for_each(|host| resolver.set(host, LOOPBACK));
         let authority = Authority::new("peers");
         let files = Files::of(&authority, &certify(&authority, &hosts));
-        let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &words(&files.for_peers()));
+        let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &as_args(&files.for_peers()));
         let urls = [
             "https://one.test:PORT",
             "https://two.test:PORT",
@@ -130,7 +130,7 @@ fn peer_certificate_may_match_any_name_of_its_address() {
     with_resolver(|resolver| {
         let authority = Authority::new("peers");
         let files = Files::of(&authority, &authority.certify("member"));
-        let server = Server::subject(&words(&files.for_peers()));
+        let server = Server::subject(&as_args(&files.for_peers()));
         let is_accepted = |host: &str| {
             let client = authority.client(Some(&certify(&authority, &[host])));
             status_with_tls(&server.peer_address(), &client, "/version").is_ok_and(|line| line == "HTTP/1.1 200 OK")

@@ -2,7 +2,7 @@
 
 use crate::support;
 use crate::support::http::request;
-use crate::support::server::{Part, Program, Server};
+use crate::support::server::{InitialCluster, Program, Server};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -72,7 +72,7 @@ fn rejecting_peer_is_distinguished_from_unreachable_peer() {
         }
     });
     let mut server = Server::prepare(Program::Ringd, &["--cores=1", "--memory-budget=64MiB"]);
-    server.set_part(Part {
+    server.set_initial_cluster(InitialCluster {
         name: "one".to_string(),
         members: format!("one=http://{},two=http://{other}", server.peer_address()),
         joins: false,
@@ -97,7 +97,7 @@ fn peer_that_accepts_messages_stays_active() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let other = listener.local_addr().expect("its address");
     let mut server = Server::prepare(Program::Ringd, &["--cores=1", "--memory-budget=64MiB"]);
-    server.set_part(Part {
+    server.set_initial_cluster(InitialCluster {
         name: "one".to_string(),
         members: format!("one=http://{},two=http://{other}", server.peer_address()),
         joins: false,
@@ -221,7 +221,7 @@ fn forwarded_request_endpoints_match_etcd() {
             )
             .into_bytes();
             request.extend_from_slice(&body);
-            support::http::answer_to(&address, method, &request).comparable()
+            support::http::send_raw(&address, method, &request).comparable()
         });
         if ours != theirs {
             let length = body.len();

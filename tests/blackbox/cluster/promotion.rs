@@ -18,8 +18,8 @@ const FLAGS: [&str; 2] = [LOOSE, "--bcrypt-cost=4"];
 
 /// Starts a cluster that member 0 leads, with a learner and authentication on. Returns the learner's ID too.
 fn with_learner(voters: &[Program]) -> (Cluster, u64) {
-    let mut cluster = Cluster::unfounded(voters, &FLAGS);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(voters, &FLAGS);
+    cluster.bootstrap();
     cluster.wait();
     // As with etcd, no member can join before the cluster version is decided.
     eventually("the cluster version is decided", || {
@@ -29,7 +29,7 @@ fn with_learner(voters: &[Program]) -> (Cluster, u64) {
     });
     let learner = cluster.prepare_with(Program::Ringd, "learner", &FLAGS);
     let id = block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let channel = Channel::connect(&cluster.members[0].address())
             .await
             .expect("a connection");
@@ -86,7 +86,7 @@ fn peer_port_promotes_only_with_a_root_token() {
     let [root, ann] = ["root", "ann"].map(|name| token(&cluster, 0, name));
     let post = |member: usize, id: u64, header: &str| {
         let head = format!("POST /members/promote/{id} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{header}\r\n");
-        http::answer_to(&cluster.members[member].peer_address(), "POST", head.as_bytes())
+        http::send_raw(&cluster.members[member].peer_address(), "POST", head.as_bytes())
     };
     let headers = ["", "nonsense.1", &ann].map(|token| format!("Authorization: {token}\r\n"));
     for header in headers.iter().chain([&String::new(), &format!("Token: {root}\r\n")]) {

@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
-    server::{Part, Program},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
+    server::{InitialCluster, Program},
 };
 
 /// Waits until the output of `member list` contains `expected`.
 fn wait_until_listed(cluster: &Cluster, expected: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let listed = cluster.etcdctl(&[0], &["member", "list"]);
         if listed.out.contains(expected) {
@@ -33,7 +33,7 @@ fn member_with_data_ignores_initial_cluster_flags() {
         let member = &mut cluster.members[2];
         assert!(member.stop().success());
         member.advertise_peers_at("127.0.0.1:9".parse().expect("an address"));
-        member.set_part(Part {
+        member.set_initial_cluster(InitialCluster {
             name: format!("new-{number}"),
             members: list.to_string(),
             joins: number == 0,
@@ -49,7 +49,7 @@ fn member_with_data_ignores_initial_cluster_flags() {
 
 /// Retries a membership change until it is accepted, which requires the running members to be connected for a while.
 fn change_membership(cluster: &Cluster, arguments: &[&str]) -> String {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let changed = cluster.etcdctl(&[0], arguments);
         if changed.code == Some(0) {
@@ -81,7 +81,7 @@ fn loses_its_directory(programs: [Program; 2]) -> Cluster {
     let line = format!("{id:x}, started, three, http://{peer}, http://{client}, false");
     wait_until_listed(&cluster, &line);
     // Without a leader, etcd may accept a membership change and then drop it.
-    block_on(cluster.lead(0));
+    block_on(cluster.transfer_leadership(0));
     cluster.members[2].kill();
     std::fs::remove_dir_all(cluster.members[2].data_directory()).expect("a directory");
     assert_join_refused(&mut cluster);
@@ -102,7 +102,7 @@ fn loses_its_directory(programs: [Program; 2]) -> Cluster {
 fn a_member_that_lost_its_directory_is_refused() {
     let mut cluster = loses_its_directory([Program::Ringd; 2]);
     let other = 1 - block_on(cluster.leader());
-    block_on(cluster.lead(other));
+    block_on(cluster.transfer_leadership(other));
     assert_join_refused(&mut cluster);
     let listed = cluster.etcdctl(&[0], &["member", "list"]).out;
     let lost = listed.lines().find(|line| line.contains("three"));

@@ -12,15 +12,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{
         COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_TIME_TO_LIVE, PUT, RANGE, WATCH, create_watch, delete, get,
         get_prefix, put,
     },
+    failover::FailoverClient,
     grpc::{Channel, Stream},
     http::peer_request,
     proxy::Proxies,
-    roaming::Roaming,
     server::Program,
 };
 
@@ -37,7 +37,7 @@ const UNAVAILABLE: i32 = 14;
 const SILENCE: Duration = Duration::from_secs(7);
 
 /// Writes keys under the prefix `round`, sequentially.
-async fn write(client: &mut Roaming, round: &str) {
+async fn write(client: &mut FailoverClient, round: &str) {
     for number in 0..WRITES {
         let request = put(format!("{round}/{number:04}"), vec![b'v'; VALUE_BYTES]);
         client.call::<pb::PutResponse>(PUT, &request).await;
@@ -59,13 +59,13 @@ fn sum_series(cluster: &Cluster, member: usize, series: &str) -> u64 {
 
 /// The third member is down while the others write, compact and delete. It then catches up and can lead.
 fn catches_up(programs: [Program; 3]) {
-    let mut cluster = Cluster::unfounded(&programs, &FLAGS);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&programs, &FLAGS);
+    cluster.bootstrap();
     cluster.wait();
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let present = cluster.addresses()[..2].to_vec();
-        let mut client = Roaming::new(present, 0);
+        let mut client = FailoverClient::new(present, 0);
         let lease = pb::LeaseGrantRequest { ttl: 1000, id: 7 };
         client.call::<pb::LeaseGrantResponse>(LEASE_GRANT, &lease).await;
         write(&mut client, "before").await;
@@ -91,14 +91,14 @@ fn catches_up(programs: [Program; 3]) {
         let sent: u64 = (0..2).map(|member| sent_by(&cluster, member)).sum();
         assert!(sent > 0, "it caught up without a snapshot");
         // The member continues from the state that it received.
-        cluster.lead(2).await;
-        let mut client = Roaming::new(vec![cluster.members[2].address()], 0);
+        cluster.transfer_leadership(2).await;
+        let mut client = FailoverClient::new(vec![cluster.members[2].address()], 0);
         client.call::<pb::PutResponse>(PUT, &put("led", "by it")).await;
         let left = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
         let left: pb::LeaseTimeToLiveResponse = client.call(LEASE_TIME_TO_LIVE, &left).await;
         assert_eq!((left.granted_ttl, left.keys), (1000, vec!["leased".into()]));
         for address in cluster.addresses() {
-            let mut client = Roaming::new(vec![address], 0);
+            let mut client = FailoverClient::new(vec![address], 0);
             let read: pb::RangeResponse = client.call(RANGE, &get("led")).await;
             assert_eq!(read.count, 1);
         }
@@ -148,7 +148,7 @@ impl Watcher {
 
     /// The next response on this stream. The watcher never reconnects.
     async fn next(&mut self) -> pb::WatchResponse {
-        let next = timeout(PATIENCE, self.stream.next()).await.expect("a response");
+        let next = timeout(CLUSTER_TIMEOUT, self.stream.next()).await.expect("a response");
         next.expect("the stream stays open").expect("the stream stays open")
     }
 
@@ -173,7 +173,7 @@ impl Watcher {
 
 /// Retries a linearizable read on one connection until its member has a leader.
 async fn read_with_retries(channel: Channel) -> pb::RangeResponse {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         match channel.call(RANGE, &get("unwatched")).await {
             Ok(answer) => return answer,
@@ -205,7 +205,7 @@ async fn check_monotonic_reads(channels: [Channel; 2]) {
 
 /// Writes the watched keys of a round with these numbers. Returns the revision of the last.
 async fn write_watched(
-    client: &mut Roaming,
+    client: &mut FailoverClient,
     round: usize,
     numbers: std::ops::Range<usize>,
     expected: &mut Vec<String>,
@@ -225,19 +225,19 @@ async fn write_watched(
 /// history that it needs was compacted in the meantime.
 #[test]
 fn watches_continue_across_a_snapshot() {
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &FLAGS);
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &FLAGS);
     let proxies = Proxies::between(&mut cluster);
-    cluster.found();
-    proxies.know(&cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
     cluster.wait();
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let channel = Channel::connect(&cluster.members[2].address())
             .await
             .expect("it serves");
         let mut watcher = Watcher::new(&channel).await;
         let present = cluster.addresses()[..2].to_vec();
-        let mut client = Roaming::new(present, 0);
+        let mut client = FailoverClient::new(present, 0);
         write(&mut client, "before").await;
         let another = Channel::connect(&cluster.members[2].address()).await;
         let always = tokio::spawn(check_monotonic_reads([channel.clone(), another.expect("it serves")]));
@@ -271,7 +271,7 @@ fn watches_continue_across_a_snapshot() {
             sleep(SILENCE).await;
             let reader = tokio::spawn(read_with_retries(channel.clone()));
             sleep(Duration::from_millis(500)).await;
-            proxies.mend();
+            proxies.heal();
             if compacts {
                 let end = watcher.next().await;
                 assert_eq!((end.canceled, end.compact_revision), (true, revision), "{end:?}");
@@ -303,7 +303,7 @@ fn snapshots_are_received_one_at_a_time() {
     let header = status.header.expect("a header");
     let member = &cluster.members[0];
     let begun = begin_snapshot(&member.peer_address(), &header);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     while sum_series(&cluster, 0, "etcd_network_snapshot_receive_inflights_total{") == 0 {
         assert!(Instant::now() < deadline, "it is not received: {}", member.log());
         std::thread::sleep(Duration::from_millis(10));
@@ -345,7 +345,7 @@ fn begin_snapshot(address: &str, to: &pb::ResponseHeader) -> TcpStream {
 /// Truncates the request here, and returns the response.
 fn truncate(mut stream: TcpStream) -> String {
     stream.shutdown(Shutdown::Write).expect("an end");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    stream.set_read_timeout(Some(CLUSTER_TIMEOUT)).expect("a timeout");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("a response");
     answer

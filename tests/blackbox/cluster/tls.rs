@@ -5,7 +5,7 @@ use ringd::proto::etcdserverpb as pb;
 use crate::names::{set_peer_urls, spawn_all};
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, words},
+    certificates::{Authority, Files, as_args},
     cluster::Cluster,
     etcd::{LEASE_TIME_TO_LIVE, MEMBER_UPDATE},
     grpc::Channel,
@@ -28,12 +28,12 @@ fn members_with_certificates_replace_each_other() {
     let authority = Authority::new("peers");
     let files = Files::of(&authority, &authority.certify("member"));
     let flags = files.for_peers();
-    let flags = words(&flags);
-    let mut cluster = Cluster::unfounded(
+    let flags = as_args(&flags);
+    let mut cluster = Cluster::unstarted(
         &[Program::Ringd, Program::Reference, Program::Ringd],
         &[&flags[..], &[LOOSE]].concat(),
     );
-    cluster.found();
+    cluster.bootstrap();
     cluster.wait();
     let mut keys = Vec::new();
     write_everywhere(&cluster, &mut keys);
@@ -70,7 +70,7 @@ fn members_with_certificates_replace_each_other() {
 fn members_move_from_http_to_https_one_by_one() {
     let authority = Authority::new("peers");
     let files = Files::of(&authority, &authority.certify("member"));
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &words(&files.for_peers()));
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &as_args(&files.for_peers()));
     set_peer_urls(&mut cluster, &[("http://127.0.0.1:PORT", "http://127.0.0.1:PORT"); 3]);
     spawn_all(&mut cluster);
     cluster.wait();
@@ -88,7 +88,7 @@ fn members_move_from_http_to_https_one_by_one() {
             cluster.members[moved].stop();
             cluster.members[moved].set_overrides(&[]);
             cluster.members[moved].restart();
-            cluster.lead(moved).await;
+            cluster.transfer_leadership(moved).await;
             // A follower has to dial the leader to forward this request.
             for member in &cluster.members {
                 let channel = Channel::connect(&member.address()).await.expect("a connection");
@@ -103,7 +103,7 @@ fn members_move_from_http_to_https_one_by_one() {
 
 #[test]
 fn missing_peer_files_do_not_stop_a_member_without_https_urls() {
-    let mut cluster = Cluster::unfounded(
+    let mut cluster = Cluster::unstarted(
         &[Program::Ringd],
         &["--peer-cert-file=/absent", "--peer-key-file=/absent"],
     );

@@ -96,7 +96,7 @@ fn members_are_reached_by_every_form_of_url() {
             false => crate::support::skipped("`ip`, for an address with a zone"),
         }
         let start = |programs: [Program; 2], form| {
-            let mut cluster = Cluster::unfounded(&programs, &[]);
+            let mut cluster = Cluster::unstarted(&programs, &[]);
             set_peer_urls(&mut cluster, &[form; 2]);
             spawn_all(&mut cluster);
             cluster

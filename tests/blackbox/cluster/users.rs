@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd,
     grpc::{Channel, Status},
     server::Program,
@@ -62,7 +62,7 @@ async fn expect_anonymous_rejected(cluster: &Cluster) {
             (etcd::USER_LIST, vec![]),
             ("/etcdserverpb.Maintenance/Snapshot", vec![]),
         ] {
-            let reply = anonymous.ask(&channel, method, request.into()).await;
+            let reply = anonymous.call_raw(&channel, method, request.into()).await;
             assert_eq!(
                 (reply.status.message.as_str(), reply.messages.len()),
                 ("etcdserver: user name is empty", 0),
@@ -75,7 +75,7 @@ async fn expect_anonymous_rejected(cluster: &Cluster) {
 
 /// Waits until all members have the same hash at the latest revision.
 async fn expect_same(cluster: &Cluster, root: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let mut hashes = Vec::new();
         for channel in channels(cluster).await {
@@ -139,14 +139,14 @@ async fn load(cluster: &Cluster, seed: u64, count: usize) {
 
 #[test]
 fn mixed_cluster_enforces_the_same_permissions_everywhere() {
-    let mut cluster = Cluster::unfounded(
+    let mut cluster = Cluster::unstarted(
         &[Program::Ringd, Program::Reference, Program::Ringd],
         &["--bcrypt-cost=4"],
     );
-    cluster.found();
+    cluster.bootstrap();
     cluster.wait();
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let first = channels(&cluster).await.remove(0);
         let root = users::enable(&first).await;
         add(&root, &first, "ann").await;
@@ -167,7 +167,7 @@ fn mixed_cluster_enforces_the_same_permissions_everywhere() {
             };
             let written: Result<pb::PutResponse, Status> = ann.call(&first, etcd::PUT, &put).await;
             written.expect("a put");
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + CLUSTER_TIMEOUT;
             loop {
                 let found: Result<pb::RangeResponse, Status> =
                     ann.call(&first, etcd::RANGE, &etcd::get("ann/leased")).await;
@@ -199,11 +199,11 @@ fn learns_users(programs: [Program; 3]) {
         "--snapshot-catchup-entries=10",
         "--bcrypt-cost=4",
     ];
-    let mut cluster = Cluster::unfounded(&programs, &flags);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&programs, &flags);
+    cluster.bootstrap();
     cluster.wait();
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         cluster.members[2].kill();
         let first = Channel::connect(&cluster.members[0].address())
             .await

@@ -7,7 +7,7 @@ use ringd::proto::etcdserverpb as pb;
 use crate::metrics::series;
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{PUT, RANGE, get_prefix, put},
     grpc::Channel,
     http,
@@ -29,7 +29,7 @@ fn versions(cluster: &Cluster) -> Vec<String> {
 
 /// Waits until all members report this cluster version.
 pub(super) fn expect(cluster: &Cluster, version: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let reported = versions(cluster);
         if reported.iter().all(|reported| reported == version) {
@@ -48,7 +48,7 @@ pub(super) fn write(cluster: &Cluster, member: usize, key: &str) {
         let channel = Channel::connect(&cluster.members[member].address())
             .await
             .expect("a connection");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let written: Result<pb::PutResponse, _> = channel.call(PUT, &put(key, key)).await;
             if written.is_ok() {
@@ -80,7 +80,7 @@ pub(super) fn replace(cluster: &mut Cluster, old: usize, program: Program, name:
     let others: Vec<usize> = (0..cluster.members.len()).filter(|other| *other != old).collect();
     let id = block_on(cluster.id(old));
     // Removing the leader would lose the proposals in flight through it.
-    block_on(cluster.lead(others[others.len() - 1]));
+    block_on(cluster.transfer_leadership(others[others.len() - 1]));
     let removed = cluster.etcdctl(&others[..1], &["member", "remove", &format!("{id:x}")]);
     assert_eq!(removed.code, Some(0), "{removed:?}");
     drop(cluster.members.remove(old));
@@ -95,8 +95,8 @@ pub(super) fn replace(cluster: &mut Cluster, old: usize, program: Program, name:
 
 #[test]
 fn etcd_3_6_and_ringd_members_replace_each_other() {
-    let mut cluster = Cluster::unfounded(&[Program::Etcd36; 3], &[LOOSE]);
-    cluster.found();
+    let mut cluster = Cluster::unstarted(&[Program::Etcd36; 3], &[LOOSE]);
+    cluster.bootstrap();
     cluster.wait();
     expect(&cluster, "3.6.0");
     let mut keys = vec!["key/0".to_string()];
@@ -116,7 +116,7 @@ fn etcd_3_6_and_ringd_members_replace_each_other() {
                 cluster.members[member].stop();
                 cluster.members[member].restart();
             }
-            block_on(cluster.lead(2));
+            block_on(cluster.transfer_leadership(2));
             write(&cluster, 2, "other");
         }
         replace(&mut cluster, old, program, name, &snapshots(program));
@@ -128,7 +128,7 @@ fn etcd_3_6_and_ringd_members_replace_each_other() {
             );
         }
         expect(&cluster, version);
-        block_on(cluster.lead(2));
+        block_on(cluster.transfer_leadership(2));
         let key = format!("key/{}", step + 1);
         write(&cluster, step % 3, &key);
         keys.push(key);
@@ -155,7 +155,7 @@ fn etcd_3_5_member_works_with_ringd_members() {
     let mut cluster = Cluster::start(&[Program::Etcd351, Program::Ringd, Program::Ringd]);
     expect(&cluster, "3.5.0");
     for leader in [1, 0, 2] {
-        block_on(cluster.lead(leader));
+        block_on(cluster.transfer_leadership(leader));
         write(&cluster, leader, &format!("key/{leader}"));
         block_on(cluster.settle());
     }
@@ -172,8 +172,8 @@ fn etcd_3_5_member_works_with_ringd_members() {
 /// The cluster version cannot be decided while the version of one initial member is unknown.
 #[test]
 fn cluster_version_waits_for_all_members() {
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &[]);
-    cluster.name_founders();
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[]);
+    cluster.configure_initial_cluster();
     for member in &mut cluster.members[..2] {
         member.spawn().expect("a member starts");
     }

@@ -16,7 +16,7 @@ use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, downgra
 use super::differential::responses;
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd,
     grpc::{Channel, Reply},
     server::Program,
@@ -63,10 +63,10 @@ impl Recorder {
     async fn start(program: Program, members: usize) -> Self {
         // Otherwise a membership change must wait until the members have been connected for five seconds.
         let loose = "--strict-reconfig-check=false";
-        let mut cluster = Cluster::unfounded(&vec![program; members], &[loose]);
-        cluster.found();
+        let mut cluster = Cluster::unstarted(&vec![program; members], &[loose]);
+        cluster.bootstrap();
         cluster.wait();
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let mut recorder = Self {
             channels: Vec::new(),
             names: Vec::new(),
@@ -97,7 +97,7 @@ impl Recorder {
 
     /// Waits until the cluster version is set and all members have published their client URLs. Returns the status.
     async fn wait_until_ready(&self, member: usize) -> pb::StatusResponse {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let version = self.cluster.members[member].http_body("/version").unwrap_or_default();
             let listed: pb::MemberListResponse = self.channels[member]
@@ -129,8 +129,8 @@ impl Recorder {
             tokio::time::sleep(PAUSE).await;
         }
         for _ in 0..3 {
-            let called = self.client.ask(&self.channels[member], method, request.clone());
-            match tokio::time::timeout(PATIENCE / 3, called).await {
+            let called = self.client.call_raw(&self.channels[member], method, request.clone());
+            match tokio::time::timeout(CLUSTER_TIMEOUT / 3, called).await {
                 Ok(reply) if reply.status.message.ends_with("leader transfer took too long") => {}
                 Ok(reply) => return reply,
                 Err(_) => {}
@@ -414,7 +414,7 @@ async fn promotion(program: Program, recorder: &mut Recorder) {
     recorder.cluster.members[new].spawn().expect("the member starts");
     recorder.cluster.wait();
     let promote = call(etcd::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let reply = recorder.send_with_retry(1, &promote).await;
         if reply.status.code == 0 {

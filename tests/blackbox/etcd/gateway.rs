@@ -2,8 +2,8 @@
 //! sizes and log positions.
 
 use crate::support::{
-    certificates::{Authority, Files, words},
-    http::{Answer, answer_to, exchange_until, request, status_with_tls},
+    certificates::{Authority, Files, as_args},
+    http::{HttpResponse, exchange_until, request, send_raw, status_with_tls},
     server::{Program, Server, tool},
 };
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -36,22 +36,22 @@ impl Pair {
     }
 
     /// Sends a request with the extra header lines `fields` to both servers, and asserts that the responses match.
-    fn send(&self, method: &str, path: &str, fields: &str, body: &str) -> Answer {
+    fn send(&self, method: &str, path: &str, fields: &str, body: &str) -> HttpResponse {
         let [ours, theirs] = [&self.subject, &self.reference].map(|server| {
             let head = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{fields}");
             let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-            normalize(answer_to(&server.address(), method, request.as_bytes()), server)
+            normalize(send_raw(&server.address(), method, request.as_bytes()), server)
         });
         assert_eq!(ours, theirs, "{method} {path} {fields:?} {body:.300}");
         ours
     }
 
-    fn post(&self, path: &str, body: &str) -> Answer {
+    fn post(&self, path: &str, body: &str) -> HttpResponse {
         self.send("POST", path, "", body)
     }
 }
 
-fn normalize(response: Answer, server: &Server) -> Answer {
+fn normalize(response: HttpResponse, server: &Server) -> HttpResponse {
     let mut response = response.comparable();
     response.body = normalize_text(&response.body, server);
     response
@@ -343,7 +343,7 @@ fn cors_and_host_whitelist_match_etcd() {
             let [ours, theirs] = [&pair.subject, &pair.reference].map(|server| {
                 let request =
                     format!("{line} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://a:1\r\nConnection: close\r\n\r\n");
-                normalize(answer_to(&server.address(), "GET", request.as_bytes()), server)
+                normalize(send_raw(&server.address(), "GET", request.as_bytes()), server)
             });
             assert_eq!(ours, theirs, "{line} of {host:?}");
             if line == "GET /version" {
@@ -360,7 +360,7 @@ fn host_whitelist_does_not_apply_over_tls() {
     let certificate = authority.certify("friend");
     let files = Files::of(&authority, &certificate);
     let hosts = vec!["--host-whitelist=x".to_string()];
-    let server = Server::start(Program::subject(), &words(&[files.for_clients(), hosts].concat()));
+    let server = Server::start(Program::subject(), &as_args(&[files.for_clients(), hosts].concat()));
     let status = status_with_tls(&server.address(), &authority.client(Some(&certificate)), "/version");
     assert!(status.expect("a response").contains("200"));
 }
@@ -434,7 +434,7 @@ fn streaming_responses_match_etcd() {
 #[test]
 fn snapshot_streams_as_json_lines() {
     let server = Server::start(Program::subject(), &[]);
-    let response = answer_to(
+    let response = send_raw(
         &server.address(),
         "POST",
         b"POST /v3/maintenance/snapshot HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}",

@@ -14,7 +14,7 @@ use tungstenite::client::IntoClientRequest;
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, words},
+    certificates::{Authority, Files, as_args},
     etcd,
     grpc::Channel,
     server::{Program, Server, ports::Port},
@@ -142,7 +142,7 @@ impl Side {
         let urls = format!("https://{},http://127.0.0.1:{}", server.address(), plain.number());
         flags.extend([format!("--listen-client-urls={urls}"), "--bcrypt-cost=4".into()]);
         flags.push("--unsafe-no-fsync".into());
-        server.set_arguments(&words(&flags));
+        server.set_arguments(&as_args(&flags));
         server.restart();
         let tokens = ["root", "ann", "expired"].map(|user| (user, "expired.1".to_string()));
         let mut side = Side { server, plain, tokens };

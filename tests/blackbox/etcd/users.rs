@@ -47,7 +47,7 @@ impl Side {
     async fn send(&self, user: &str, method: &str, request: Bytes) -> Reply {
         let anonymous = Client::default();
         let client = self.clients.get(user).unwrap_or(&anonymous);
-        let mut reply = client.ask(&self.channel, method, request).await;
+        let mut reply = client.call_raw(&self.channel, method, request).await;
         responses::normalize_go_text(&mut reply.status);
         reply
     }

@@ -188,7 +188,7 @@ fn compaction_and_one_disarm_recover_from_a_full_quota() {
     });
 }
 
-/// A restarted server whose older keys are on disk only: the smallest budget preloads just the newest third.
+/// A restarted server whose older keys are on disk only: the smallest budget preloads just the newest quarter.
 async fn start_with_keys_on_disk(parent: &Path, arguments: &[&str]) -> (Server, Channel) {
     let mut server = Server::start_in(
         parent,
@@ -214,7 +214,7 @@ fn unreadable_page_fails_only_its_request() {
     block_on(async {
         let flag = format!("--wal-dir={}", log.path().join("wal").display());
         let (mut server, channel) = start_with_keys_on_disk(&mount.path(), &[&flag]).await;
-        mount.cut_medium(1 << 20);
+        mount.truncate_device(1 << 20);
         for _ in 0..2 {
             let status = get(&channel, "77").await.expect_err("the device is truncated");
             assert_eq!(status.code, CODE_INTERNAL, "{status:?}");
@@ -294,7 +294,7 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
             assert!(stopped, "{writer}: {refusal:?}");
             accepted
         });
-        assert_eq!(server.stop_told().code(), Some(1), "{writer}");
+        assert_eq!(server.wait_for_exit().code(), Some(1), "{writer}");
         let log = server.log();
         let line = log.lines().find(|line| line.contains("(os error 27)"));
         let line = line.unwrap_or_else(|| panic!("{writer}: the errno is not logged: {log}"));

@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb as pb;
 use crate::hostile::bytes::{call, connect, unary};
 use crate::support::{
     etcd,
-    frames::{self, Frame, Raw},
+    frames::{self, Frame, RawConnection},
     grpc,
     server::Server,
 };
@@ -31,7 +31,7 @@ fn watch(stream: u32, key: &str) -> Vec<u8> {
 }
 
 /// Reads until `count` frames of a kind have arrived, and returns the last.
-fn await_frames(raw: &mut Raw, kind: u8, mut count: usize) -> Frame {
+fn await_frames(raw: &mut RawConnection, kind: u8, mut count: usize) -> Frame {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let frame = raw.next(deadline).expect("an open connection").expect("a response");
@@ -45,7 +45,7 @@ fn await_frames(raw: &mut Raw, kind: u8, mut count: usize) -> Frame {
 }
 
 /// A connection with the long-lived watch, and a flow-control window large enough for all responses.
-fn with_long_watch(server: &Server) -> Raw {
+fn with_long_watch(server: &Server) -> RawConnection {
     let mut raw = connect(server);
     let window = frames::frame(frames::WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
     raw.send(&window).expect("a window");
@@ -55,7 +55,7 @@ fn with_long_watch(server: &Server) -> Raw {
 }
 
 /// Puts the key of the long-lived watch, and expects its event.
-fn expect_watched(raw: &mut Raw, server: &Server) {
+fn expect_watched(raw: &mut RawConnection, server: &Server) {
     let put = unary(1, etcd::PUT, &etcd::put("long", "x").encode_to_vec());
     let mut other = connect(server);
     other.send(&put).expect("a put");

@@ -2,8 +2,8 @@
 //! startup with a clear error and leave the directory unchanged.
 
 use crate::support;
-use crate::support::ending::Ended;
 use crate::support::etcd;
+use crate::support::exited::Exited;
 use crate::support::grpc::Channel;
 use crate::support::mount::Mount;
 use crate::support::server::{Program, Server};
@@ -58,10 +58,10 @@ fn count(server: &Server) -> usize {
 fn expect_etcd_refuses(server: &Server) {
     let before = contents(&server.data_directory());
     for program in ETCDS {
-        let ended = Ended::of(server.command(program));
-        assert_ne!(ended.code, Some(0), "{program:?}: {}", ended.output);
+        let exited = Exited::of(server.command(program));
+        assert_ne!(exited.code, Some(0), "{program:?}: {}", exited.output);
         for expected in ["failed to open database", "member/snap/db", "invalid database"] {
-            assert!(ended.output.contains(expected), "{program:?}: {}", ended.output);
+            assert!(exited.output.contains(expected), "{program:?}: {}", exited.output);
         }
         assert_eq!(
             contents(&server.data_directory()),
@@ -91,14 +91,14 @@ fn etcd_refuses_a_ringd_directory() {
 /// While ringd runs its ports are in use too, so this checks only that etcd fails.
 fn expect_etcd_fails_while_ringd_runs(server: &Server) {
     for program in ETCDS {
-        assert_ne!(Ended::of(server.command(program)).code, Some(0), "{program:?}");
+        assert_ne!(Exited::of(server.command(program)).code, Some(0), "{program:?}");
     }
 }
 
 /// Starts ringd on an etcd directory, and expects an error.
 fn ringd_refuses(server: &Server, expected: &[&str]) {
     let before = contents(&server.data_directory());
-    Ended::of(server.command(Program::Ringd)).expect(1, expected);
+    Exited::of(server.command(Program::Ringd)).expect(1, expected);
     assert_eq!(contents(&server.data_directory()), before, "ringd changed something");
 }
 
@@ -137,8 +137,8 @@ fn wal_truncated_before_its_first_entry_is_refused() {
         .expect("the first segment");
     // Within the header, before the first entry.
     log.set_len(100).expect("the WAL is truncated");
-    let ended = Ended::of(server.command(Program::Ringd));
-    ended.expect(
+    let exited = Exited::of(server.command(Program::Ringd));
+    exited.expect(
         1,
         &[
             "0000000000000000-0000000000000000.wal is corrupt at offset",
@@ -161,9 +161,9 @@ fn wal_truncated_at_a_record_boundary_is_refused() {
     let end = (last + 1).next_multiple_of(8) as u64;
     let log = fs::OpenOptions::new().write(true).open(segment).expect("the segment");
     log.set_len(end).expect("the WAL is truncated");
-    let ended = Ended::of(server.command(Program::Ringd));
+    let exited = Exited::of(server.command(Program::Ringd));
     let offset = format!("is corrupt at offset {end}: the file is truncated; expected 64000000 bytes");
-    ended.expect(1, &[&offset, "start it with an empty directory"]);
+    exited.expect(1, &[&offset, "start it with an empty directory"]);
     // Restoring the length restores the file, because the rest was zeros.
     log.set_len(bytes.len() as u64).expect("the length is restored");
     server.restart();
@@ -227,6 +227,6 @@ fn read_only_directory_is_refused_with_the_remedy() {
     for (flag, path) in [("data-dir", mount.path()), ("wal-dir", mount.path().join("new"))] {
         let server = Server::prepare(Program::Ringd, &[&format!("--{flag}={}", path.display())]);
         let remedy = format!("ReadWritePaths={}", path.display());
-        Ended::of(server.command(Program::Ringd)).expect(1, &[flag, &remedy]);
+        Exited::of(server.command(Program::Ringd)).expect(1, &[flag, &remedy]);
     }
 }

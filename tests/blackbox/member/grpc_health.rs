@@ -81,7 +81,7 @@ fn time_to_close_streams() -> Duration {
             assert_eq!(status.code, UNAVAILABLE, "{status:?}");
         }
         let took = began.elapsed();
-        assert!(server.stop_told().success());
+        assert!(server.wait_for_exit().success());
         took
     })
 }

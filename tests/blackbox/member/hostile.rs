@@ -18,7 +18,7 @@ use std::{
 use self::bytes::{call, connect, large_entry, push, unary};
 use crate::support::{
     block_on, confined, etcd,
-    frames::{self, Raw},
+    frames::{self, RawConnection},
     grpc::{self, Channel},
     server::{Server, Usage},
 };
@@ -101,7 +101,7 @@ fn survives(name: &str, stored: u64, attack: impl FnOnce(&Server)) {
 
 /// As `survives`, with another budget and another allowance during the attack.
 fn survives_within(budget: &str, attacked_bytes: u64, name: &str, stored: u64, attack: impl FnOnce(&Server)) {
-    confined::take_all_descriptors();
+    confined::raise_descriptor_limit();
     let server = Server::subject_of_fixed_size(budget, &[]);
     warm_up(&server);
     let before = server.usage();
@@ -402,7 +402,7 @@ fn watches_that_are_never_read() {
 #[test]
 fn keep_alives_that_are_never_read() {
     survives("keep-alives never read", 0, |server| {
-        let mut raw = Raw::connect_silently(&server.address()).expect("a connection");
+        let mut raw = RawConnection::connect_silently(&server.address()).expect("a connection");
         raw.send(frames::PREFACE).expect("a socket write");
         raw.send(&frames::frame(frames::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))
             .expect("a socket write");

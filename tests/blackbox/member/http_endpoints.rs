@@ -3,14 +3,14 @@
 use crate::support;
 use crate::support::etcd;
 use crate::support::grpc::Channel;
-use crate::support::http::{Answer, exchange, request};
+use crate::support::http::{HttpResponse, exchange, request};
 use crate::support::server::{Program, Server, ports::Port};
 use ringd::proto::etcdserverpb as pb;
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-fn get(server: &Server, target: &str) -> Answer {
+fn get(server: &Server, target: &str) -> HttpResponse {
     request(&server.address(), "GET", target)
 }
 

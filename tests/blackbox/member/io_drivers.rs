@@ -2,7 +2,7 @@
 //! writes survive a kill.
 
 use crate::support::block_on;
-use crate::support::cluster::{Cluster, PATIENCE};
+use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::confined::{self, IoUring};
 use crate::support::etcd::{PUT, RANGE, WATCH, create_watch, get, put};
 use crate::support::grpc::{Channel, Status};
@@ -91,8 +91,8 @@ fn acknowledged_writes_survive_a_kill_without_io_uring() {
 #[test]
 fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
     confined::confine(IoUring::Fails(libc::ENOSYS), || {
-        let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &[AUTO_DRIVER]);
-        cluster.found();
+        let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[AUTO_DRIVER]);
+        cluster.bootstrap();
         cluster.wait();
         assert!(
             cluster
@@ -124,7 +124,7 @@ fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
             cluster.members[leader].kill();
             let other = (leader + 1) % 3;
             let channel = connect(&addresses[other]).await;
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + CLUSTER_TIMEOUT;
             while let Err(status) = write(&channel, "key", "without it").await {
                 assert!(Instant::now() < until, "{status:?}");
             }
@@ -171,7 +171,7 @@ fn member_serves_with_a_low_memlock_limit() {
     command.stderr(log.reopen().expect("a second handle"));
     let _child = KillOnDrop(command.spawn().expect("a process"));
     let output = || std::fs::read_to_string(log.path()).expect("a log");
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + CLUSTER_TIMEOUT;
     while !server
         .http_get("/health")
         .is_ok_and(|response| response.contains("\"health\":\"true\""))

@@ -13,10 +13,10 @@ use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use tempfile::TempDir;
 
 use crate::support::{
-    certificates::{Authority, Identity, unwrapped},
-    cluster::PATIENCE,
+    certificates::{Authority, Identity, unwrap_pkcs8},
+    cluster::CLUSTER_TIMEOUT,
     confined::{IoUring, confine},
-    http::{Answer, request},
+    http::{HttpResponse, request},
     server::{Program, bound_to_this_thread, ports::Port, tool},
 };
 
@@ -74,7 +74,7 @@ impl Node {
     }
 
     fn write(&self, name: &str, identity: &Identity) {
-        let key = pem::encode(&pem::Pem::new("RSA PRIVATE KEY", unwrapped(&identity.key)));
+        let key = pem::encode(&pem::Pem::new("RSA PRIVATE KEY", unwrap_pkcs8(&identity.key)));
         std::fs::write(self.path(&format!("{name}.crt")), identity.certificate.pem()).expect("a file is written");
         std::fs::write(self.path(&format!("{name}.key")), key).expect("a file is written");
     }
@@ -117,7 +117,7 @@ impl Node {
         let mut command = self.command(versioned);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let mut pod = Pod(command.spawn().expect("the pod starts"));
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let metrics = ("127.0.0.1", self.metrics.number());
         while TcpStream::connect(metrics).is_err() || self.probe("/readyz").status != 200 {
             let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
@@ -133,7 +133,7 @@ impl Node {
     }
 
     /// A GET on the metrics port, which the kubelet and Prometheus use.
-    fn probe(&self, path: &str) -> Answer {
+    fn probe(&self, path: &str) -> HttpResponse {
         request(&format!("127.0.0.1:{}", self.metrics.number()), "GET", path)
     }
 

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, words},
+    certificates::{Authority, Files, as_args},
     etcd,
     grpc::{Channel, Status, Stream},
     server::{Program, Server},
@@ -21,7 +21,7 @@ use crate::support::{
 const TOKEN_TTL_S: u64 = 3;
 
 async fn ok(client: &Client, channel: &Channel, method: &str, request: &impl Message) {
-    let reply = client.ask(channel, method, request.encode_to_vec().into()).await;
+    let reply = client.call_raw(channel, method, request.encode_to_vec().into()).await;
     assert_eq!(reply.status, Status::ok(), "{method}");
 }
 
@@ -129,7 +129,7 @@ fn auth_enable_keeps_the_watches_that_a_certificate_permits() {
     let files = Files::of(&authority, &authority.certify("member"));
     let server = Server::start(
         Program::Ringd,
-        &[&words(&files.for_clients())[..], &["--bcrypt-cost=4"]].concat(),
+        &[&as_args(&files.for_clients())[..], &["--bcrypt-cost=4"]].concat(),
     );
     block_on(async {
         let config = authority.client(Some(&authority.certify("ann")));

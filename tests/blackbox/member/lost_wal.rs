@@ -1,7 +1,7 @@
 //! A member whose WAL, or the end of it, is missing refuses to start, and explains how to recover.
 
 use crate::data_directory::contents;
-use crate::support::ending::Ended;
+use crate::support::exited::Exited;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
@@ -32,10 +32,10 @@ fn segments(server: &Server) -> Vec<PathBuf> {
 fn expect_refusal(server: &Server, expected: &[&str]) {
     let data = server.data_directory();
     let before = contents(&data.join("member/snap"));
-    let ended = Ended::of(server.command(Program::Ringd));
-    ended.expect(1, expected);
+    let exited = Exited::of(server.command(Program::Ringd));
+    exited.expect(1, expected);
     let restore = format!("ringctl snapshot restore {}/member/snap/db.ringd", data.display());
-    ended.expect(1, &[&restore, "--wal-dir", "etcdctl member remove"]);
+    exited.expect(1, &[&restore, "--wal-dir", "etcdctl member remove"]);
     assert_eq!(contents(&data.join("member/snap")), before);
 }
 

@@ -82,12 +82,12 @@ fn slow_wal_sheds_only_excess_writes() {
             let grant = pb::LeaseGrantRequest { ttl: 1000, id };
             let _: pb::LeaseGrantResponse = other.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
         }
-        files.sync_for(SYNC);
+        files.delay_syncs(SYNC);
         let flood = Flood::default();
         let checks = async {
             flood.wait_until("a write is refused", || flood.refused.get() > 0).await;
             check_other_requests(&flooded, &other).await;
-            files.sync_for(Duration::ZERO);
+            files.delay_syncs(Duration::ZERO);
             // Once the WAL is fast again, no more writes are rejected.
             let (refused, since) = (Cell::new(0), Cell::new(0));
             let has_recovered = || {

@@ -1,7 +1,7 @@
 //! The binary itself: its flags, `--version`, its use of CPUs and memory, and unimplemented calls.
 
 use crate::support::block_on;
-use crate::support::ending::Ended;
+use crate::support::exited::Exited;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ const DERIVED: [&str; 2] = ["initial-cluster", "log-rotation-config-json"];
 fn flags_of_etcd() -> BTreeMap<String, String> {
     let mut command = Command::new(Program::Reference.path());
     command.arg("--help");
-    let help = Ended::of(command).output;
+    let help = Exited::of(command).output;
     let mut flags = BTreeMap::new();
     let mut name = String::new();
     for line in help.lines() {
@@ -62,9 +62,9 @@ fn version_prints_the_same_four_lines_as_etcd() {
     let reported = |program: Program| {
         let mut command = Command::new(program.path());
         command.arg("--version");
-        let ended = Ended::of(command);
-        ended.expect(0, &[]);
-        let lines = ended.output.lines().map(|line| line.split_once(": ").expect("a name"));
+        let exited = Exited::of(command);
+        exited.expect(0, &[]);
+        let lines = exited.output.lines().map(|line| line.split_once(": ").expect("a name"));
         let lines = lines.map(|(name, value)| (name.to_string(), value.to_string()));
         lines.collect::<Vec<_>>()
     };
@@ -105,12 +105,13 @@ fn startup_logs_cores_and_memory_shares() {
     ] {
         assert_eq!(reported[name].as_u64(), Some(parts << 21), "{name} in {reported}");
     }
-    for (name, quarter_parts) in [("page-caches", 5), ("resident-pages", 5), ("watch-keys", 2)] {
-        assert_eq!(
-            reported[name].as_u64(),
-            Some(quarter_parts << 19),
-            "{name} in {reported}"
-        );
+    for (name, sixteenths) in [
+        ("page-caches", 20),
+        ("resident-pages", 15),
+        ("dictionaries", 5),
+        ("watch-keys", 8),
+    ] {
+        assert_eq!(reported[name].as_u64(), Some(sixteenths << 17), "{name} in {reported}");
     }
 }
 

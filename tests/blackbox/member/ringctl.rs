@@ -1,7 +1,7 @@
 //! ringctl compared with etcdutl, on files that real servers wrote: the output is the same, restored members return the
 //! same data, and invalid input is rejected without side effects.
 
-mod carried;
+mod across_versions;
 mod command_line;
 mod directories;
 mod page_file;
@@ -9,7 +9,7 @@ mod progress;
 mod refused;
 mod restored;
 
-use crate::support::ending::Ended;
+use crate::support::exited::Exited;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
 use crate::support::{block_on, etcd, incompressible};
@@ -45,7 +45,7 @@ pub fn etcdutl(arguments: &[&str]) -> String {
 
 /// Asserts that ringctl fails with this exit code and these messages.
 fn refuses(arguments: &[&str], code: i32, expected: &[&str]) {
-    Ended::of(command(arguments)).expect(code, expected);
+    Exited::of(command(arguments)).expect(code, expected);
 }
 
 /// Asserts that two lists of responses are equal, and abbreviates them if not.

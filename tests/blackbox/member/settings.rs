@@ -1,7 +1,7 @@
 //! Startup with the configurations that etcd's users have: its sample file, a kubeadm manifest, container environment
 //! variables, a systemd unit. The tests wait for ringd's sd_notify readiness message.
 
-use crate::support::ending::Ended;
+use crate::support::exited::Exited;
 use crate::support::server::ports::Port;
 use crate::support::server::{Program, bound_to_this_thread};
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
@@ -226,10 +226,10 @@ fn setting_with_invalid_utf_8_is_named() {
     let sandbox = Sandbox::new();
     let mut command = sandbox.command();
     command.env("ETCD_NAME", OsString::from_vec(b"M\xfcller".to_vec()));
-    Ended::of(command).expect(2, &[r#"ETCD_NAME: "M\xFCller" is not UTF-8"#]);
+    Exited::of(command).expect(2, &[r#"ETCD_NAME: "M\xFCller" is not UTF-8"#]);
     let mut command = sandbox.command();
     command.arg(OsString::from_vec(b"--initial-cluster=M\xfcller".to_vec()));
-    Ended::of(command).expect(2, &["--initial-cluster: ", "is not UTF-8"]);
+    Exited::of(command).expect(2, &["--initial-cluster: ", "is not UTF-8"]);
 }
 
 /// Unix sockets for clients and peers, a single-component relative WAL directory, and an abstract notification socket.

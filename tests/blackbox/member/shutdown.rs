@@ -91,7 +91,7 @@ fn check_graceful_shutdown(signal: &str) {
         assert!(!matches!(ended, Ok(Some(_))), "the watch is still open: {ended:?}");
         drop(idle);
     }));
-    assert!(server.stop_told().success());
+    assert!(server.wait_for_exit().success());
     let log = server.log();
     let last = log.lines().last().expect("a line");
     assert!(last.contains(r#""msg":"stopped""#), "the log ends with {last}");
@@ -171,7 +171,7 @@ fn writes_acknowledged_during_shutdown_are_kept() {
         }
         acknowledged
     }));
-    assert!(server.stop_told().success());
+    assert!(server.wait_for_exit().success());
     assert!(acknowledged.iter().all(|written| *written > 0), "{acknowledged:?}");
     server.restart();
     block_on(async {

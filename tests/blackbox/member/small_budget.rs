@@ -226,10 +226,10 @@ fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
     let get = |path| server.http_body(path).expect("a response");
     let healthy = get("/readyz?verbose");
     assert!(!healthy.contains("apply_progress") && get("/metrics").contains("\nringd_apply_stalled 0\n"));
-    files.sync_for(Duration::from_secs(70));
+    files.delay_syncs(Duration::from_secs(70));
     let began = Instant::now();
     block_on(async { put(&connect(&server).await, "key", 1).await.expect_err("a timeout") });
-    files.sync_for(Duration::ZERO);
+    files.delay_syncs(Duration::ZERO);
     eventually("/readyz fails", || get("/readyz") != "ok\n");
     assert!(began.elapsed() >= Duration::from_secs(60));
     let ready = server.http_get("/readyz").expect("a response");

@@ -2,7 +2,7 @@
 //! invalid command line, 1 for a problem with the environment.
 
 use crate::support::confined;
-use crate::support::ending::Ended;
+use crate::support::exited::Exited;
 use crate::support::server::{Program, Server, bound_to_this_thread};
 use socket2::{Domain, Socket, Type};
 use std::net::{SocketAddr, TcpListener};
@@ -22,15 +22,15 @@ fn ringd(directory: &Path) -> Command {
 }
 
 /// Runs ringd with these flags, and asserts that it exits before it creates the data directory.
-fn refused(flags: &[&str]) -> Ended {
+fn refused(flags: &[&str]) -> Exited {
     let directory = tempfile::tempdir().expect("a directory");
-    let ended = Ended::of({
+    let exited = Exited::of({
         let mut command = ringd(directory.path());
         command.args(flags);
         command
     });
     assert!(!directory.path().join("data").exists(), "{flags:?} left a directory");
-    ended
+    exited
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn io_uring_setup_errors_name_their_cause() {
         let mut command = ringd(directory.path());
         command.arg("--io-driver=io_uring");
         confined::without_io_uring(&mut command, errno);
-        Ended::of(command).expect(1, &[expected]);
+        Exited::of(command).expect(1, &[expected]);
     }
 }
 
@@ -116,13 +116,13 @@ fn port_in_use_is_detected_despite_so_reuseport() {
         "listen-client-http-urls",
         "listen-metrics-urls",
     ] {
-        let ended = refused(&[&format!("--{flag}=http://{taken}")]);
-        ended.expect(1, &[&format!("--{flag}: {taken}: address already in use"), "ss -ltnp"]);
+        let exited = refused(&[&format!("--{flag}=http://{taken}")]);
+        exited.expect(1, &[&format!("--{flag}: {taken}: address already in use"), "ss -ltnp"]);
     }
     // With this flag the port is shared, and startup proceeds to the next error.
     let shared = format!("--listen-client-urls=http://{taken}");
-    let ended = refused(&["--socket-reuse-port", &shared, "--listen-peer-urls=http://192.0.2.1:1"]);
-    ended.expect(
+    let exited = refused(&["--socket-reuse-port", &shared, "--listen-peer-urls=http://192.0.2.1:1"]);
+    exited.expect(
         1,
         &[
             "--listen-peer-urls: 192.0.2.1:1",
@@ -139,12 +139,12 @@ fn locked_directory_is_refused() {
     let second = |directory: &Path, log: &str| {
         let mut command = ringd(directory);
         command.args(["--initial-advertise-peer-urls=http://127.0.0.1:2380", log]);
-        Ended::of(command)
+        Exited::of(command)
     };
     let data = server.data_directory();
     let locked = "directory is locked by another ringd process";
-    let ended = second(data.parent().expect("a parent"), "--wal-dir=");
-    ended.expect(1, &[&format!("--data-dir: {}", data.display()), locked]);
+    let exited = second(data.parent().expect("a parent"), "--wal-dir=");
+    exited.expect(1, &[&format!("--data-dir: {}", data.display()), locked]);
     let other = tempfile::tempdir().expect("a directory");
     second(other.path(), &log).expect(1, &["--wal-dir: ", locked]);
 }
@@ -167,12 +167,12 @@ fn unreadable_jwt_key_is_named() {
 fn directory_that_cannot_be_created_is_named() {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("data"), "a file").expect("a file");
-    let ended = Ended::of(ringd(directory.path()));
-    ended.expect(1, &["--data-dir: ", "failed to create directory"]);
+    let exited = Exited::of(ringd(directory.path()));
+    exited.expect(1, &["--data-dir: ", "failed to create directory"]);
     assert_eq!(
-        ended.output.matches("failed to create directory").count(),
+        exited.output.matches("failed to create directory").count(),
         1,
         "{}",
-        ended.output
+        exited.output
     );
 }

@@ -7,8 +7,8 @@ use pem::Pem;
 use rcgen::{CertificateRevocationList, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256};
 
 use crate::support::{
-    certificates::{Authority, Files, Identity, PLACES, unwrapped, words},
-    ending::Ended,
+    certificates::{Authority, Files, Identity, LOOPBACK_SANS, as_args, unwrap_pkcs8},
+    exited::Exited,
     http::status_with_tls,
     server::{Program, Server, tool},
 };
@@ -25,7 +25,7 @@ fn ec_key() -> KeyPair {
 fn sec1(key: &KeyPair) -> String {
     const CURVE: [u8; 10] = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
     // PKCS#8 names the curve outside the wrapped key, which is a sequence of version, 32-byte key and public key.
-    let wrapped = unwrapped(key);
+    let wrapped = unwrap_pkcs8(key);
     let (private, public) = wrapped[2..].split_at(3 + 34);
     let named = [&[0xa0, CURVE.len() as u8], &CURVE[..]].concat();
     let length = (private.len() + named.len() + public.len()) as u8;
@@ -67,7 +67,7 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4
         ec_key(),
         ec_key(),
     ];
-    let [rsa, curve, other, last] = keys.map(|key| intermediate.certify_key("server", &PLACES, key));
+    let [rsa, curve, other, last] = keys.map(|key| intermediate.certify_key("server", &LOOPBACK_SANS, key));
     // The intermediate CA is in the server's certificate file, before or after the leaf.
     let chain = |identity: &Identity| identity.certificate.pem() + &intermediate.pem();
     let list = revoked.pem().expect("a CRL in PEM");
@@ -75,7 +75,7 @@ fn forms(authority: &Authority, revoked: &CertificateRevocationList) -> [Form; 4
         Form {
             what: "CRLF line endings, an RSA key as PKCS#1, a CRL as DER",
             certificate: with_crlf(&chain(&rsa)).into(),
-            key: with_crlf(&text("RSA PRIVATE KEY", unwrapped(&rsa.key))).into(),
+            key: with_crlf(&text("RSA PRIVATE KEY", unwrap_pkcs8(&rsa.key))).into(),
             trusted: with_crlf(&authority.pem()).into(),
             revoked: revoked.der().to_vec(),
         },
@@ -114,7 +114,7 @@ fn every_file_encoding_is_accepted() {
         files.write("ca.crt", &form.trusted);
         files.write("revoked.crl", &form.revoked);
         let list = format!("--client-crl-file={}", files.path("revoked.crl").display());
-        let server = Server::start(Program::Ringd, &words(&[files.for_clients(), vec![list]].concat()));
+        let server = Server::start(Program::Ringd, &as_args(&[files.for_clients(), vec![list]].concat()));
         let get = |client| status_with_tls(&server.address(), &authority.client(Some(client)), "/version");
         let response = get(&valid).unwrap_or_else(|error| panic!("{}: {error}", form.what));
         assert_eq!(response, "HTTP/1.1 200 OK", "{}", form.what);
@@ -128,12 +128,12 @@ fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
     let client = authority.client(Some(&authority.certify("client")));
     let keys = [&PKCS_RSA_SHA256, &PKCS_ECDSA_P256_SHA256, &PKCS_ED25519];
     let [rsa, ec, ed25519] =
-        keys.map(|kind| authority.certify_key("server", &PLACES, KeyPair::generate_for(kind).expect("a key")));
+        keys.map(|kind| authority.certify_key("server", &LOOPBACK_SANS, KeyPair::generate_for(kind).expect("a key")));
     let sec1 = pem::parse_many(sec1(&ec.key)).expect("PEM").remove(1).into_contents();
     for (identity, label, der) in [
         (&rsa, "RSA PRIVATE KEY", rsa.key.serialize_der()),
-        (&rsa, "PRIVATE KEY", unwrapped(&rsa.key)),
-        (&rsa, "EC PRIVATE KEY", unwrapped(&rsa.key)),
+        (&rsa, "PRIVATE KEY", unwrap_pkcs8(&rsa.key)),
+        (&rsa, "EC PRIVATE KEY", unwrap_pkcs8(&rsa.key)),
         (&ec, "ECDSA PRIVATE KEY", ec.key.serialize_der()),
         (&ec, "RSA PRIVATE KEY", sec1),
         (&ed25519, "ED25519 PRIVATE KEY", ed25519.key.serialize_der()),
@@ -142,7 +142,7 @@ fn key_and_ca_are_read_by_content_whatever_their_pem_label() {
         let key = text(label, der).replacen("-----\r\n", "-----\r\nComment: NOT ENCRYPTED\r\n\r\n", 1);
         files.write("server.key", key);
         files.write("ca.crt", authority.pem().replace("CERTIFICATE", "TRUSTED CERTIFICATE"));
-        let server = Server::subject(&words(&files.for_clients()));
+        let server = Server::subject(&as_args(&files.for_clients()));
         let status = status_with_tls(&server.address(), &client, "/version");
         assert_eq!(status.expect(label), "HTTP/1.1 200 OK");
     }
@@ -158,7 +158,7 @@ fn combined_key_and_certificate_without_sans_serves() {
     let both = nameless.key.serialize_pem() + &nameless.certificate.pem();
     files.write("server.crt", &both);
     files.write("server.key", &both);
-    let server = Server::subject(&words(&files.for_clients()));
+    let server = Server::subject(&as_args(&files.for_clients()));
     let get = |extra: &[&str]| {
         let mut etcdctl = Command::new(tool("reference/etcdctl"));
         etcdctl
@@ -223,10 +223,10 @@ fn unusable_file_is_named_at_startup() {
 }
 
 /// Runs ringd with this file for one flag and valid files for the others.
-fn refused(files: &Files, flag: &str, file: &str) -> Ended {
+fn refused(files: &Files, flag: &str, file: &str) -> Exited {
     let flag = format!("--{flag}=");
     let mut flags = files.for_clients();
     flags.retain(|usual| !usual.starts_with(&flag));
     flags.push(format!("{flag}{}", files.path(file).display()));
-    Ended::of(Server::prepare(Program::Ringd, &words(&flags)).command(Program::Ringd))
+    Exited::of(Server::prepare(Program::Ringd, &as_args(&flags)).command(Program::Ringd))
 }

@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, Strea
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, words},
+    certificates::{Authority, Files, as_args},
     etcd,
     grpc::Channel,
     http,
@@ -120,7 +120,7 @@ fn session_is_not_resumed_after_any_certificate_of_its_chain_has_expired() {
         let files = Files::of(&authority, &authority.certify("member"));
         let server = Server::start(
             Program::Ringd,
-            &words(&[files.for_clients(), files.for_peers()].concat()),
+            &as_args(&[files.for_clients(), files.for_peers()].concat()),
         );
         (position, files, server)
     });
@@ -166,7 +166,7 @@ fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
     files.write("crl", authority.revoke([]).der());
     let mut flags = [files.for_clients(), files.for_peers()].concat();
     flags.extend(["client", "peer"].map(|side| format!("--{side}-crl-file={}", files.path("crl").display())));
-    let server = Server::start(Program::Ringd, &words(&flags));
+    let server = Server::start(Program::Ringd, &as_args(&flags));
     let attempts = [server.address(), server.peer_address()].map(|address| {
         let client = authority.client(Some(&revoked));
         let mut attempt = Attempt::new(&address, &client);
@@ -199,7 +199,7 @@ fn common_name_in_any_string_type_is_a_user() {
         "ca.crt",
         chains.each_ref().map(|(chain, _)| chain.certificates[0].pem()).concat(),
     );
-    let server = Server::subject(&[&words(&files.for_clients())[..], &["--bcrypt-cost=4"]].concat());
+    let server = Server::subject(&[&as_args(&files.for_clients())[..], &["--bcrypt-cost=4"]].concat());
     block_on(async {
         for (number, (chain, name)) in chains.iter().enumerate() {
             let client = chain.client(&authority, &TLS13);
@@ -222,7 +222,13 @@ fn one_port_serves_http_and_https() {
     let mut server = Server::prepare(Program::subject(), &[]);
     let address = server.address();
     let urls = format!("--listen-client-urls=http://{address},https://{address}");
-    server.set_arguments(&[&words(&files.for_clients())[..], &[&urls, "--host-whitelist=localhost"]].concat());
+    server.set_arguments(
+        &[
+            &as_args(&files.for_clients())[..],
+            &[&urls, "--host-whitelist=localhost"],
+        ]
+        .concat(),
+    );
     server.restart();
     let client = authority.client(Some(&authority.certify("client")));
     block_on(async {
@@ -238,7 +244,7 @@ fn one_port_serves_http_and_https() {
         }
     });
     let request = b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    assert_eq!(http::answer_to(&address, "GET", request).status, 200);
+    assert_eq!(http::send_raw(&address, "GET", request).status, 200);
     // Each connection keeps the rules of its scheme: the whitelist without TLS, client certificates with it.
     assert_eq!(http::request(&address, "GET", "/version").status, 421);
     assert_eq!(
@@ -258,7 +264,7 @@ fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_al
         vec!["--peer-cert-allowed-cn=member".into()],
     ]
     .concat();
-    let server = Server::start(Program::Ringd, &words(&flags));
+    let server = Server::start(Program::Ringd, &as_args(&flags));
     let (clients, peers) = (server.address(), server.peer_address());
     let intruder = authority.client(Some(&authority.certify("intruder")));
     let untrusted = authority.client(Some(&Authority::new("untrusted").certify("member")));

@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{
     block_on,
-    certificates::{Authority, Files, words},
+    certificates::{Authority, Files, as_args},
     etcd,
     grpc::{Channel, Status},
-    http::answer_with_tls,
+    http::response_with_tls,
     server::{Program, Server},
     users::{self, Client},
 };
@@ -46,7 +46,7 @@ async fn start_with_auth(flags: &[&str]) -> (Server, Channel, Client, Client) {
 }
 
 async fn refusal(client: &Client, channel: &Channel, method: &str, request: &impl Message) -> String {
-    let reply = client.ask(channel, method, request.encode_to_vec().into()).await;
+    let reply = client.call_raw(channel, method, request.encode_to_vec().into()).await;
     assert!(reply.messages.is_empty(), "{method} succeeded: {reply:?}");
     reply.status.message
 }
@@ -153,7 +153,7 @@ fn etcd_disclosure_advisories_do_not_reproduce() {
         assert_eq!(refusal(&ann, &channel, etcd::LEASE_TIME_TO_LIVE, &keys).await, DENIED);
         // CVE-2026-33186: a path without its leading slash.
         let reply = ann
-            .ask(&channel, "etcdserverpb.KV/Range", etcd::get("z").encode_to_vec().into())
+            .call_raw(&channel, "etcdserverpb.KV/Range", etcd::get("z").encode_to_vec().into())
             .await;
         assert!(reply.status.code != 0 && reply.messages.is_empty(), "{reply:?}");
         // CVE-2021-28235: a password in the debug endpoints or the log.
@@ -309,7 +309,7 @@ fn certificate_common_name_identifies_the_user() {
         let authority = Authority::new("clients");
         let files = Files::of(&authority, &authority.certify("member"));
         let flags = files.for_clients();
-        let server = Server::start(Program::Ringd, &[&words(&flags)[..], &["--bcrypt-cost=4"]].concat());
+        let server = Server::start(Program::Ringd, &[&as_args(&flags)[..], &["--bcrypt-cost=4"]].concat());
         let connect = async |name: &str| {
             let config = Arc::clone(&authority.client(Some(&authority.certify(name))));
             Channel::connect_with_tls(&server.address(), &config)
@@ -346,7 +346,7 @@ fn certificate_common_name_identifies_the_user() {
                 "POST /v3/kv/range HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{fields}\
                  Content-Length: {length}\r\n\r\n{body}"
             );
-            answer_with_tls(&address, &as_root, &request)
+            response_with_tls(&address, &as_root, &request)
         };
         assert!(json("").contains(UNKNOWN), "{}", json(""));
         // A token takes precedence over the certificate.

@@ -19,7 +19,7 @@ use rustls::{
 use tempfile::TempDir;
 
 /// The default SANs. They include the loopback addresses, so that no DNS lookup is needed.
-pub const PLACES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub const LOOPBACK_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A certificate authority.
 pub struct Authority {
@@ -90,7 +90,7 @@ impl Authority {
     /// Issues a certificate for localhost, valid for both server and client authentication.
     pub fn certify(&self, name: &str) -> Identity {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
-        self.certify_key(name, &PLACES, key)
+        self.certify_key(name, &LOOPBACK_SANS, key)
     }
 
     /// Issues a certificate for a key with these SANs. Without SANs it is valid for client authentication only.
@@ -158,7 +158,7 @@ impl Authority {
 }
 
 /// The key inside the PKCS#8 wrapper: PKCS#1 or SEC1, depending on the algorithm.
-pub fn unwrapped(key: &KeyPair) -> Vec<u8> {
+pub fn unwrap_pkcs8(key: &KeyPair) -> Vec<u8> {
     // A DER sequence of the version, the algorithm and the key.
     let whole = key.serialized_der();
     let mut rest = element(whole).0;
@@ -232,6 +232,6 @@ fn flags(directory: &Path, prefix: &str) -> Vec<String> {
 }
 
 /// Borrows flags in the form that `Server` takes.
-pub fn words(flags: &[String]) -> Vec<&str> {
+pub fn as_args(flags: &[String]) -> Vec<&str> {
     flags.iter().map(String::as_str).collect()
 }

@@ -12,11 +12,11 @@ use ringd::proto::etcdserverpb as pb;
 use super::{
     etcd::{MOVE_LEADER, STATUS},
     grpc::{Channel, Status},
-    server::{Part, Program, Server, tool},
+    server::{InitialCluster, Program, Server, tool},
 };
 
 /// Time limit for a cluster to converge, on a loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Overrides etcdctl's default timeouts of 2 and 5 seconds, which a loaded machine can exceed.
 const ETCDCTL_TIMEOUTS: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 /// Names of the initial members.
@@ -32,7 +32,7 @@ pub struct Cluster {
 
 /// A command's output and exit code.
 #[derive(Debug, PartialEq)]
-pub struct Printed {
+pub struct CommandOutput {
     pub out: String,
     pub error: String,
     pub code: Option<i32>,
@@ -45,34 +45,34 @@ fn arguments(program: Program) -> &'static [&'static str] {
 impl Cluster {
     /// Bootstraps a cluster with one member for each program, and waits until all are healthy.
     pub fn start(programs: &[Program]) -> Self {
-        let mut cluster = Self::unfounded(programs, &[]);
-        cluster.found();
+        let mut cluster = Self::unstarted(programs, &[]);
+        cluster.bootstrap();
         cluster.wait();
         cluster
     }
 
     /// Prepares one member for each program, with additional flags, and starts none.
-    pub fn unfounded(programs: &[Program], flags: &[&str]) -> Self {
+    pub fn unstarted(programs: &[Program], flags: &[&str]) -> Self {
         let prepare = |program: &Program| Server::prepare(*program, &[arguments(*program), flags].concat());
         let members = programs.iter().map(prepare).collect();
         Self { members }
     }
 
     /// Starts them as the members of a new cluster, and does not wait for them.
-    pub fn found(&mut self) {
-        self.name_founders();
+    pub fn bootstrap(&mut self) {
+        self.configure_initial_cluster();
         for member in &mut self.members {
             member.spawn().expect("a member starts");
         }
     }
 
     /// Configures them as the initial members of a new cluster, and starts none.
-    pub fn name_founders(&mut self) {
+    pub fn configure_initial_cluster(&mut self) {
         let members = NAMES.iter().zip(&self.members);
         let members = members.map(|(name, member)| format!("{name}={}", member.peer_url()));
         let list = members.collect::<Vec<_>>().join(",");
         for (member, name) in self.members.iter_mut().zip(NAMES) {
-            member.set_part(Part {
+            member.set_initial_cluster(InitialCluster {
                 name: name.to_string(),
                 members: list.clone(),
                 joins: false,
@@ -112,7 +112,7 @@ impl Cluster {
         let old = members.iter().map(|member| &self.members[*member]);
         let mut all: Vec<String> = old.map(|member| url(member.name(), member)).collect();
         all.push(url(name, &self.members[new]));
-        self.members[new].set_part(Part {
+        self.members[new].set_initial_cluster(InitialCluster {
             name: name.to_string(),
             members: all.join(","),
             joins: true,
@@ -136,7 +136,7 @@ impl Cluster {
     }
 
     /// Runs etcdctl 3.7.4 against these members, or against all if the list is empty.
-    pub fn etcdctl(&self, members: &[usize], arguments: &[&str]) -> Printed {
+    pub fn etcdctl(&self, members: &[usize], arguments: &[&str]) -> CommandOutput {
         let all: Vec<usize> = (0..self.members.len()).collect();
         let chosen = if members.is_empty() { &all } else { members };
         let endpoints: Vec<String> = chosen.iter().map(|member| self.members[*member].address()).collect();
@@ -149,7 +149,7 @@ impl Cluster {
             .output()
             .expect("etcdctl runs");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Printed {
+        CommandOutput {
             out: text(&output.stdout),
             error: without_log(&text(&output.stderr)),
             code: output.status.code(),
@@ -165,7 +165,7 @@ impl Cluster {
 
     /// Waits for a leader that responds and that a majority reports, and returns it.
     pub async fn leader(&self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
             let mut own = Vec::new();
@@ -187,8 +187,8 @@ impl Cluster {
     }
 
     /// Transfers leadership to `member`.
-    pub async fn lead(&self, member: usize) {
-        let deadline = Instant::now() + PATIENCE;
+    pub async fn transfer_leadership(&self, member: usize) {
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let leader = self.leader().await;
             if leader == member {
@@ -212,7 +212,7 @@ impl Cluster {
 
     /// Waits until all running members have the same revision and hash. No client may be writing.
     pub async fn settle(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let mut hashes = Vec::new();
             for member in 0..self.members.len() {

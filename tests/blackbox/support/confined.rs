@@ -45,7 +45,7 @@ pub fn confine(io_uring: IoUring, test: impl FnOnce() + Send + 'static) {
 
 /// Runs `test` on a thread in a new network namespace, which processes started there inherit. It has only the loopback
 /// device, and all ports are free. Reports a skip if that is not permitted.
-pub fn in_a_network_of_its_own(test: impl FnOnce() + Send + 'static) {
+pub fn in_network_namespace(test: impl FnOnce() + Send + 'static) {
     let alone = thread::spawn(move || match make_network() {
         Ok(()) => test(),
         Err(error) => super::skipped(&format!("a network namespace: {error}")),
@@ -117,7 +117,7 @@ fn filter(number: u32, action: u32) -> io::Result<()> {
 }
 
 /// Raises RLIMIT_NOFILE to the hard limit: the default is often 1024, and one test has hundreds of sockets.
-pub fn take_all_descriptors() {
+pub fn raise_descriptor_limit() {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,

@@ -72,13 +72,13 @@ fn push_text(block: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// A connection.
-pub struct Raw {
+pub struct RawConnection {
     socket: TcpStream,
     received: Vec<u8>,
     decoder: Decoder,
 }
 
-impl Raw {
+impl RawConnection {
     /// Connects, and sends preface and empty settings.
     pub fn connect(address: &str) -> io::Result<Self> {
         let mut raw = Self::connect_silently(address)?;

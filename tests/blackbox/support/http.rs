@@ -11,13 +11,13 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName}
 
 /// An HTTP response. Header names are in lower case.
 #[derive(Debug, PartialEq)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub fields: Vec<(String, String)>,
     pub body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The value of a header.
     pub fn field(&self, name: &str) -> Option<&str> {
         let (_, value) = self.fields.iter().find(|(found, _)| found == name)?;
@@ -46,9 +46,9 @@ pub fn peer_request(line: &str, from: &str, cluster: &str, version: &str, rest: 
 }
 
 /// Sends one request on a new connection.
-pub fn request(address: &str, method: &str, target: &str) -> Answer {
+pub fn request(address: &str, method: &str, target: &str) -> HttpResponse {
     let request = format!("{method} {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    answer_to(address, method, request.as_bytes())
+    send_raw(address, method, request.as_bytes())
 }
 
 /// The status line of a GET over TLS; an error if either side rejects the other.
@@ -60,7 +60,7 @@ pub fn status_with_tls(address: &str, client: &Arc<ClientConfig>, target: &str) 
 }
 
 /// The complete response to a request over TLS. The request must have `Connection: close`.
-pub fn answer_with_tls(address: &str, client: &Arc<ClientConfig>, request: &str) -> String {
+pub fn response_with_tls(address: &str, client: &Arc<ClientConfig>, request: &str) -> String {
     let mut response = Vec::new();
     let mut stream = send_with_tls(address, client, request).expect("a connection");
     // A close without close_notify still ends a complete response.
@@ -83,7 +83,7 @@ fn send_with_tls(
 }
 
 /// Sends a raw request on a new connection, and parses the response.
-pub fn answer_to(address: &str, method: &str, request: &[u8]) -> Answer {
+pub fn send_raw(address: &str, method: &str, request: &[u8]) -> HttpResponse {
     // etcd keeps a peer connection open for seconds after the response.
     let text = exchange_until(address, request, |response| is_complete(response, method));
     let text = String::from_utf8(text).expect("an response in UTF-8");
@@ -98,7 +98,7 @@ pub fn answer_to(address: &str, method: &str, request: &[u8]) -> Answer {
     });
     let fields: Vec<_> = fields.collect();
     let is_chunked = fields.iter().any(|(name, _)| name == "transfer-encoding");
-    Answer {
+    HttpResponse {
         status: status.parse().expect("a number"),
         body: if is_chunked {
             join_chunks(body)

@@ -8,8 +8,9 @@
 pub mod certificates;
 pub mod cluster;
 pub mod confined;
-pub mod ending;
 pub mod etcd;
+pub mod exited;
+pub mod failover;
 pub mod frames;
 pub mod go;
 pub mod grpc;
@@ -17,7 +18,6 @@ pub mod http;
 pub mod mount;
 pub mod pass_through;
 pub mod proxy;
-pub mod roaming;
 pub mod server;
 pub mod users;
 

@@ -61,7 +61,7 @@ impl Mount {
     }
 
     /// Truncates the image to `bytes`, so that reads beyond that fail with EIO.
-    pub fn cut_medium(&self, bytes: u64) {
+    pub fn truncate_device(&self, bytes: u64) {
         let image = self.image.as_ref().expect("a file system in a file");
         let file = std::fs::File::options()
             .write(true)

@@ -78,7 +78,7 @@ impl PassThrough {
     }
 
     /// Makes every later sync take at least this long.
-    pub fn sync_for(&self, time: Duration) {
+    pub fn delay_syncs(&self, time: Duration) {
         lock(&self.table).sync_time = time;
     }
 

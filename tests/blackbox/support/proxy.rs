@@ -68,7 +68,7 @@ impl Proxies {
     }
 
     /// Registers the members' process ids. Connections from other processes are not forwarded.
-    pub fn know(&self, cluster: &Cluster) {
+    pub fn register_processes(&self, cluster: &Cluster) {
         for (process, member) in self.processes.iter().zip(&cluster.members) {
             let id = if member.is_started() { member.process_id() } else { 0 };
             process.store(id, Ordering::SeqCst);
@@ -86,7 +86,7 @@ impl Proxies {
     }
 
     /// Heals all cuts.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.cuts
             .send_modify(|cuts| cuts.iter_mut().for_each(|cuts| cuts.fill(false)));
     }

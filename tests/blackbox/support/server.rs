@@ -117,13 +117,13 @@ pub struct Server {
     metrics_port: Port,
     /// The advertised peer address, if it differs from the listen address.
     peers_at: Option<SocketAddr>,
-    part: Option<Part>,
+    initial_cluster: Option<InitialCluster>,
     child: Option<Child>,
 }
 
 /// A server's initial membership settings in a multi-member cluster.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct InitialCluster {
     /// The member's name.
     pub name: String,
     /// `--initial-cluster`; empty if discovery provides it.
@@ -152,14 +152,14 @@ impl Server {
             peer_port: Port::reserve(),
             metrics_port: Port::reserve(),
             peers_at: None,
-            part: None,
+            initial_cluster: None,
             child: None,
         }
     }
 
     /// Sets the membership settings for the next startup.
-    pub fn set_part(&mut self, part: Part) {
-        self.part = Some(part);
+    pub fn set_initial_cluster(&mut self, initial_cluster: InitialCluster) {
+        self.initial_cluster = Some(initial_cluster);
     }
 
     /// Advertises a peer address other than the listen address. Call this before the first startup.
@@ -185,7 +185,9 @@ impl Server {
 
     /// Its member name.
     pub fn name(&self) -> &str {
-        self.part.as_ref().map_or("default", |part| &part.name)
+        self.initial_cluster
+            .as_ref()
+            .map_or("default", |initial_cluster| &initial_cluster.name)
     }
 
     /// Starts `program` with an empty directory and additional flags, and waits until it is healthy.
@@ -245,7 +247,7 @@ impl Server {
     /// etcd reports healthy before it has decided the cluster version and written the storage version. Both appear in
     /// `/version`, Status, metrics and backups. A single node sets them without waiting for peers.
     fn wait_for_versions(&self) -> Result<(), String> {
-        if self.part.is_some() || !matches!(self.program, Program::Reference | Program::Etcd36) {
+        if self.initial_cluster.is_some() || !matches!(self.program, Program::Reference | Program::Etcd36) {
             return Ok(());
         }
         let deadline = Instant::now() + START_TIMEOUT;
@@ -297,17 +299,20 @@ impl Server {
         if clients == "https" {
             command.arg(format!("--listen-metrics-urls=http://{}", self.plain_address()));
         }
-        match &self.part {
+        match &self.initial_cluster {
             None => command
                 .arg(format!("--advertise-client-urls={clients}://127.0.0.1:2379"))
                 .arg(format!("--initial-advertise-peer-urls={peers}://127.0.0.1:2380"))
                 .arg(format!("--initial-cluster=default={peers}://127.0.0.1:2380")),
-            Some(part) => command
+            Some(initial_cluster) => command
                 .arg(format!("--advertise-client-urls={clients}://{}", self.address()))
                 .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
-                .arg(format!("--name={}", part.name))
-                .args((!part.members.is_empty()).then(|| format!("--initial-cluster={}", part.members)))
-                .args(part.joins.then_some("--initial-cluster-state=existing")),
+                .arg(format!("--name={}", initial_cluster.name))
+                .args(
+                    (!initial_cluster.members.is_empty())
+                        .then(|| format!("--initial-cluster={}", initial_cluster.members)),
+                )
+                .args(initial_cluster.joins.then_some("--initial-cluster-state=existing")),
         };
         command.args(&self.overrides);
         command
@@ -385,11 +390,11 @@ impl Server {
     /// Sends SIGTERM and returns the exit status. Panics on timeout.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal("TERM");
-        self.stop_told()
+        self.wait_for_exit()
     }
 
     /// Waits for the process to exit, usually after SIGTERM, and returns its status. Panics on timeout.
-    pub fn stop_told(&mut self) -> ExitStatus {
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the server is running");
         let deadline = Instant::now() + STOP_TIMEOUT;
         loop {
@@ -440,11 +445,11 @@ impl Server {
 
     /// Whether the process is running.
     pub fn is_running(&mut self) -> bool {
-        self.child.is_some() && self.ended().is_none()
+        self.child.is_some() && self.exit_status().is_none()
     }
 
     /// The exit status, if the process has exited by itself.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().expect("wait for a child")
     }
 

@@ -57,7 +57,7 @@ impl Client {
     }
 
     /// Makes a call and returns the raw response.
-    pub async fn ask(&self, channel: &Channel, method: &str, request: Bytes) -> Reply {
+    pub async fn call_raw(&self, channel: &Channel, method: &str, request: Bytes) -> Reply {
         let metadata: Vec<(&str, &str)> = self.token.iter().map(|token| ("token", token.as_str())).collect();
         channel.unary(method, request, &metadata).await
     }
@@ -75,7 +75,7 @@ impl Client {
         method: &str,
         request: &impl Message,
     ) -> Result<R, Status> {
-        self.ask(channel, method, request.encode_to_vec().into())
+        self.call_raw(channel, method, request.encode_to_vec().into())
             .await
             .message()
     }

@@ -6,14 +6,14 @@ mod server;
 
 use std::process::Command;
 
-use server::{Part, Program, Server, tool};
+use server::{InitialCluster, Program, Server, tool};
 
 /// Starts a server that advertises its listen address: Patroni fetches the member list and uses those URLs.
 fn start() -> Server {
     let mut server = Server::prepare(Program::subject(), &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
     let name = String::from("one");
     let members = format!("{name}={}", server.peer_url());
-    server.set_part(Part {
+    server.set_initial_cluster(InitialCluster {
         name,
         members,
         joins: false,

@@ -16,7 +16,7 @@ use tokio::{
 use super::workload::Workload;
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     http::peer_request,
     proxy::Proxies,
     server::Program,
@@ -32,10 +32,10 @@ const SILENCE: Duration = Duration::from_secs(8);
 const RESIDENT_MAX: u64 = 400 << 20;
 
 pub fn run() {
-    let mut cluster = Cluster::unfounded(&[Program::Ringd; 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
     let proxies = Proxies::between(&mut cluster);
-    cluster.found();
-    proxies.know(&cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
         let leader = cluster.leader().await;
@@ -78,7 +78,7 @@ async fn send_invalid_requests(workload: &mut Workload) {
         let resident = workload.cluster.members[member].usage().peak_resident_bytes;
         assert!(resident < RESIDENT_MAX, "{resident} bytes");
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     while descriptors(workload) > before + CLIENTS_DESCRIPTORS {
         assert!(
             Instant::now() < deadline,
@@ -149,8 +149,8 @@ async fn fall_silent(workload: &mut Workload, proxies: &Proxies, leader: usize) 
         lines(workload, &name) > before,
         "the log of {receiver} does not name {name}"
     );
-    proxies.mend();
-    let deadline = Instant::now() + PATIENCE;
+    proxies.heal();
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let active = format!("Remote=\"{name}\"}} 1");
     loop {
         let metrics = workload.cluster.members[receiver]

@@ -16,8 +16,8 @@ use crate::support::{
         LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, RANGE, TXN, WATCH, create_watch, get_prefix, mod_revision_is, operation,
         put,
     },
+    failover::{FailoverClient, timed_out},
     grpc::{Status, Stream},
-    roaming::{Roaming, silence},
 };
 
 /// Number of keys that are overwritten repeatedly.
@@ -74,7 +74,7 @@ impl Load {
     }
 
     /// Writes a key without retrying, and returns whether the write was acknowledged.
-    pub async fn write(&self, client: &mut Roaming, key: String, lease: i64, patience: Duration) -> bool {
+    pub async fn write(&self, client: &mut FailoverClient, key: String, lease: i64, patience: Duration) -> bool {
         let value = format!("value {}", self.number());
         let request = pb::PutRequest {
             lease,
@@ -91,7 +91,7 @@ impl Load {
     }
 
     /// Writes `key` if its mod revision is `found`, without retrying.
-    async fn swap(&self, client: &mut Roaming, key: String, found: i64) {
+    async fn swap(&self, client: &mut FailoverClient, key: String, found: i64) {
         let value = format!("value {}", self.number());
         let written = pb::request_op::Request::RequestPut(put(&key, &value));
         let request = pb::TxnRequest {
@@ -112,7 +112,7 @@ impl Load {
     }
 
     /// Reads the keys with their mod revisions, without retrying.
-    async fn read(&self, client: &mut Roaming, patience: Duration) -> Option<Vec<(String, i64)>> {
+    async fn read(&self, client: &mut FailoverClient, patience: Duration) -> Option<Vec<(String, i64)>> {
         let prefix = "key/".to_string();
         let request = get_prefix(&prefix);
         let number = self.history.invoke(Request::Read { prefix });
@@ -135,7 +135,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Sends plain puts and compare-and-swap transactions, through changing members.
 pub async fn write(load: Rc<Load>, addresses: Vec<String>, at: usize) {
-    let mut client = Roaming::new(addresses, at);
+    let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
         let key = format!("key/{}", rand::random_range(0..KEYS));
         if rand::random_bool(0.7) {
@@ -151,7 +151,7 @@ pub async fn write(load: Rc<Load>, addresses: Vec<String>, at: usize) {
 
 /// Reads through one of these members.
 pub async fn read(load: Rc<Load>, addresses: Vec<String>) {
-    let mut client = Roaming::new(addresses, 0);
+    let mut client = FailoverClient::new(addresses, 0);
     while !load.stop.get() {
         load.read(&mut client, READ_PATIENCE).await;
         sleep(PAUSE).await;
@@ -160,7 +160,7 @@ pub async fn read(load: Rc<Load>, addresses: Vec<String>) {
 
 /// Keeps a lease with one key alive, and grants a new one whenever it is lost.
 pub async fn renew_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
-    let mut client = Roaming::new(addresses, at);
+    let mut client = FailoverClient::new(addresses, at);
     while !load.stop.get() {
         let Some((id, key)) = grant(&load, &mut client, "kept", RENEWED_TTL).await else {
             continue;
@@ -180,7 +180,7 @@ pub async fn renew_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
                 }
                 Err(_) => {
                     stream = None;
-                    client.move_on();
+                    client.fail_over();
                     continue;
                 }
             }
@@ -191,7 +191,7 @@ pub async fn renew_leases(load: Rc<Load>, addresses: Vec<String>, at: usize) {
 
 /// Grants leases that are never renewed.
 pub async fn let_leases_expire(load: Rc<Load>, addresses: Vec<String>) {
-    let mut client = Roaming::new(addresses, 0);
+    let mut client = FailoverClient::new(addresses, 0);
     while !load.stop.get() {
         grant(&load, &mut client, "expiring", EXPIRING_TTL).await;
         sleep(EXPIRING_PAUSE).await;
@@ -199,7 +199,7 @@ pub async fn let_leases_expire(load: Rc<Load>, addresses: Vec<String>) {
 }
 
 /// Grants a lease and attaches a key. Returns the lease ID and the key.
-async fn grant(load: &Load, client: &mut Roaming, kind: &str, ttl: Duration) -> Option<(i64, String)> {
+async fn grant(load: &Load, client: &mut FailoverClient, kind: &str, ttl: Duration) -> Option<(i64, String)> {
     let id = load.number() as i64;
     let since = Instant::now();
     let request = pb::LeaseGrantRequest {
@@ -229,21 +229,21 @@ async fn grant(load: &Load, client: &mut Roaming, kind: &str, ttl: Duration) -> 
 }
 
 /// Sends one keep-alive and returns the remaining TTL, which is 0 if the lease does not exist.
-async fn renew(client: &mut Roaming, stream: &mut Option<Stream>, id: i64) -> Result<i64, Status> {
+async fn renew(client: &mut FailoverClient, stream: &mut Option<Stream>, id: i64) -> Result<i64, Status> {
     if stream.is_none() {
         *stream = Some(client.stream(LEASE_KEEP_ALIVE, &[]).await?);
     }
     let stream = stream.as_mut().expect("it was just opened");
     stream.send(&pb::LeaseKeepAliveRequest { id })?;
     let answer = timeout(SHORT_PATIENCE, stream.next::<pb::LeaseKeepAliveResponse>()).await;
-    let answer = answer.unwrap_or_else(|_| Err(silence()))?;
-    Ok(answer.ok_or_else(silence)?.ttl)
+    let answer = answer.unwrap_or_else(|_| Err(timed_out()))?;
+    Ok(answer.ok_or_else(timed_out)?.ttl)
 }
 
 /// A watch of all keys from the first revision, which resumes after the last event seen whenever it fails.
 pub struct Watcher {
     load: Rc<Load>,
-    client: Roaming,
+    client: FailoverClient,
     /// Whether the watcher requires a leader and may fail over to another member.
     roams: bool,
     pub records: Vec<Record>,
@@ -255,7 +255,7 @@ impl Watcher {
         Self {
             load,
             roams: addresses.len() > 1,
-            client: Roaming::new(addresses, 0),
+            client: FailoverClient::new(addresses, 0),
             records: Vec::new(),
         }
     }
@@ -269,7 +269,7 @@ impl Watcher {
         while !self.is_done() {
             self.load.watches.set(self.load.watches.get() + 1);
             if self.watch_once().await.is_err() {
-                self.client.move_on();
+                self.client.fail_over();
                 sleep(Duration::from_millis(50)).await;
             }
         }
@@ -291,13 +291,13 @@ impl Watcher {
         }))?;
         while !self.is_done() {
             let next = match timeout(WATCH_PATIENCE, stream.next::<pb::WatchResponse>()).await {
-                Ok(next) => next?.ok_or_else(silence)?,
-                Err(_) if self.roams => return Err(silence()),
+                Ok(next) => next?.ok_or_else(timed_out)?,
+                Err(_) if self.roams => return Err(timed_out()),
                 Err(_) => continue,
             };
             if next.canceled {
                 assert_eq!(next.compact_revision, 0, "nothing is compacted here");
-                return Err(silence());
+                return Err(timed_out());
             }
             next.events.into_iter().for_each(|event| self.take(event));
         }

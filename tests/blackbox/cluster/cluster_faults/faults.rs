@@ -67,10 +67,10 @@ struct Faults {
 
 /// Injects each fault `times` times, then checks the clients' history.
 pub fn run(faults: &[Fault], times: u64) {
-    let mut cluster = Cluster::unfounded(&[Program::subject(); 3], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &[]);
     let proxies = Proxies::between(&mut cluster);
-    cluster.found();
-    proxies.know(&cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
     cluster.wait();
     block_on(LocalSet::new().run_until(async {
         let mut run = Faults {
@@ -130,10 +130,10 @@ impl Faults {
                 self.workload.cluster.members[leader]
                     .spawn()
                     .expect("the member restarts");
-                self.proxies.know(&self.workload.cluster);
+                self.proxies.register_processes(&self.workload.cluster);
             }
             Fault::Paused => self.workload.cluster.members[leader].signal("CONT"),
-            Fault::Partitioned | Fault::OutgoingDropped | Fault::IncomingDropped => self.proxies.mend(),
+            Fault::Partitioned | Fault::OutgoingDropped | Fault::IncomingDropped => self.proxies.heal(),
         }
     }
 }

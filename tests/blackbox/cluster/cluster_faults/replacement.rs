@@ -12,10 +12,10 @@ use tokio::{
 use super::workload::Workload;
 use crate::support::{
     block_on,
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE},
+    failover::FailoverClient,
     grpc::Status,
-    roaming::Roaming,
     server::Program,
 };
 
@@ -51,7 +51,7 @@ async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usiz
     let members = [&[old], others].concat();
     let id = workload.cluster.id(old).await;
     let addresses = members.iter().map(|member| workload.cluster.members[*member].address());
-    let mut admin = Admin(Roaming::new(addresses.collect(), old));
+    let mut admin = Admin(FailoverClient::new(addresses.collect(), old));
     let url = format!("http://{}", workload.cluster.members[new].advertised_peer_address());
     let added = admin.add(url).await;
     workload.cluster.join(new, &format!("new-{new}"), &members);
@@ -60,9 +60,9 @@ async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usiz
     workload.pin_clients_to(new);
     workload.wait_for_write(&[new]).await;
     admin.remove(id).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let ended = loop {
-        if let Some(status) = workload.cluster.members[old].ended() {
+        if let Some(status) = workload.cluster.members[old].exit_status() {
             break status;
         }
         assert!(Instant::now() < deadline, "the removed member does not exit");
@@ -77,7 +77,7 @@ async fn replace(workload: &mut Workload, old: usize, new: usize, others: &[usiz
 }
 
 /// A client that retries membership changes until they have taken effect.
-struct Admin(Roaming);
+struct Admin(FailoverClient);
 
 impl Admin {
     async fn attempt<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, Status> {
@@ -98,7 +98,7 @@ impl Admin {
 
     /// Adds a learner with this peer URL, and returns its ID.
     async fn add(&mut self, url: String) -> u64 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let request = pb::MemberAddRequest {
             peer_ur_ls: vec![url.clone()],
             is_learner: true,
@@ -115,7 +115,7 @@ impl Admin {
     }
 
     async fn promote(&mut self, id: u64) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let request = pb::MemberPromoteRequest { id };
             let promoted: Result<pb::MemberPromoteResponse, _> = self.attempt(MEMBER_PROMOTE, &request).await;
@@ -128,7 +128,7 @@ impl Admin {
     }
 
     async fn remove(&mut self, id: u64) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         loop {
             let request = pb::MemberRemoveRequest { id };
             let removed: Result<pb::MemberRemoveResponse, _> = self.attempt(MEMBER_REMOVE, &request).await;

@@ -13,9 +13,9 @@ use super::{
     history::Record,
 };
 use crate::support::{
-    cluster::{Cluster, PATIENCE},
+    cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{RANGE, get_prefix},
-    roaming::Roaming,
+    failover::FailoverClient,
 };
 
 /// The interval between writes that probe whether the cluster is available again.
@@ -72,12 +72,13 @@ impl Workload {
         let mut probes = JoinSet::new();
         for number in 0.. {
             // Count probes rather than time, which also passes while the whole test is suspended.
-            assert!(number * PROBE_INTERVAL < PATIENCE, "no writes by {members:?}");
+            assert!(number * PROBE_INTERVAL < CLUSTER_TIMEOUT, "no writes by {members:?}");
             for member in members {
                 let (load, address) = (self.load.clone(), self.cluster.members[*member].address());
                 probes.spawn_local(async move {
-                    let mut client = Roaming::new(vec![address], 0);
-                    load.write(&mut client, format!("probe/{number}"), 0, PATIENCE).await
+                    let mut client = FailoverClient::new(vec![address], 0);
+                    load.write(&mut client, format!("probe/{number}"), 0, CLUSTER_TIMEOUT)
+                        .await
                 });
             }
             let pause = sleep(PROBE_INTERVAL);
@@ -111,7 +112,7 @@ impl Workload {
 
     /// Stops the load and checks the recorded history.
     pub async fn finish(mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         self.load.stop.set(true);
         for client in std::mem::take(&mut self.clients) {
             client.await.expect("a client detected a violation");
@@ -139,7 +140,7 @@ impl Workload {
 
     /// Waits until the keys of all leases have expired, and returns the store's revision.
     async fn wait_for_lease_expiry(&self, deadline: Instant) -> i64 {
-        let mut client = Roaming::new(self.cluster.addresses(), 0);
+        let mut client = FailoverClient::new(self.cluster.addresses(), 0);
         loop {
             let (mut left, mut revision) = (0, 0);
             for prefix in ["kept/", "expiring/"] {

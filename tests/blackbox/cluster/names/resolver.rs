@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io, ptr, thread};
 
-use crate::support::{confined::in_a_network_of_its_own, skipped};
+use crate::support::{confined::in_network_namespace, skipped};
 
 const HEADER: usize = 12;
 /// A silent name blocks the C library for longer than any test waits.
@@ -40,7 +40,7 @@ pub struct Resolver {
 
 /// Runs `test` where every process that it starts resolves names by the mock alone.
 pub fn with_resolver(test: impl FnOnce(&Resolver) + Send + 'static) {
-    in_a_network_of_its_own(move || {
+    in_network_namespace(move || {
         let resolver = Arc::new(Resolver {
             zone: Mutex::default(),
             queried: Mutex::default(),

@@ -2,7 +2,7 @@
 
 use super::member::{Command, Member, Setup};
 use super::{TICK, listener};
-use crate::support::http::{Answer, answer_to, exchange};
+use crate::support::http::{HttpResponse, exchange, send_raw};
 use raft::eraftpb::{Message, MessageType};
 use ringd::limits::transport::SERVED_CONNECTIONS_MAX;
 use ringd::peers::transport::codec::{encode_heartbeat, encode_message};
@@ -91,9 +91,9 @@ pub fn request(line: &str, cluster: u64, fields: &[(&str, &str)], body: &[u8]) -
     [text.as_bytes(), b"\r\n", body].concat()
 }
 
-fn send(address: &str, line: &str, fields: &[(&str, &str)], body: &[u8]) -> Answer {
+fn send(address: &str, line: &str, fields: &[(&str, &str)], body: &[u8]) -> HttpResponse {
     let method = line.split(' ').next().expect("a method");
-    answer_to(address, method, &request(line, CLUSTER, fields, body))
+    send_raw(address, method, &request(line, CLUSTER, fields, body))
 }
 
 fn message(kind: MessageType, from: u64, to: u64) -> Message {

@@ -6,7 +6,7 @@ use super::{TICK, listener};
 use crate::support;
 use crate::support::etcd::{get, put};
 use crate::support::grpc::Channel;
-use crate::support::http::answer_to;
+use crate::support::http::send_raw;
 use crate::support::server::ports::Port;
 use crate::support::server::{Program, Server};
 use ringd::proto::etcdserverpb as pb;
@@ -248,10 +248,10 @@ fn raft_endpoints_match_etcd() {
         let method = line.split(' ').next().expect("a method");
         let bytes = request(line, cluster_id, fields, body);
         let [ours, theirs] =
-            [&ours, &etcd.peer_address()].map(|address| answer_to(address, method, &bytes).comparable());
+            [&ours, &etcd.peer_address()].map(|address| send_raw(address, method, &bytes).comparable());
         assert_eq!(ours, theirs, "{line} {fields:?}");
     }
-    let probe = |address: &str| answer_to(address, "GET", &request("GET /raft/probing", cluster_id, &[], b""));
+    let probe = |address: &str| send_raw(address, "GET", &request("GET /raft/probing", cluster_id, &[], b""));
     let [ours, theirs] = [&ours, &etcd.peer_address()].map(|address| probe(address));
     assert_eq!(
         (ours.status, ours.field("content-type")),

@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::support::{
     etcd,
-    frames::{self, Frame, Raw},
+    frames::{self, Frame, RawConnection},
     grpc,
     server::Server,
 };
@@ -167,7 +167,7 @@ pub fn read_with(name: impl Into<String>, fields: Fields) -> Case {
 /// Runs a case and returns one line per observed event.
 fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
     let mut listener = Listener {
-        raw: Raw::connect(&server.address()).expect("a connection"),
+        raw: RawConnection::connect(&server.address()).expect("a connection"),
         seen: Vec::new(),
     };
     let mut last_stream = 0;
@@ -194,7 +194,7 @@ fn perform(server: &Server, case: &Case, silence: Duration) -> Vec<String> {
 
 /// A connection, and the events observed on it.
 struct Listener {
-    raw: Raw,
+    raw: RawConnection,
     seen: Vec<String>,
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support::{
-    frames::{self, Raw},
+    frames::{self, RawConnection},
     grpc,
     server::Server,
 };
@@ -40,12 +40,12 @@ pub fn large_entry() -> Vec<u8> {
     block
 }
 
-pub fn connect(server: &Server) -> Raw {
-    Raw::connect(&server.address()).expect("a connection")
+pub fn connect(server: &Server) -> RawConnection {
+    RawConnection::connect(&server.address()).expect("a connection")
 }
 
 /// Sends without reading. Returns false if the server closed the connection or stopped reading.
-pub fn push(raw: &mut Raw, bytes: &[u8]) -> bool {
+pub fn push(raw: &mut RawConnection, bytes: &[u8]) -> bool {
     let socket = raw.socket();
     socket
         .set_write_timeout(Some(Duration::from_millis(500)))

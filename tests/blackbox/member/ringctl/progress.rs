@@ -32,7 +32,7 @@ fn progress_bar_is_shown_only_for_long_work_on_a_terminal() {
     let data = |name| files.path().join(name);
     let short = terminal_output(&restore(&backup, &data("short")));
     assert!(short.starts_with("restored ") && !short.contains('%'), "{short}");
-    files.sync_for(SYNC);
+    files.delay_syncs(SYNC);
     let mut piped = command(&restore(&backup, &data("piped")));
     let piped = piped.stderr(Stdio::piped()).spawn().expect("the program starts");
     let long = terminal_output(&restore(&backup, &data("long")));

@@ -1,7 +1,7 @@
 //! Inspecting and restoring backups of ringd and of every etcd version.
 
 use super::{backup, etcdutl, expect_same, fill, ringctl, save, text};
-use crate::support::cluster::{Cluster, PATIENCE};
+use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
@@ -110,8 +110,8 @@ fn bump_revision_matches_etcdutl() {
 fn backup_bootstraps_a_mixed_cluster() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (backup, revision) = backup(Program::Reference, directory.path());
-    let mut cluster = Cluster::unfounded(&[Program::Ringd, Program::Reference, Program::Ringd], &[]);
-    cluster.name_founders();
+    let mut cluster = Cluster::unstarted(&[Program::Ringd, Program::Reference, Program::Ringd], &[]);
+    cluster.configure_initial_cluster();
     let named = ["one", "two", "three"].iter().zip(&cluster.members);
     let all: Vec<String> = named
         .map(|(name, member)| format!("{name}=http://{}", member.peer_address()))
@@ -139,7 +139,7 @@ fn backup_bootstraps_a_mixed_cluster() {
         .for_each(|member| member.spawn().expect("a member starts"));
     cluster.wait();
     block_on(async {
-        cluster.lead(0).await;
+        cluster.transfer_leadership(0).await;
         let channel = Channel::connect(&cluster.members[2].address())
             .await
             .expect("a connection");
@@ -157,7 +157,7 @@ fn backup_bootstraps_a_mixed_cluster() {
         }
         // This error is returned until the members have been connected for five seconds.
         assert!(
-            added.error.contains("unhealthy cluster") && began.elapsed() < PATIENCE,
+            added.error.contains("unhealthy cluster") && began.elapsed() < CLUSTER_TIMEOUT,
             "{added:?}"
         );
     }

@@ -6,7 +6,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    cluster::PATIENCE,
+    cluster::CLUSTER_TIMEOUT,
     grpc::{Channel, Status, Stream},
 };
 
@@ -14,13 +14,13 @@ use super::{
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to one of several members, reopened after an error.
-pub struct Roaming {
+pub struct FailoverClient {
     addresses: Vec<String>,
     at: usize,
     channel: Option<Channel>,
 }
 
-impl Roaming {
+impl FailoverClient {
     /// Starts with the member at index `at`.
     pub fn new(addresses: Vec<String>, at: usize) -> Self {
         let at = at % addresses.len();
@@ -33,7 +33,7 @@ impl Roaming {
 
     /// Tries the members in turn until a call succeeds.
     pub async fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> R {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * CLUSTER_TIMEOUT;
         loop {
             match self.once(path, request, ATTEMPT_TIMEOUT).await {
                 Ok(response) => return response,
@@ -53,25 +53,25 @@ impl Roaming {
         limit: Duration,
     ) -> Result<R, Status> {
         let called = async { self.connected().await?.call(path, request).await };
-        let result = timeout(limit, called).await.unwrap_or_else(|_| Err(silence()));
+        let result = timeout(limit, called).await.unwrap_or_else(|_| Err(timed_out()));
         if result.is_err() {
-            self.move_on();
+            self.fail_over();
         }
         result
     }
 
-    /// Opens a call to the current member, as [`Roaming::once`].
+    /// Opens a call to the current member, as [`FailoverClient::once`].
     pub async fn stream(&mut self, path: &str, metadata: &[(&str, &str)]) -> Result<Stream, Status> {
         let opened = async { self.connected().await?.stream(path, metadata).await };
         let result = opened.await;
         if result.is_err() {
-            self.move_on();
+            self.fail_over();
         }
         result
     }
 
     /// Switches to the next member.
-    pub fn move_on(&mut self) {
+    pub fn fail_over(&mut self) {
         self.channel = None;
         self.at = (self.at + 1) % self.addresses.len();
     }
@@ -89,7 +89,7 @@ impl Roaming {
 }
 
 /// The status of a call that timed out on the client.
-pub fn silence() -> Status {
+pub fn timed_out() -> Status {
     Status {
         code: Status::TRANSPORT,
         message: "no response in time".to_string(),

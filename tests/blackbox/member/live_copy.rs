@@ -4,7 +4,7 @@
 use crate::support::etcd;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, ending::Ended};
+use crate::support::{block_on, exited::Exited};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::io::{Read, Write};
@@ -72,13 +72,13 @@ fn copy(from: &Path, to: &Path, pause: Duration) {
 fn opens(copy: &mut Server, before: &[u64]) -> bool {
     copy.spawn().expect("it is started");
     if copy.wait_until_healthy().is_err() {
-        let ended = Ended::of(copy.command(Program::Ringd));
+        let exited = Exited::of(copy.command(Program::Ringd));
         let causes = ["is damaged", "is corrupt", "log stop at entry", "is missing"];
-        assert_eq!(ended.code, Some(1), "{}", ended.output);
+        assert_eq!(exited.code, Some(1), "{}", exited.output);
         assert!(
-            causes.iter().any(|cause| ended.output.contains(cause)),
+            causes.iter().any(|cause| exited.output.contains(cause)),
             "{}",
-            ended.output
+            exited.output
         );
         return false;
     }

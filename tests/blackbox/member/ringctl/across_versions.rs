@@ -2,7 +2,7 @@
 //! `scripts/soak backups` runs this with a million keys.
 
 use super::{command, expect_same, printed, save, text};
-use crate::support::cluster::PATIENCE;
+use crate::support::cluster::CLUSTER_TIMEOUT;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
 use crate::support::{block_on, etcd, number_from_environment};
@@ -124,7 +124,7 @@ async fn summary(server: &Server, [compacted, newest]: [i64; 2]) -> Vec<String> 
 
 /// Waits until a server responds. With an alarm it is never healthy.
 async fn wait_until_serving(server: &Server) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         if let Ok(channel) = Channel::connect(&server.address()).await
             && let Ok(_) = channel
@@ -156,7 +156,7 @@ async fn downgrade(server: &Server, is_enabled: bool) {
         action: action as i32,
         version: "3.6".into(),
     };
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         let response: Result<pb::DowngradeResponse, _> = channel.call(etcd::DOWNGRADE, &request).await;
         let status: pb::StatusResponse = channel

@@ -12,14 +12,14 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a program that has exited.
 #[derive(Debug)]
-pub struct Ended {
+pub struct Exited {
     /// Its exit code; `None` if a signal killed it.
     pub code: Option<i32>,
     /// Its stdout and stderr.
     pub output: String,
 }
 
-impl Ended {
+impl Exited {
     /// Runs a program until it exits. On timeout it is killed and the test fails.
     pub fn of(mut command: Command) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
