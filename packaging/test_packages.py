@@ -127,7 +127,7 @@ class Packages(unittest.TestCase):
         environment["PATH"] = "/usr/sbin:/usr/bin:/sbin:/bin"
         run("chroot", root, "install", "-d", "-o", user, "-m", service["StateDirectoryMode"], f"/{DATA}")
         self.serves(["chroot", f"--userspec={user}:{user}", root, *shlex.split(service["ExecStart"])], environment)
-        self.assertIn("valid; revision 2,", run("chroot", root, "ringctl", "verify", "--data-dir", f"/{DATA}"))
+        self.assertIn("sound; revision 2,", run("chroot", root, "ringctl", "verify", "--data-dir", f"/{DATA}"))
 
     def test_a_tarball(self) -> None:
         root = self.machine()

@@ -45,7 +45,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         disk.call(operation)?;
     }
     eprintln!(
-        "{}: size is now {} (was {})",
+        "{}: {}, {} before",
         directory.page_file.display(),
         output::size(length),
         output::size(before)

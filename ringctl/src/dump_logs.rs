@@ -37,7 +37,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
 
 fn describe(entry: &Entry) -> String {
     if entry.data.is_empty() {
-        return "empty entry (new leader)".to_string();
+        return "a new leader".to_string();
     }
     let described = match entry.kind {
         0 => InternalRaftRequest::decode(entry.data.clone())

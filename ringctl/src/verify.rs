@@ -1,4 +1,6 @@
 //! `verify`: checks every checksum and invariant of a data directory without modifying it.
+//!
+//! Scripts parse the lines on standard output, so their wording must not change.
 
 use crate::directory::{self, Directory, LockMode};
 use crate::disk::ReadOnlyDisk;
@@ -53,12 +55,12 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
 fn describe(log: &Recovered) -> String {
     let first = log.entries_after + 1;
     let mut text = match log::last(log) {
-        last if last < first => format!("valid; no entries after {}", log.entries_after),
-        last => format!("valid; entries {first} to {last}"),
+        last if last < first => format!("sound; no entries behind {}", log.entries_after),
+        last => format!("sound; entries {first} to {last}"),
     };
     if let Some(repair) = &log.repair {
         text += &format!(
-            "; the next startup discards a torn write at offset {} of {}",
+            "; a write that was cut short, at offset {} of {}, goes with the next start",
             repair.offset,
             repair.path.display()
         );
@@ -94,7 +96,7 @@ fn pages(directory: &Directory) -> Result<(String, Applied), Box<dyn Error>> {
     let applied = check_state(&mut disk, &store)?;
     let fields = store.root().fields();
     let mut text = format!(
-        "valid; revision {}, compacted at {}, {} records, entries up to {}",
+        "sound; revision {}, compacted at {}, {} records, entries up to {}",
         fields.revision, fields.compact_revision, found.records, fields.applied_index
     );
     if found.lost_pages > 0 {

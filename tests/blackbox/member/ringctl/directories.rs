@@ -38,7 +38,7 @@ fn inspection_commands_leave_a_directory_unchanged() {
     );
     server.kill();
     let before = contents(&data);
-    assert!(ringctl(&of_directory("verify")).contains("valid; entries 1 to "));
+    assert!(ringctl(&of_directory("verify")).contains("sound; entries 1 to "));
     assert!(ringctl(&of_directory("dump-logs")).contains("lease_grant"));
     assert_eq!(contents(&data), before, "something has changed");
     server.restart();
@@ -48,7 +48,7 @@ fn inspection_commands_leave_a_directory_unchanged() {
     });
     assert!(server.stop().success());
     let before = contents(&data);
-    assert!(ringctl(&of_directory("verify")).contains(&format!("valid; revision {revision}, compacted at 200,")));
+    assert!(ringctl(&of_directory("verify")).contains(&format!("sound; revision {revision}, compacted at 200,")));
     let output = ringctl(&["hashkv", text(&page_file)]);
     assert_eq!(output, format!("{}, {revision}, 200\n", hash.hash));
     let dumped = ringctl(&["dump-db", text(&page_file), "--bucket=lease"]);
