@@ -381,6 +381,7 @@ fn on_a_full_disk_the_reserve_lets_a_compaction_through() {
     let mut disk = FaultyDisk::new(1);
     let options = Options {
         reserve_pages: 300,
+        compression: CompressionOptions::enabled(false),
         ..Options::new(0..64)
     };
     let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
@@ -441,6 +442,7 @@ fn full_flag_clears_once_the_disk_has_space() {
         let options = Options {
             reserve_pages: 20,
             limit_bytes,
+            compression: CompressionOptions::enabled(false),
             ..Options::new(0..64)
         };
         let mut store = PageStore::open(&mut disk, Path::new(PATH), options).unwrap();

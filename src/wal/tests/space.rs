@@ -237,5 +237,6 @@ fn rule_4_large_batches_skip_zeroing_if_fallocate_is_supported() {
     };
     assert!(preallocation_zeros_ratio(300_000, None) < 0.3);
     assert!(preallocation_zeros_ratio(300_000, Some(unsupported)) > 0.9);
-    assert!(preallocation_zeros_ratio(100_000, None) > 0.9);
+    assert!(preallocation_zeros_ratio(10_000, None) < 0.3);
+    assert!(preallocation_zeros_ratio(1_500, None) > 0.9);
 }

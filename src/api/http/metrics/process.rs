@@ -70,14 +70,14 @@ pub(super) fn put(text: &mut Text, registry: &Registry) {
                 "Maximum amount of virtual memory available in bytes.",
                 process.virtual_max_bytes,
             ),
-            (
-                "promhttp_metric_handler_requests_in_flight",
-                Gauge,
-                "Current number of scrapes being served.",
-                1.0,
-            ),
         ],
     );
+    put_scrapes(text, registry);
+}
+
+fn put_scrapes(text: &mut Text, registry: &Registry) {
+    let name = "promhttp_metric_handler_requests_in_flight";
+    put_numbers(text, &[(name, Gauge, "Current number of scrapes being served.", 1.0)]);
     let help = "Total number of scrapes by HTTP status code.";
     text.family("promhttp_metric_handler_requests_total", Counter, help);
     let scrapes = registry.sum(|core| &core.scrapes) as f64;

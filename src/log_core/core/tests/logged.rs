@@ -35,5 +35,5 @@ fn file_system_without_hole_punching_is_logged_once() {
         });
     }
     let log = logged(|| put_all(&mut Harness::start(disk, frugal()), 0..300));
-    assert_eq!(log.matches("no space is given back").count(), 1, "{log}");
+    assert_eq!(log.matches("disabling space release").count(), 1, "{log}");
 }

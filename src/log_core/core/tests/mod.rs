@@ -58,7 +58,11 @@ fn boot() -> Boot {
         data_directory: "/data".into(),
         wal_directory: "/data/member/wal".into(),
         replica,
-        pages: pages::Options::new(100..100 + crate::limits::pages::OPERATIONS as u64),
+        pages: pages::Options {
+            // The tests fill disks and quotas with repetitive values.
+            compression: pages::CompressionOptions::enabled(false),
+            ..pages::Options::new(100..100 + crate::limits::pages::OPERATIONS as u64)
+        },
         decoders: 2,
         loader_tokens: 10_000..10_000 + crate::limits::LOADER_READS,
         options: Options {
