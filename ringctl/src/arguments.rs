@@ -38,7 +38,7 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> 
                 flag.get_action().takes_values(),
                 value.as_deref().and_then(OsStr::to_str),
             ) {
-                // `--help=false`.
+                // The help flag is switched off, as in `--help=false`.
                 (false, Some(text)) if values::boolean(text) == Ok(false) => {}
                 (false, Some(text)) if values::boolean(text) == Ok(true) => flags.push((name, None)),
                 _ => flags.push((name, value)),

@@ -15,7 +15,7 @@ pub enum BackupError {
     /// The file can't be read.
     #[error("{}: {source}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
         /// The OS error.
         source: io::Error,
@@ -27,7 +27,7 @@ pub enum BackupError {
         path.display()
     )]
     NoHash {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
         /// The file size.
         length: u64,
@@ -38,7 +38,7 @@ pub enum BackupError {
         path.display()
     )]
     WrongHash {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
         /// The hash in the file.
         expected: String,

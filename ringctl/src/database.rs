@@ -52,25 +52,25 @@ pub enum DatabaseError {
     Page {
         /// The page file.
         path: PathBuf,
-        /// The cause.
+        /// Why the page can't be read.
         failure: ReadFailure,
     },
     /// The visitor rejected a pair.
     #[error("{}: bucket {}, key {}: {reason}", path.display(), bucket.escape_ascii(), key.escape_ascii())]
     Pair {
-        /// The file.
+        /// The path of the database file.
         path: PathBuf,
-        /// The bucket.
+        /// The bucket of the rejected pair.
         bucket: Vec<u8>,
-        /// The key.
+        /// The key of the rejected pair.
         key: Vec<u8>,
-        /// A description of the problem.
+        /// Why the visitor rejected the pair.
         reason: String,
     },
 }
 
 /// A callback for each key and value. An error stops the iteration.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
+pub type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
 
 /// An open database file, locked so that no server can modify it.
 pub struct Database {
@@ -78,11 +78,11 @@ pub struct Database {
     /// Whether to show a progress bar on a terminal.
     pub shows_progress: bool,
     disk: ReadOnlyDisk,
-    kind: Kind,
+    kind: DatabaseFile,
     _lock: std::fs::File,
 }
 
-enum Kind {
+enum DatabaseFile {
     Etcd { file: File, source: DiskFile },
     Ringd(Box<PageStore>),
 }
@@ -106,11 +106,11 @@ impl Database {
         };
         let kind = if is_ringd_format {
             let options = Options::new(0..OPERATIONS as u64);
-            Kind::Ringd(Box::new(PageStore::open(&mut disk, path, options)?))
+            DatabaseFile::Ringd(Box::new(PageStore::open(&mut disk, path, options)?))
         } else {
             let mut source = DiskFile::new(id, length);
             let file = File::open(&mut source.on(&mut disk), &path.display().to_string())?;
-            Kind::Etcd { file, source }
+            DatabaseFile::Etcd { file, source }
         };
         Ok(Database {
             path: path.to_path_buf(),
@@ -121,27 +121,27 @@ impl Database {
         })
     }
 
-    /// The size in bytes, up to the end of the last page.
+    /// The database's size in bytes, up to the end of its last page.
     pub fn length(&self) -> u64 {
         match &self.kind {
-            Kind::Etcd { file, .. } => file.length(),
-            Kind::Ringd(store) => store.size(),
+            DatabaseFile::Etcd { file, .. } => file.length(),
+            DatabaseFile::Ringd(store) => store.size(),
         }
     }
 
     /// The bucket names, in order.
     pub fn buckets(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
         match &mut self.kind {
-            Kind::Etcd { file, source } => {
+            DatabaseFile::Etcd { file, source } => {
                 let buckets = list_buckets(file, source, &mut self.disk)?;
                 Ok(buckets.into_iter().map(|(name, _)| name).collect())
             }
-            Kind::Ringd(_) => Ok(names::BUCKETS.map(<[u8]>::to_vec).to_vec()),
+            DatabaseFile::Ringd(_) => Ok(names::BUCKETS.map(<[u8]>::to_vec).to_vec()),
         }
     }
 
     /// Visits a bucket's pairs in key order. A missing bucket is treated as empty.
-    pub fn for_each(&mut self, bucket: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
+    pub fn for_each(&mut self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<(), DatabaseError> {
         let path = self.path.clone();
         if self.shows_progress {
             self.disk.set_progress(Progress::reading("reading", &path));
@@ -160,7 +160,7 @@ impl Database {
             }
         };
         match &mut self.kind {
-            Kind::Etcd { file, source } => {
+            DatabaseFile::Etcd { file, source } => {
                 let buckets = list_buckets(file, source, &mut self.disk)?;
                 if let Some((_, found)) = buckets.iter().find(|(name, _)| name == bucket) {
                     let mut cursor = file.cursor(found);
@@ -173,7 +173,7 @@ impl Database {
                     }
                 }
             }
-            Kind::Ringd(store) => walk(store, &mut self.disk, bucket, visit)?,
+            DatabaseFile::Ringd(store) => walk(store, &mut self.disk, bucket, visit)?,
         }
         self.disk.set_progress(Progress::none());
         rejected.map_or(Ok(()), Err)

@@ -18,7 +18,7 @@ pub enum DirectoryError {
         /// The directory or file.
         path: PathBuf,
     },
-    /// It can't be opened or locked.
+    /// The directory or file can't be opened or locked.
     #[error("{}: {source}", path.display())]
     Unreadable {
         /// The directory or file.
@@ -32,7 +32,7 @@ pub enum DirectoryError {
         path.display()
     )]
     NoPageFile {
-        /// The directory.
+        /// The path of the data directory.
         path: PathBuf,
     },
 }
@@ -80,9 +80,9 @@ impl Directory {
 /// How a file or directory is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockMode {
-    /// For reading; other readers are allowed.
+    /// A lock for reading; other readers are allowed.
     Shared,
-    /// For writing.
+    /// A lock for writing; no other process may hold one.
     Exclusive,
 }
 

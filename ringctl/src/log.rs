@@ -15,7 +15,7 @@ pub fn read(directory: &Path) -> Result<Recovered, Box<dyn Error>> {
     Ok(wal::recover_all(&mut disk, directory, options)?)
 }
 
-/// The index of the last entry.
+/// The index of the WAL's last entry.
 pub fn last(log: &Recovered) -> u64 {
     log.entries.last().map_or(log.entries_after, |entry| entry.index)
 }

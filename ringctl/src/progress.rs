@@ -16,7 +16,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// For an operation on `bytes` bytes.
+    /// Creates a progress bar for an operation on `bytes` bytes.
     pub fn of(label: &'static str, bytes: u64) -> Progress {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {percent:>3} %, {eta} left");
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
@@ -27,7 +27,8 @@ impl Progress {
         }
     }
 
-    /// For reading a file, or all files of a directory. Errors are ignored here; the read itself reports them.
+    /// Creates a progress bar for reading a file, or all files of a directory. Errors are ignored here; the read itself
+    /// reports them.
     pub fn reading(label: &'static str, path: &Path) -> Progress {
         let length = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
         let bytes = match fs::read_dir(path) {
@@ -37,7 +38,7 @@ impl Progress {
         Progress::of(label, bytes)
     }
 
-    /// No bar, for operations that print to the same terminal.
+    /// Shows no progress bar, for operations that print to the same terminal.
     pub fn none() -> Progress {
         let mut none = Progress::of("", 0);
         none.is_shown = true;

@@ -63,7 +63,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     let raise_revision = i64::try_from(arguments.bump_revision)
         .map_err(|_| BadFlags(format!("--bump-revision must be at most {}", i64::MAX)))?;
     let (members, member_id) = cluster(arguments)?;
-    let target = Target::begin(arguments)?;
+    let target = RestoreTarget::begin(arguments)?;
     let page_file = page_file::open(&arguments.backup, timeout)?;
     // A page file has no hash at its end; each of its pages has a checksum.
     if page_file.is_none() && !arguments.skip_hash_check {
@@ -120,9 +120,10 @@ fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
 }
 
 /// The staging directories of a restore.
-struct Target {
+struct RestoreTarget {
     data: PathBuf,
-    /// Renamed last. It is the data directory or, if that exists and so may be a mount point, `member` within it.
+    /// The staging directory that is renamed last. Its target is the data directory or, if that exists and so may be a
+    /// mount point, `member` within it.
     staging: StagingDirectory,
     /// The WAL directory, if it is outside `staging`.
     wal_staging: Option<StagingDirectory>,
@@ -140,8 +141,8 @@ fn normalize(path: PathBuf) -> io::Result<PathBuf> {
     Ok(absolute(path)?.components().collect())
 }
 
-impl Target {
-    fn begin(arguments: &Arguments) -> Result<Target, Box<dyn Error>> {
+impl RestoreTarget {
+    fn begin(arguments: &Arguments) -> Result<RestoreTarget, Box<dyn Error>> {
         let default = || PathBuf::from(format!("{}.etcd", arguments.name));
         let data = normalize(non_empty(&arguments.data_dir).unwrap_or_else(default))?;
         let place = match target_state(&data)? {
@@ -175,7 +176,7 @@ impl Target {
                 return Err(StagingError::new(&wal, problem).into());
             }
         };
-        Ok(Target {
+        Ok(RestoreTarget {
             data,
             staging,
             wal_staging,

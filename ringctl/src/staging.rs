@@ -68,7 +68,7 @@ impl StagingDirectory {
         })
     }
 
-    /// The temporary path.
+    /// The temporary path of the staging directory.
     pub fn path(&self) -> &Path {
         &self.staging
     }
@@ -90,7 +90,7 @@ impl StagingDirectory {
 impl Drop for StagingDirectory {
     fn drop(&mut self) {
         if !self.is_finished {
-            // If this fails, the next attempt removes the leftovers.
+            // If the removal fails, the next restore removes the leftovers.
             let _ = fs::remove_dir_all(&self.staging);
         }
     }

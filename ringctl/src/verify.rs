@@ -22,10 +22,10 @@ pub struct Arguments {
     directory: directory::Flags,
 }
 
-/// All problems that were found.
+/// The error that lists all problems found in the data directory.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Corrupt(String);
+struct VerificationError(String);
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
     let directory = Directory::open(&arguments.directory, LockMode::Shared, timeout)?;
@@ -48,7 +48,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     problems.extend(tracked.err().map(|error| error.to_string()));
     match problems.is_empty() {
         true => Ok(()),
-        false => Err(Corrupt(problems.join("\nError: ")).into()),
+        false => Err(VerificationError(problems.join("\nError: ")).into()),
     }
 }
 

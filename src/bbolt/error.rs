@@ -27,9 +27,9 @@ pub enum ReadError {
     #[error("{file} is truncated: it has {length} bytes, expected {needed}; copy or send it again")]
     Truncated {
         file: Arc<str>,
-        /// The actual length.
+        /// The file's actual length in bytes.
         length: u64,
-        /// The end of its last page.
+        /// The end offset of the file's last page.
         needed: u64,
     },
     /// An invalid page.
@@ -37,7 +37,7 @@ pub enum ReadError {
     Corrupt {
         file: Arc<str>,
         page: u64,
-        /// The offset in the file.
+        /// The byte offset of the corruption in the file.
         offset: u64,
         reason: &'static str,
     },

@@ -57,7 +57,7 @@ impl PageKind {
 pub(super) struct PageHeader {
     pub id: u64,
     pub kind: PageKind,
-    /// The number of elements.
+    /// The number of elements in the page.
     pub count: u16,
     /// The number of overflow pages that follow.
     pub overflow: u32,
@@ -155,7 +155,7 @@ pub(super) struct Meta {
     pub free_list: u64,
     /// The high-water mark: all pages in use have lower IDs.
     pub pages: u64,
-    /// The transaction that wrote it.
+    /// The ID of the transaction that wrote this meta page.
     pub transaction: u64,
 }
 
@@ -173,7 +173,7 @@ impl Meta {
         out
     }
 
-    /// Sets the checksum.
+    /// Sets the checksum of an encoded meta page.
     pub fn seal(bytes: &mut [u8; META]) {
         let sum = checksum(&bytes[..56]);
         bytes[56..].copy_from_slice(&sum.to_le_bytes());

@@ -17,5 +17,5 @@ mod writer;
 pub use error::ReadError;
 pub use reader::cursor::{Content, Cursor, Element};
 pub use reader::{Bucket, File};
-pub use source::{DiskFile, OnDisk, Source};
+pub use source::{DiskFile, DiskFileSource, Source};
 pub use writer::{Measure, Plan, WriteError, Writer};

@@ -24,7 +24,7 @@ pub struct File {
 pub(super) struct Layout {
     pub name: Arc<str>,
     pub page_bytes: usize,
-    /// All page IDs are below this.
+    /// The high-water mark: all page IDs are below it.
     pub pages: u64,
 }
 
@@ -56,7 +56,7 @@ impl Layout {
 /// A reference to a bucket.
 #[derive(Clone, Debug)]
 pub struct Bucket {
-    /// Its sequence number, which etcd does not use.
+    /// The bucket's sequence number, which etcd does not use.
     pub sequence: u64,
     pub(super) root: BucketRoot,
     /// The number of enclosing buckets.
@@ -98,7 +98,7 @@ impl File {
         })
     }
 
-    /// The bucket that holds the others.
+    /// The root bucket, which holds all top-level buckets.
     pub fn root(&self) -> Bucket {
         Bucket {
             sequence: self.meta.sequence,
@@ -117,7 +117,7 @@ impl File {
         self.layout.offset(self.meta.pages)
     }
 
-    /// The transaction that wrote it.
+    /// The ID of the file's newest transaction.
     pub fn transaction(&self) -> u64 {
         self.meta.transaction
     }

@@ -7,7 +7,7 @@ use std::io;
 
 /// Bytes with random access.
 pub trait Source {
-    /// The length in bytes.
+    /// The source's length in bytes.
     fn length(&self) -> u64;
 
     /// Fills the whole buffer from `offset`. A short read is an error.
@@ -55,7 +55,7 @@ pub struct DiskFile {
 const READ_BYTES_MIN: usize = 4 * ALIGNMENT;
 
 impl DiskFile {
-    /// A file that was opened with this length.
+    /// Wraps an open file of `length` bytes.
     pub fn new(file: FileId, length: u64) -> DiskFile {
         DiskFile {
             file,
@@ -73,8 +73,8 @@ impl DiskFile {
     }
 
     /// Binds the file to a disk, which must have no other operation in flight.
-    pub fn on<'a>(&'a mut self, disk: &'a mut dyn Disk) -> OnDisk<'a> {
-        OnDisk { file: self, disk }
+    pub fn on<'a>(&'a mut self, disk: &'a mut dyn Disk) -> DiskFileSource<'a> {
+        DiskFileSource { file: self, disk }
     }
 
     /// Reads the chunk that contains `offset`.
@@ -108,12 +108,12 @@ impl DiskFile {
 }
 
 /// A [`DiskFile`] with its disk.
-pub struct OnDisk<'a> {
+pub struct DiskFileSource<'a> {
     file: &'a mut DiskFile,
     disk: &'a mut dyn Disk,
 }
 
-impl Source for OnDisk<'_> {
+impl Source for DiskFileSource<'_> {
     fn length(&self) -> u64 {
         self.file.length
     }

@@ -32,14 +32,14 @@ impl<'a> Value<'a> {
 
 /// The page sink. It buffers the encoded pages or, in the measuring pass, only counts them.
 #[derive(Debug)]
-pub(super) struct Pages {
+pub(super) struct PageSink {
     /// The number of the next page.
     pub next: u64,
     /// Bytes of pages that were not taken yet; `None` while measuring.
     pub bytes: Option<Vec<u8>>,
 }
 
-impl Pages {
+impl PageSink {
     /// Appends a page whose body `write` encodes, and returns its ID.
     fn add(&mut self, kind: PageKind, count: usize, length: usize, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
         let id = self.next;
@@ -86,10 +86,10 @@ impl Pages {
         })
     }
 
-    fn add_branch(&mut self, children: &[Child], length: usize) -> u64 {
+    fn add_branch(&mut self, children: &[ChildRef], length: usize) -> u64 {
         self.add(PageKind::Branch, children.len(), length, |bytes| {
             let mut position = children.len() * ELEMENT;
-            for Child { key, page } in children {
+            for ChildRef { key, page } in children {
                 let element = BranchElement {
                     position: position as u32,
                     key_length: key.len() as u32,
@@ -105,8 +105,8 @@ impl Pages {
 
 /// A parent's reference to a flushed page.
 #[derive(Debug)]
-struct Child {
-    /// Its first key.
+struct ChildRef {
+    /// The first key of the child page.
     key: Vec<u8>,
     page: u64,
 }
@@ -115,7 +115,7 @@ struct Child {
 struct Leaf {
     elements: Vec<LeafElement>,
     first_key: Vec<u8>,
-    /// Keys and values.
+    /// The concatenated keys and values of the leaf's elements.
     data: Vec<u8>,
     /// Length of the page so far.
     length: usize,
@@ -123,7 +123,7 @@ struct Leaf {
 
 #[derive(Debug)]
 struct Branch {
-    children: Vec<Child>,
+    children: Vec<ChildRef>,
     length: usize,
 }
 
@@ -135,21 +135,21 @@ impl Branch {
         }
     }
 
-    fn push(&mut self, child: Child) {
+    fn push(&mut self, child: ChildRef) {
         self.length += ELEMENT + child.key.len();
         self.children.push(child);
     }
 
     /// Writes the branch and resets it to empty.
-    fn flush(&mut self, pages: &mut Pages) -> Child {
+    fn flush(&mut self, pages: &mut PageSink) -> ChildRef {
         let page = pages.add_branch(&self.children, self.length);
         let full = std::mem::replace(self, Branch::new());
         let key = full.children.into_iter().next().expect("a branch has children").key;
-        Child { key, page }
+        ChildRef { key, page }
     }
 }
 
-/// A tree that grows at its end.
+/// A B+tree that is bulk-loaded by appending keys in order.
 #[derive(Debug)]
 pub(super) struct Tree {
     leaf: Leaf,
@@ -171,7 +171,7 @@ impl Tree {
     }
 
     /// Appends an element. The caller has checked its order and lengths.
-    pub fn put(&mut self, flags: u32, key: &[u8], value: Value<'_>, pages: &mut Pages) {
+    pub fn put(&mut self, flags: u32, key: &[u8], value: Value<'_>, pages: &mut PageSink) {
         let length = ELEMENT + key.len() + value.length();
         if self.leaf.length + length > LEAF_BYTES {
             self.flush_leaf(pages);
@@ -187,7 +187,7 @@ impl Tree {
             let page = pages.add_leaf(&[element], PAGE_HEADER + length, [key, value.bytes()]);
             self.add_child(
                 0,
-                Child {
+                ChildRef {
                     key: key.to_vec(),
                     page,
                 },
@@ -206,8 +206,8 @@ impl Tree {
         }
     }
 
-    /// Writes what is left and returns the root's page; `None` for a tree without elements.
-    pub fn finish(mut self, pages: &mut Pages) -> Option<u64> {
+    /// Flushes the partial leaf and branches, and returns the root's page ID; `None` for a tree without elements.
+    pub fn finish(mut self, pages: &mut PageSink) -> Option<u64> {
         self.flush_leaf(pages);
         let mut level = 0;
         loop {
@@ -224,7 +224,7 @@ impl Tree {
         }
     }
 
-    fn flush_leaf(&mut self, pages: &mut Pages) {
+    fn flush_leaf(&mut self, pages: &mut PageSink) {
         let leaf = &mut self.leaf;
         if leaf.elements.is_empty() {
             return;
@@ -234,12 +234,12 @@ impl Tree {
         leaf.elements.clear();
         leaf.data.clear();
         leaf.length = PAGE_HEADER;
-        self.add_child(0, Child { key, page }, pages);
+        self.add_child(0, ChildRef { key, page }, pages);
     }
 
     /// Adds a child to the branch at `level`. A full branch is flushed without its last child, so that the next branch
     /// starts with two children.
-    fn add_child(&mut self, level: usize, child: Child, pages: &mut Pages) {
+    fn add_child(&mut self, level: usize, child: ChildRef, pages: &mut PageSink) {
         if level == self.branches.len() {
             self.branches.push(Branch::new());
         }

@@ -8,7 +8,7 @@ use super::format::{
     BUCKET_FLAG, BUCKET_HEADER, FIRST_DATA_PAGE, FREE_LIST_PAGE, META_PAGES, Meta, PAGE_BYTES, PAGE_HEADER, PageHeader,
     PageKind,
 };
-use super::tree::{Pages, Tree, Value};
+use super::tree::{PageSink, Tree, Value};
 use crate::limits::bbolt::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// The transaction ID of meta page 0. Meta page 1 has the previous one.
@@ -33,7 +33,7 @@ pub enum WriteError {
     #[error("bucket {}: key {} is out of order", bucket.escape_ascii(), key.escape_ascii())]
     Order {
         bucket: Vec<u8>,
-        /// Empty if the bucket itself is out of order.
+        /// The out-of-order key; empty if the bucket itself is out of order.
         key: Vec<u8>,
     },
     /// The second pass differs from the first.
@@ -55,12 +55,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Its length in bytes.
+    /// The file's length in bytes.
     pub fn length(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 
-    /// Its length in pages.
+    /// The file's length in pages.
     pub fn pages(&self) -> u64 {
         self.pages
     }
@@ -93,7 +93,7 @@ struct OpenBucket {
 /// The state that both passes share: the finished buckets and the one that is being filled.
 #[derive(Debug)]
 struct FileBuilder {
-    pages: Pages,
+    pages: PageSink,
     buckets: Tree,
     open: Option<OpenBucket>,
     elements: u64,
@@ -102,7 +102,7 @@ struct FileBuilder {
 impl FileBuilder {
     fn new(bytes: Option<Vec<u8>>) -> FileBuilder {
         FileBuilder {
-            pages: Pages {
+            pages: PageSink {
                 next: FIRST_DATA_PAGE,
                 bytes,
             },
@@ -177,7 +177,7 @@ impl FileBuilder {
             .put(BUCKET_FLAG, &open.name, Value::Bytes(value), &mut self.pages);
     }
 
-    fn finish(mut self) -> (Plan, Pages) {
+    fn finish(mut self) -> (Plan, PageSink) {
         self.close();
         let root = self.buckets.finish(&mut self.pages);
         let root = root.unwrap_or_else(|| self.pages.add_empty_leaf());
@@ -232,7 +232,7 @@ impl Measure {
         self.builder.put(key, Value::Length(value_length))
     }
 
-    /// Ends the pass.
+    /// Ends the measuring pass and returns the file's layout.
     pub fn finish(self) -> Plan {
         self.builder.finish().0
     }
@@ -246,7 +246,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a file that was measured.
+    /// Starts writing the file that the first pass measured.
     pub fn new(plan: Plan) -> Writer {
         let mut bytes = Vec::with_capacity(FIRST_DATA_PAGE as usize * PAGE_BYTES);
         for id in 0..FIRST_DATA_PAGE {
@@ -272,13 +272,13 @@ impl Writer {
         }
     }
 
-    /// The next bucket.
+    /// Begins the next bucket.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         self.builder.bucket(name)?;
         self.check()
     }
 
-    /// The next key of the bucket, with its value.
+    /// Writes the next key of the current bucket, with its value.
     ///
     /// # Panics
     /// Before the first bucket.

@@ -30,7 +30,7 @@ impl AlignedBuffer {
         AlignedBuffer { bytes, start, length }
     }
 
-    /// The maximum length without reallocating.
+    /// The maximum length that the buffer can have without reallocating.
     pub fn capacity(&self) -> usize {
         (self.bytes.len() - self.start) / ALIGNMENT * ALIGNMENT
     }

@@ -15,7 +15,7 @@
 //!   [`FaultyDisk::violations`] lists writes and syncs of a file one of whose writes or syncs had failed before.
 
 use super::disk::{Completion, Disk, DiskError, FileId, Operation, Outcome};
-use super::medium::{Change, Medium, NameChange, Random};
+use super::medium::{Change, DurabilityModel, NameChange, Random};
 use super::volume::{Contents, InodeId, Volume, errno};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -33,28 +33,28 @@ pub struct Fault {
     pub path: String,
     /// How many matching operations succeed before the first failure.
     pub skip: u64,
-    /// How many fail after that.
+    /// How many matching operations fail after the skipped ones.
     pub times: u64,
-    /// The error they fail with, e.g. `libc::EIO`.
+    /// The injected errno, e.g. `libc::EIO`.
     pub errno: i32,
 }
 
 /// One completed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The token it was submitted with.
+    /// The token that the operation was submitted with.
     pub token: u64,
-    /// Its name as in `DiskError::operation`.
+    /// The operation's name, as in `DiskError::operation`.
     pub operation: &'static str,
     /// The file or directory.
     pub path: PathBuf,
     /// The offset, for operations on a range.
     pub offset: u64,
-    /// How many bytes, or the new length.
+    /// The number of bytes that the operation covers, or the file's new length.
     pub length: u64,
     /// Whether a write asked to be durable.
     pub durable: bool,
-    /// errno, when it failed.
+    /// The errno, if the operation failed.
     pub error: Option<i32>,
 }
 
@@ -65,7 +65,7 @@ struct InFlight {
     due_us: u64,
     /// Random order among operations that are due together.
     order: u64,
-    /// The medium's change count at submission: a sync is guaranteed to cover these changes.
+    /// The durability model's change count at submission: a sync is guaranteed to cover these changes.
     covered: u64,
 }
 
@@ -73,7 +73,7 @@ struct InFlight {
 #[derive(Clone)]
 pub struct FaultyDisk {
     volume: Volume,
-    medium: Medium,
+    medium: DurabilityModel,
     random: Random,
     in_flight: Vec<InFlight>,
     now_us: u64,
@@ -91,7 +91,7 @@ impl FaultyDisk {
     pub fn new(seed: u64) -> FaultyDisk {
         FaultyDisk {
             volume: Volume::new(),
-            medium: Medium::new(),
+            medium: DurabilityModel::new(),
             random: Random::new(seed),
             in_flight: Vec::new(),
             now_us: 0,
@@ -116,7 +116,7 @@ impl FaultyDisk {
         self.now_us = self.now_us.max(now_us);
     }
 
-    /// The clock, in microseconds.
+    /// The simulated time, in microseconds.
     pub fn now(&self) -> u64 {
         self.now_us
     }
@@ -126,7 +126,7 @@ impl FaultyDisk {
         self.in_flight.iter().map(|operation| operation.due_us).min()
     }
 
-    /// Operations in flight.
+    /// The number of operations in flight.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
@@ -178,7 +178,7 @@ impl FaultyDisk {
             panic!("tamper: no file {}", path.display());
         };
         change(contents);
-        self.medium = Medium::holding(self.volume.inodes());
+        self.medium = DurabilityModel::holding(self.volume.inodes());
     }
 
     /// Completed operations, oldest first, at most the newest `EVENTS_MAX`.
@@ -210,7 +210,7 @@ impl FaultyDisk {
         self.abandon_in_flight();
         let inodes = self.medium.power_cut(&mut self.random);
         self.volume = Volume::from_inodes(inodes, self.volume.capacity);
-        self.medium = Medium::holding(self.volume.inodes());
+        self.medium = DurabilityModel::holding(self.volume.inodes());
         self.failed.clear();
     }
 
@@ -365,13 +365,13 @@ impl FaultyDisk {
         }
     }
 
-    /// Applies an operation to the cache and records its effect on the medium.
+    /// Applies an operation to the simulated page cache and records its effect in the durability model.
     fn perform(&mut self, operation: Operation, covered: u64) -> Result<Outcome, DiskError> {
         let effect = self.effect(&operation);
         let outcome = self.volume.run(operation)?;
         match effect {
-            Effect::Nothing => {}
-            Effect::Create {
+            DurabilityEffect::Nothing => {}
+            DurabilityEffect::Create {
                 parent,
                 name,
                 directory,
@@ -381,26 +381,26 @@ impl FaultyDisk {
                 self.medium.create(inode, directory);
                 self.medium.change_name(parent, NameChange::Insert { name, inode });
             }
-            Effect::Name { parent, change } => self.medium.change_name(parent, change),
-            Effect::Change { inode, change, durable } => {
+            DurabilityEffect::Name { parent, change } => self.medium.change_name(parent, change),
+            DurabilityEffect::Change { inode, change, durable } => {
                 self.medium.change(inode, change, durable && !self.syncs_lie);
             }
-            Effect::Sync { inode } if !self.syncs_lie && !self.barriers_lie => self.medium.sync(inode, covered),
-            Effect::SyncDirectory { inode } if !self.syncs_lie => {
+            DurabilityEffect::Sync { inode } if !self.syncs_lie && !self.barriers_lie => self.medium.sync(inode, covered),
+            DurabilityEffect::SyncDirectory { inode } if !self.syncs_lie => {
                 self.medium.sync_directory(inode, covered);
                 let volume = &self.volume;
                 self.medium.forget(|inode| volume.inodes().contains_key(&inode));
             }
-            Effect::Sync { .. } | Effect::SyncDirectory { .. } => {}
+            DurabilityEffect::Sync { .. } | DurabilityEffect::SyncDirectory { .. } => {}
         }
         Ok(outcome)
     }
 
-    /// The effect that an operation has on the medium if it succeeds.
-    fn effect(&self, operation: &Operation) -> Effect {
+    /// The effect that an operation has on the durability model if it succeeds.
+    fn effect(&self, operation: &Operation) -> DurabilityEffect {
         let change = |file: FileId, change: Change, durable: bool| match self.volume.inode_of(file) {
-            Some(inode) => Effect::Change { inode, change, durable },
-            None => Effect::Nothing,
+            Some(inode) => DurabilityEffect::Change { inode, change, durable },
+            None => DurabilityEffect::Nothing,
         };
         match operation {
             Operation::Write {
@@ -419,39 +419,39 @@ impl FaultyDisk {
             }
             Operation::Truncate { file, length } => change(*file, Change::Truncate { length: *length }, false),
             Operation::Sync { file } => match self.volume.inode_of(*file) {
-                Some(inode) => Effect::Sync { inode },
-                None => Effect::Nothing,
+                Some(inode) => DurabilityEffect::Sync { inode },
+                None => DurabilityEffect::Nothing,
             },
             Operation::SyncDirectory { path } => match self.volume.resolve(path) {
-                Ok(inode) => Effect::SyncDirectory { inode },
-                Err(_) => Effect::Nothing,
+                Ok(inode) => DurabilityEffect::SyncDirectory { inode },
+                Err(_) => DurabilityEffect::Nothing,
             },
             Operation::Open { path, mode } if *mode == super::disk::OpenMode::CreateNew => self.creates(path, false),
             Operation::CreateDirectory { path } if self.volume.resolve(path).is_err() => self.creates(path, true),
             Operation::Remove { path } => match self.volume.parent(path) {
-                Ok((parent, name)) => Effect::Name {
+                Ok((parent, name)) => DurabilityEffect::Name {
                     parent,
                     change: NameChange::Remove { name },
                 },
-                Err(_) => Effect::Nothing,
+                Err(_) => DurabilityEffect::Nothing,
             },
             Operation::Rename { from, to } => self.renames(from, to),
-            _ => Effect::Nothing,
+            _ => DurabilityEffect::Nothing,
         }
     }
 
-    fn creates(&self, path: &Path, directory: bool) -> Effect {
+    fn creates(&self, path: &Path, directory: bool) -> DurabilityEffect {
         match self.volume.parent(path) {
-            Ok((parent, name)) => Effect::Create {
+            Ok((parent, name)) => DurabilityEffect::Create {
                 parent,
                 name,
                 directory,
             },
-            Err(_) => Effect::Nothing,
+            Err(_) => DurabilityEffect::Nothing,
         }
     }
 
-    fn renames(&self, from: &Path, to: &Path) -> Effect {
+    fn renames(&self, from: &Path, to: &Path) -> DurabilityEffect {
         match (
             self.volume.parent(from),
             self.volume.parent(to),
@@ -459,15 +459,15 @@ impl FaultyDisk {
         ) {
             (Ok((parent, from)), Ok((_, to)), Ok(inode)) => {
                 let change = NameChange::Rename { from, to, inode };
-                Effect::Name { parent, change }
+                DurabilityEffect::Name { parent, change }
             }
-            _ => Effect::Nothing,
+            _ => DurabilityEffect::Nothing,
         }
     }
 }
 
-/// The effect of an operation on the medium.
-enum Effect {
+/// The effect of a disk operation on the durability model.
+enum DurabilityEffect {
     Nothing,
     Create {
         parent: InodeId,
@@ -498,7 +498,7 @@ fn file_of(operation: &Operation) -> Option<FileId> {
     }
 }
 
-/// Whether a failure of the operation leaves it unknown what is durable.
+/// Whether a failure of the operation leaves it unknown which data is durable.
 fn makes_durable(operation: &Operation) -> bool {
     matches!(operation, Operation::Write { .. } | Operation::Sync { .. })
 }

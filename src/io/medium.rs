@@ -24,7 +24,7 @@ impl Random {
         Random(seed)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -33,7 +33,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which is not zero.
+    /// Returns a random number below `bound`, which must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert_ne!(bound, 0);
         self.bits() % bound
@@ -48,15 +48,15 @@ impl Random {
 /// A change of a file's contents.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Bytes written.
+    /// A write of `bytes` at `offset`.
     Write { offset: u64, bytes: Arc<[u8]> },
     /// A write of zeros, stored without its bytes.
     Zeros { offset: u64, length: u64 },
-    /// Blocks reserved, the file grown.
+    /// An allocation of blocks, which may grow the file.
     Allocate { offset: u64, length: u64 },
-    /// Blocks deallocated.
+    /// A hole punch, which deallocates blocks.
     Punch { offset: u64, length: u64 },
-    /// A new length.
+    /// A change of the file's length.
     Truncate { length: u64 },
 }
 
@@ -113,9 +113,9 @@ impl Change {
 pub enum NameChange {
     /// A file or directory created under `name`.
     Insert { name: String, inode: InodeId },
-    /// `name` removed.
+    /// The directory entry `name` was removed.
     Remove { name: String },
-    /// `from` renamed to `to`.
+    /// The directory entry `from` was renamed to `to`.
     Rename { from: String, to: String, inode: InodeId },
 }
 
@@ -133,9 +133,9 @@ impl NameChange {
 }
 
 #[derive(Clone, Debug)]
-struct Pending<C> {
+struct PendingChange<C> {
     number: u64,
-    /// Durable on its own, but must not be folded before the earlier pending changes.
+    /// Whether the change is durable on its own. It still must not be folded before the earlier pending changes.
     durable: bool,
     change: C,
 }
@@ -143,42 +143,42 @@ struct Pending<C> {
 #[derive(Clone, Debug, Default)]
 struct FileOnMedium {
     durable: Contents,
-    pending: Vec<Pending<Change>>,
+    pending: Vec<PendingChange<Change>>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct DirectoryOnMedium {
     durable: BTreeMap<String, InodeId>,
-    pending: Vec<Pending<NameChange>>,
+    pending: Vec<PendingChange<NameChange>>,
 }
 
-/// The medium and its volatile cache.
+/// The durable state of a simulated disk, and the unsynced changes in its volatile cache.
 #[derive(Clone, Debug)]
-pub struct Medium {
+pub struct DurabilityModel {
     files: BTreeMap<InodeId, FileOnMedium>,
     directories: BTreeMap<InodeId, DirectoryOnMedium>,
     changes: u64,
 }
 
-impl Default for Medium {
-    fn default() -> Medium {
-        Medium::new()
+impl Default for DurabilityModel {
+    fn default() -> DurabilityModel {
+        DurabilityModel::new()
     }
 }
 
-impl Medium {
-    /// An empty medium with a root directory.
-    pub fn new() -> Medium {
-        Medium {
+impl DurabilityModel {
+    /// Creates a model that has only an empty root directory.
+    pub fn new() -> DurabilityModel {
+        DurabilityModel {
             files: BTreeMap::new(),
             directories: BTreeMap::from([(ROOT, DirectoryOnMedium::default())]),
             changes: 0,
         }
     }
 
-    /// A medium on which `inodes` are durable.
-    pub fn holding(inodes: &BTreeMap<InodeId, Inode>) -> Medium {
-        let mut medium = Medium::new();
+    /// Creates a model in which `inodes` are durable and no change is pending.
+    pub fn holding(inodes: &BTreeMap<InodeId, Inode>) -> DurabilityModel {
+        let mut medium = DurabilityModel::new();
         for (inode, what) in inodes {
             match what {
                 Inode::File(contents) => {
@@ -211,7 +211,7 @@ impl Medium {
         self.changes
     }
 
-    /// A new, empty file or directory.
+    /// Adds a new, empty file or directory to the model.
     pub fn create(&mut self, inode: InodeId, directory: bool) {
         if directory {
             self.directories.insert(inode, DirectoryOnMedium::default());
@@ -220,12 +220,12 @@ impl Medium {
         }
     }
 
-    /// A change of a file that has reached the cache, or the medium itself when `durable`.
+    /// Records a file change that has reached the volatile cache or, if `durable`, stable storage.
     pub fn change(&mut self, inode: InodeId, change: Change, durable: bool) {
         self.changes += 1;
         let number = self.changes;
         let file = self.files.entry(inode).or_default();
-        file.pending.push(Pending {
+        file.pending.push(PendingChange {
             number,
             durable,
             change,
@@ -233,10 +233,10 @@ impl Medium {
         fold(&mut file.pending, 0, |change| change.apply(&mut file.durable));
     }
 
-    /// A change of a directory that has reached the cache.
+    /// Records a directory change that has reached the volatile cache.
     pub fn change_name(&mut self, directory: InodeId, change: NameChange) {
         self.changes += 1;
-        let pending = Pending {
+        let pending = PendingChange {
             number: self.changes,
             durable: false,
             change,
@@ -284,7 +284,7 @@ impl Medium {
         self.files.get(&inode).map(|file| &file.durable)
     }
 
-    /// The state after a power cut at this moment, as decided by `random`.
+    /// The files and directories that survive a power cut at this moment, as decided by `random`.
     pub fn power_cut(&self, random: &mut Random) -> BTreeMap<InodeId, Inode> {
         let mut inodes = BTreeMap::new();
         for (inode, file) in &self.files {
@@ -298,7 +298,7 @@ impl Medium {
 }
 
 /// Applies and removes the leading changes that are durable or numbered at most `covered`.
-fn fold<C>(pending: &mut Vec<Pending<C>>, covered: u64, mut apply: impl FnMut(&C)) {
+fn fold<C>(pending: &mut Vec<PendingChange<C>>, covered: u64, mut apply: impl FnMut(&C)) {
     let settled = pending
         .iter()
         .take_while(|change| change.durable || change.number <= covered)

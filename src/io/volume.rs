@@ -35,7 +35,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Length in bytes.
+    /// The file's length in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -129,7 +129,7 @@ impl Contents {
         self.length = length;
     }
 
-    /// The whole file.
+    /// Copies the whole file into a vector.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.length as usize];
         self.read(0, &mut bytes);
@@ -161,7 +161,7 @@ pub enum Inode {
 
 /// A file held open.
 #[derive(Clone, Debug)]
-struct Handle {
+struct OpenFile {
     inode: InodeId,
     path: PathBuf,
     writable: bool,
@@ -171,7 +171,7 @@ struct Handle {
 #[derive(Clone, Debug)]
 pub struct Volume {
     inodes: BTreeMap<InodeId, Inode>,
-    handles: BTreeMap<FileId, Handle>,
+    handles: BTreeMap<FileId, OpenFile>,
     next_inode: InodeId,
     next_file: u32,
     /// The total capacity in bytes. `None` is unlimited.
@@ -196,7 +196,8 @@ impl Volume {
         }
     }
 
-    /// Rebuilds a volume from what a medium holds; nothing is open. Inode numbers stay.
+    /// Rebuilds a volume from inodes, such as those that survived a power cut. No file is open, and inode numbers are
+    /// kept.
     pub fn from_inodes(inodes: BTreeMap<InodeId, Inode>, capacity: Option<u64>) -> Volume {
         assert!(matches!(inodes.get(&ROOT), Some(Inode::Directory(_))));
         let next_inode = inodes.keys().next_back().map_or(ROOT, |last| *last) + 1;
@@ -281,7 +282,7 @@ impl Volume {
         }
     }
 
-    /// All inodes.
+    /// All files and directories of the volume, by inode number.
     pub fn inodes(&self) -> &BTreeMap<InodeId, Inode> {
         &self.inodes
     }
@@ -367,7 +368,7 @@ impl Volume {
         let file = FileId(self.next_file);
         self.next_file += 1;
         let writable = mode != OpenMode::ReadOnly;
-        self.handles.insert(file, Handle { inode, path, writable });
+        self.handles.insert(file, OpenFile { inode, path, writable });
         Ok(Outcome::Opened { file, length })
     }
 
@@ -378,7 +379,7 @@ impl Volume {
         id
     }
 
-    fn handle(&self, file: FileId) -> io::Result<&Handle> {
+    fn handle(&self, file: FileId) -> io::Result<&OpenFile> {
         self.handles.get(&file).ok_or_else(|| errno(libc::EBADF))
     }
 

@@ -10,7 +10,7 @@ use super::failure::StoreFailure;
 use super::migration::Migration;
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, ExtentRef, PageAddress, TreeId};
-use super::record::{Parsed, RecordHead, not_a_record, parse};
+use super::record::{ParsedRecord, RecordHead, not_a_record, parse};
 use super::root::Root;
 use super::store::{PageStore, read_outcome};
 use crate::io::buffer::AlignedBuffer;
@@ -40,7 +40,7 @@ pub struct BootScan {
 pub struct LeafBatch {
     addresses: Vec<PageAddress>,
     pages: ReadPages,
-    /// The format-1 values that the last visit of its records found.
+    /// The format-1 values found by the last visit of this batch's records.
     migration: Cell<Migration>,
 }
 
@@ -80,7 +80,7 @@ impl LeafBatch {
     }
 }
 
-fn overflow_key_extent(entry: &LeafEntry<'_>, parsed: &Parsed<'_>) -> Option<ExtentRef> {
+fn overflow_key_extent(entry: &LeafEntry<'_>, parsed: &ParsedRecord<'_>) -> Option<ExtentRef> {
     let overflow = entry.overflow.filter(|_| parsed.key_overflow > 0)?;
     Some(overflow.extent)
 }
@@ -198,7 +198,7 @@ impl BootScan {
         Ok(())
     }
 
-    /// Waits until nothing is in flight.
+    /// Waits until none of the scan's reads is in flight.
     fn await_reads(&mut self, store: &PageStore, disk: &mut dyn Disk) {
         if let Some(reading) = &mut self.reading {
             reading.run(store, disk, &mut self.spare);
@@ -274,7 +274,7 @@ fn corrupt(store: &PageStore, source: Corrupt) -> StoreFailure {
 }
 
 /// Consecutive pages covered by one read.
-struct Run {
+struct PageRun {
     first: u32,
     pages: u32,
 }
@@ -301,7 +301,7 @@ impl ReadPages {
 /// The in-progress read of a set of pages.
 struct BatchRead {
     addresses: Vec<PageAddress>,
-    runs: Vec<Run>,
+    runs: Vec<PageRun>,
     locations: Vec<(u32, u32)>,
     buffers: Vec<Option<(AlignedBuffer, usize)>>,
     submitted: usize,
@@ -395,10 +395,10 @@ impl BatchRead {
 }
 
 /// Merges nearby pages into runs. Also returns each page's run and offset.
-fn runs(addresses: &[PageAddress]) -> (Vec<Run>, Vec<(u32, u32)>) {
+fn runs(addresses: &[PageAddress]) -> (Vec<PageRun>, Vec<(u32, u32)>) {
     let mut order: Vec<usize> = (0..addresses.len()).collect();
     order.sort_unstable_by_key(|&index| addresses[index].number);
-    let mut runs: Vec<Run> = Vec::new();
+    let mut runs: Vec<PageRun> = Vec::new();
     let mut locations = vec![(0, 0); addresses.len()];
     for index in order {
         let page = addresses[index].number;
@@ -410,7 +410,7 @@ fn runs(addresses: &[PageAddress]) -> (Vec<Run>, Vec<(u32, u32)>) {
                 // A corrupt parent may reference a page twice.
                 run.pages = run.pages.max(page - run.first + 1);
             }
-            _ => runs.push(Run { first: page, pages: 1 }),
+            _ => runs.push(PageRun { first: page, pages: 1 }),
         }
         let run = runs.len() - 1;
         locations[index] = (run as u32, (page - runs[run].first) * PAGE_BYTES as u32);

@@ -5,21 +5,21 @@
 
 use super::free::LimitReached;
 use super::node::{self, CAPACITY, OVERFLOW_REF_BYTES, Overflow, SLOT_BYTES, decode_leaf_entry};
-use super::output::Output;
+use super::output::CheckpointOutput;
 use super::page::{EXTENT_REF_BYTES, ExtentRef, Kind, NODE_REF_BYTES, NodeRef, TreeId, pages_for};
 use super::root::TreeRef;
 use crate::limits::pages::{EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES};
 
 /// Metadata of a buffered entry.
 #[derive(Clone, Copy)]
-struct Item {
+struct BufferedEntry {
     length: usize,
     extent: Option<ExtentRef>,
-    /// The highest page reachable from it.
+    /// The highest page number reachable from this entry.
     highest: u32,
 }
 
-impl Item {
+impl BufferedEntry {
     fn size(&self) -> usize {
         self.length + SLOT_BYTES
     }
@@ -27,14 +27,14 @@ impl Item {
 
 /// Buffered entries that are not yet in a node.
 #[derive(Default)]
-struct Entries {
-    items: Vec<Item>,
+struct EntryBuffer {
+    items: Vec<BufferedEntry>,
     /// The encoded entries, concatenated as in a page.
     bytes: Vec<u8>,
 }
 
-impl Entries {
-    /// Bytes needed in nodes, including slots.
+impl EntryBuffer {
+    /// The bytes that the buffered entries need in nodes, including their slots.
     fn size(&self) -> usize {
         self.bytes.len() + self.items.len() * SLOT_BYTES
     }
@@ -44,14 +44,14 @@ impl Entries {
         let before = self.bytes.len();
         write(&mut self.bytes);
         let length = self.bytes.len() - before;
-        self.items.push(Item {
+        self.items.push(BufferedEntry {
             length,
             extent,
             highest,
         });
     }
 
-    fn iter(&self) -> impl ExactSizeIterator<Item = (&Item, &[u8])> {
+    fn iter(&self) -> impl ExactSizeIterator<Item = (&BufferedEntry, &[u8])> {
         let mut at = 0;
         self.items.iter().map(move |item| {
             at += item.length;
@@ -90,9 +90,9 @@ impl Entries {
 /// A tree being built.
 pub(super) struct Builder {
     tree: TreeId,
-    levels: Vec<Entries>,
+    levels: Vec<EntryBuffer>,
     /// Entries whose values are buffered in `packed`, and the entries between them.
-    group: Entries,
+    group: EntryBuffer,
     packed: Vec<u8>,
 }
 
@@ -101,7 +101,7 @@ impl Builder {
         Builder {
             tree,
             levels: Vec::new(),
-            group: Entries::default(),
+            group: EntryBuffer::default(),
             packed: Vec::new(),
         }
     }
@@ -111,7 +111,7 @@ impl Builder {
         &mut self,
         bytes: &[u8],
         overflow: Option<Overflow>,
-        out: &mut Output,
+        out: &mut CheckpointOutput,
     ) -> Result<(), LimitReached> {
         if overflow.is_some() {
             self.close_group(out)?;
@@ -131,7 +131,7 @@ impl Builder {
         key: &[u8],
         head: &[u8],
         payload: Option<&[u8]>,
-        out: &mut Output,
+        out: &mut CheckpointOutput,
     ) -> Result<(), LimitReached> {
         let Some(payload) = payload else {
             return self.push_leaf_entry(None, out, |entries| node::encode_leaf_entry(entries, key, head, None));
@@ -177,7 +177,7 @@ impl Builder {
     fn push_leaf_entry(
         &mut self,
         extent: Option<ExtentRef>,
-        out: &mut Output,
+        out: &mut CheckpointOutput,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), LimitReached> {
         let highest = extent.map_or(0, |extent| extent.last());
@@ -194,7 +194,7 @@ impl Builder {
     }
 
     /// Writes the buffered values as one extent and moves their entries to the leaf level.
-    fn close_group(&mut self, out: &mut Output) -> Result<(), LimitReached> {
+    fn close_group(&mut self, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
         if self.packed.is_empty() {
             return Ok(());
         }
@@ -223,7 +223,7 @@ impl Builder {
         level: u8,
         key: &[u8],
         node: &NodeRef,
-        out: &mut Output,
+        out: &mut CheckpointOutput,
     ) -> Result<(), LimitReached> {
         self.close_group(out)?;
         for below in 0..=usize::from(level) {
@@ -242,20 +242,20 @@ impl Builder {
     }
 
     /// The buffered entries of a level. Ensures that the level above exists too.
-    fn level(&mut self, level: usize) -> &mut Entries {
+    fn level(&mut self, level: usize) -> &mut EntryBuffer {
         while self.levels.len() <= level + 1 {
-            self.levels.push(Entries::default());
+            self.levels.push(EntryBuffer::default());
         }
         &mut self.levels[level]
     }
 
-    fn push_child(&mut self, level: usize, key: &[u8], child: &NodeRef, out: &mut Output) -> Result<(), LimitReached> {
+    fn push_child(&mut self, level: usize, key: &[u8], child: &NodeRef, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
         let write = |entries: &mut Vec<u8>| node::encode_inner_entry(entries, key, child);
         self.level(level).push(None, child.highest, write);
         self.emit_full(level, out)
     }
 
-    fn emit_full(&mut self, level: usize, out: &mut Output) -> Result<(), LimitReached> {
+    fn emit_full(&mut self, level: usize, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
         while self.levels[level].size() > 2 * CAPACITY {
             self.emit(level, CAPACITY, out)?;
         }
@@ -263,7 +263,7 @@ impl Builder {
     }
 
     /// Writes all buffered entries of a level: in balanced nodes if `even`, otherwise filling the first ones.
-    fn close(&mut self, level: usize, even: bool, out: &mut Output) -> Result<(), LimitReached> {
+    fn close(&mut self, level: usize, even: bool, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
         while self.levels.get(level).is_some_and(|pending| pending.size() > 0) {
             let bytes = self.levels[level].size();
             let limit = if even && bytes > CAPACITY {
@@ -277,11 +277,11 @@ impl Builder {
     }
 
     /// Writes one node of a level and adds its reference to the level above.
-    fn emit(&mut self, level: usize, limit: usize, out: &mut Output) -> Result<(), LimitReached> {
+    fn emit(&mut self, level: usize, limit: usize, out: &mut CheckpointOutput) -> Result<(), LimitReached> {
         let pending = &mut self.levels[level];
         let count = pending.cut(limit);
         let items = &pending.items[..count];
-        let bytes: usize = items.iter().map(Item::size).sum();
+        let bytes: usize = items.iter().map(BufferedEntry::size).sum();
         assert!(bytes <= CAPACITY, "a node of {bytes} bytes");
         let (tree, generation) = (self.tree as u8, out.generation);
         let entries = pending.iter().take(count).map(|(_, bytes)| bytes);
@@ -306,7 +306,7 @@ impl Builder {
     }
 
     /// Closes all levels and returns the root.
-    pub fn finish(&mut self, out: &mut Output) -> Result<TreeRef, LimitReached> {
+    pub fn finish(&mut self, out: &mut CheckpointOutput) -> Result<TreeRef, LimitReached> {
         self.close_group(out)?;
         // Records are only ever appended, so their nodes are best filled; other trees grow in the middle.
         let even = self.tree != TreeId::Records;
@@ -316,7 +316,7 @@ impl Builder {
                 if self.levels[level].size() == 0 {
                     break;
                 }
-                let Entries { items, bytes } = &self.levels[level];
+                let EntryBuffer { items, bytes } = &self.levels[level];
                 if level > 0 && items.len() == 1 {
                     let at = bytes.len() - NODE_REF_BYTES;
                     let root = Some(NodeRef::decode(&bytes[at..]).expect("encoded by this builder"));

@@ -72,7 +72,8 @@ impl Block {
 
 type Key = (u32, u64, Kind, u32);
 
-/// The map's value. It has all that a reader needs, so a hit only writes to `entries` and never waits to read it.
+/// A cached page in the lookup map. It has all that a reader needs, so a hit only writes to `entries` and never waits
+/// to read it.
 struct Slot {
     block: Block,
     /// Index into `entries`.
@@ -82,11 +83,11 @@ struct Slot {
 struct Entry {
     key: Key,
     length: usize,
-    /// The cache's count of uses when this was last used.
+    /// The cache's `uses` counter when this page was last used.
     used_at: u64,
     /// The CLOCK reference bit.
     referenced: bool,
-    /// The first period in which version eviction may process it.
+    /// The first period in which version eviction may process this page.
     grace_until: u32,
 }
 
@@ -128,7 +129,7 @@ impl Add for CacheUsage {
 pub struct PageCache {
     capacity: usize,
     bytes: usize,
-    /// Hits plus insertions.
+    /// The number of cache hits plus insertions, which serves as a logical clock.
     uses: u64,
     inserted: u64,
     misses: u64,
@@ -158,7 +159,7 @@ impl PageCache {
         }
     }
 
-    /// The current size and counters.
+    /// The cache's current size and hit counters.
     pub fn usage(&self) -> CacheUsage {
         CacheUsage {
             bytes: self.bytes,
@@ -178,7 +179,7 @@ impl PageCache {
         self.resident_hits += 1;
     }
 
-    /// Drops everything.
+    /// Drops all cached pages.
     pub fn clear(&mut self) {
         *self = PageCache::new(self.capacity);
     }
@@ -357,7 +358,7 @@ impl PageCache {
         self.map.insert(entry.key, Slot { block, index: position });
     }
 
-    /// Drops a page.
+    /// Drops a page from the cache.
     pub(super) fn release(&mut self, address: &PageAddress) {
         if let Some(slot) = self.map.get(&Self::key(address)) {
             self.remove(slot.index);

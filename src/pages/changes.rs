@@ -42,7 +42,7 @@ pub(super) enum Change {
     },
 }
 
-/// The changes not yet applied.
+/// The changes to one tree that the checkpoint has not applied yet.
 pub(super) enum Changes {
     Records {
         deletes: Vec<RecordId>,
@@ -75,7 +75,7 @@ impl Changes {
         }
     }
 
-    /// Whether any change is below `upper`; `None` is unbounded.
+    /// Whether any pending change has a key below `upper`; `None` is unbounded.
     pub fn any_below(&mut self, upper: Option<&[u8]>) -> bool {
         match self {
             Changes::Records {
@@ -92,7 +92,7 @@ impl Changes {
         }
     }
 
-    /// Whether any change is in `low..upper`.
+    /// Whether any pending change has a key in `low..upper`.
     pub fn any_in_range(&mut self, low: &[u8], upper: Option<&[u8]>) -> bool {
         match self {
             Changes::Records {

@@ -29,7 +29,7 @@ pub struct CompressionOptions {
 }
 
 impl CompressionOptions {
-    /// With the default limit for dictionaries.
+    /// Turns compression on or off, with the default memory limit for dictionaries.
     pub fn enabled(is_enabled: bool) -> CompressionOptions {
         CompressionOptions {
             is_enabled,

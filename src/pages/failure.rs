@@ -20,9 +20,9 @@ pub enum StoreFailure {
     /// Neither meta page can be trusted.
     #[error("page file {path}: meta page {page} at byte offset {offset}: {reason}; {}", REMEDY)]
     Meta {
-        /// The file.
+        /// The path of the page file.
         path: PathBuf,
-        /// 0 or 1.
+        /// The number of the meta page: 0 or 1.
         page: usize,
         /// Byte offset of the corrupt sector.
         offset: u64,
@@ -32,7 +32,7 @@ pub enum StoreFailure {
     /// A page needed at startup is corrupt.
     #[error("page file {path}: {source}; {}", REMEDY)]
     Corrupt {
-        /// The file.
+        /// The path of the page file.
         path: PathBuf,
         /// The page and the problem.
         source: Corrupt,
@@ -43,7 +43,7 @@ pub enum StoreFailure {
         REMEDY
     )]
     Truncated {
-        /// The file.
+        /// The path of the page file.
         path: PathBuf,
         /// The file's length in bytes.
         length: u64,
@@ -64,7 +64,7 @@ pub enum Aborted {
     /// The file would grow beyond its limit, or use the reserve for urgent checkpoints.
     #[error("not enough space for a checkpoint: the page file has reached its limit of {limit_bytes} bytes")]
     Limit {
-        /// The limit.
+        /// The file size limit in bytes.
         limit_bytes: u64,
     },
     /// A page that the checkpoint needs is corrupt.
@@ -81,7 +81,7 @@ pub enum CutError {
     /// A key of a small tree is too long.
     #[error("key of {length} bytes in the {tree:?} tree exceeds the limit of {KEY_MAX_BYTES}")]
     Key {
-        /// Which tree.
+        /// The tree that the key belongs to.
         tree: TreeId,
         /// The key's length.
         length: usize,
@@ -92,7 +92,7 @@ pub enum CutError {
     /// The membership bytes are too long.
     #[error("membership of {length} bytes exceeds the limit of {MEMBERSHIP_MAX_BYTES}")]
     Membership {
-        /// Their length.
+        /// The length of the membership bytes.
         length: usize,
     },
     /// The deletes are not in ascending order.

@@ -18,18 +18,18 @@ pub(super) struct LimitReached;
 
 /// A run of pages that a commit freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Freed {
+pub(super) struct FreedRun {
     pub start: u32,
     pub length: u32,
-    /// The commit that wrote them; older roots do not reference them.
+    /// The generation of the commit that wrote these pages; older roots do not reference them.
     pub written_in: u64,
 }
 
 /// The pages that one commit freed.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct FreedByCommit {
     pub generation: u64,
-    pub runs: Vec<Freed>,
+    pub runs: Vec<FreedRun>,
 }
 
 /// The position of an incremental pass over the pending pages.
@@ -42,15 +42,15 @@ pub(super) struct Cursor {
 /// The free pages of the file.
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
-    /// Free in both meta pages and not pinned by any reader.
+    /// Pages that are free in both meta pages and not pinned by any reader.
     pub available: RunSet,
-    /// Freed, but still protected; ascending by generation.
-    pub pending: Vec<Batch>,
+    /// Freed pages that a meta page or a reader may still reference, ascending by generation.
+    pub pending: Vec<FreedByCommit>,
     /// The file's length in pages.
     pub file_pages: u32,
     /// Free pages that may have no disk blocks: writing them may need disk space.
     pub unbacked: RunSet,
-    /// The subset that is known to have no blocks.
+    /// The subset of `unbacked` that is known to have no disk blocks.
     pub punched: RunSet,
     /// Pages that only an urgent checkpoint may use.
     pub reserve: u32,
@@ -62,7 +62,7 @@ pub(super) struct FreeSpace {
 
 /// A checkpoint's allocations, which are undone if it aborts.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct AllocationJournal {
     taken: Vec<(u32, u32)>,
     file_pages: u32,
     /// Taken pages that probably have no blocks.
@@ -72,7 +72,7 @@ pub(super) struct Journal {
     pub below: Option<u32>,
 }
 
-impl Journal {
+impl AllocationJournal {
     /// Whether writing these pages makes the file system allocate blocks.
     pub fn allocates(&self, start: u32, length: u32) -> bool {
         start + length > self.file_pages || !self.holes.disjoint(start, length)
@@ -81,8 +81,8 @@ impl Journal {
 
 impl FreeSpace {
     /// Starts the allocations of a checkpoint.
-    pub fn journal(&self, urgent: bool, below: Option<u32>) -> Journal {
-        Journal {
+    pub fn journal(&self, urgent: bool, below: Option<u32>) -> AllocationJournal {
+        AllocationJournal {
             taken: Vec::new(),
             file_pages: self.file_pages,
             holes: RunSet::default(),
@@ -138,7 +138,7 @@ impl FreeSpace {
     }
 
     /// Allocates exactly `pages` consecutive pages.
-    pub fn take(&mut self, journal: &mut Journal, pages: u32) -> Result<u32, LimitReached> {
+    pub fn take(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<u32, LimitReached> {
         match self.fit(journal, pages) {
             Some(start) => {
                 self.take_at(journal, start, pages);
@@ -149,7 +149,7 @@ impl FreeSpace {
     }
 
     /// Allocates up to `pages` consecutive pages, preferring a shorter free run to growing the file.
-    pub fn take_some(&mut self, journal: &mut Journal, pages: u32) -> Result<(u32, u32), LimitReached> {
+    pub fn take_some(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<(u32, u32), LimitReached> {
         let halves = || std::iter::successors(Some(pages), |length| Some(length / 2)).take_while(|&length| length > 0);
         let below = journal.below.unwrap_or(0);
         let low = halves().find_map(|length| Some((self.fit(journal, length).filter(|&start| start < below)?, length)));
@@ -162,7 +162,7 @@ impl FreeSpace {
         self.grow(journal, length).map(|start| (start, length))
     }
 
-    fn take_at(&mut self, journal: &mut Journal, start: u32, length: u32) {
+    fn take_at(&mut self, journal: &mut AllocationJournal, start: u32, length: u32) {
         // After a restart all free pages are unbacked, but only long runs were ever punched.
         let unknown = if length >= CHUNK_PAGES {
             &self.unbacked
@@ -178,7 +178,7 @@ impl FreeSpace {
         journal.taken.push((start, length));
     }
 
-    fn fit(&self, journal: &Journal, pages: u32) -> Option<u32> {
+    fn fit(&self, journal: &AllocationJournal, pages: u32) -> Option<u32> {
         if !journal.urgent && self.available.pages() < self.reserve.saturating_add(pages) {
             return None;
         }
@@ -197,7 +197,7 @@ impl FreeSpace {
         self.limit.min(FILE_PAGES_MAX).saturating_sub(self.file_pages)
     }
 
-    fn grow(&mut self, journal: &mut Journal, pages: u32) -> Result<u32, LimitReached> {
+    fn grow(&mut self, journal: &mut AllocationJournal, pages: u32) -> Result<u32, LimitReached> {
         if self.growth_left() < pages {
             return Err(LimitReached);
         }
@@ -208,7 +208,7 @@ impl FreeSpace {
     }
 
     /// Returns pages that this checkpoint allocated but did not write.
-    pub fn release_unused(&mut self, journal: &mut Journal, start: u32, length: u32) {
+    pub fn release_unused(&mut self, journal: &mut AllocationJournal, start: u32, length: u32) {
         let whole = journal
             .taken
             .iter()
@@ -225,7 +225,7 @@ impl FreeSpace {
     }
 
     /// Undoes an aborted checkpoint's allocations. Returns true if the file grew and must be truncated again.
-    pub fn undo(&mut self, journal: Journal) -> bool {
+    pub fn undo(&mut self, journal: AllocationJournal) -> bool {
         for (start, length) in journal.taken {
             self.available.insert(start, length);
         }
@@ -282,7 +282,7 @@ impl FreeSpace {
     }
 
     /// Encodes the free list of a commit that frees `freed`. The file's length is stored separately, in the meta page.
-    pub fn encode(&self, freed: &[Freed]) -> Vec<u8> {
+    pub fn encode(&self, freed: &[FreedRun]) -> Vec<u8> {
         let mut free: Vec<(u32, u32)> = self.available.iter().collect();
         let pending = self.pending.iter().flat_map(|batch| &batch.runs);
         free.extend(pending.map(|freed| (freed.start, freed.length)));
@@ -302,9 +302,9 @@ impl FreeSpace {
         if freed.iter().any(|(start, length)| !available.disjoint(start, length)) {
             return None;
         }
-        let runs: Vec<Freed> = freed
+        let runs: Vec<FreedRun> = freed
             .iter()
-            .map(|(start, length)| Freed {
+            .map(|(start, length)| FreedRun {
                 start,
                 length,
                 written_in: 0,
@@ -313,7 +313,7 @@ impl FreeSpace {
         let pending = if runs.is_empty() {
             Vec::new()
         } else {
-            vec![Batch { generation, runs }]
+            vec![FreedByCommit { generation, runs }]
         };
         // The file does not record which free pages have disk blocks allocated, so assume that any may be a hole.
         let unbacked = available.clone();
@@ -411,15 +411,15 @@ mod tests {
     #[test]
     fn pages_are_reclaimed_once_no_meta_or_reader_references_them() {
         let mut space = space(20);
-        space.pending.push(Batch {
+        space.pending.push(FreedByCommit {
             generation: 7,
             runs: vec![
-                Freed {
+                FreedRun {
                     start: 5,
                     length: 1,
                     written_in: 3,
                 },
-                Freed {
+                FreedRun {
                     start: 8,
                     length: 2,
                     written_in: 6,
@@ -444,15 +444,15 @@ mod tests {
     fn free_list_round_trips_and_rejects_overlaps() {
         let mut space = space(20);
         space.available.insert(5, 3);
-        space.pending.push(Batch {
+        space.pending.push(FreedByCommit {
             generation: 3,
-            runs: vec![Freed {
+            runs: vec![FreedRun {
                 start: 8,
                 length: 1,
                 written_in: 1,
             }],
         });
-        let bytes = space.encode(&[Freed {
+        let bytes = space.encode(&[FreedRun {
             start: 12,
             length: 2,
             written_in: 2,
@@ -464,7 +464,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(FreeSpace::decode(&bytes[..length], 4, 20).is_none());
         }
-        let twice = space.encode(&[Freed {
+        let twice = space.encode(&[FreedRun {
             start: 6,
             length: 1,
             written_in: 2,

@@ -121,8 +121,8 @@ pub fn meta_page(bytes: &[u8]) {
     let length = bytes.len().min(PAGE_BYTES);
     page[..length].copy_from_slice(&bytes[..length]);
     let slot = meta::inspect(&page);
-    drop(meta::choose([slot.clone(), meta::Slot::Empty]));
-    drop(meta::choose([meta::Slot::Empty, slot]));
+    drop(meta::choose([slot.clone(), meta::MetaPageState::Empty]));
+    drop(meta::choose([meta::MetaPageState::Empty, slot]));
     drop(FreeSpace::decode(bytes, 5, 1000));
 }
 

@@ -3,7 +3,7 @@
 use super::cache::{Block, PageCache};
 use super::node::Node;
 use super::page::{PageAddress, ReadFailure, TreeId};
-use super::record::{Parsed, Record, RecordHead, RecordId, not_a_record, parse};
+use super::record::{ParsedRecord, Record, RecordHead, RecordId, not_a_record, parse};
 use super::root::Root;
 
 /// Remembers the pages of the last record read, and searches them first to avoid a descent from the root.
@@ -94,7 +94,7 @@ impl LeafCursor {
         if !is_at(index) {
             return Ok(None);
         }
-        let parsed: Option<Parsed<'_>> = parse(&node.leaf_entry(index));
+        let parsed: Option<ParsedRecord<'_>> = parse(&node.leaf_entry(index));
         parsed.ok_or_else(|| not_a_record(address))?;
         self.next = index + 1;
         Ok(Some((leaf.clone(), index)))

@@ -165,8 +165,8 @@ impl Meta {
 
 /// The state of one of the two meta pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Slot {
-    /// Zeros: never written.
+pub(super) enum MetaPageState {
+    /// The meta page is all zeros: it was never written.
     Empty,
     Valid(Box<Meta>),
     /// Valid sectors from different writes; `newest` is their highest generation.
@@ -182,7 +182,7 @@ pub(super) enum Slot {
 }
 
 /// Decodes and classifies a meta page.
-pub(super) fn inspect(page: &[u8]) -> Slot {
+pub(super) fn inspect(page: &[u8]) -> MetaPageState {
     let mut payload = Vec::with_capacity(SECTORS * PAYLOAD);
     let mut generations = Vec::with_capacity(SECTORS);
     let mut first_error = None;
@@ -197,18 +197,18 @@ pub(super) fn inspect(page: &[u8]) -> Slot {
     }
     let (newest, oldest) = (generations.iter().max().copied(), generations.iter().min().copied());
     if let Some((sector, reason)) = first_error {
-        return Slot::Corrupt {
+        return MetaPageState::Corrupt {
             newest: newest.filter(|&newest| newest > 0),
             sector,
             reason,
         };
     }
     match (newest, oldest) {
-        (Some(0), _) | (None, _) => Slot::Empty,
-        (Some(newest), oldest) if oldest != Some(newest) => Slot::Torn { newest },
+        (Some(0), _) | (None, _) => MetaPageState::Empty,
+        (Some(newest), oldest) if oldest != Some(newest) => MetaPageState::Torn { newest },
         (Some(generation), _) => match Meta::decode(generation, &payload) {
-            Ok(meta) => Slot::Valid(Box::new(meta)),
-            Err(reason) => Slot::Corrupt {
+            Ok(meta) => MetaPageState::Valid(Box::new(meta)),
+            Err(reason) => MetaPageState::Corrupt {
                 newest: Some(generation),
                 sector: 0,
                 reason,
@@ -244,11 +244,11 @@ fn check_sector(index: usize, sector: &[u8]) -> Result<u64, String> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SelectedMeta {
     pub meta: Box<Meta>,
-    /// The page it was found in; the next commit writes the other.
+    /// The number of the selected meta page; the next commit writes the other one.
     pub slot: usize,
     /// The other meta page, if it is valid.
     pub older: Option<Box<Meta>>,
-    /// Higher than any generation in the file.
+    /// A generation higher than any in the file.
     pub next_generation: u64,
     /// A warning to log if the other meta page was torn or corrupt.
     pub note: Option<String>,
@@ -263,7 +263,7 @@ pub(super) struct MetaError {
 }
 
 /// Chooses the newer meta page, or the older one if the newer is a torn write.
-pub(super) fn choose(slots: [Slot; 2]) -> Result<SelectedMeta, MetaError> {
+pub(super) fn choose(slots: [MetaPageState; 2]) -> Result<SelectedMeta, MetaError> {
     let chosen = |meta: Box<Meta>, slot, newest: u64, note| {
         let next_generation = newest.max(meta.generation) + 1;
         Ok(SelectedMeta {
@@ -282,10 +282,10 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<SelectedMeta, MetaError> {
         })
     };
     let (meta, slot, other) = match slots {
-        [Slot::Valid(first), Slot::Valid(second)] if first.generation == second.generation => {
+        [MetaPageState::Valid(first), MetaPageState::Valid(second)] if first.generation == second.generation => {
             return rejected(1, 0, format!("both meta pages have commit number {}", first.generation));
         }
-        [Slot::Valid(first), Slot::Valid(second)] => {
+        [MetaPageState::Valid(first), MetaPageState::Valid(second)] => {
             let newer = usize::from(second.generation > first.generation);
             let (older, meta) = if newer == 1 { (first, second) } else { (second, first) };
             return Ok(SelectedMeta {
@@ -293,21 +293,21 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<SelectedMeta, MetaError> {
                 ..chosen(meta, newer, 0, None)?
             });
         }
-        [Slot::Valid(meta), other] => (meta, 0, other),
-        [other, Slot::Valid(meta)] => (meta, 1, other),
-        [Slot::Corrupt { sector, reason, .. }, _] => return rejected(0, sector, reason),
-        [_, Slot::Corrupt { sector, reason, .. }] => return rejected(1, sector, reason),
-        [Slot::Empty, _] => return rejected(0, 0, "no meta page has been completely written".into()),
+        [MetaPageState::Valid(meta), other] => (meta, 0, other),
+        [other, MetaPageState::Valid(meta)] => (meta, 1, other),
+        [MetaPageState::Corrupt { sector, reason, .. }, _] => return rejected(0, sector, reason),
+        [_, MetaPageState::Corrupt { sector, reason, .. }] => return rejected(1, sector, reason),
+        [MetaPageState::Empty, _] => return rejected(0, 0, "no meta page has been completely written".into()),
         _ => return rejected(0, 0, "neither meta page is valid".into()),
     };
     match other {
-        Slot::Empty if meta.generation == 1 => chosen(meta, slot, 0, None),
-        Slot::Empty => rejected(
+        MetaPageState::Empty if meta.generation == 1 => chosen(meta, slot, 0, None),
+        MetaPageState::Empty => rejected(
             1 - slot,
             0,
             "the page is all zeros, although it was written before".into(),
         ),
-        Slot::Torn { newest } if newest > meta.generation => {
+        MetaPageState::Torn { newest } if newest > meta.generation => {
             let note = format!(
                 "meta page {} is a torn write of commit {newest}: falling back to commit {} and replaying the WAL",
                 1 - slot,
@@ -315,13 +315,13 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<SelectedMeta, MetaError> {
             );
             chosen(meta, slot, newest, Some(note))
         }
-        Slot::Torn { newest } => rejected(
+        MetaPageState::Torn { newest } => rejected(
             1 - slot,
             0,
             format!("it looks like a torn write of commit {newest}, but that commit had completed"),
         ),
         // The newer meta page is valid, so this is only a warning; the next commit overwrites the older one.
-        Slot::Corrupt {
+        MetaPageState::Corrupt {
             newest: Some(newest),
             sector,
             reason,
@@ -332,8 +332,8 @@ pub(super) fn choose(slots: [Slot; 2]) -> Result<SelectedMeta, MetaError> {
             );
             chosen(meta, slot, 0, Some(note))
         }
-        Slot::Corrupt { sector, reason, .. } => rejected(1 - slot, sector, reason),
-        Slot::Valid(_) => unreachable!("handled above"),
+        MetaPageState::Corrupt { sector, reason, .. } => rejected(1 - slot, sector, reason),
+        MetaPageState::Valid(_) => unreachable!("handled above"),
     }
 }
 
@@ -385,13 +385,13 @@ mod tests {
 
     #[test]
     fn newest_meta_page_is_chosen() {
-        assert_eq!(inspect(&page(4)), Slot::Valid(Box::new(meta(4))));
+        assert_eq!(inspect(&page(4)), MetaPageState::Valid(Box::new(meta(4))));
         let chosen = choose([inspect(&page(4)), inspect(&page(5))]).unwrap();
         assert_eq!((chosen.meta.generation, chosen.slot, chosen.next_generation), (5, 1, 6));
-        let chosen = choose([inspect(&page(1)), Slot::Empty]).unwrap();
+        let chosen = choose([inspect(&page(1)), MetaPageState::Empty]).unwrap();
         assert_eq!((chosen.meta.generation, chosen.slot), (1, 0));
-        assert!(choose([inspect(&page(2)), Slot::Empty]).is_err());
-        assert!(choose([Slot::Empty, Slot::Empty]).is_err());
+        assert!(choose([inspect(&page(2)), MetaPageState::Empty]).is_err());
+        assert!(choose([MetaPageState::Empty, MetaPageState::Empty]).is_err());
     }
 
     #[test]
@@ -408,7 +408,7 @@ mod tests {
             };
             bytes.fill(0);
             empty.encode(&mut bytes);
-            assert_eq!(matches!(inspect(&bytes), Slot::Valid(_)), file_pages == FIRST_DATA_PAGE);
+            assert_eq!(matches!(inspect(&bytes), MetaPageState::Valid(_)), file_pages == FIRST_DATA_PAGE);
         }
     }
 

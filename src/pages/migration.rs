@@ -8,7 +8,7 @@ use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, MIGRATION_GAP_RECORDS, MIGRAT
 use std::collections::VecDeque;
 
 #[derive(Clone, Copy, Debug)]
-struct Range {
+struct RecordRange {
     first: RecordId,
     last: RecordId,
     /// Approximate bytes read to rewrite the range.
@@ -18,8 +18,8 @@ struct Range {
 /// Ascending ranges of records that hold large values in format 1.
 #[derive(Clone, Debug, Default)]
 pub struct Migration {
-    ranges: VecDeque<Range>,
-    /// Other records seen since the last such value.
+    ranges: VecDeque<RecordRange>,
+    /// The number of other records seen since the last large format-1 value.
     gap: usize,
 }
 
@@ -40,7 +40,7 @@ impl Migration {
             Some(range) if is_near && range.bytes < MIGRATION_RANGE_BYTES => {
                 (range.last, range.bytes) = (head.id, range.bytes + head.value_length);
             }
-            _ => self.ranges.push_back(Range {
+            _ => self.ranges.push_back(RecordRange {
                 first: head.id,
                 last: head.id,
                 bytes: PAGE_BYTES + head.value_length,
@@ -48,7 +48,7 @@ impl Migration {
         }
     }
 
-    /// Adds ranges that follow these.
+    /// Appends the ranges of `later`, which follow this migration's ranges.
     pub(super) fn append(&mut self, mut later: Migration) {
         self.ranges.append(&mut later.ranges);
     }
@@ -66,7 +66,7 @@ impl Migration {
     /// The first ranges, up to about `bytes_max`: the part for one checkpoint.
     pub fn head(&self, bytes_max: usize) -> Migration {
         let mut bytes = 0;
-        let fits = |range: &&Range| {
+        let fits = |range: &&RecordRange| {
             bytes += range.bytes;
             bytes - range.bytes < bytes_max
         };
@@ -86,7 +86,7 @@ impl Migration {
         range.is_some_and(|range| upper.is_none_or(|upper| range.first.encode()[..] < *upper))
     }
 
-    /// Whether a range has this record.
+    /// Whether this record is in one of the ranges to migrate.
     pub(super) fn contains(&self, id: RecordId) -> bool {
         let index = self.ranges.partition_point(|range| range.last < id);
         self.ranges.get(index).is_some_and(|range| range.first <= id)

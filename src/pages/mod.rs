@@ -47,7 +47,7 @@ pub use record::{NewRecord, Record, RecordHead, RecordId, RecordView};
 pub use root::prefetch::LeafHints;
 pub use root::{Root, StateFields, TreeValue};
 pub use scan::{RecordScan, Scanned, TreeScan};
-pub use store::check::Check;
+pub use store::check::IntegrityReport;
 pub use store::checkpoint::{Commit, Cut, Progress};
 pub use store::{Options, PageStore, Pin};
 pub use version_eviction::VersionEvictor;

@@ -117,7 +117,7 @@ impl<'a> Node<'a> {
         Node { bytes }
     }
 
-    /// The number of entries; at least one.
+    /// The number of entries in the node; at least one.
     pub fn count(&self) -> usize {
         usize::from(self.u16_at(24))
     }
@@ -140,7 +140,7 @@ impl<'a> Node<'a> {
         &self.bytes[start..end]
     }
 
-    /// The entry of a leaf.
+    /// The leaf's entry at `index`.
     pub fn leaf_entry(&self, index: usize) -> LeafEntry<'a> {
         decode_leaf_entry(self.entry_bytes(index)).expect("a checked leaf")
     }

@@ -4,7 +4,7 @@
 //! written with few operations.
 
 use super::compression::ValueWriter;
-use super::free::{FreeSpace, Freed, Journal, LimitReached};
+use super::free::{FreeSpace, FreedRun, AllocationJournal, LimitReached};
 use super::page::{ExtentRef, Kind, PageAddress, pages_for};
 use super::resident::ResidentSet;
 use crate::io::buffer::AlignedBuffer;
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Consecutive pages being filled.
-struct Chunk {
+struct PageChunk {
     start: u32,
     length: u32,
     used: u32,
@@ -27,35 +27,35 @@ pub(super) struct QueuedWrite {
 }
 
 /// The pages of one checkpoint.
-pub(super) struct Output {
+pub(super) struct CheckpointOutput {
     pub generation: u64,
     pub space: FreeSpace,
-    pub journal: Journal,
+    pub journal: AllocationJournal,
     pub values: ValueWriter,
-    /// Gets a copy of every node and extent.
+    /// The resident set, which gets a copy of every node and extent written.
     pub resident: Arc<ResidentSet>,
     /// Pages that this checkpoint frees.
-    pub freed: Vec<Freed>,
+    pub freed: Vec<FreedRun>,
     /// Pages written so far.
     pub pages_written: u32,
     /// Pages at or above this number are relocated while the budget lasts.
     pub relocate_from: u32,
     pub relocate_budget: u32,
-    nodes: Option<Chunk>,
-    extents: Option<Chunk>,
+    nodes: Option<PageChunk>,
+    extents: Option<PageChunk>,
     queue: VecDeque<QueuedWrite>,
     queued_bytes: usize,
 }
 
-impl Output {
+impl CheckpointOutput {
     pub fn new(
         generation: u64,
         space: FreeSpace,
-        journal: Journal,
+        journal: AllocationJournal,
         values: ValueWriter,
         resident: Arc<ResidentSet>,
-    ) -> Output {
-        Output {
+    ) -> CheckpointOutput {
+        CheckpointOutput {
             generation,
             space,
             journal,
@@ -80,7 +80,7 @@ impl Output {
     /// Frees pages of an older commit.
     pub fn free(&mut self, start: u32, length: u32, written_in: u64) {
         assert!(written_in < self.generation, "page {start} is of this commit");
-        self.freed.push(Freed {
+        self.freed.push(FreedRun {
             start,
             length,
             written_in,
@@ -131,7 +131,7 @@ impl Output {
             if chunk.length < pages {
                 self.space.release_unused(&mut self.journal, chunk.start, chunk.length);
                 let start = self.space.take(&mut self.journal, pages)?;
-                chunk = Chunk::new(start, pages);
+                chunk = PageChunk::new(start, pages);
             }
             self.extents = Some(chunk);
         }
@@ -194,13 +194,13 @@ impl Output {
         }
     }
 
-    fn chunk(&mut self, pages: u32) -> Result<Chunk, LimitReached> {
+    fn chunk(&mut self, pages: u32) -> Result<PageChunk, LimitReached> {
         let (start, length) = self.space.take_some(&mut self.journal, pages)?;
-        Ok(Chunk::new(start, length))
+        Ok(PageChunk::new(start, length))
     }
 
-    fn finish_chunk(&mut self, chunk: Option<Chunk>) {
-        let Some(Chunk {
+    fn finish_chunk(&mut self, chunk: Option<PageChunk>) {
+        let Some(PageChunk {
             start,
             length,
             used,
@@ -233,7 +233,7 @@ impl Output {
         self.queue.push_back(QueuedWrite { offset, buffer });
     }
 
-    /// Ends both streams and frees their unused pages.
+    /// Ends the node and extent streams, and frees their unused pages.
     pub fn flush(&mut self) {
         let (nodes, extents) = (self.nodes.take(), self.extents.take());
         self.finish_chunk(nodes);
@@ -261,10 +261,10 @@ impl Output {
     }
 }
 
-impl Chunk {
-    fn new(start: u32, length: u32) -> Chunk {
+impl PageChunk {
+    fn new(start: u32, length: u32) -> PageChunk {
         let buffer = AlignedBuffer::zeroed(length as usize * PAGE_BYTES);
-        Chunk {
+        PageChunk {
             start,
             length,
             used: 0,

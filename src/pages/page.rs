@@ -171,7 +171,7 @@ impl PageAddress {
         u64::from(self.number) * PAGE_BYTES as u64
     }
 
-    /// Its length in bytes; a multiple of 4096.
+    /// The length of the node or extent in bytes; a multiple of 4096.
     pub fn length(&self) -> usize {
         self.pages as usize * PAGE_BYTES
     }
@@ -194,7 +194,7 @@ pub struct Corrupt {
     pub page: u32,
     /// The byte offset in the file.
     pub offset: u64,
-    /// The commit that wrote it.
+    /// The generation of the commit that wrote the page.
     pub generation: u64,
     /// A description of the problem.
     pub reason: String,

@@ -19,12 +19,12 @@ pub struct PreloadRead {
 }
 
 impl PreloadRead {
-    /// The offset in the file.
+    /// The read's byte offset in the page file.
     pub fn offset(&self) -> u64 {
         self.pages[0].offset()
     }
 
-    /// The length in bytes.
+    /// The read's length in bytes.
     pub fn length(&self) -> usize {
         (self.end - self.offset()) as usize
     }
@@ -80,7 +80,8 @@ impl Preload {
         }
     }
 
-    /// An inner node on the way to the position, or else leaves and extents from there on under the same parent.
+    /// The pages to preload next: a missing inner node on the path to the position, or else leaves and extents from the
+    /// position on under the same parent.
     fn missing_pages(&mut self, root: &Root, guard: &Guard) -> Option<Vec<PageAddress>> {
         let tree = root.inner.trees[TreeId::Records as usize];
         let (mut child, mut upper) = (tree.root?, None);
@@ -104,7 +105,8 @@ impl Preload {
         Some(self.missing_leaves(root, [(&[][..], child.address(RECORDS, 0))].into_iter(), None, guard))
     }
 
-    /// The missing extents of the leading resident leaves, which the position then passes; else missing leaves.
+    /// The missing extents of the leading resident leaves, which the preload position then skips; or else the missing
+    /// leaves.
     fn missing_leaves<'a>(
         &mut self,
         root: &Root,

@@ -33,7 +33,7 @@ pub(super) enum ValueForm {
     Plain,
     /// Uncompressed, because it does not compress.
     Checksummed { checksum: u32 },
-    /// As an LZ4 block.
+    /// Compressed as an LZ4 block.
     Compressed { checksum: u32, dictionary: u32 },
 }
 
@@ -50,12 +50,12 @@ impl RecordId {
     /// Sorts before every record.
     pub const ZERO: RecordId = RecordId { main: 0, sub: 0 };
 
-    /// An id from its parts.
+    /// Creates a record id from its main and sub revision.
     pub const fn new(main: i64, sub: u32) -> RecordId {
         RecordId { main, sub }
     }
 
-    /// The id after this one.
+    /// The smallest record id after this one.
     pub fn next(self) -> RecordId {
         match self.sub.checked_add(1) {
             Some(sub) => RecordId { sub, ..self },
@@ -86,9 +86,9 @@ impl RecordId {
 /// A record to be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord {
-    /// Its revision.
+    /// The record's revision.
     pub id: RecordId,
-    /// Whether it is a deletion.
+    /// Whether the record marks the deletion of its key.
     pub tombstone: bool,
     /// The user key.
     pub key: Bytes,
@@ -98,12 +98,12 @@ pub struct NewRecord {
     pub version: i64,
     /// 0 when no lease is attached.
     pub lease: i64,
-    /// The value.
+    /// The key's value at this revision.
     pub value: Bytes,
 }
 
 impl NewRecord {
-    /// The record, borrowed.
+    /// Borrows the record as a [`RecordView`].
     pub fn view(&self) -> RecordView<'_> {
         RecordView {
             id: self.id,
@@ -116,8 +116,8 @@ impl NewRecord {
         }
     }
 
-    /// Writes the head of its leaf entry over `head`, and returns the bytes that go into an extent. `stored` is the
-    /// value in the given form.
+    /// Writes the head of the record's leaf entry over `head`, and returns the bytes that go into an extent. `stored`
+    /// is the value in the given form.
     pub(super) fn encode(&self, form: ValueForm, stored: &Bytes, head: &mut Vec<u8>) -> Option<Bytes> {
         let key_overflow = self.key.len() > KEY_MAX_BYTES;
         let value_overflow = key_overflow || stored.len() > INLINE_VALUE_MAX_BYTES;
@@ -172,9 +172,9 @@ impl From<RecordView<'_>> for NewRecord {
 /// A stored record, borrowed from its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordView<'a> {
-    /// Its revision.
+    /// The record's revision.
     pub id: RecordId,
-    /// Whether it is a deletion.
+    /// Whether the record marks the deletion of its key.
     pub tombstone: bool,
     /// The user key.
     pub key: &'a [u8],
@@ -184,16 +184,16 @@ pub struct RecordView<'a> {
     pub version: i64,
     /// 0 when no lease is attached.
     pub lease: i64,
-    /// The value.
+    /// The key's value at this revision.
     pub value: &'a [u8],
 }
 
 /// A record without its value, which is enough to rebuild the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHead<'a> {
-    /// Its revision.
+    /// The record's revision.
     pub id: RecordId,
-    /// Whether it is a deletion.
+    /// Whether the record marks the deletion of its key.
     pub tombstone: bool,
     /// The user key.
     pub key: &'a [u8],
@@ -210,7 +210,7 @@ pub struct RecordHead<'a> {
 }
 
 impl<'a> RecordHead<'a> {
-    /// The whole record.
+    /// Combines this head with its value into a whole record.
     pub fn with_value(self, value: &'a [u8]) -> RecordView<'a> {
         RecordView {
             id: self.id,
@@ -226,7 +226,7 @@ impl<'a> RecordHead<'a> {
 
 /// A leaf entry parsed as a record. For parts in an extent it has only the lengths.
 #[derive(Clone, Copy)]
-pub(super) struct Parsed<'a> {
+pub(super) struct ParsedRecord<'a> {
     pub head: RecordHead<'a>,
     /// Length of the key at the start of the overflow bytes; 0 if the key is inline.
     pub key_overflow: usize,
@@ -237,7 +237,7 @@ pub(super) struct Parsed<'a> {
 }
 
 /// Parses a leaf entry; `None` if it is not a valid record.
-pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
+pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<ParsedRecord<'a>> {
     let mut head = entry.head;
     let flags = take_u8(&mut head)?;
     if flags & !FLAGS != 0 || (flags & VALUE_OVERFLOW != 0) != entry.overflow.is_some() {
@@ -281,7 +281,7 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
             .ok()
             .filter(|length| *length <= stored_length.saturating_mul(EXPANSION_MAX).min(VALUE_MAX_BYTES))?,
     };
-    Some(Parsed {
+    Some(ParsedRecord {
         head: RecordHead {
             id: RecordId::decode(entry.key)?,
             tombstone: flags & TOMBSTONE != 0,
@@ -298,7 +298,7 @@ pub(super) fn parse<'a>(entry: &LeafEntry<'a>) -> Option<Parsed<'a>> {
     })
 }
 
-impl<'a> Parsed<'a> {
+impl<'a> ParsedRecord<'a> {
     /// The record with its value as stored, given its overflow bytes (empty if it has none).
     pub fn stored_view(&self, overflow: &'a [u8]) -> RecordView<'a> {
         let (key, value) = overflow.split_at(self.key_overflow);
@@ -367,7 +367,7 @@ struct ValueBuffer(Vec<u8>);
 
 impl Drop for ValueBuffer {
     fn drop(&mut self) {
-        // This fails only while the thread exits.
+        // Access to the thread-local fails only while the thread exits.
         let _ = SPARE_BUFFERS.try_with(|spare| {
             let mut spare = spare.borrow_mut();
             if spare.len() < DECODE_SPARE_BUFFERS && self.0.capacity() <= DECODE_SPARE_BYTES {
@@ -400,7 +400,7 @@ impl Record {
         Ok(record)
     }
 
-    fn parse(&self) -> Option<(Parsed<'_>, &[u8])> {
+    fn parse(&self) -> Option<(ParsedRecord<'_>, &[u8])> {
         let entry = Node::new(self.leaf.bytes()).leaf_entry(self.index);
         let overflow = match (&self.extent, entry.overflow) {
             (Some(extent), Some(overflow)) => extent.overflow(&overflow),
@@ -409,7 +409,7 @@ impl Record {
         Some((parse(&entry)?, overflow))
     }
 
-    /// The fields.
+    /// Borrows the record's key, value and metadata.
     pub fn view(&self) -> RecordView<'_> {
         let (parsed, overflow) = self.parse().expect("checked when it was found");
         let stored = parsed.stored_view(overflow);

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 struct Entry {
     address: PageAddress,
     block: Block,
-    /// Whether it was read since the sweep last passed.
+    /// Whether the page was read since the CLOCK sweep last passed it.
     referenced: AtomicBool,
 }
 
@@ -26,7 +26,8 @@ type Slot = Atomic<Entry>;
 pub(super) struct ResidentSet {
     capacity: usize,
     bytes: AtomicUsize,
-    /// Allocated on first use, so that a small store has a small table. Their number is a power of two.
+    /// The table's segments, allocated on first use so that a small store has a small table. Their number is a power of
+    /// two.
     segments: Box<[OnceLock<Box<[Slot]>>]>,
     hand: AtomicUsize,
     /// Bytes removed since the epoch collector was last run.
@@ -53,7 +54,7 @@ impl ResidentSet {
         }
     }
 
-    /// Its size and capacity. Hits are counted by the readers' caches.
+    /// The resident set's size and capacity. Hits are counted by the readers' caches.
     pub fn usage(&self) -> CacheUsage {
         CacheUsage {
             bytes: self.bytes.load(Relaxed),
@@ -75,7 +76,7 @@ impl ResidentSet {
         &self.segment(number).get_or_init(allocate)[number % RESIDENT_SEGMENT_SLOTS]
     }
 
-    /// The page, marked as recently read.
+    /// Returns the page if it is resident, and marks it as recently read.
     pub fn get<'g>(&'g self, address: &PageAddress, guard: &'g Guard) -> Option<&'g Block> {
         let entry = entry(self.slot(address.number as usize)?, guard).filter(|entry| entry.address == *address)?;
         // An unconditional store would move the cache line between the cores that read it.

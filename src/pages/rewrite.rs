@@ -9,34 +9,34 @@ use super::changes::{Change, Changes};
 use super::free::LimitReached;
 use super::migration::{Migration, is_unencoded};
 use super::node::{LeafEntry, Node, Overflow};
-use super::output::Output;
+use super::output::CheckpointOutput;
 use super::page::{ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
-use super::record::{NewRecord, Parsed, RecordId, parse};
+use super::record::{NewRecord, ParsedRecord, RecordId, parse};
 use super::root::TreeRef;
 use crate::limits::pages::{APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD};
 
-/// Why a unit of work could not be completed.
-pub(super) enum Stop {
+/// Why a step of a tree rewrite could not be completed.
+pub(super) enum RewriteInterruption {
     /// The cache lacks these pages; the first is needed now, the rest are read ahead.
     Missing(Vec<PageAddress>),
     /// The file may not grow.
     LimitReached,
 }
 
-impl From<LimitReached> for Stop {
-    fn from(_: LimitReached) -> Stop {
-        Stop::LimitReached
+impl From<LimitReached> for RewriteInterruption {
+    fn from(_: LimitReached) -> RewriteInterruption {
+        RewriteInterruption::LimitReached
     }
 }
 
-struct Frame {
+struct InnerNodeFrame {
     node: Block,
     level: u8,
     next: usize,
     upper: Option<Vec<u8>>,
 }
 
-impl Frame {
+impl InnerNodeFrame {
     /// Separator, reference and upper bound of a child.
     fn child(&self, index: usize) -> (&[u8], NodeRef, Option<&[u8]>) {
         let node = Node::new(self.node.bytes());
@@ -54,11 +54,11 @@ impl Frame {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ExtentAction {
     Keep,
-    /// It has no live values.
+    /// Free the extent, which has no live values.
     Drop,
-    /// It is mostly dead, or one of its values is migrated: the live values go into new extents.
+    /// Copy the live values into new extents, because the extent is mostly dead or one of its values is migrated.
     Repack,
-    /// It is in the part of the file that is to be truncated.
+    /// Relocate the extent, which is in the part of the file that is to be truncated.
     Move,
 }
 
@@ -77,7 +77,7 @@ struct LeafMerge {
     block: Block,
     upper: Option<Vec<u8>>,
     plans: Vec<ExtentPlan>,
-    /// The next entry.
+    /// The index of the leaf's next entry to merge.
     next: usize,
     /// The plan of the latest entry that has an extent.
     plan: usize,
@@ -85,7 +85,7 @@ struct LeafMerge {
 
 impl LeafMerge {
     /// The extent of the current plan, and those after it that will be repacked.
-    fn missing(&self, cache: &PageCache, out: &Output) -> Stop {
+    fn missing(&self, cache: &PageCache, out: &CheckpointOutput) -> RewriteInterruption {
         let later = self.plans[self.plan + 1..].iter();
         let ahead = later
             .filter(|plan| plan.action == ExtentAction::Repack)
@@ -93,29 +93,29 @@ impl LeafMerge {
             .take(READ_AHEAD / 2)
             .filter(|address| !is_loaded(address, cache, out));
         let needed = self.plans[self.plan].extent.address();
-        Stop::Missing(std::iter::once(needed).chain(ahead).collect())
+        RewriteInterruption::Missing(std::iter::once(needed).chain(ahead).collect())
     }
 }
 
 /// The page from the resident set, or else from the checkpoint's cache.
-fn load(address: &PageAddress, cache: &mut PageCache, out: &Output) -> Option<Block> {
+fn load(address: &PageAddress, cache: &mut PageCache, out: &CheckpointOutput) -> Option<Block> {
     let resident = out.resident.get(address, &crossbeam_epoch::pin()).cloned();
     resident.or_else(|| cache.get(address).cloned())
 }
 
-fn is_loaded(address: &PageAddress, cache: &PageCache, out: &Output) -> bool {
+fn is_loaded(address: &PageAddress, cache: &PageCache, out: &CheckpointOutput) -> bool {
     out.resident.contains(address) || cache.contains(address)
 }
 
 /// The record of a leaf entry, if this checkpoint migrates it.
-fn to_migrate<'a>(entry: &LeafEntry<'a>, migration: &Migration) -> Option<Parsed<'a>> {
+fn to_migrate<'a>(entry: &LeafEntry<'a>, migration: &Migration) -> Option<ParsedRecord<'a>> {
     if migration.is_empty() {
         return None;
     }
     parse(entry).filter(|parsed| is_unencoded(&parsed.head) && migration.contains(parsed.head.id))
 }
 
-enum State {
+enum RewriteState {
     Start(TreeRef),
     Walk,
     Leaf(LeafMerge),
@@ -131,9 +131,9 @@ pub(super) struct Rewriter {
     tree: TreeId,
     changes: Changes,
     migration: Migration,
-    frames: Vec<Frame>,
+    frames: Vec<InnerNodeFrame>,
     builder: Builder,
-    state: State,
+    state: RewriteState,
     /// Deletes stop once this many pages are written.
     delete_pages: u32,
     /// Deletes that were not applied.
@@ -143,7 +143,7 @@ pub(super) struct Rewriter {
 impl Rewriter {
     pub fn new(start: TreeRef, changes: Changes, migration: Migration, delete_pages: u32) -> Rewriter {
         let tree = changes.tree();
-        let (frames, builder, state) = (Vec::new(), Builder::new(tree), State::Start(start));
+        let (frames, builder, state) = (Vec::new(), Builder::new(tree), RewriteState::Start(start));
         Rewriter {
             tree,
             changes,
@@ -162,29 +162,29 @@ impl Rewriter {
 
     /// Does one unit of work, and returns the new tree when finished. After `Missing`, call again once those pages are
     /// cached.
-    pub fn advance(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<Option<TreeRef>, Stop> {
+    pub fn advance(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<Option<TreeRef>, RewriteInterruption> {
         match &mut self.state {
-            State::Start(start) => {
+            RewriteState::Start(start) => {
                 let start = *start;
                 let is_unchanged = !self.changes.any_below(None) && self.migration.is_empty();
                 match start.root {
-                    None => self.state = State::Tail { upper: None },
+                    None => self.state = RewriteState::Tail { upper: None },
                     Some(root) if is_unchanged && !out.wants_move(root.highest) => return Ok(Some(start)),
                     Some(root) => self.descend(&root, start.height - 1, None, cache, out)?,
                 }
             }
-            State::Walk => self.walk(cache, out)?,
-            State::Leaf(_) => self.leaf(cache, out)?,
-            State::Tail { .. } => self.tail(out)?,
-            State::Finish => return Ok(Some(self.builder.finish(out)?)),
+            RewriteState::Walk => self.walk(cache, out)?,
+            RewriteState::Leaf(_) => self.leaf(cache, out)?,
+            RewriteState::Tail { .. } => self.tail(out)?,
+            RewriteState::Finish => return Ok(Some(self.builder.finish(out)?)),
         }
         Ok(None)
     }
 
     /// Reuses the next child unchanged, or descends into it.
-    fn walk(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<(), Stop> {
+    fn walk(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
         let Some(frame) = self.frames.last_mut() else {
-            self.state = State::Finish;
+            self.state = RewriteState::Finish;
             return Ok(());
         };
         if frame.next == Node::new(frame.node.bytes()).count() {
@@ -217,29 +217,29 @@ impl Rewriter {
         level: u8,
         upper: Option<Vec<u8>>,
         cache: &mut PageCache,
-        out: &mut Output,
-    ) -> Result<(), Stop> {
+        out: &mut CheckpointOutput,
+    ) -> Result<(), RewriteInterruption> {
         let address = child.address(self.tree as u8, level);
         let Some(block) = load(&address, cache, out) else {
-            return Err(Stop::Missing(self.ahead(address, cache, out)));
+            return Err(RewriteInterruption::Missing(self.ahead(address, cache, out)));
         };
         out.free(child.page, 1, child.generation);
         if let Some(frame) = self.frames.last_mut() {
             frame.next += 1;
         }
         if level > 0 {
-            self.frames.push(Frame {
+            self.frames.push(InnerNodeFrame {
                 node: block,
                 level,
                 next: 0,
                 upper,
             });
-            self.state = State::Walk;
+            self.state = RewriteState::Walk;
         } else {
             let plans = self.plan(&block, out);
             let node = Node::new(block.bytes());
             self.changes.set_last_stored(node.leaf_entry(node.count() - 1).key);
-            self.state = State::Leaf(LeafMerge {
+            self.state = RewriteState::Leaf(LeafMerge {
                 block,
                 upper,
                 plans,
@@ -251,7 +251,7 @@ impl Rewriter {
     }
 
     /// The page needed now, followed by the siblings to read ahead.
-    fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &Output) -> Vec<PageAddress> {
+    fn ahead(&mut self, needed: PageAddress, cache: &PageCache, out: &CheckpointOutput) -> Vec<PageAddress> {
         let mut missing = vec![needed];
         let Some(frame) = self.frames.last() else {
             return missing;
@@ -273,7 +273,7 @@ impl Rewriter {
     }
 
     /// Decides what happens to each extent of a leaf.
-    fn plan(&self, block: &Block, out: &Output) -> Vec<ExtentPlan> {
+    fn plan(&self, block: &Block, out: &CheckpointOutput) -> Vec<ExtentPlan> {
         let node = Node::new(block.bytes());
         let mut plans: Vec<ExtentPlan> = Vec::new();
         for index in 0..node.count() {
@@ -317,8 +317,8 @@ impl Rewriter {
     }
 
     /// Merges the leaf with its changes, until an extent is missing, one was moved, or enough was compressed.
-    fn leaf(&mut self, cache: &mut PageCache, out: &mut Output) -> Result<(), Stop> {
-        let State::Leaf(leaf) = &mut self.state else {
+    fn leaf(&mut self, cache: &mut PageCache, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
+        let RewriteState::Leaf(leaf) = &mut self.state else {
             unreachable!("called in this state");
         };
         let block = leaf.block.clone();
@@ -373,18 +373,18 @@ impl Rewriter {
             cache.release(&plan.extent.address());
         }
         let upper = leaf.upper.take();
-        self.state = State::Tail { upper };
+        self.state = RewriteState::Tail { upper };
         Ok(())
     }
 
-    fn tail(&mut self, out: &mut Output) -> Result<(), Stop> {
-        let State::Tail { upper } = &self.state else {
+    fn tail(&mut self, out: &mut CheckpointOutput) -> Result<(), RewriteInterruption> {
+        let RewriteState::Tail { upper } = &self.state else {
             unreachable!("called in this state");
         };
         let (mut head, compressed_before) = (Vec::new(), out.values.compressed_bytes);
         for _ in 0..APPEND_UNIT_RECORDS {
             let Some((key, change)) = self.changes.next_before(upper.as_deref()) else {
-                self.state = State::Walk;
+                self.state = RewriteState::Walk;
                 return Ok(());
             };
             let payload = match change {
@@ -413,7 +413,7 @@ fn keep(
     moved: Option<ExtentRef>,
     migration: &Migration,
     builder: &mut Builder,
-    out: &mut Output,
+    out: &mut CheckpointOutput,
 ) -> Result<(), LimitReached> {
     let Some(overflow) = entry.overflow else {
         return builder.push_kept(entry.bytes, None, out);

@@ -24,11 +24,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct StateFields {
     /// The store revision.
     pub revision: i64,
-    /// Everything below it may be compacted.
+    /// The compact revision: history below it may be compacted.
     pub compact_revision: i64,
     /// The raft index of the last applied entry.
     pub applied_index: u64,
-    /// The term of that entry.
+    /// The raft term of the last applied entry.
     pub term: u64,
     /// Conf state and membership as the owner encodes them, up to `limits::pages::MEMBERSHIP_MAX_BYTES`.
     pub membership: Bytes,
@@ -39,7 +39,7 @@ pub struct StateFields {
 pub(super) struct TreeRef {
     /// `None` when the tree is empty.
     pub root: Option<NodeRef>,
-    /// Levels; 0 when it is empty, 1 when the root is a leaf.
+    /// The number of levels: 0 if the tree is empty, 1 if the root is a leaf.
     pub height: u8,
 }
 
@@ -52,11 +52,11 @@ pub(super) struct RootInner {
     /// Set before this state's pages may be reused while it is still held.
     pub expired: AtomicBool,
     pub dictionaries: Dictionaries,
-    /// Shared by all roots of the file.
+    /// The resident set, shared by all roots of the file.
     pub resident: Arc<ResidentSet>,
 }
 
-/// One committed state.
+/// One committed state of the page file.
 #[derive(Clone)]
 pub struct Root {
     pub(super) inner: Arc<RootInner>,

@@ -9,7 +9,7 @@ const FIT_TRIES: usize = 64;
 /// A set of page numbers, as maximal runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RunSet {
-    /// Start to length; runs neither touch nor overlap.
+    /// Maps each run's first page to its length in pages. Runs are never adjacent and never overlap.
     runs: BTreeMap<u32, u32>,
     /// Run starts by length class, `ilog2(length)`.
     classes: [BTreeSet<u32>; 32],
@@ -17,7 +17,7 @@ pub(super) struct RunSet {
 }
 
 impl RunSet {
-    /// Number of pages.
+    /// The number of pages in the set.
     pub fn pages(&self) -> u32 {
         self.pages
     }

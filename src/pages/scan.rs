@@ -6,7 +6,7 @@
 use super::cache::PageCache;
 use super::node::{Node, Overflow};
 use super::page::{PageAddress, ReadFailure, TreeId};
-use super::record::{Parsed, RecordHead, RecordId, RecordView, not_a_record, parse};
+use super::record::{ParsedRecord, RecordHead, RecordId, RecordView, not_a_record, parse};
 use super::root::Root;
 use crate::limits::pages::SCAN_STEP_BYTES;
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ pub enum Scanned {
     More,
 }
 
-/// A position among the records.
+/// A resumable scan of the records in revision order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordScan {
     next: RecordId,
@@ -104,7 +104,7 @@ impl RecordScan {
         cache: &mut PageCache,
         budget: usize,
         mut visit: impl FnMut(
-            &Parsed<'_>,
+            &ParsedRecord<'_>,
             Option<Overflow>,
             &PageAddress,
             &mut PageCache,
@@ -198,7 +198,7 @@ fn add_extents(root: &Root, leaf: &Node<'_>, first: usize, cache: &PageCache, mi
     }
 }
 
-/// A position in a small tree.
+/// A resumable scan of a small tree in key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeScan {
     tree: TreeId,
@@ -238,7 +238,7 @@ impl TreeScan {
                         visit(entry.key, extent.overflow(&overflow))
                     }
                 };
-                // The smallest key above this one.
+                // Resume at the smallest key above the one just visited.
                 self.next.clear();
                 self.next.extend_from_slice(entry.key);
                 self.next.push(0);

@@ -44,7 +44,7 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Reads in flight during the startup scan. Fewer leave more disk bandwidth to other users.
     pub boot_reads: usize,
-    /// Leaves in one batch of that scan.
+    /// Leaves in one batch of the startup scan.
     pub boot_leaves: usize,
     /// How large values are written.
     pub compression: CompressionOptions,
@@ -68,26 +68,26 @@ impl Options {
     }
 }
 
-/// An older commit that is still held.
+/// An older commit that a reader still holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pin {
-    /// The commit.
+    /// The generation of the pinned commit.
     pub generation: u64,
-    /// Milliseconds since it was superseded, based on [`Cut::now_ms`].
+    /// Milliseconds since the commit was superseded, based on [`Cut::now_ms`].
     pub age_ms: u64,
-    /// Bytes of the file that can't be reused because of it.
+    /// Bytes of the file that can't be reused while the commit is pinned.
     pub held_bytes: u64,
 }
 
-pub(super) struct Published {
+pub(super) struct PublishedRoot {
     pub generation: u64,
     pub root: Weak<RootInner>,
-    /// `None` for the newest.
+    /// When a newer commit superseded this root; `None` for the newest root.
     pub superseded_ms: Option<u64>,
 }
 
 /// The store's current activity.
-pub(super) enum Activity {
+pub(super) enum StoreActivity {
     Idle,
     Checkpoint(Box<Checkpoint>),
     SpaceReturn(SpaceReturn),
@@ -113,13 +113,13 @@ pub struct PageStore {
     pub(super) in_flight_bytes: usize,
     /// Pages read by checkpoints.
     pub(super) cache: PageCache,
-    /// Moved into the checkpoint while one is running.
+    /// The file's free space. Moved into the checkpoint while one is running.
     pub(super) space: FreeSpace,
     pub(super) root: Root,
     /// The format of the newest commit.
     pub(super) format: u32,
     pub(super) dictionaries: DictionaryTable,
-    /// `None` while compression is off, and while a job or a checkpoint has it.
+    /// The value encoder; `None` while compression is off, and while a compression job or a checkpoint has it.
     pub(super) encoder: Option<Box<Encoder>>,
     pub(super) meta_slot: usize,
     /// The commit of the other meta page; 0 if that page is not known to be valid.
@@ -127,8 +127,8 @@ pub struct PageStore {
     pub(super) older_applied_index: u64,
     pub(super) next_generation: u64,
     pub(super) free_list: Option<(ExtentRef, u32)>,
-    pub(super) published: Vec<Published>,
-    pub(super) activity: Activity,
+    pub(super) published: Vec<PublishedRoot>,
+    pub(super) activity: StoreActivity,
     pub(super) dead: bool,
     pub(super) sizes: (u64, u64),
     pub(super) space_return_off: bool,
@@ -252,7 +252,7 @@ impl PageStore {
             next_generation,
             free_list: meta.free_list,
             published: Vec::new(),
-            activity: Activity::Idle,
+            activity: StoreActivity::Idle,
             dead: false,
             sizes: (0, 0),
             space_return_off: false,
@@ -384,7 +384,7 @@ impl PageStore {
 
     pub(super) fn space(&self) -> &FreeSpace {
         match &self.activity {
-            Activity::Checkpoint(checkpoint) => checkpoint.space(),
+            StoreActivity::Checkpoint(checkpoint) => checkpoint.space(),
             _ => &self.space,
         }
     }
@@ -394,9 +394,9 @@ impl PageStore {
         for published in &mut self.published {
             published.superseded_ms.get_or_insert(now_ms);
         }
-        self.published.retain(Published::is_held);
+        self.published.retain(PublishedRoot::is_held);
         let root = std::sync::Arc::downgrade(&self.root.inner);
-        self.published.push(Published {
+        self.published.push(PublishedRoot {
             generation: self.root.generation(),
             root,
             superseded_ms: None,
@@ -405,7 +405,7 @@ impl PageStore {
 
     /// Generations of the roots that readers hold, except the newest.
     pub(super) fn live(&mut self) -> Vec<u64> {
-        self.published.retain(Published::is_held);
+        self.published.retain(PublishedRoot::is_held);
         // Orders a reader's last use of the pages, before it dropped its root, before their reuse.
         std::sync::atomic::fence(Ordering::Acquire);
         let newest = self.root.generation();
@@ -426,7 +426,7 @@ impl PageStore {
     }
 }
 
-impl Published {
+impl PublishedRoot {
     /// Whether a reader holds this root and it has not expired.
     fn is_held(&self) -> bool {
         self.root

@@ -118,7 +118,7 @@ mod tests {
             Reader { disk, store, cache }
         }
 
-        /// With [`RECORDS`] values of this length, all in the cache.
+        /// Creates a reader of [`RECORDS`] values of this length, all in the cache.
         fn filled(length: usize) -> Reader {
             let (mut reader, mut batch) = (Reader::new(1 << 30), Batch::default());
             batch.records = (1..=RECORDS).map(|main| record(main, "key", length)).collect();

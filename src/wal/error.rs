@@ -12,7 +12,7 @@ pub enum Error {
     Disk(DiskError),
     /// Acknowledged bytes are corrupt or missing.
     Corrupt {
-        /// The segment.
+        /// The path of the corrupt segment.
         path: PathBuf,
         /// The byte offset in the segment.
         offset: u64,
@@ -21,7 +21,7 @@ pub enum Error {
     },
     /// A running member found corrupt bytes while reading entries back for a follower. The member keeps running.
     ReadBackCorrupt {
-        /// The segment.
+        /// The path of the corrupt segment.
         path: PathBuf,
         /// The byte offset in the segment.
         offset: u64,
@@ -30,19 +30,19 @@ pub enum Error {
     },
     /// The directory has no WAL.
     Missing {
-        /// The directory.
+        /// The WAL directory.
         directory: PathBuf,
     },
     /// The directory already has a WAL.
     Exists {
-        /// The directory.
+        /// The WAL directory.
         directory: PathBuf,
     },
     /// The WAL does not reach back far enough.
     Trimmed {
-        /// The directory.
+        /// The WAL directory.
         directory: PathBuf,
-        /// The last index the caller has.
+        /// The last raft index that the caller has applied.
         after: u64,
         /// The first index of the oldest segment.
         first_index: u64,

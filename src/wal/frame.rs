@@ -52,7 +52,7 @@ pub enum ChecksumUse {
     Format(MarkKey),
     /// The start of a batch.
     Mark([u8; 4]),
-    /// Filler.
+    /// Padding to the end of a block.
     Padding,
 }
 

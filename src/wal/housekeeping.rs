@@ -13,7 +13,7 @@ pub struct Housekeeping {
     directory: PathBuf,
     sync: bool,
     token: u64,
-    tasks: VecDeque<Task>,
+    tasks: VecDeque<FileTask>,
     in_flight: bool,
     /// When the next file may be removed.
     remove_at: Duration,
@@ -21,7 +21,7 @@ pub struct Housekeeping {
     is_urgent: bool,
 }
 
-enum Task {
+enum FileTask {
     Close(FileId),
     Remove(PathBuf),
     SyncDirectory,
@@ -49,20 +49,20 @@ impl Housekeeping {
     /// Queues the closing of a full segment. This ends any pause, or a fast WAL would grow faster than it is purged.
     pub fn close(&mut self, file: FileId) {
         self.remove_at = Duration::ZERO;
-        self.tasks.push_back(Task::Close(file));
+        self.tasks.push_back(FileTask::Close(file));
     }
 
     /// Queues a removal. The directory is synced before the next one, so that power loss leaves no gap in the WAL.
     pub fn remove(&mut self, path: PathBuf) {
-        self.tasks.push_back(Task::Remove(path));
+        self.tasks.push_back(FileTask::Remove(path));
         if self.sync {
-            self.tasks.push_back(Task::SyncDirectory);
+            self.tasks.push_back(FileTask::SyncDirectory);
         }
     }
 
     /// When the current pause ends, if a removal is waiting for it.
     pub fn deadline(&self) -> Option<Duration> {
-        let waits = matches!(self.tasks.front(), Some(Task::Remove(_))) && !self.in_flight;
+        let waits = matches!(self.tasks.front(), Some(FileTask::Remove(_))) && !self.in_flight;
         waits.then_some(if self.is_urgent { Duration::ZERO } else { self.remove_at })
     }
 
@@ -76,7 +76,7 @@ impl Housekeeping {
         if self.in_flight {
             return;
         }
-        if let Some(Task::Remove(_)) = self.tasks.front() {
+        if let Some(FileTask::Remove(_)) = self.tasks.front() {
             if now < self.remove_at && !self.is_urgent {
                 return;
             }
@@ -88,9 +88,9 @@ impl Housekeeping {
         };
         self.in_flight = true;
         let operation = match task {
-            Task::Close(file) => Operation::Close { file },
-            Task::Remove(path) => Operation::Remove { path },
-            Task::SyncDirectory => Operation::SyncDirectory {
+            FileTask::Close(file) => Operation::Close { file },
+            FileTask::Remove(path) => Operation::Remove { path },
+            FileTask::SyncDirectory => Operation::SyncDirectory {
                 path: self.directory.clone(),
             },
         };

@@ -23,7 +23,7 @@ mod writer;
 
 pub use error::Error;
 pub use readback::ReadBack;
-pub use record::{ConfState, Entry, HardState, Malformed, Metadata, Snapshot};
+pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
 pub use recovery::repair::Repair;
 pub use recovery::{Recovered, create, exists, recover, recover_all};
 pub use segment::SegmentName;

@@ -13,7 +13,7 @@ pub enum Payload {
 const THREE_NUMBERS_MAX: usize = 3 * 11;
 
 impl Payload {
-    /// An upper bound on the size of its frame.
+    /// An upper bound on the size of the record's frame.
     pub fn bytes_max(&self) -> usize {
         FRAME_OVERHEAD_MAX
             + match self {

@@ -24,8 +24,8 @@ use std::time::Duration;
 const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    /// No file exists; start at this time.
+enum PreallocationStep {
+    /// No temporary file exists; preallocation starts at this time.
     Wait(Duration),
     Open,
     Allocate(FileId),
@@ -45,7 +45,7 @@ pub struct Preallocator {
     segment_bytes: u64,
     sync: bool,
     token: u64,
-    step: Step,
+    step: PreallocationStep,
     in_flight: bool,
     now: Duration,
     zeroed: u64,
@@ -53,7 +53,7 @@ pub struct Preallocator {
     is_reserved: bool,
     /// When zeroing began.
     began: Duration,
-    /// Bytes that the WAL has written since then in small batches, and in large ones.
+    /// Bytes that the WAL has written since zeroing began, in small batches and in large ones.
     small_bytes: u64,
     large_bytes: u64,
     /// Whether large batches filled the previous segment quickly.
@@ -80,7 +80,7 @@ impl Preallocator {
             segment_bytes: options.segment_bytes,
             sync: !options.unsafe_no_fsync,
             token,
-            step: Step::Wait(Duration::ZERO),
+            step: PreallocationStep::Wait(Duration::ZERO),
             in_flight: false,
             now: Duration::ZERO,
             zeroed: 0,
@@ -106,7 +106,7 @@ impl Preallocator {
 
     /// Reports that space was freed, so that the next attempt need not wait.
     pub fn on_space_freed(&mut self) {
-        if let Step::Wait(until) = &mut self.step
+        if let PreallocationStep::Wait(until) = &mut self.step
             && self.no_space
         {
             *until = Duration::ZERO;
@@ -120,23 +120,23 @@ impl Preallocator {
 
     /// Takes the preallocated file and its temporary name if it is ready, and starts on the next one.
     pub fn take(&mut self) -> Option<(FileId, PathBuf)> {
-        let Step::Ready(file) = self.step else {
+        let PreallocationStep::Ready(file) = self.step else {
             self.urgent = true;
             return None;
         };
-        self.step = Step::Wait(Duration::ZERO);
+        self.step = PreallocationStep::Wait(Duration::ZERO);
         self.urgent = false;
         let path = self.path();
         self.name_index = 1 - self.name_index;
         Some((file, path))
     }
 
-    /// When `pump` has work even if no operation completes.
+    /// The time at which `pump` must be called even if no disk operation completes.
     pub fn deadline(&self) -> Option<Duration> {
         match self.step {
             _ if self.in_flight => None,
-            Step::Wait(until) => Some(until),
-            Step::Zero(_) => {
+            PreallocationStep::Wait(until) => Some(until),
+            PreallocationStep::Zero(_) => {
                 let missing = self.zeroed.saturating_sub(self.allowance());
                 Some(self.now + Duration::from_micros(missing.saturating_mul(1_000_000) / WAL_ZERO_BYTES_PER_SECOND))
             }
@@ -169,25 +169,25 @@ impl Preallocator {
         if self.in_flight {
             return;
         }
-        if matches!(self.step, Step::Wait(until) if until <= now) {
-            self.step = Step::Open;
+        if matches!(self.step, PreallocationStep::Wait(until) if until <= now) {
+            self.step = PreallocationStep::Open;
         }
         let operation = match self.step {
-            Step::Wait(_) | Step::Ready(_) => return,
-            Step::Zero(_) if self.zeroed > self.allowance() => return,
-            Step::Open => Operation::Open {
+            PreallocationStep::Wait(_) | PreallocationStep::Ready(_) => return,
+            PreallocationStep::Zero(_) if self.zeroed > self.allowance() => return,
+            PreallocationStep::Open => Operation::Open {
                 path: self.path(),
                 mode: OpenMode::CreateNew,
             },
-            Step::Allocate(file) => Operation::Allocate {
+            PreallocationStep::Allocate(file) => Operation::Allocate {
                 file,
                 offset: 0,
                 length: self.segment_bytes,
             },
-            Step::Zero(file) => self.next_chunk(file),
-            Step::Sync(file) => Operation::Sync { file },
-            Step::Close(file) => Operation::Close { file },
-            Step::Remove => Operation::Remove { path: self.path() },
+            PreallocationStep::Zero(file) => self.next_chunk(file),
+            PreallocationStep::Sync(file) => Operation::Sync { file },
+            PreallocationStep::Close(file) => Operation::Close { file },
+            PreallocationStep::Remove => Operation::Remove { path: self.path() },
         };
         self.in_flight = true;
         disk.submit(self.token, operation);
@@ -218,7 +218,7 @@ impl Preallocator {
         assert!(self.in_flight, "a completion although nothing was in flight");
         self.in_flight = false;
         let result = match self.step {
-            Step::Allocate(_) => {
+            PreallocationStep::Allocate(_) => {
                 self.is_reserved = result.is_ok();
                 tolerate_unsupported(result.map(|_| ())).map(|()| Outcome::Done)
             }
@@ -234,29 +234,29 @@ impl Preallocator {
 
     fn advance(&mut self, outcome: Outcome) {
         self.step = match (self.step, outcome) {
-            (Step::Open, Outcome::Opened { file, .. }) => Step::Allocate(file),
-            (Step::Allocate(file), _) => {
+            (PreallocationStep::Open, Outcome::Opened { file, .. }) => PreallocationStep::Allocate(file),
+            (PreallocationStep::Allocate(file), _) => {
                 let is_fast = self.now <= self.began + WAL_FAST_SEGMENT_TIME;
                 self.skips_zeroing = self.is_reserved && is_fast && self.large_bytes >= self.segment_bytes / 2;
                 (self.zeroed, self.small_bytes, self.large_bytes) = (0, 0, 0);
                 self.began = self.now;
-                Step::Zero(file)
+                PreallocationStep::Zero(file)
             }
-            (Step::Zero(file), Outcome::Written { buffer }) => {
+            (PreallocationStep::Zero(file), Outcome::Written { buffer }) => {
                 self.zeroed += buffer.len() as u64;
                 self.chunk = Some(buffer);
                 match self.zeroed >= self.segment_bytes || self.ends_early() {
-                    true if self.sync => Step::Sync(file),
-                    true => Step::Ready(file),
-                    false => Step::Zero(file),
+                    true if self.sync => PreallocationStep::Sync(file),
+                    true => PreallocationStep::Ready(file),
+                    false => PreallocationStep::Zero(file),
                 }
             }
-            (Step::Sync(file), _) => Step::Ready(file),
-            (Step::Close(_), _) => Step::Remove,
-            (Step::Remove, _) => Step::Wait(self.now + WAL_SPACE_RETRY),
+            (PreallocationStep::Sync(file), _) => PreallocationStep::Ready(file),
+            (PreallocationStep::Close(_), _) => PreallocationStep::Remove,
+            (PreallocationStep::Remove, _) => PreallocationStep::Wait(self.now + WAL_SPACE_RETRY),
             (step, outcome) => unreachable!("segment preallocation: {step:?} completed with {outcome:?}"),
         };
-        if matches!(self.step, Step::Ready(_)) {
+        if matches!(self.step, PreallocationStep::Ready(_)) {
             assert!(self.is_reserved || self.zeroed == self.segment_bytes);
             self.no_space = false;
             self.chunk = None;
@@ -267,8 +267,8 @@ impl Preallocator {
         self.no_space = true;
         self.chunk = None;
         self.step = match self.step {
-            Step::Allocate(file) | Step::Zero(file) | Step::Sync(file) => Step::Close(file),
-            _ => Step::Wait(self.now + WAL_SPACE_RETRY),
+            PreallocationStep::Allocate(file) | PreallocationStep::Zero(file) | PreallocationStep::Sync(file) => PreallocationStep::Close(file),
+            _ => PreallocationStep::Wait(self.now + WAL_SPACE_RETRY),
         };
     }
 }

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug)]
-struct Position {
+struct EntryPosition {
     index: u64,
     segment: SegmentName,
     place: FramePosition,
@@ -24,7 +24,7 @@ struct Position {
 
 /// A sparse index from entry index to WAL offset, in ascending order.
 #[derive(Clone, Debug, Default)]
-pub struct OffsetIndex(VecDeque<Position>);
+pub struct OffsetIndex(VecDeque<EntryPosition>);
 
 impl OffsetIndex {
     /// Records that entry `index` is written at `place`, or in the batch that begins there.
@@ -32,11 +32,11 @@ impl OffsetIndex {
         while self.0.back().is_some_and(|last| last.index >= index) {
             self.0.pop_back();
         }
-        let near = |last: &Position| {
+        let near = |last: &EntryPosition| {
             last.segment == segment && place.offset.saturating_sub(last.place.offset) < WAL_POSITION_BYTES
         };
         if !self.0.back().is_some_and(near) {
-            self.0.push_back(Position { index, segment, place });
+            self.0.push_back(EntryPosition { index, segment, place });
         }
     }
 
@@ -63,7 +63,7 @@ impl OffsetIndex {
     pub fn read_back(&self, directory: &Path, low: u64, high: u64, active: SegmentName, end: u64) -> Option<ReadBack> {
         let mut next = self.0.partition_point(|position| position.index <= low);
         let position = *self.0.get(next.checked_sub(1)?)?;
-        let is_in_same_read = |later: &Position| {
+        let is_in_same_read = |later: &EntryPosition| {
             later.segment == position.segment && later.place.offset - position.place.offset <= WAL_READ_BACK_BYTES
         };
         while self.0.get(next + 1).is_some_and(is_in_same_read) {
@@ -85,7 +85,7 @@ impl OffsetIndex {
             end,
             low,
             high: high.min(next.map_or(u64::MAX, |next| next.index)),
-            step: Step::Open,
+            step: ReadBackStep::Open,
             entries: Vec::new(),
             failure: None,
         })
@@ -93,7 +93,7 @@ impl OffsetIndex {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum ReadBackStep {
     Open,
     Read(FileId, u64),
     Close(FileId),
@@ -109,21 +109,21 @@ pub struct ReadBack {
     end: Option<u64>,
     low: u64,
     high: u64,
-    step: Step,
+    step: ReadBackStep,
     entries: Vec<Entry>,
     /// The first error, reported once the file is closed.
     failure: Option<Error>,
 }
 
 impl ReadBack {
-    /// The next operation; none when it is done.
+    /// The next disk operation to submit; `None` when the read is finished.
     pub fn operation(&mut self) -> Option<Operation> {
         Some(match self.step {
-            Step::Open => Operation::Open {
+            ReadBackStep::Open => Operation::Open {
                 path: self.path.clone(),
                 mode: OpenMode::ReadOnly,
             },
-            Step::Read(file, length) => {
+            ReadBackStep::Read(file, length) => {
                 let offset = self.block();
                 let end = self.end.unwrap_or(length);
                 Operation::Read {
@@ -132,8 +132,8 @@ impl ReadBack {
                     buffer: AlignedBuffer::zeroed((end - offset) as usize),
                 }
             }
-            Step::Close(file) => Operation::Close { file },
-            Step::Done => return None,
+            ReadBackStep::Close(file) => Operation::Close { file },
+            ReadBackStep::Done => return None,
         })
     }
 
@@ -145,26 +145,26 @@ impl ReadBack {
     /// been truncated below `low`.
     pub fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<Option<Vec<Entry>>, Error> {
         let (step, failure) = match (self.step, result) {
-            (Step::Open, Ok(Outcome::Opened { file, length })) if length > self.start.offset => {
-                (Step::Read(file, length), None)
+            (ReadBackStep::Open, Ok(Outcome::Opened { file, length })) if length > self.start.offset => {
+                (ReadBackStep::Read(file, length), None)
             }
-            (Step::Open, Ok(Outcome::Opened { file, length })) => {
+            (ReadBackStep::Open, Ok(Outcome::Opened { file, length })) => {
                 let reason = "the file was truncated".to_string();
-                (Step::Close(file), Some(self.corrupt(length, reason)))
+                (ReadBackStep::Close(file), Some(self.corrupt(length, reason)))
             }
-            (Step::Read(file, _), Ok(Outcome::Read { buffer, length })) => {
-                (Step::Close(file), self.parse(&buffer[..length]).err())
+            (ReadBackStep::Read(file, _), Ok(Outcome::Read { buffer, length })) => {
+                (ReadBackStep::Close(file), self.parse(&buffer[..length]).err())
             }
-            (Step::Read(file, _), Err(error)) => (Step::Close(file), Some(error.into())),
-            (Step::Close(_), Ok(_)) => (Step::Done, None),
-            (Step::Open | Step::Close(_) | Step::Done, Err(error)) => (Step::Done, Some(error.into())),
+            (ReadBackStep::Read(file, _), Err(error)) => (ReadBackStep::Close(file), Some(error.into())),
+            (ReadBackStep::Close(_), Ok(_)) => (ReadBackStep::Done, None),
+            (ReadBackStep::Open | ReadBackStep::Close(_) | ReadBackStep::Done, Err(error)) => (ReadBackStep::Done, Some(error.into())),
             (step, Ok(outcome)) => unreachable!("WAL read-back: {step:?} completed with {outcome:?}"),
         };
         self.step = step;
         self.failure = self.failure.take().or(failure);
         match (step, self.failure.take()) {
-            (Step::Done, Some(failure)) => Err(failure),
-            (Step::Done, None) => Ok(Some(std::mem::take(&mut self.entries))),
+            (ReadBackStep::Done, Some(failure)) => Err(failure),
+            (ReadBackStep::Done, None) => Ok(Some(std::mem::take(&mut self.entries))),
             (_, failure) => {
                 self.failure = failure;
                 Ok(None)

@@ -11,15 +11,15 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// [`Metadata`], at the head of every segment.
+    /// A [`Metadata`] record, at the head of every segment.
     Metadata = 1,
-    /// [`Entry`].
+    /// A raft log [`Entry`].
     Entry = 2,
-    /// [`HardState`].
+    /// Raft's [`HardState`].
     State = 3,
     /// The running checksum: head of a segment, mark of a batch, filler.
     Checksum = 4,
-    /// [`Snapshot`].
+    /// A [`Snapshot`] record.
     Snapshot = 5,
 }
 
@@ -51,9 +51,9 @@ pub struct Metadata {
 pub struct Entry {
     /// raftpb's EntryType: 0 normal, 1 ConfChange, 2 ConfChangeV2.
     pub kind: u64,
-    /// The term it was proposed in.
+    /// The raft term in which the entry was proposed.
     pub term: u64,
-    /// Its index in the log, from 1.
+    /// The entry's index in the raft log, from 1.
     pub index: u64,
     /// The payload; empty for a new leader's first entry.
     pub data: Bytes,
@@ -90,7 +90,7 @@ pub struct ConfState {
 pub struct Snapshot {
     /// The last index the snapshot covers.
     pub index: u64,
-    /// That entry's term.
+    /// The term of the entry at `index`.
     pub term: u64,
     /// Present whenever `index` is above 0 (except in logs written before etcd 3.5).
     pub conf_state: Option<ConfState>,
@@ -98,25 +98,25 @@ pub struct Snapshot {
 
 /// A protobuf decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed(&'static str);
+pub struct ProtobufError(&'static str);
 
-impl fmt::Display for Malformed {
+impl fmt::Display for ProtobufError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(self.0)
     }
 }
 
-impl std::error::Error for Malformed {}
+impl std::error::Error for ProtobufError {}
 
 impl Metadata {
-    /// Appends the message to `out`.
+    /// Appends the metadata's protobuf encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_field(out, 1, self.node_id);
         put_field(out, 2, self.cluster_id);
     }
 
-    /// Reads the message.
-    pub fn decode(bytes: &[u8]) -> Result<Metadata, Malformed> {
+    /// Decodes the metadata from protobuf.
+    pub fn decode(bytes: &[u8]) -> Result<Metadata, ProtobufError> {
         let mut metadata = Metadata::default();
         for field in Fields(bytes) {
             match field? {
@@ -130,7 +130,7 @@ impl Metadata {
 }
 
 impl Entry {
-    /// Appends all of the message but the payload itself, which follows it.
+    /// Appends the entry's protobuf encoding up to its payload, which the caller writes next.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         put_field(out, 1, self.kind);
         put_field(out, 2, self.term);
@@ -141,8 +141,8 @@ impl Entry {
         }
     }
 
-    /// Reads the message; the payload is copied.
-    pub fn decode(bytes: &[u8]) -> Result<Entry, Malformed> {
+    /// Decodes an entry from protobuf, copying its payload.
+    pub fn decode(bytes: &[u8]) -> Result<Entry, ProtobufError> {
         let mut entry = Entry::default();
         for field in Fields(bytes) {
             match field? {
@@ -163,15 +163,15 @@ impl HardState {
         *self == HardState::default()
     }
 
-    /// Appends the message to `out`.
+    /// Appends the hard state's protobuf encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_field(out, 1, self.term);
         put_field(out, 2, self.vote);
         put_field(out, 3, self.commit);
     }
 
-    /// Reads the message.
-    pub fn decode(bytes: &[u8]) -> Result<HardState, Malformed> {
+    /// Decodes a hard state from protobuf.
+    pub fn decode(bytes: &[u8]) -> Result<HardState, ProtobufError> {
         let mut state = HardState::default();
         for field in Fields(bytes) {
             match field? {
@@ -186,7 +186,7 @@ impl HardState {
 }
 
 impl ConfState {
-    /// Appends the message to `out`.
+    /// Appends the conf state's protobuf encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
         for (number, list) in (1..).zip(lists) {
@@ -197,8 +197,8 @@ impl ConfState {
         put_field(out, 5, self.auto_leave.into());
     }
 
-    /// Reads the message.
-    pub fn decode(bytes: &[u8]) -> Result<ConfState, Malformed> {
+    /// Decodes a conf state from protobuf.
+    pub fn decode(bytes: &[u8]) -> Result<ConfState, ProtobufError> {
         let mut state = ConfState::default();
         for field in Fields(bytes) {
             let (number, value) = field?;
@@ -220,7 +220,7 @@ impl ConfState {
                         list.push(take_varint(&mut packed)?);
                     }
                 }
-                Value::Fixed => return Err(Malformed("a member's id is not a varint")),
+                Value::Fixed => return Err(ProtobufError("a member's id is not a varint")),
             }
         }
         Ok(state)
@@ -228,7 +228,7 @@ impl ConfState {
 }
 
 impl Snapshot {
-    /// Appends the message to `out`.
+    /// Appends the snapshot record's protobuf encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_field(out, 1, self.index);
         put_field(out, 2, self.term);
@@ -241,8 +241,8 @@ impl Snapshot {
         }
     }
 
-    /// Reads the message.
-    pub fn decode(bytes: &[u8]) -> Result<Snapshot, Malformed> {
+    /// Decodes a snapshot record from protobuf.
+    pub fn decode(bytes: &[u8]) -> Result<Snapshot, ProtobufError> {
         let mut snapshot = Snapshot::default();
         for field in Fields(bytes) {
             match field? {
@@ -268,8 +268,8 @@ pub struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Reads the message without copying.
-    pub fn decode(bytes: &'a [u8]) -> Result<RawRecord<'a>, Malformed> {
+    /// Decodes a `walpb.Record` without copying its data.
+    pub fn decode(bytes: &'a [u8]) -> Result<RawRecord<'a>, ProtobufError> {
         let mut record = RawRecord::default();
         for field in Fields(bytes) {
             match field? {
@@ -304,11 +304,11 @@ pub fn varint_length(number: u64) -> usize {
     (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-fn take_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
+fn take_varint(bytes: &mut &[u8]) -> Result<u64, ProtobufError> {
     let mut number = 0u64;
     for (position, &byte) in bytes.iter().take(10).enumerate() {
         if position == 9 && byte > 1 {
-            return Err(Malformed("varint exceeds 64 bits"));
+            return Err(ProtobufError("varint exceeds 64 bits"));
         }
         number |= u64::from(byte & 0x7f) << (7 * position);
         if byte < 0x80 {
@@ -316,7 +316,7 @@ fn take_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
             return Ok(number);
         }
     }
-    Err(Malformed("unterminated varint"))
+    Err(ProtobufError("unterminated varint"))
 }
 
 /// A field's value.
@@ -331,7 +331,7 @@ enum Value<'a> {
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn take(&mut self) -> Result<(u64, Value<'a>), Malformed> {
+    fn take(&mut self) -> Result<(u64, Value<'a>), ProtobufError> {
         let key = take_varint(&mut self.0)?;
         let value = match key & 7 {
             0 => Value::Number(take_varint(&mut self.0)?),
@@ -341,26 +341,26 @@ impl<'a> Fields<'a> {
             }
             1 => self.skip(8).map(|_| Value::Fixed)?,
             5 => self.skip(4).map(|_| Value::Fixed)?,
-            _ => return Err(Malformed("invalid wire type")),
+            _ => return Err(ProtobufError("invalid wire type")),
         };
         match key >> 3 {
-            0 => Err(Malformed("invalid field number 0")),
+            0 => Err(ProtobufError("invalid field number 0")),
             number => Ok((number, value)),
         }
     }
 
-    fn skip(&mut self, length: u64) -> Result<&'a [u8], Malformed> {
+    fn skip(&mut self, length: u64) -> Result<&'a [u8], ProtobufError> {
         let length = usize::try_from(length).ok().filter(|length| *length <= self.0.len());
         let (taken, rest) = self
             .0
-            .split_at(length.ok_or(Malformed("field extends past the end of the message"))?);
+            .split_at(length.ok_or(ProtobufError("field extends past the end of the message"))?);
         self.0 = rest;
         Ok(taken)
     }
 }
 
 impl<'a> Iterator for Fields<'a> {
-    type Item = Result<(u64, Value<'a>), Malformed>;
+    type Item = Result<(u64, Value<'a>), ProtobufError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
@@ -471,16 +471,16 @@ mod tests {
 
     #[test]
     fn malformed_messages_report_the_reason() {
-        assert_eq!(HardState::decode(&[0x08]), Err(Malformed("unterminated varint")));
-        assert_eq!(HardState::decode(&[0x08, 0x80]), Err(Malformed("unterminated varint")));
+        assert_eq!(HardState::decode(&[0x08]), Err(ProtobufError("unterminated varint")));
+        assert_eq!(HardState::decode(&[0x08, 0x80]), Err(ProtobufError("unterminated varint")));
         assert_eq!(
             Entry::decode(&[0x22, 5, 1]),
-            Err(Malformed("field extends past the end of the message"))
+            Err(ProtobufError("field extends past the end of the message"))
         );
-        assert_eq!(Entry::decode(&[0x0b]), Err(Malformed("invalid wire type")));
-        assert_eq!(Entry::decode(&[0x00, 0x00]), Err(Malformed("invalid field number 0")));
+        assert_eq!(Entry::decode(&[0x0b]), Err(ProtobufError("invalid wire type")));
+        assert_eq!(Entry::decode(&[0x00, 0x00]), Err(ProtobufError("invalid field number 0")));
         let too_long = [0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
-        assert_eq!(HardState::decode(&too_long), Err(Malformed("varint exceeds 64 bits")));
+        assert_eq!(HardState::decode(&too_long), Err(ProtobufError("varint exceeds 64 bits")));
         assert!(ConfState::decode(&[0x0d, 1, 2, 3, 4]).is_err());
     }
 

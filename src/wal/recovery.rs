@@ -10,7 +10,7 @@ pub(super) mod repair;
 
 use super::frame::MarkKey;
 use super::readback::OffsetIndex;
-use super::record::{Entry, HardState, Malformed, Metadata, RecordKind, Snapshot};
+use super::record::{Entry, HardState, Metadata, ProtobufError, RecordKind, Snapshot};
 use super::segment::{ActiveSegment, Corruption, FramePosition, HEAD_MAX, ScanResult, SegmentName, write_head};
 use super::writer::Writer;
 use super::{Error, Options};
@@ -28,7 +28,7 @@ pub struct Recovered {
     pub metadata: Metadata,
     /// raft's hard state.
     pub hard_state: HardState,
-    /// The snapshots recorded in what was read, at or below the commit index, oldest first.
+    /// The snapshot records in the segments that were read, at or below the commit index, oldest first.
     pub snapshots: Vec<Snapshot>,
     /// The index before the first of `entries`: at most the requested one, unless a later snapshot was installed.
     pub entries_after: u64,
@@ -213,7 +213,7 @@ pub fn recover<D: Disk + ?Sized>(
     let mut last = open_last(disk, directory, &mut names, &options)?;
     let (start, first) = choose_start(directory, &names, after, margin)?;
 
-    let mut log = Replay::new(start, after);
+    let mut log = ReplayState::new(start, after);
     let mut previous: Option<(SegmentName, u32)> = None;
     for name in &names[first..names.len() - 1] {
         let mut segment = Segment::open(disk, directory, *name, &options)?;
@@ -344,7 +344,7 @@ fn read_segment<D: Disk + ?Sized>(
     disk: &mut D,
     segment: &mut Segment,
     previous: Option<(SegmentName, u32)>,
-    log: &mut Replay,
+    log: &mut ReplayState,
 ) -> Result<ScanResult, Error> {
     let (name, path) = (segment.name, segment.path.clone());
     let scanned = segment.scan(disk, previous.map(|(_, crc)| crc), |place, kind, data| {
@@ -395,20 +395,20 @@ fn corrupt(segment: &Segment, corruption: &Corruption) -> Error {
 
 /// A record's payload.
 pub enum Payload {
-    /// The WAL's owner.
+    /// The member and cluster that the WAL belongs to.
     Metadata(Metadata),
-    /// An entry.
+    /// A raft log entry.
     Entry(Entry),
     /// The hard state.
     State(HardState),
-    /// A snapshot.
+    /// A snapshot record.
     Snapshot(Snapshot),
     /// A checksum record, which recovery ignores.
     Checksum,
 }
 
 /// Decodes a record's data by its kind.
-pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<Payload, Malformed> {
+pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<Payload, ProtobufError> {
     Ok(match kind {
         RecordKind::Metadata => Payload::Metadata(Metadata::decode(data)?),
         RecordKind::Entry => Payload::Entry(Entry::decode(data)?),
@@ -419,7 +419,7 @@ pub fn decode_payload(kind: RecordKind, data: &[u8]) -> Result<Payload, Malforme
 }
 
 /// The state accumulated from the records read so far.
-struct Replay {
+struct ReplayState {
     metadata: Option<Metadata>,
     hard_state: HardState,
     snapshots: Vec<Snapshot>,
@@ -436,9 +436,9 @@ struct Replay {
     installed: Option<Snapshot>,
 }
 
-impl Replay {
-    fn new(after: u64, applied: u64) -> Replay {
-        Replay {
+impl ReplayState {
+    fn new(after: u64, applied: u64) -> ReplayState {
+        ReplayState {
             metadata: None,
             hard_state: HardState::default(),
             snapshots: Vec::new(),

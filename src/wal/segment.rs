@@ -18,7 +18,7 @@ pub struct SegmentName {
 }
 
 impl SegmentName {
-    /// The name on disk.
+    /// The segment's file name.
     pub fn file_name(self) -> String {
         format!("{:016x}-{:016x}{EXTENSION}", self.sequence, self.first_index)
     }
@@ -91,7 +91,7 @@ pub struct Corruption {
 pub struct ScanResult {
     /// The end offset of the valid records.
     pub end: u64,
-    /// The running checksum there.
+    /// The running checksum at `end`.
     pub crc: u32,
     /// The key of the segment's marks; `None` if etcd wrote the segment.
     pub key: Option<MarkKey>,
@@ -115,14 +115,14 @@ pub struct FramePosition {
 
 /// Consecutive bytes of a segment.
 #[derive(Clone, Copy)]
-pub struct Window<'a> {
+pub struct SegmentWindow<'a> {
     /// The file offset of `bytes`, a multiple of the sector size.
     pub base: u64,
     pub bytes: &'a [u8],
     pub file_length: u64,
 }
 
-impl Window<'_> {
+impl SegmentWindow<'_> {
     /// The file offset after the last byte.
     pub fn end(&self) -> u64 {
         self.base + self.bytes.len() as u64
@@ -140,7 +140,7 @@ impl Window<'_> {
 pub struct Scanner {
     sequence: u64,
     previous_crc: Option<u32>,
-    /// The valid part so far.
+    /// The scan result for the valid records so far.
     scanned: ScanResult,
     /// Why the record at `scanned.end` is invalid, and whether a torn write explains it.
     invalid: Option<(String, bool)>,
@@ -177,7 +177,7 @@ impl Scanner {
     /// end of the valid records, and false if it needs a window that reaches further.
     pub fn records<E>(
         &mut self,
-        window: Window<'_>,
+        window: SegmentWindow<'_>,
         visit: &mut impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
     ) -> Result<bool, E> {
         let (bytes, valid) = (window.bytes, &mut self.scanned);
@@ -235,7 +235,7 @@ impl Scanner {
     }
 
     /// Searches the bytes after the valid records for data and marks. Windows ascend and may overlap.
-    pub fn remainder(&mut self, window: Window<'_>) {
+    pub fn remainder(&mut self, window: SegmentWindow<'_>) {
         let from = self.scanned.end.saturating_sub(window.base) as usize;
         let rest = &window.bytes[from..];
         if is_zero(rest) {
@@ -249,7 +249,7 @@ impl Scanner {
         }
     }
 
-    /// The result, once the whole remainder was searched.
+    /// Returns the scan result, once the rest of the segment has been searched.
     pub fn finish(self) -> ScanResult {
         let offset = self.scanned.end;
         let bytes = self.data_end.saturating_sub(offset);
@@ -276,7 +276,7 @@ pub fn scan<E>(
     mut visit: impl FnMut(FramePosition, RecordKind, &[u8]) -> Result<(), E>,
 ) -> Result<ScanResult, E> {
     let mut scanner = Scanner::new(sequence, previous_crc);
-    let window = Window {
+    let window = SegmentWindow {
         base: 0,
         bytes,
         file_length: bytes.len() as u64,
@@ -296,9 +296,9 @@ pub struct ActiveSegment {
     pub(super) tail: Vec<u8>,
     /// The running checksum at `offset`.
     pub(super) crc: u32,
-    /// The key of its marks. A segment without one was written by etcd and is never appended to.
+    /// The key of the segment's marks. A segment without one was written by etcd and is never appended to.
     pub(super) key: Option<MarkKey>,
-    /// Whether it holds anything after the head.
+    /// Whether the segment holds any record after its head.
     pub(super) used: bool,
 }
 

@@ -56,7 +56,8 @@ pub enum TrackerError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TrackerName {
     segment: SegmentName,
-    /// Of the segment's random key. Member and cluster IDs would not do: all members with default flags share them.
+    /// A hash of the segment's random key. Member and cluster IDs would not do: all members with default flags share
+    /// them.
     fingerprint: u32,
 }
 
@@ -98,7 +99,8 @@ impl TrackerName {
         }
         match segments().find(|name| name.sequence == self.segment.sequence) {
             Some(name) => self.verify_head(disk, name, directory.join(name.file_name())),
-            // A release without the tracker has trimmed it. Recovery reports a gap that matters.
+            // A ringd release without the tracker has purged the tracked segment. Recovery reports any gap that
+            // matters.
             None => Ok(()),
         }
     }
@@ -135,7 +137,7 @@ fn list<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum TrackerStep {
     Create,
     Close(FileId),
     Rename(TrackerName),
@@ -146,12 +148,12 @@ enum Step {
 #[derive(Debug)]
 pub struct Tracker {
     directory: PathBuf,
-    /// The file that exists.
+    /// The name of the tracker file on disk, if there is one.
     current: Option<TrackerName>,
-    /// The segment of the last update.
+    /// The tracker name that the latest update aims for.
     wanted: Option<TrackerName>,
-    /// The next or in-flight step of that update; `None` when it is over.
-    step: Option<Step>,
+    /// The next or in-flight step of the tracker update; `None` when the update is finished.
+    step: Option<TrackerStep>,
 }
 
 impl Tracker {
@@ -176,40 +178,40 @@ impl Tracker {
     pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
         let wanted = TrackerName::new(active.name, active.key?);
         if self.wanted.replace(wanted) != Some(wanted) {
-            self.step = Some(self.current.map_or(Step::Create, Step::Rename));
+            self.step = Some(self.current.map_or(TrackerStep::Create, TrackerStep::Rename));
         }
         let path = |tracked: TrackerName| self.directory.join(tracked.file_name());
         Some(match self.step? {
-            Step::Create => Operation::Open {
+            TrackerStep::Create => Operation::Open {
                 path: path(wanted),
                 mode: OpenMode::CreateNew,
             },
-            Step::Close(file) => Operation::Close { file },
-            Step::Rename(from) => Operation::Rename {
+            TrackerStep::Close(file) => Operation::Close { file },
+            TrackerStep::Rename(from) => Operation::Rename {
                 from: path(from),
                 to: path(wanted),
             },
-            Step::SyncDirectory => Operation::SyncDirectory {
+            TrackerStep::SyncDirectory => Operation::SyncDirectory {
                 path: self.directory.clone(),
             },
         })
     }
 
-    /// Handles the completion of that operation.
+    /// Handles the completion of the operation from `next_operation`.
     pub(super) fn completed(&mut self, result: Result<Outcome, DiskError>) -> Result<(), Error> {
         self.step = match (self.step, result) {
-            (Some(Step::Create), Ok(Outcome::Opened { file, .. })) => Some(Step::Close(file)),
-            (Some(Step::Close(_) | Step::Rename(_)), Ok(_)) => {
+            (Some(TrackerStep::Create), Ok(Outcome::Opened { file, .. })) => Some(TrackerStep::Close(file)),
+            (Some(TrackerStep::Close(_) | TrackerStep::Rename(_)), Ok(_)) => {
                 self.current = self.wanted;
-                Some(Step::SyncDirectory)
+                Some(TrackerStep::SyncDirectory)
             }
             (_, Ok(_)) => None,
-            (Some(Step::Rename(_)), Err(error)) if error.is_not_found() => {
+            (Some(TrackerStep::Rename(_)), Err(error)) if error.is_not_found() => {
                 self.current = None;
-                Some(Step::Create)
+                Some(TrackerStep::Create)
             }
             // The WAL must go on: deletions and compactions are what frees the space.
-            (Some(Step::Create | Step::Rename(_)), Err(error)) if error.is_no_space() => {
+            (Some(TrackerStep::Create | TrackerStep::Rename(_)), Err(error)) if error.is_no_space() => {
                 tracing::warn!(%error, "failed to track the newest WAL segment; its loss would go unnoticed");
                 None
             }

@@ -45,7 +45,7 @@ pub struct Persisted {
 }
 
 /// A queued record.
-struct Item {
+struct QueuedRecord {
     payload: Payload,
     /// Set on the last record of an append.
     ticket: Option<Ticket>,
@@ -87,14 +87,14 @@ pub struct Writer {
     segments: VecDeque<SegmentName>,
     active: ActiveSegment,
     current: InFlight,
-    queue: VecDeque<Item>,
+    queue: VecDeque<QueuedRecord>,
     queued_bytes: usize,
     /// The last ticket issued, and the last that is durable.
     last_ticket: Ticket,
     durable: Ticket,
-    /// As of the last append.
+    /// The last raft index, as of the last append.
     last_index: u64,
-    /// As of the last batch.
+    /// The last raft index, as of the last batch.
     written_index: u64,
     written_state: HardState,
     written_bytes: u64,
@@ -187,7 +187,7 @@ impl Writer {
 
     fn push(&mut self, payload: Payload) {
         self.queued_bytes += payload.bytes_max();
-        self.queue.push_back(Item { payload, ticket: None });
+        self.queue.push_back(QueuedRecord { payload, ticket: None });
     }
 
     fn close_append(&mut self) -> Ticket {
@@ -198,8 +198,8 @@ impl Writer {
         self.last_ticket
     }
 
-    /// Submits whatever is ready: a batch or rotation step if none is in flight, the next preallocation step, and the
-    /// next removal. `now` must be monotonic.
+    /// Submits the disk operations that are ready: a batch or rotation step if none is in flight, the next
+    /// preallocation step, and the next removal. `now` must be monotonic.
     pub fn submit<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         if self.has_failed() {
             return;
@@ -232,7 +232,7 @@ impl Writer {
         outcome
     }
 
-    /// When `submit` has work even without a completion or an append.
+    /// The time at which `submit` must be called even without a completion or an append.
     pub fn deadline(&self) -> Option<Duration> {
         let deadlines = [self.preallocator.deadline(), self.housekeeping.deadline()];
         deadlines.into_iter().flatten().min().filter(|_| !self.has_failed())
@@ -249,7 +249,7 @@ impl Writer {
         matches!(self.current, InFlight::Failed)
     }
 
-    /// Whether all that was appended is durable.
+    /// Whether all appended records are durable.
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && matches!(self.current, InFlight::Idle | InFlight::Failed)
     }
@@ -280,7 +280,7 @@ impl Writer {
         self.queued_bytes
     }
 
-    /// Everything with this ticket or a lower one is durable.
+    /// The newest durable ticket: every append with this ticket or a lower one is durable.
     pub fn durable(&self) -> Ticket {
         self.durable
     }
@@ -583,5 +583,5 @@ impl Writer {
     }
 }
 
-/// The most bytes of a mark's frame.
+/// The maximum size of a mark's frame.
 const MARK_BYTES_MAX: usize = FRAME_OVERHEAD_MAX + 5;

@@ -19,7 +19,7 @@ pub struct Element<'a> {
 
 #[derive(Debug)]
 pub enum Content<'a> {
-    /// A value.
+    /// The key's value.
     Value(&'a [u8]),
     /// A nested bucket, which needs its own cursor. In a corrupt file buckets can nest cyclically, so a caller that
     /// follows all of them must bound its work.
@@ -30,11 +30,11 @@ pub enum Content<'a> {
 #[derive(Debug)]
 pub struct Cursor {
     layout: Arc<Layout>,
-    levels: Vec<Level>,
+    levels: Vec<PathLevel>,
     /// The bucket's root, until the first call of `next`.
     start: Option<BucketRoot>,
     nesting: usize,
-    /// The last key.
+    /// The key returned last, against which the next key's order is checked.
     last: Vec<u8>,
 }
 
@@ -78,7 +78,7 @@ impl Cursor {
                 BucketRoot::Page(id) => Page::open(&self.layout, source, id)?,
                 BucketRoot::Inline { bytes, offset, page } => Page::inline(&self.layout, bytes, offset, page)?,
             };
-            self.levels.push(Level::new(page, Vec::new(), None));
+            self.levels.push(PathLevel::new(page, Vec::new(), None));
         }
         loop {
             let depth = self.levels.len();
@@ -97,16 +97,16 @@ impl Cursor {
                 return Err(level.page.corrupt(&self.layout, 0, "the tree is too deep"));
             }
             let page = Page::open(&self.layout, source, id)?;
-            self.levels.push(Level::new(page, lower, upper));
+            self.levels.push(PathLevel::new(page, lower, upper));
         }
     }
 }
 
 /// A page on the path, and the bounds for its keys.
 #[derive(Debug)]
-struct Level {
+struct PathLevel {
     page: Page,
-    /// The next element.
+    /// The index of the page's next element.
     next: u16,
     /// In a branch, the next element's key, which was read ahead as the previous child's upper bound.
     next_key: Vec<u8>,
@@ -114,9 +114,9 @@ struct Level {
     upper: Option<Vec<u8>>,
 }
 
-impl Level {
-    fn new(page: Page, lower: Vec<u8>, upper: Option<Vec<u8>>) -> Level {
-        Level {
+impl PathLevel {
+    fn new(page: Page, lower: Vec<u8>, upper: Option<Vec<u8>>) -> PathLevel {
+        PathLevel {
             page,
             next: 0,
             next_key: Vec::new(),
@@ -268,9 +268,9 @@ struct Page {
     id: u64,
     kind: PageKind,
     count: u16,
-    /// The offset in the file.
+    /// The page's byte offset in the file.
     start: u64,
-    /// The length, including overflow pages.
+    /// The page's length in bytes, including overflow pages.
     length: u64,
     /// The buffered bytes, which start at offset `buffer_at` of the page.
     buffer: Vec<u8>,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Buckets, keys and values.
 pub(crate) type Contents = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// The file of these contents, made in two passes, taking bytes as soon as there are any.
+/// Writes `contents` as a bbolt file in two passes, draining the writer whenever it has output.
 pub(crate) fn written(contents: &Contents) -> Result<Vec<u8>, WriteError> {
     let mut measure = Measure::new();
     for (name, bucket) in contents {

@@ -109,7 +109,7 @@ fn second_pass_mismatch_is_detected() {
         measure.put(&at.to_be_bytes(), 1_000).unwrap();
     }
     let plan = measure.finish();
-    // Less than was measured.
+    // The second pass writes less than the first one measured.
     let mut writer = Writer::new(plan.clone());
     writer.bucket(b"b").unwrap();
     let changed = |written| WriteError::Changed {
@@ -117,7 +117,7 @@ fn second_pass_mismatch_is_detected() {
         written,
     };
     assert_eq!(writer.finish().unwrap_err(), changed(4));
-    // More than was measured: detected before the writer returns more bytes than planned.
+    // The second pass writes more than was measured: detected before the writer returns more bytes than planned.
     let mut writer = Writer::new(plan.clone());
     writer.bucket(b"b").unwrap();
     let mut given = writer.take().len() as u64;

@@ -5,7 +5,7 @@
 //! of the values.
 
 use super::dictionaries::{Dictionary, NO_DICTIONARY};
-use super::lz4::{Base, Compressor, PreparedDictionary};
+use super::lz4::{ReferenceData, Compressor, PreparedDictionary};
 use crate::limits::pages::{
     DICTIONARY_NAME_BYTES_MAX, DICTIONARY_TARGET_BYTES, INCOMPRESSIBLE_PROBE_INTERVAL, INCOMPRESSIBLE_RUN,
     TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX, TRIAL_INTERVAL_MIN, TRIAL_VALUES,
@@ -19,19 +19,19 @@ pub fn class_of(key: &[u8]) -> &[u8] {
     last_slash.map_or(&[], |at| &key[..=at])
 }
 
-struct Trial {
+struct DictionaryTrial {
     candidate: PreparedDictionary,
     values: usize,
-    /// Total size of these values with the current dictionary, and with the candidate.
+    /// Total compressed size of the trial's values with the current dictionary, and with the candidate.
     current_bytes: usize,
     candidate_bytes: usize,
 }
 
-/// The encoder's state for one class.
-pub struct Class {
+/// The encoder's state for one key class.
+pub struct KeyClass {
     dictionary: Option<(u32, PreparedDictionary)>,
-    trial: Option<Trial>,
-    /// Values between two trials, and until the next one.
+    trial: Option<DictionaryTrial>,
+    /// The number of values between two dictionary trials, and until the next trial.
     interval: usize,
     until_trial: usize,
     /// Consecutive values that did not compress.
@@ -39,11 +39,11 @@ pub struct Class {
     pub last_used: u64,
 }
 
-impl Class {
-    pub fn new(dictionary: Option<&Dictionary>) -> Class {
+impl KeyClass {
+    pub fn new(dictionary: Option<&Dictionary>) -> KeyClass {
         // An existing dictionary has been through the early trials.
         let interval = dictionary.map_or(TRIAL_INTERVAL_MIN, |_| TRIAL_INTERVAL_MAX / 64);
-        let mut class = Class {
+        let mut class = KeyClass {
             dictionary: None,
             trial: None,
             interval,
@@ -61,11 +61,11 @@ impl Class {
         self.dictionary = Some((dictionary.id, PreparedDictionary::new(dictionary.content.clone())));
     }
 
-    /// The id of its dictionary, and what to compress against.
-    pub fn base(&self) -> (u32, Base<'_>) {
+    /// The id of the class's dictionary, and the reference data to compress against.
+    pub fn base(&self) -> (u32, ReferenceData<'_>) {
         let prepared = self.dictionary.as_ref();
-        prepared.map_or((NO_DICTIONARY, Base::None), |(id, prepared)| {
-            (*id, Base::Prepared(prepared))
+        prepared.map_or((NO_DICTIONARY, ReferenceData::None), |(id, prepared)| {
+            (*id, ReferenceData::Prepared(prepared))
         })
     }
 
@@ -84,7 +84,7 @@ impl Class {
             }
             return None;
         };
-        trial.candidate_bytes += compressor.measure(value, Base::Prepared(&trial.candidate));
+        trial.candidate_bytes += compressor.measure(value, ReferenceData::Prepared(&trial.candidate));
         trial.current_bytes += block_bytes;
         trial.values += 1;
         let trial = self.trial.take_if(|trial| trial.values >= TRIAL_VALUES)?;
@@ -99,7 +99,7 @@ impl Class {
     fn begin_trial(&mut self, value: &[u8]) {
         let current = (self.dictionary.as_ref()).map_or(&[][..], |(_, prepared)| prepared.content());
         let kept = current.len().min(DICTIONARY_TARGET_BYTES.saturating_sub(value.len()));
-        self.trial = Some(Trial {
+        self.trial = Some(DictionaryTrial {
             candidate: PreparedDictionary::new([&current[current.len() - kept..], value].concat().into()),
             values: 0,
             current_bytes: 0,

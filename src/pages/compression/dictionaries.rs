@@ -15,13 +15,13 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Clone)]
 pub struct Dictionary {
     pub id: u32,
-    /// The key prefix that it was built for: a class or a family.
+    /// The key prefix that the dictionary was built for: a key class or a key family.
     pub name: Arc<[u8]>,
     pub content: Arc<[u8]>,
 }
 
 impl Dictionary {
-    /// The memory that it takes.
+    /// The dictionary's memory use in bytes.
     pub fn bytes(&self) -> usize {
         self.name.len() + self.content.len() + OVERHEAD_BYTES
     }
@@ -50,7 +50,7 @@ impl Dictionaries {
         all
     }
 
-    /// The memory that they take.
+    /// The memory use of all dictionaries, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -1,9 +1,9 @@
 //! Compresses each value against the dictionary of its key's family, or else of its class, and adopts new dictionaries.
 
-use super::class::{Class, class_of};
+use super::class::{KeyClass, class_of};
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
-use super::family::{Candidates, family_of};
-use super::lz4::{Base, Compressor};
+use super::family::{CandidateDictionaries, family_of};
+use super::lz4::{ReferenceData, Compressor};
 use super::table::{NewDictionaries, encode_content};
 use crate::limits::pages::{CLASSES_MAX, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -26,23 +26,23 @@ fn may_sample(key: &[u8], value: &[u8]) -> bool {
 /// The dictionary that new values of a class or family use.
 struct CurrentDictionary {
     dictionary: Dictionary,
-    /// Consecutive values of a family that it compressed poorly.
+    /// Consecutive values of a key family that this dictionary compressed poorly.
     poor: u32,
 }
 
-/// The dictionaries in use, and the limit on all of them.
-struct Registry {
+/// The dictionaries in use, and the memory limit for all dictionaries.
+struct DictionaryRegistry {
     current: HashMap<Arc<[u8]>, CurrentDictionary>,
-    /// Adopted since the last commit.
+    /// The dictionaries adopted since the last commit.
     new: NewDictionaries,
     /// Memory of the stored and the new dictionaries.
     bytes: usize,
     bytes_max: usize,
-    /// `None` once the ids are used up.
+    /// The id of the next dictionary; `None` once the ids are used up.
     next_id: Option<u32>,
 }
 
-impl Registry {
+impl DictionaryRegistry {
     fn select(&mut self, dictionary: Dictionary) {
         (self.current).insert(dictionary.name.clone(), CurrentDictionary { dictionary, poor: 0 });
     }
@@ -50,12 +50,12 @@ impl Registry {
     /// Makes `content` the dictionary of `name`, if there is memory for it.
     fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, compressor: &mut Compressor) -> Option<Dictionary> {
         let id = self.next_id?;
-        // The last eighth is kept for classes that have no dictionary yet.
+        // The last eighth of the memory limit is kept for key classes that have no dictionary yet.
         let is_first = class_of(name) == name && !self.current.contains_key(name);
         let limit = self.bytes_max - if is_first { 0 } else { self.bytes_max / 8 };
         let name = name.into();
         let (dictionary, mut block) = (Dictionary { id, name, content }, Vec::new());
-        if self.bytes + dictionary.bytes() > limit || !compressor.compress(&dictionary.content, Base::None, &mut block)
+        if self.bytes + dictionary.bytes() > limit || !compressor.compress(&dictionary.content, ReferenceData::None, &mut block)
         {
             return None;
         }
@@ -74,12 +74,12 @@ impl Registry {
 /// Compresses values and trains the dictionaries.
 pub struct Encoder {
     compressor: Compressor,
-    registry: Registry,
-    classes: HashMap<Box<[u8]>, Class>,
-    candidates: Candidates,
+    registry: DictionaryRegistry,
+    classes: HashMap<Box<[u8]>, KeyClass>,
+    candidates: CandidateDictionaries,
     values: u64,
     block: Vec<u8>,
-    /// Blocks share allocations.
+    /// The buffer from which compressed blocks are split, so that they share allocations.
     arena: BytesMut,
 }
 
@@ -87,7 +87,7 @@ impl Encoder {
     /// An encoder for a store whose newest commit has these dictionaries. It adopts no more than fit in `bytes_max`.
     pub fn new(stored: &Dictionaries, bytes_max: usize) -> Encoder {
         let sorted = stored.sorted();
-        let mut registry = Registry {
+        let mut registry = DictionaryRegistry {
             current: HashMap::new(),
             new: NewDictionaries::new(),
             bytes: stored.bytes(),
@@ -101,7 +101,7 @@ impl Encoder {
             compressor: Compressor::new(),
             registry,
             classes: HashMap::new(),
-            candidates: Candidates::default(),
+            candidates: CandidateDictionaries::default(),
             values: 0,
             block: Vec::new(),
             arena: BytesMut::new(),
@@ -113,8 +113,8 @@ impl Encoder {
         &self.registry.new
     }
 
-    /// Follows a commit. Dictionaries that it deleted or did not need are never used again, and neither are the
-    /// candidates: they may hold deleted data.
+    /// Updates the encoder after a commit. Dictionaries that the commit deleted or did not need are never used again,
+    /// and neither are the candidates: they may hold deleted data.
     pub fn committed(&mut self, stored: &Dictionaries, deleted: Vec<Dictionary>) {
         let new = std::mem::take(&mut self.registry.new).into_values();
         let unused = (new.map(|(dictionary, _)| dictionary)).filter(|new| stored.content(new.id).is_none());
@@ -162,11 +162,11 @@ impl Encoder {
         Some(adopted.map_or(id, |dictionary| dictionary.id))
     }
 
-    /// `None` if the family has no dictionary, or this value is unlike it.
+    /// Compresses a value with its family's dictionary. `None` if the family has none, or the value is unlike it.
     fn compress_in_family(&mut self, family: &[u8], value: &[u8]) -> Option<u32> {
         let current = self.registry.current.get_mut(family)?;
         let (id, sample_bytes) = (current.dictionary.id, current.dictionary.content.len());
-        let base = Base::Content(&current.dictionary.content);
+        let base = ReferenceData::Content(&current.dictionary.content);
         self.compressor.compress(value, base, &mut self.block).then_some(())?;
         if 3 * self.block.len() > value.len() {
             current.poor += 1;
@@ -206,7 +206,7 @@ impl Encoder {
     /// Adopts a dictionary, and makes `block` the block of `value` for it, so that a record uses it from the start.
     fn adopt(&mut self, name: &[u8], content: Arc<[u8]>, value: &[u8]) -> Option<Dictionary> {
         let mut block = Vec::new();
-        (self.compressor.compress(value, Base::Content(&content), &mut block)).then_some(())?;
+        (self.compressor.compress(value, ReferenceData::Content(&content), &mut block)).then_some(())?;
         let dictionary = self.registry.adopt(name, content, &mut self.compressor)?;
         self.block = block;
         Some(dictionary)
@@ -223,6 +223,6 @@ impl Encoder {
             }
         }
         let current = self.registry.current.get(name).map(|current| &current.dictionary);
-        self.classes.insert(name.into(), Class::new(current));
+        self.classes.insert(name.into(), KeyClass::new(current));
     }
 }

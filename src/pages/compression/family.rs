@@ -4,7 +4,7 @@
 //! it would have saved about its own stored size over the class's dictionary.
 
 use super::class::class_of;
-use super::lz4::{Base, Compressor};
+use super::lz4::{ReferenceData, Compressor};
 use crate::limits::pages::{DICTIONARY_NAME_BYTES_MAX, FAMILY_BACKOFF_MAX, FAMILY_CANDIDATES_MAX};
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ pub fn family_of(key: &[u8]) -> Option<&[u8]> {
     (class_of(family) != family).then_some(family)
 }
 
-struct Candidate {
+struct CandidateDictionary {
     value: Arc<[u8]>,
-    /// Bytes that it would have saved so far.
+    /// Bytes that this candidate would have saved so far as the family's dictionary.
     saved: usize,
     /// Values to skip after a trial that failed, and how many of them are left.
     backoff: u32,
     skips: u32,
 }
 
-/// Candidates of the families that have no dictionary, oldest first.
+/// Candidate dictionaries of the key families that have no dictionary, oldest first.
 #[derive(Default)]
-pub struct Candidates(IndexMap<Box<[u8]>, Candidate>);
+pub struct CandidateDictionaries(IndexMap<Box<[u8]>, CandidateDictionary>);
 
-impl Candidates {
+impl CandidateDictionaries {
     /// Tries the family's candidate on `value`, which takes `block_bytes` without it. Returns a candidate that has
     /// earned its adoption.
     pub fn observe(
@@ -44,16 +44,16 @@ impl Candidates {
             if self.0.len() >= FAMILY_CANDIDATES_MAX {
                 self.0.drain(..FAMILY_CANDIDATES_MAX / 4);
             }
-            self.0.insert(family.into(), Candidate::new(value, 0));
+            self.0.insert(family.into(), CandidateDictionary::new(value, 0));
             return None;
         };
         if candidate.skips > 0 {
             candidate.skips -= 1;
             return None;
         }
-        let trial_bytes = compressor.measure(value, Base::Content(&candidate.value));
+        let trial_bytes = compressor.measure(value, ReferenceData::Content(&candidate.value));
         if 2 * trial_bytes > block_bytes {
-            *candidate = Candidate::new(value, (2 * candidate.backoff + 1).min(FAMILY_BACKOFF_MAX));
+            *candidate = CandidateDictionary::new(value, (2 * candidate.backoff + 1).min(FAMILY_BACKOFF_MAX));
             return None;
         }
         candidate.saved += block_bytes - trial_bytes;
@@ -64,9 +64,9 @@ impl Candidates {
     }
 }
 
-impl Candidate {
-    fn new(value: &[u8], backoff: u32) -> Candidate {
-        Candidate {
+impl CandidateDictionary {
+    fn new(value: &[u8], backoff: u32) -> CandidateDictionary {
+        CandidateDictionary {
             value: value.into(),
             saved: 0,
             backoff,

@@ -59,7 +59,7 @@ impl Drop for Stream {
 /// A dictionary with its hash table, ready to compress against.
 pub struct PreparedDictionary {
     table: Stream,
-    /// The table points into this.
+    /// The dictionary's bytes, which the hash table points into.
     content: Arc<[u8]>,
 }
 
@@ -79,7 +79,7 @@ impl PreparedDictionary {
 
 /// The reference data that a block is compressed against.
 #[derive(Clone, Copy)]
-pub enum Base<'a> {
+pub enum ReferenceData<'a> {
     None,
     Prepared(&'a PreparedDictionary),
     /// A dictionary that is hashed for this block alone, which takes about 3 µs for 10 KB.
@@ -98,8 +98,8 @@ impl Compressor {
         Compressor { stream, scratch }
     }
 
-    /// The length of the block for `input`.
-    pub fn measure(&mut self, input: &[u8], base: Base<'_>) -> usize {
+    /// The length of `input` when compressed as an LZ4 block.
+    pub fn measure(&mut self, input: &[u8], base: ReferenceData<'_>) -> usize {
         let mut block = std::mem::take(&mut self.scratch);
         let is_valid = self.compress(input, base, &mut block);
         self.scratch = block;
@@ -107,7 +107,7 @@ impl Compressor {
     }
 
     /// Replaces the content of `output` by the block for `input`. Returns false if `input` is too long for LZ4.
-    pub fn compress(&mut self, input: &[u8], base: Base<'_>, output: &mut Vec<u8>) -> bool {
+    pub fn compress(&mut self, input: &[u8], base: ReferenceData<'_>, output: &mut Vec<u8>) -> bool {
         output.clear();
         let Ok(length) = c_int::try_from(input.len()) else {
             return false;
@@ -124,9 +124,9 @@ impl Compressor {
         unsafe {
             LZ4_resetStream_fast(stream);
             match base {
-                Base::None => LZ4_attach_dictionary(stream, std::ptr::null()),
-                Base::Prepared(dictionary) => LZ4_attach_dictionary(stream, dictionary.table.0.as_ptr()),
-                Base::Content(content) => {
+                ReferenceData::None => LZ4_attach_dictionary(stream, std::ptr::null()),
+                ReferenceData::Prepared(dictionary) => LZ4_attach_dictionary(stream, dictionary.table.0.as_ptr()),
+                ReferenceData::Content(content) => {
                     let window = &content[content.len().saturating_sub(WINDOW_BYTES)..];
                     LZ4_loadDict(stream, window.as_ptr().cast(), window.len() as c_int);
                 }
@@ -177,7 +177,7 @@ mod tests {
             let prepared = PreparedDictionary::new(dictionary.clone().into());
             let (mut compressor, mut block) = (Compressor::new(), Vec::new());
             for (input, kind) in inputs {
-                let base = [Base::None, Base::Prepared(&prepared), Base::Content(&dictionary)][kind];
+                let base = [ReferenceData::None, ReferenceData::Prepared(&prepared), ReferenceData::Content(&dictionary)][kind];
                 prop_assert!(compressor.compress(&input, base, &mut block));
                 let dictionary = if kind > 0 { &dictionary[..] } else { &[] };
                 let mut output = vec![0; input.len() + 1];
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn zeros_stay_within_the_expansion_bound() {
         let mut block = Vec::new();
-        assert!(Compressor::new().compress(&vec![0; 8 << 20], Base::None, &mut block));
+        assert!(Compressor::new().compress(&vec![0; 8 << 20], ReferenceData::None, &mut block));
         assert!(block.len() * EXPANSION_MAX >= 8 << 20);
     }
 }

@@ -34,12 +34,12 @@ pub type ReferenceChanges = BTreeMap<u32, i64>;
 #[derive(Default)]
 pub struct DictionaryTable {
     pub dictionaries: Dictionaries,
-    /// Records that use each dictionary.
+    /// The number of records that use each dictionary.
     pub references: BTreeMap<u32, u64>,
 }
 
 impl DictionaryTable {
-    /// The new count of each changed dictionary that is stored or new.
+    /// The new reference count of each changed dictionary that is stored or new.
     fn counts(&self, changes: &ReferenceChanges, new: &NewDictionaries) -> Vec<(u32, u64)> {
         let count = |(id, change): (&u32, &i64)| {
             let before = self.references.get(id).copied().or(new.get(id).map(|_| 0));
@@ -54,7 +54,7 @@ impl DictionaryTable {
         changes.iter().filter_map(count).collect()
     }
 
-    /// The updates of the tree for a checkpoint.
+    /// The updates of the dictionary tree for a checkpoint.
     pub fn updates(&self, changes: &ReferenceChanges, new: &NewDictionaries) -> TreeUpdates {
         let mut updates = TreeUpdates::new();
         for (id, count) in self.counts(changes, new) {
@@ -71,7 +71,7 @@ impl DictionaryTable {
         updates
     }
 
-    /// Follows the commit of those updates. Returns the dictionaries that it deleted.
+    /// Updates the table once a checkpoint has committed `changes`. Returns the dictionaries that the commit deleted.
     pub fn commit(&mut self, changes: &ReferenceChanges, new: &NewDictionaries) -> Vec<Dictionary> {
         let mut deleted = Vec::new();
         for (id, count) in self.counts(changes, new) {
@@ -88,7 +88,7 @@ impl DictionaryTable {
         deleted
     }
 
-    /// Adds an entry of the tree; entries come in key order. `None` if it is malformed.
+    /// Loads an entry of the dictionary tree; entries come in key order. `None` if the entry is malformed.
     pub fn load(&mut self, key: &[u8], mut value: &[u8]) -> Option<()> {
         let (part, id) = key.split_first()?;
         let id = u32::from_be_bytes(id.try_into().ok()?);
@@ -108,7 +108,7 @@ impl DictionaryTable {
         Some(())
     }
 
-    /// Whether every count that was loaded has its content.
+    /// Whether every loaded reference count has its dictionary's content.
     pub fn is_complete(&self) -> bool {
         (self.references.keys()).all(|id| self.dictionaries.content(*id).is_some())
     }

@@ -39,7 +39,7 @@ fn is_large(record: &NewRecord) -> bool {
 
 /// The compression state of a running checkpoint.
 pub struct ValueWriter {
-    /// `None` while compression is off.
+    /// The value encoder; `None` while compression is off.
     pub encoder: Option<Box<Encoder>>,
     /// Values that are already compressed, in record order.
     ready: VecDeque<(RecordId, EncodedValue)>,

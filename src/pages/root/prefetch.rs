@@ -17,7 +17,7 @@ const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 /// Cache lines to prefetch of a leaf (header, slots and usually the first key), and of a record (the hardware
 /// prefetcher fetches the rest).
 const LEAF_LINES: (usize, usize) = (3, 6);
-/// The same for an inner node, and for two of its entries.
+/// Cache lines to prefetch of an inner node, and of two of its entries.
 const INNER_LINES: (usize, usize) = (10, 2);
 
 /// The leaves of a batch of records in one root, so that each descent is done only once.

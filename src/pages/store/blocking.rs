@@ -3,13 +3,13 @@
 use crate::io::disk::Disk;
 use crate::pages::failure::{Aborted, StoreFailure};
 use crate::pages::store::checkpoint::{Commit, Cut, Progress};
-use crate::pages::store::{Activity, PageStore};
+use crate::pages::store::{StoreActivity, PageStore};
 
 impl PageStore {
     /// Finishes the space management that follows a checkpoint, so that the next one can begin.
     pub fn settle(&mut self, disk: &mut dyn Disk) -> Result<(), StoreFailure> {
         assert!(
-            !matches!(self.activity, Activity::Checkpoint(_)),
+            !matches!(self.activity, StoreActivity::Checkpoint(_)),
             "no checkpoint is running"
         );
         let mut completions = Vec::new();

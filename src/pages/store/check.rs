@@ -14,42 +14,43 @@ use std::collections::BTreeMap;
 
 /// The counts of an integrity check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Check {
-    /// Nodes of all trees.
+pub struct IntegrityReport {
+    /// The number of nodes in all trees.
     pub nodes: u64,
-    /// Extents of all trees.
+    /// The number of extents in all trees.
     pub extents: u64,
-    /// Records.
+    /// The number of records.
     pub records: u64,
-    /// Records whose values are compressed.
+    /// The number of records whose values are compressed.
     pub compressed: u64,
-    /// Compression dictionaries.
+    /// The number of compression dictionaries.
     pub dictionaries: u64,
-    /// Entries of the owner's small trees.
+    /// The number of entries in the owner's small trees.
     pub entries: u64,
     /// Leaked pages: neither in use nor free.
     pub lost_pages: u64,
 }
 
-struct Walk<'a> {
+struct IntegrityChecker<'a> {
     disk: &'a mut dyn Disk,
     store: &'a PageStore,
     seen: RunSet,
-    report: Check,
-    /// Records by the dictionary that they use.
+    report: IntegrityReport,
+    /// The number of records that use each dictionary.
     references: BTreeMap<u32, u64>,
     value: Vec<u8>,
 }
 
 impl PageStore {
-    /// Reads and verifies everything. Call it between checkpoints, with nothing else in flight on the disk.
-    pub fn check(&self, disk: &mut dyn Disk) -> Result<Check, StoreFailure> {
+    /// Reads and verifies every page of the newest commit. Call it between checkpoints, with nothing else in flight on
+    /// the disk.
+    pub fn check(&self, disk: &mut dyn Disk) -> Result<IntegrityReport, StoreFailure> {
         assert!(self.is_idle(), "a check runs between checkpoints");
-        let mut walk = Walk {
+        let mut walk = IntegrityChecker {
             disk,
             store: self,
             seen: RunSet::default(),
-            report: Check::default(),
+            report: IntegrityReport::default(),
             references: BTreeMap::new(),
             value: Vec::new(),
         };
@@ -88,7 +89,7 @@ impl PageStore {
     }
 }
 
-impl Walk<'_> {
+impl IntegrityChecker<'_> {
     fn failure(&self, source: Corrupt) -> StoreFailure {
         StoreFailure::Corrupt {
             path: self.store.path().to_path_buf(),

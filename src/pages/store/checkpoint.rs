@@ -14,15 +14,15 @@ use crate::pages::cache::PageCache;
 use crate::pages::changes::{Changes, Records, TreeUpdates};
 use crate::pages::compression::{CompressedValues, DictionaryTable, ValueWriter};
 use crate::pages::failure::{Aborted, CutError, StoreFailure};
-use crate::pages::free::{Batch, Cursor, FreeSpace};
+use crate::pages::free::{FreedByCommit, Cursor, FreeSpace};
 use crate::pages::meta::{FORMAT_COMPRESSED, Meta};
 use crate::pages::migration::Migration;
-use crate::pages::output::{Output, QueuedWrite};
+use crate::pages::output::{CheckpointOutput, QueuedWrite};
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
-use crate::pages::rewrite::{Rewriter, Stop};
+use crate::pages::rewrite::{Rewriter, RewriteInterruption};
 use crate::pages::root::{Root, StateFields, TreeRef};
-use crate::pages::store::{Activity, InFlight, PageStore, read_outcome};
+use crate::pages::store::{StoreActivity, InFlight, PageStore, read_outcome};
 use std::collections::BTreeMap;
 
 /// An immutable cut of the state machine at one raft index.
@@ -99,18 +99,18 @@ pub struct Commit {
     pub root: Root,
     /// Deletes that were not applied; they belong in the next cut.
     pub remaining_deletes: Vec<RecordId>,
-    /// Bytes written.
+    /// The bytes that the checkpoint wrote.
     pub written_bytes: u64,
 }
 
 /// The result of [`PageStore::step`].
 #[derive(Debug)]
 pub enum Progress {
-    /// There is nothing to do.
+    /// The store has no checkpoint or space management to run.
     Idle,
-    /// More work can be done immediately.
+    /// The store can do more work immediately.
     Busy,
-    /// Nothing can be done before an operation completes.
+    /// The store is waiting for a disk operation to complete.
     Waiting,
     /// The checkpoint is durable. A few steps of space management follow.
     Committed(Commit),
@@ -127,7 +127,7 @@ enum Phase {
     },
     Trees,
     FreeList,
-    /// All data is queued.
+    /// All data pages are queued for writing.
     Data {
         free_list: (ExtentRef, u32),
     },
@@ -144,7 +144,7 @@ enum Phase {
 
 /// A running checkpoint.
 pub(in crate::pages) struct Checkpoint {
-    out: Output,
+    out: CheckpointOutput,
     phase: Phase,
     trees: [TreeRef; TREE_COUNT],
     rewriter: Rewriter,
@@ -224,11 +224,11 @@ impl Checkpoint {
                     None => self.phase = Phase::FreeList,
                 }
             }
-            Err(Stop::Missing(addresses)) => {
+            Err(RewriteInterruption::Missing(addresses)) => {
                 self.needed = addresses.first().copied();
                 self.wanted = addresses;
             }
-            Err(Stop::LimitReached) => self.abort(Aborted::Limit { limit_bytes }),
+            Err(RewriteInterruption::LimitReached) => self.abort(Aborted::Limit { limit_bytes }),
         }
     }
 }
@@ -255,12 +255,12 @@ fn next_tree(
 impl PageStore {
     /// Whether a checkpoint can begin.
     pub fn is_idle(&self) -> bool {
-        matches!(self.activity, Activity::Idle)
+        matches!(self.activity, StoreActivity::Idle)
     }
 
     /// Whether a checkpoint is writing its meta page, which is the commit point.
     pub fn is_committing(&self) -> bool {
-        matches!(&self.activity, Activity::Checkpoint(checkpoint) if matches!(checkpoint.phase, Phase::Meta { .. }))
+        matches!(&self.activity, StoreActivity::Checkpoint(checkpoint) if matches!(checkpoint.phase, Phase::Meta { .. }))
     }
 
     /// Begins a checkpoint. The store must be idle.
@@ -284,14 +284,14 @@ impl PageStore {
         let journal = self.space.journal(cut.urgent, below);
         let values = ValueWriter::new(self.encoder.take(), cut.compressed);
         let (space, resident) = (std::mem::take(&mut self.space), self.root.inner.resident.clone());
-        let mut out = Output::new(self.next_generation, space, journal, values, resident);
+        let mut out = CheckpointOutput::new(self.next_generation, space, journal, values, resident);
         if let Some(below) = below {
             (out.relocate_from, out.relocate_budget) = (below, RELOCATE_PAGES);
         }
         self.next_generation += 1;
         let trees = self.root.inner.trees;
         let changes = Changes::records(cut.deletes, cut.records);
-        self.activity = Activity::Checkpoint(Box::new(Checkpoint {
+        self.activity = StoreActivity::Checkpoint(Box::new(Checkpoint {
             out,
             phase: Phase::Reclaim { live, cursor },
             trees,
@@ -345,10 +345,10 @@ impl PageStore {
             return Err(StoreFailure::Dead);
         }
         match &self.activity {
-            Activity::Idle => Ok(Progress::Idle),
-            Activity::SpaceReturn(_) => Ok(self.step_space_return(disk)),
-            Activity::Checkpoint(checkpoint) if checkpoint.aborted.is_some() => Ok(self.step_abort()),
-            Activity::Checkpoint(_) => Ok(self.step_checkpoint(disk)),
+            StoreActivity::Idle => Ok(Progress::Idle),
+            StoreActivity::SpaceReturn(_) => Ok(self.step_space_return(disk)),
+            StoreActivity::Checkpoint(checkpoint) if checkpoint.aborted.is_some() => Ok(self.step_abort()),
+            StoreActivity::Checkpoint(_) => Ok(self.step_checkpoint(disk)),
         }
     }
 
@@ -356,7 +356,7 @@ impl PageStore {
         self.work();
         self.submit_waiting(disk);
         let (idle, free) = (self.in_flight == 0, self.in_flight < self.slots.len());
-        let Activity::Checkpoint(checkpoint) = &mut self.activity else {
+        let StoreActivity::Checkpoint(checkpoint) = &mut self.activity else {
             unreachable!("called in this activity");
         };
         if checkpoint.aborted.is_some() {
@@ -388,9 +388,9 @@ impl PageStore {
         }
     }
 
-    /// Rewrites trees until the step's budget is spent, a page is missing or enough is in flight.
+    /// Rewrites trees until the step's budget is spent, a page is missing or enough writes are outstanding.
     fn work(&mut self) {
-        let Activity::Checkpoint(checkpoint) = &mut self.activity else {
+        let StoreActivity::Checkpoint(checkpoint) = &mut self.activity else {
             unreachable!("called in this activity");
         };
         for _ in 0..STEP_UNITS {
@@ -423,7 +423,7 @@ impl PageStore {
     /// Submits queued writes and reads while tokens are available.
     fn submit_waiting(&mut self, disk: &mut dyn Disk) {
         while self.in_flight < self.slots.len() {
-            let Activity::Checkpoint(checkpoint) = &mut self.activity else {
+            let StoreActivity::Checkpoint(checkpoint) = &mut self.activity else {
                 return;
             };
             if checkpoint.aborted.is_some() {
@@ -456,7 +456,7 @@ impl PageStore {
         }
     }
 
-    fn format_after(&self, out: &Output) -> u32 {
+    fn format_after(&self, out: &CheckpointOutput) -> u32 {
         if out.values.has_encoded {
             FORMAT_COMPRESSED
         } else {
@@ -465,7 +465,7 @@ impl PageStore {
     }
 
     fn meta_write(&self, free_list: (ExtentRef, u32)) -> Operation {
-        let Activity::Checkpoint(checkpoint) = &self.activity else {
+        let StoreActivity::Checkpoint(checkpoint) = &self.activity else {
             unreachable!("called in this activity");
         };
         let meta = Meta {
@@ -513,11 +513,11 @@ impl PageStore {
                 self.space_returned(completion.result);
                 return Ok(());
             }
-            (InFlight::Read { address }, Activity::Checkpoint(checkpoint)) => {
+            (InFlight::Read { address }, StoreActivity::Checkpoint(checkpoint)) => {
                 checkpoint.read_completed(address, completion.result, &mut self.cache);
                 return Ok(());
             }
-            (InFlight::Write { page, bytes }, Activity::Checkpoint(checkpoint)) => match completion.result {
+            (InFlight::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
                 Ok(_) => return Ok(()),
                 Err(error) if error.is_no_space() => {
                     checkpoint.out.space.full = true;
@@ -527,11 +527,11 @@ impl PageStore {
                 }
                 Err(error) => ("writing pages", error),
             },
-            (InFlight::Sync, Activity::Checkpoint(_)) => match completion.result {
+            (InFlight::Sync, StoreActivity::Checkpoint(_)) => match completion.result {
                 Ok(_) => return Ok(()),
                 Err(error) => ("syncing pages", error),
             },
-            (InFlight::Meta, Activity::Checkpoint(checkpoint)) => match completion.result {
+            (InFlight::Meta, StoreActivity::Checkpoint(checkpoint)) => match completion.result {
                 Ok(Outcome::Written { .. }) => {
                     if let Phase::Meta { free_list } = checkpoint.phase {
                         checkpoint.phase = Phase::Durable { free_list };
@@ -555,10 +555,10 @@ impl PageStore {
         if self.in_flight > 0 {
             return Progress::Waiting;
         }
-        let Activity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, Activity::Idle) else {
+        let StoreActivity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, StoreActivity::Idle) else {
             unreachable!("called in this activity");
         };
-        let Output {
+        let CheckpointOutput {
             mut space,
             journal,
             values,
@@ -581,7 +581,7 @@ impl PageStore {
 
     /// Installs the new state once its meta page is durable.
     fn commit(&mut self, free_list: (ExtentRef, u32)) -> Progress {
-        let Activity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, Activity::Idle) else {
+        let StoreActivity::Checkpoint(checkpoint) = std::mem::replace(&mut self.activity, StoreActivity::Idle) else {
             unreachable!("called in this activity");
         };
         let Checkpoint {
@@ -603,7 +603,7 @@ impl PageStore {
             .for_each(|freed| out.resident.remove(freed.start, freed.length));
         self.space = out.space;
         self.has_aborted = false;
-        self.space.pending.push(Batch {
+        self.space.pending.push(FreedByCommit {
             generation: out.generation,
             runs: out.freed,
         });

@@ -10,12 +10,12 @@ use crate::limits::pages::{
 };
 use crate::pages::free::Cursor;
 use crate::pages::store::checkpoint::Progress;
-use crate::pages::store::{Activity, InFlight, PageStore};
+use crate::pages::store::{StoreActivity, InFlight, PageStore};
 use std::collections::VecDeque;
 
 /// One operation that releases or preallocates space.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum SpaceOperation {
     /// Truncates the file to this many pages.
     Truncate {
         pages: u32,
@@ -45,8 +45,8 @@ enum Step {
 pub(in crate::pages) struct SpaceReturn {
     /// The live roots and cursor of the reclaim pass. The steps are planned once it is finished.
     reclaim: Option<(Vec<u64>, Cursor)>,
-    steps: VecDeque<Step>,
-    running: Option<Step>,
+    steps: VecDeque<SpaceOperation>,
+    running: Option<SpaceOperation>,
 }
 
 impl PageStore {
@@ -54,20 +54,20 @@ impl PageStore {
     pub(in crate::pages) fn begin_space_return(&mut self, grown: bool) {
         let mut steps = VecDeque::new();
         if grown {
-            steps.push_back(Step::Truncate {
+            steps.push_back(SpaceOperation::Truncate {
                 pages: self.space.file_pages,
             });
         }
         let reclaim = Some((self.live(), Cursor::default()));
-        self.activity = Activity::SpaceReturn(SpaceReturn {
+        self.activity = StoreActivity::SpaceReturn(SpaceReturn {
             reclaim,
             steps,
             running: None,
         });
     }
 
-    fn continue_space_return(&mut self, steps: VecDeque<Step>) {
-        self.activity = Activity::SpaceReturn(SpaceReturn {
+    fn continue_space_return(&mut self, steps: VecDeque<SpaceOperation>) {
+        self.activity = StoreActivity::SpaceReturn(SpaceReturn {
             reclaim: None,
             steps,
             running: None,
@@ -79,7 +79,7 @@ impl PageStore {
         (self.space.reserve + HEADROOM_PAGES).saturating_sub(self.space.backed_pages())
     }
 
-    fn plan(&mut self, steps: &mut VecDeque<Step>) {
+    fn plan(&mut self, steps: &mut VecDeque<SpaceOperation>) {
         if self.space.full {
             return self.plan_on_full_disk(self.space.file_pages, steps);
         }
@@ -92,25 +92,25 @@ impl PageStore {
 
     /// Probes the free pages below `end`, a piece at a time, until the reserve is complete. Then surplus space is
     /// released, since the WAL may need it.
-    fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<Step>) {
+    fn plan_on_full_disk(&mut self, end: u32, steps: &mut VecDeque<SpaceOperation>) {
         if self.missing_pages() > 0
             && let Some(pages) = self.space.unbacked.last_without(&self.space.punched, end)
         {
             let length = (pages.end - pages.start).min(PUNCH_MIN_PAGES);
             let start = pages.end - length;
-            return steps.push_back(Step::Probe { start, length });
+            return steps.push_back(SpaceOperation::Probe { start, length });
         }
         self.plan_release(steps);
         self.plan_allocation(steps);
     }
 
-    fn plan_allocation(&mut self, steps: &mut VecDeque<Step>) {
+    fn plan_allocation(&mut self, steps: &mut VecDeque<SpaceOperation>) {
         let (mut missing, before) = (self.missing_pages(), steps.len());
         let space = &mut self.space;
         for (start, length) in space.unbacked.iter().take(PUNCH_OPERATIONS) {
             let length = length.min(missing);
             if length > 0 {
-                steps.push_back(Step::Preallocate { start, length });
+                steps.push_back(SpaceOperation::Preallocate { start, length });
                 missing -= length;
             }
         }
@@ -118,13 +118,13 @@ impl PageStore {
         let pages = if steps.len() == before { missing.max(1) } else { missing };
         let pages = pages.min(space.limit.saturating_sub(space.file_pages));
         if pages > 0 {
-            steps.push_back(Step::Allocate { pages });
+            steps.push_back(SpaceOperation::Allocate { pages });
         }
         // A fully backed file at its size limit does not depend on free disk space.
         space.full &= steps.len() > before;
     }
 
-    fn plan_release(&mut self, steps: &mut VecDeque<Step>) {
+    fn plan_release(&mut self, steps: &mut VecDeque<SpaceOperation>) {
         let space = &mut self.space;
         let wanted = space.reserve + HEADROOM_PAGES;
         let spare = space.usable_pages().saturating_sub(wanted);
@@ -134,7 +134,7 @@ impl PageStore {
         {
             // Remove the pages now, so that nothing is allocated there during the truncation.
             space.shorten(length.min(spare));
-            steps.push_back(Step::Truncate {
+            steps.push_back(SpaceOperation::Truncate {
                 pages: space.file_pages,
             });
         }
@@ -158,7 +158,7 @@ impl PageStore {
                 if length >= PUNCH_MIN_PAGES / 2 {
                     budget -= length;
                     backed -= with_blocks(length);
-                    steps.push_back(Step::Punch { start, length });
+                    steps.push_back(SpaceOperation::Punch { start, length });
                 }
                 end = start;
             }
@@ -166,7 +166,7 @@ impl PageStore {
     }
 
     pub(in crate::pages) fn step_space_return(&mut self, disk: &mut dyn Disk) -> Progress {
-        let Activity::SpaceReturn(work) = &mut self.activity else {
+        let StoreActivity::SpaceReturn(work) = &mut self.activity else {
             unreachable!("called in this activity");
         };
         if work.running.is_some() {
@@ -187,28 +187,28 @@ impl PageStore {
             return Progress::Busy;
         }
         let Some(step) = work.steps.pop_front() else {
-            self.activity = Activity::Idle;
+            self.activity = StoreActivity::Idle;
             self.update_sizes();
             return Progress::Idle;
         };
         work.running = Some(step);
         let (file, bytes) = (self.file, |pages: u32| u64::from(pages) * PAGE_BYTES as u64);
         let operation = match step {
-            Step::Truncate { pages } => Operation::Truncate {
+            SpaceOperation::Truncate { pages } => Operation::Truncate {
                 file,
                 length: bytes(pages),
             },
-            Step::Preallocate { start, length } | Step::Probe { start, length } => Operation::Allocate {
+            SpaceOperation::Preallocate { start, length } | SpaceOperation::Probe { start, length } => Operation::Allocate {
                 file,
                 offset: bytes(start),
                 length: bytes(length),
             },
-            Step::Punch { start, length } => Operation::PunchHole {
+            SpaceOperation::Punch { start, length } => Operation::PunchHole {
                 file,
                 offset: bytes(start),
                 length: bytes(length),
             },
-            Step::Allocate { pages } => Operation::Allocate {
+            SpaceOperation::Allocate { pages } => Operation::Allocate {
                 file,
                 offset: bytes(self.space.file_pages),
                 length: bytes(pages),
@@ -219,22 +219,22 @@ impl PageStore {
     }
 
     pub(in crate::pages) fn space_returned(&mut self, result: Result<Outcome, DiskError>) {
-        let Activity::SpaceReturn(work) = &mut self.activity else {
+        let StoreActivity::SpaceReturn(work) = &mut self.activity else {
             unreachable!("the operation belongs to this activity");
         };
         let step = work.running.take().expect("it was running");
         match (step, result) {
-            (Step::Truncate { .. }, Ok(_)) => {}
-            (Step::Punch { start, length }, Ok(_)) => {
+            (SpaceOperation::Truncate { .. }, Ok(_)) => {}
+            (SpaceOperation::Punch { start, length }, Ok(_)) => {
                 self.space.unbacked.unite(start..start + length);
                 self.space.punched.unite(start..start + length);
             }
-            (Step::Preallocate { start, length }, Ok(_)) => {
+            (SpaceOperation::Preallocate { start, length }, Ok(_)) => {
                 self.space.unbacked.subtract(start..start + length);
                 self.space.punched.subtract(start..start + length);
                 self.space.full = false;
             }
-            (Step::Probe { start, length }, result) if result.as_ref().err().is_none_or(DiskError::is_no_space) => {
+            (SpaceOperation::Probe { start, length }, result) if result.as_ref().err().is_none_or(DiskError::is_no_space) => {
                 match result {
                     Ok(_) => self.space.unbacked.subtract(start..start + length),
                     Err(_) => self.space.punched.unite(start..start + length),
@@ -243,13 +243,13 @@ impl PageStore {
                 self.plan_on_full_disk(start, &mut steps);
                 self.continue_space_return(steps);
             }
-            (Step::Probe { .. }, Ok(_)) => unreachable!("matched above"),
-            (Step::Allocate { pages }, Ok(_)) => {
+            (SpaceOperation::Probe { .. }, Ok(_)) => unreachable!("matched above"),
+            (SpaceOperation::Allocate { pages }, Ok(_)) => {
                 self.space.available.insert(self.space.file_pages, pages);
                 self.space.file_pages += pages;
                 self.space.full = false;
             }
-            (Step::Allocate { .. } | Step::Preallocate { .. }, Err(error)) if error.is_no_space() => {
+            (SpaceOperation::Allocate { .. } | SpaceOperation::Preallocate { .. }, Err(error)) if error.is_no_space() => {
                 work.steps.clear();
                 self.space.full = true;
             }

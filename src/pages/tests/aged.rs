@@ -72,7 +72,7 @@ fn space_is_released_online() {
     model.apply(&batch);
     let pinned = (store.root().clone(), model.clone());
     let full = store.size();
-    // One record in twenty stays, spread over the whole file, the last ones at its very end.
+    // One record in twenty survives. The survivors are spread over the whole file, the last ones at its very end.
     let batch = Batch {
         deletes: model.records.keys().copied().filter(|id| id.main % 20 != 0).collect(),
         ..Batch::default()

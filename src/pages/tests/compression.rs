@@ -58,21 +58,21 @@ fn deleting(mains: impl Iterator<Item = i64>, model: &Model) -> Batch {
     }
 }
 
-struct Setup {
+struct CompressionFixture {
     disk: MemoryDisk,
     store: PageStore,
     model: Model,
 }
 
-impl Setup {
-    fn new(options: Options) -> Setup {
+impl CompressionFixture {
+    fn new(options: Options) -> CompressionFixture {
         let mut disk = MemoryDisk::new();
         let store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
         let model = Model::default();
-        Setup { disk, store, model }
+        CompressionFixture { disk, store, model }
     }
 
-    fn commit(&mut self, batch: &Batch) -> Check {
+    fn commit(&mut self, batch: &Batch) -> IntegrityReport {
         self.store.run(&mut self.disk, batch.cut()).unwrap().unwrap();
         self.model.apply(batch);
         assert_matches_model(&mut self.disk, &self.store, &self.model);
@@ -98,7 +98,7 @@ pub(super) fn unmigrated(disk: &mut dyn Disk, store: &PageStore) -> Migration {
 
 #[test]
 fn similar_values_are_stored_against_a_dictionary() {
-    let mut setup = Setup::new(compressing());
+    let mut setup = CompressionFixture::new(compressing());
     let check = setup.commit(&pods(2..502));
     assert_eq!(check.compressed, 500);
     assert!((1..=3).contains(&check.dictionaries), "{check:?}");
@@ -114,7 +114,7 @@ fn similar_values_are_stored_against_a_dictionary() {
 
 #[test]
 fn a_dictionary_is_deleted_with_its_last_record_and_never_used_again() {
-    let mut setup = Setup::new(compressing());
+    let mut setup = CompressionFixture::new(compressing());
     setup.commit(&pods(2..102));
     assert_eq!(setup.commit(&deleting(2..101, &setup.model)).dictionaries, 1);
     let check = setup.commit(&deleting(101..102, &setup.model));
@@ -134,7 +134,7 @@ fn replicas(first: i64, families: i64) -> Batch {
 
 #[test]
 fn each_family_gets_a_dictionary_that_a_restart_keeps() {
-    let mut setup = Setup::new(compressing());
+    let mut setup = CompressionFixture::new(compressing());
     let check = setup.commit(&replicas(2, 300));
     assert!((300..310).contains(&check.dictionaries), "{check:?}");
     let before = setup.store.size_in_use();
@@ -150,20 +150,20 @@ fn each_family_gets_a_dictionary_that_a_restart_keeps() {
 fn dictionaries_stay_within_their_limit() {
     let mut options = compressing();
     options.compression.dictionary_bytes = 100_000;
-    let mut setup = Setup::new(options);
+    let mut setup = CompressionFixture::new(options);
     assert_eq!(setup.commit(&replicas(2, 30)).compressed, 300);
     assert!((50_000..=100_000).contains(&setup.store.dictionary_usage().bytes));
 }
 
 #[test]
 fn secrets_are_compressed_but_never_sampled() {
-    let check = Setup::new(compressing()).commit(&batch(2..102, "cluster-a/secrets", |main| object(1, main, 10_000)));
+    let check = CompressionFixture::new(compressing()).commit(&batch(2..102, "cluster-a/secrets", |main| object(1, main, 10_000)));
     assert_eq!((check.compressed, check.dictionaries), (100, 0));
 }
 
 #[test]
 fn incompressible_values_are_stored_as_they_are_until_they_compress_again() {
-    let mut setup = Setup::new(compressing());
+    let mut setup = CompressionFixture::new(compressing());
     let check = setup.commit(&batch(2..102, "pods", |main| noise(main, 10_000).into()));
     assert_eq!((check.compressed, check.dictionaries), (0, 0));
     assert!(unmigrated(&mut setup.disk, &setup.store).is_empty());
@@ -172,7 +172,7 @@ fn incompressible_values_are_stored_as_they_are_until_they_compress_again() {
 
 #[test]
 fn more_classes_than_the_encoder_tracks_stay_readable() {
-    let mut setup = Setup::new(compressing());
+    let mut setup = CompressionFixture::new(compressing());
     let mut all = Batch::default();
     for round in 0..2 * (CLASSES_MAX as i64 + 8) {
         let class = round as u64 % (CLASSES_MAX as u64 + 8);
@@ -185,7 +185,7 @@ fn more_classes_than_the_encoder_tracks_stay_readable() {
 
 #[test]
 fn a_file_stays_in_format_1_without_compression_or_large_values() {
-    let mut setup = Setup::new(options());
+    let mut setup = CompressionFixture::new(options());
     assert_eq!(setup.commit(&pods(2..50)).compressed, 0);
     setup.reopen(compressing());
     setup.commit(&batch(50..99, "leases", |main| object(1, main, 512)));
@@ -198,7 +198,7 @@ fn a_file_stays_in_format_1_without_compression_or_large_values() {
 
 #[test]
 fn a_job_may_compress_records_that_the_cut_omits() {
-    let mut setup = Setup::new(compressing());
+    let mut setup = CompressionFixture::new(compressing());
     let mut batch = pods(2..202);
     let job = setup.store.compression_job(Box::new(batch.records.clone().into_iter()));
     batch.records.retain(|record| record.id.main % 3 == 0);

@@ -1,6 +1,6 @@
 //! Power cuts, full disks and failing disks at every operation of a checkpoint.
 
-use super::super::meta::{Slot, inspect};
+use super::super::meta::{MetaPageState, inspect};
 use super::model::{random_batch, random_options};
 use super::*;
 use crate::io::disk::Completion;
@@ -120,7 +120,7 @@ fn tear_newer_meta(disk: &mut FaultyDisk) -> Option<u64> {
         let mut pages = [vec![0; PAGE_BYTES], vec![0; PAGE_BYTES]];
         contents.read(0, &mut pages[0]);
         contents.read(PAGE_BYTES as u64, &mut pages[1]);
-        let [Slot::Valid(first), Slot::Valid(second)] = [inspect(&pages[0]), inspect(&pages[1])] else {
+        let [MetaPageState::Valid(first), MetaPageState::Valid(second)] = [inspect(&pages[0]), inspect(&pages[1])] else {
             return;
         };
         let newer = usize::from(second.generation > first.generation);

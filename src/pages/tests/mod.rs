@@ -113,7 +113,7 @@ pub(super) fn load<T>(
     }
 }
 
-/// Everything a root holds, read through a cache of a few pages.
+/// Reads all records and tree entries of a root, through a cache of a few pages.
 pub(super) fn dump(disk: &mut dyn Disk, store: &PageStore, root: &Root) -> Result<Model, ReadFailure> {
     let mut cache = PageCache::new(64 << 10);
     let mut model = Model {

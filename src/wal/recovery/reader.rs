@@ -8,7 +8,7 @@ use crate::io::buffer::{ALIGNMENT, AlignedBuffer, is_zero};
 use crate::io::disk::{Disk, FileId, OpenMode};
 use crate::limits::{WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
 use crate::wal::record::RecordKind;
-use crate::wal::segment::{FramePosition, ScanResult, Scanner, SegmentName, Window};
+use crate::wal::segment::{FramePosition, ScanResult, Scanner, SegmentName, SegmentWindow};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -55,9 +55,9 @@ impl Segment {
         })
     }
 
-    /// The bytes in memory.
-    pub fn window(&self) -> Window<'_> {
-        Window {
+    /// The part of the segment that is in memory.
+    pub fn window(&self) -> SegmentWindow<'_> {
+        SegmentWindow {
             base: self.base,
             bytes: &self.bytes,
             file_length: self.length,
@@ -110,7 +110,7 @@ impl Segment {
             if !is_zero(piece) || !is_zero(&rest) {
                 let base = offset - rest.len() as u64;
                 rest.extend_from_slice(piece);
-                scanner.remainder(Window {
+                scanner.remainder(SegmentWindow {
                     base,
                     bytes: &rest,
                     file_length: self.length,

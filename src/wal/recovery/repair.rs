@@ -13,7 +13,7 @@ use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
-use crate::wal::segment::{ScanResult, Window};
+use crate::wal::segment::{ScanResult, SegmentWindow};
 use crate::wal::{Error, Options};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const ENTRY_OVERHEAD: usize = 2 * ALIGNMENT;
 /// Describes a torn tail that was truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The segment.
+    /// The path of the repaired segment.
     pub path: PathBuf,
     /// The offset of the torn tail; the file is zeroed from here on.
     pub offset: u64,
@@ -57,7 +57,7 @@ pub fn torn_tail(segment: &Segment, scanned: &ScanResult, options: &Options) -> 
 }
 
 /// Whether the frame at `offset` claims more than the file holds.
-fn is_torn_at_end(window: Window<'_>, offset: u64) -> bool {
+fn is_torn_at_end(window: SegmentWindow<'_>, offset: u64) -> bool {
     let position = (offset - window.base) as usize;
     let length = claimed_length(window.bytes, position);
     length.is_none_or(|length| offset + length > window.file_length) || is_torn(window.bytes, position)

@@ -51,7 +51,7 @@ impl Model {
 }
 
 /// A test run that records what was appended and what was acknowledged.
-struct Run {
+struct CrashTestRun {
     harness: Harness,
     random: Random,
     records: Vec<Record>,
@@ -64,11 +64,11 @@ struct Run {
     options: Options,
 }
 
-impl Run {
-    fn new(seed: u64, options: Options) -> Run {
+impl CrashTestRun {
+    fn new(seed: u64, options: Options) -> CrashTestRun {
         let mut disk = FaultyDisk::new(seed);
         disk.set_delay_us(1..400);
-        Run {
+        CrashTestRun {
             harness: Harness::new(disk, options.clone()),
             random: Random::new(seed),
             records: Vec::new(),
@@ -246,7 +246,7 @@ impl Run {
 
 /// Runs one seed and returns the number of segment rotations.
 fn run(seed: u64, options: Options, syncs_lie: bool) -> Result<u64, String> {
-    let mut run = Run::new(seed, options);
+    let mut run = CrashTestRun::new(seed, options);
     run.harness.disk.set_syncs_lie(syncs_lie);
     for step in 0..120 {
         for _ in 0..run.random.below(4) {

@@ -47,7 +47,7 @@ impl Harness {
         self.writer.submit(&mut self.disk, now);
     }
 
-    /// Submits what is due and waits for what completes next.
+    /// Submits the writer's due operations and waits for the next completion.
     fn step(&mut self) -> Result<Vec<Persisted>, Error> {
         self.submit();
         let mut completions: Vec<Completion> = Vec::new();
@@ -64,7 +64,7 @@ impl Harness {
         Ok(persisted)
     }
 
-    /// Runs until everything appended is durable.
+    /// Runs the writer until all appended records are durable.
     fn flush(&mut self) -> Ticket {
         for _ in 0..10_000 {
             if self.writer.is_idle() {
