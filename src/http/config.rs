@@ -25,11 +25,11 @@ pub struct Config {
 pub struct Keepalive {
     /// A client that keeps pinging more often than this gets GOAWAY with ENHANCE_YOUR_CALM.
     pub minimum_time: Duration,
-    /// Whether a client may ping at that rate while it has no stream; otherwise once in two hours.
+    /// Whether a client without open streams may ping every `minimum_time`; otherwise only once in two hours.
     pub permit_without_stream: bool,
     /// After this long without a byte from the client the server pings it.
     pub interval: Duration,
-    /// The connection is closed if that ping gets no response within this time.
+    /// The connection is closed if the server's keepalive ping gets no response within this time.
     pub timeout: Duration,
 }
 

@@ -28,7 +28,7 @@ const DAYS_OF_400_YEARS: u64 = 146_097;
 const DAYS_BEFORE_1970: u64 = 719_468;
 
 impl Civil {
-    /// Converts seconds since the Unix epoch.
+    /// Converts seconds since the Unix epoch to a UTC date and time.
     pub fn from_unix(seconds: u64) -> Civil {
         let days = seconds / 86_400;
         let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);

@@ -1,13 +1,13 @@
 //! Flow control windows, RFC 9113 §5.2 and §6.9.
 
-/// The largest window and the largest increment.
+/// The largest flow control window, and the largest WINDOW_UPDATE increment.
 pub(crate) const MAX_WINDOW: u32 = 0x7fff_ffff;
-/// The window of a peer, or of ourselves, before any SETTINGS.
+/// The flow control window of either side before any SETTINGS frame.
 pub(crate) const DEFAULT_WINDOW: u32 = 65_535;
 
-/// A window grew beyond 2^31 - 1.
+/// A flow control window grew beyond 2^31 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Overflow;
+pub(crate) struct WindowOverflow;
 
 /// How many bytes of DATA the peer lets us send. Negative after it lowered its initial window.
 #[derive(Clone, Copy, Debug)]
@@ -30,15 +30,15 @@ impl SendWindow {
         self.0 -= length as i32;
     }
 
-    /// WINDOW_UPDATE.
-    pub fn grow(&mut self, increment: u32) -> Result<(), Overflow> {
+    /// Applies a WINDOW_UPDATE increment to the send window.
+    pub fn grow(&mut self, increment: u32) -> Result<(), WindowOverflow> {
         self.shift(i64::from(increment))
     }
 
-    /// A change of SETTINGS_INITIAL_WINDOW_SIZE.
-    pub fn shift(&mut self, by: i64) -> Result<(), Overflow> {
+    /// Adjusts the send window for a change of SETTINGS_INITIAL_WINDOW_SIZE.
+    pub fn shift(&mut self, by: i64) -> Result<(), WindowOverflow> {
         let window = i64::from(self.0) + by;
-        self.0 = i32::try_from(window).map_err(|_| Overflow)?;
+        self.0 = i32::try_from(window).map_err(|_| WindowOverflow)?;
         Ok(())
     }
 }
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(window.available(), 0);
         window.grow(65_536).unwrap();
         assert_eq!(window.available(), 1);
-        assert_eq!(window.grow(MAX_WINDOW), Err(Overflow));
+        assert_eq!(window.grow(MAX_WINDOW), Err(WindowOverflow));
         assert_eq!(window.available(), 1);
     }
 

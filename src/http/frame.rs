@@ -102,12 +102,12 @@ pub struct FrameHeader {
     pub length: usize,
     pub kind: u8,
     pub flags: u8,
-    /// 0 for the connection itself; the reserved bit is dropped.
+    /// The stream ID, or 0 for the connection itself. The reserved bit is dropped.
     pub stream: u32,
 }
 
 impl FrameHeader {
-    /// Reads the nine bytes of a header.
+    /// Parses the nine bytes of a frame header.
     #[inline]
     pub fn parse(bytes: &[u8; HEADER_LENGTH]) -> Self {
         Self {

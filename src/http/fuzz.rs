@@ -12,9 +12,9 @@ use super::{Config, Connection, Event, HeaderList, StreamKey, http1};
 use crate::limits::{HTTP_CONNECTION_QUEUE_BYTES, HTTP_HEADER_LIST_BYTES, HTTP_OUTPUT_BYTES};
 
 /// Decisions drawn from the fuzzer's bytes.
-struct Choices<'a>(&'a [u8]);
+struct FuzzChoices<'a>(&'a [u8]);
 
-impl Choices<'_> {
+impl FuzzChoices<'_> {
     fn next(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else {
             return 0;
@@ -55,7 +55,7 @@ pub fn huffman_string(input: &[u8]) {
 /// input supplies the decisions.
 pub fn connection(input: &[u8]) {
     let (choices, wire) = input.split_at(input.len() / 8);
-    let mut choices = Choices(choices);
+    let mut choices = FuzzChoices(choices);
     let mut now = Duration::from_secs(1);
     let mut connection = Connection::new(Arc::new(Config::default()), now);
     let mut bytes = frame::PREFACE.to_vec();
@@ -89,7 +89,7 @@ pub fn connection(input: &[u8]) {
     }
 }
 
-fn handle_event(connection: &mut Connection, event: Event, choices: &mut Choices<'_>) {
+fn handle_event(connection: &mut Connection, event: Event, choices: &mut FuzzChoices<'_>) {
     let stream = match event {
         Event::Request { stream, .. } | Event::Trailers { stream } | Event::Writable { stream } => stream,
         Event::Data { stream, data, .. } => {
@@ -104,7 +104,7 @@ fn handle_event(connection: &mut Connection, event: Event, choices: &mut Choices
     act(connection, stream, choices);
 }
 
-fn act(connection: &mut Connection, stream: StreamKey, choices: &mut Choices<'_>) {
+fn act(connection: &mut Connection, stream: StreamKey, choices: &mut FuzzChoices<'_>) {
     let length = usize::from(choices.next()) * 97;
     let end = choices.next().is_multiple_of(3);
     // Out-of-order sends fail, and are part of what is tested.

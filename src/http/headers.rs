@@ -1,6 +1,6 @@
 //! The decoded header list of one request, and its validation by RFC 9113 §8.
 //!
-//! Each connection reuses one list for all blocks. A name is classified once, when it is decoded (`Class`).
+//! Each connection reuses one list for all blocks. A name is classified once, when it is decoded (`FieldClass`).
 //! Pseudo-header fields are stored apart from the regular fields.
 
 use super::hpack::ENTRY_OVERHEAD;
@@ -9,7 +9,7 @@ use crate::limits::HTTP_HEADER_LIST_BYTES;
 /// The role of a field name in HTTP/2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Class {
+pub enum FieldClass {
     /// A regular field.
     Other,
     Method,
@@ -24,7 +24,7 @@ pub enum Class {
     ContentLength,
 }
 
-impl Class {
+impl FieldClass {
     pub(crate) const fn of(name: &[u8]) -> Self {
         match name {
             b":method" => Self::Method,
@@ -60,7 +60,7 @@ pub(crate) fn is_valid_field(name: &[u8], value: &[u8]) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Span {
+struct ByteSpan {
     start: u32,
     length: u32,
 }
@@ -77,15 +77,15 @@ struct FieldSpan {
 pub struct HeaderList {
     bytes: Vec<u8>,
     fields: Vec<FieldSpan>,
-    method: Option<Span>,
-    scheme: Option<Span>,
-    path: Option<Span>,
-    authority: Option<Span>,
+    method: Option<ByteSpan>,
+    scheme: Option<ByteSpan>,
+    path: Option<ByteSpan>,
+    authority: Option<ByteSpan>,
     content_length: Option<u64>,
-    /// Size by RFC 9113 §6.5.2, including the fields that were dropped.
+    /// The header list's size by RFC 9113 §6.5.2, including the fields that were dropped.
     size: usize,
     limit: usize,
-    /// The first rule violated.
+    /// The first rule of RFC 9113 §8 that the header list violates.
     malformed: Option<&'static str>,
 }
 
@@ -93,7 +93,7 @@ pub struct HeaderList {
 const KEEP_BYTES: usize = 4_096;
 
 impl HeaderList {
-    /// An empty list that keeps at most `limit` bytes, by the RFC's count.
+    /// Creates an empty header list that keeps at most `limit` bytes, counted as in RFC 9113 §6.5.2.
     pub fn new(limit: usize) -> Self {
         Self {
             bytes: Vec::new(),
@@ -115,7 +115,7 @@ impl HeaderList {
         for (name, value) in fields {
             let name = name.as_bytes();
             if list.admit(name.len(), value.len()) {
-                list.push(Class::of(name), is_valid_field(name, value), name, value);
+                list.push(FieldClass::of(name), is_valid_field(name, value), name, value);
             }
         }
         list
@@ -151,9 +151,9 @@ impl HeaderList {
         self.size <= self.limit
     }
 
-    /// Appends a field that was admitted.
+    /// Appends a header field that is already counted within the list's size limit.
     #[inline]
-    pub(crate) fn push(&mut self, class: Class, valid: bool, name: &[u8], value: &[u8]) {
+    pub(crate) fn push(&mut self, class: FieldClass, valid: bool, name: &[u8], value: &[u8]) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(name);
         self.bytes.extend_from_slice(value);
@@ -166,7 +166,7 @@ impl HeaderList {
     }
 
     /// Commits the buffer's bytes from `start` on as a field, or drops them if the list is over its limit.
-    pub(crate) fn admit_and_commit(&mut self, class: Class, valid: bool, start: usize, name_length: usize) {
+    pub(crate) fn admit_and_commit(&mut self, class: FieldClass, valid: bool, start: usize, name_length: usize) {
         if self.admit(name_length, self.bytes.len() - start - name_length) {
             self.commit(class, valid, start, name_length);
         } else {
@@ -175,9 +175,9 @@ impl HeaderList {
     }
 
     #[inline]
-    fn commit(&mut self, class: Class, valid: bool, start: usize, name_length: usize) {
+    fn commit(&mut self, class: FieldClass, valid: bool, start: usize, name_length: usize) {
         let value_start = start + name_length;
-        let value = Span {
+        let value = ByteSpan {
             start: value_start as u32,
             length: (self.bytes.len() - value_start) as u32,
         };
@@ -185,26 +185,26 @@ impl HeaderList {
             self.mark_malformed("field name or value with a forbidden character");
         }
         let slot = match class {
-            Class::Other => {
+            FieldClass::Other => {
                 return self.fields.push(FieldSpan {
                     start: start as u32,
                     name_length: name_length as u32,
                     value_length: value.length,
                 });
             }
-            Class::Method => &mut self.method,
-            Class::Scheme => &mut self.scheme,
-            Class::Path => &mut self.path,
-            Class::Authority => &mut self.authority,
-            Class::UnknownPseudo => return self.mark_malformed("pseudo-header field that requests do not have"),
-            Class::ConnectionSpecific => return self.mark_malformed("connection-specific field"),
-            Class::Te => {
+            FieldClass::Method => &mut self.method,
+            FieldClass::Scheme => &mut self.scheme,
+            FieldClass::Path => &mut self.path,
+            FieldClass::Authority => &mut self.authority,
+            FieldClass::UnknownPseudo => return self.mark_malformed("pseudo-header field that requests do not have"),
+            FieldClass::ConnectionSpecific => return self.mark_malformed("connection-specific field"),
+            FieldClass::Te => {
                 if self.get_span(value) != b"trailers" {
                     self.mark_malformed("te other than trailers");
                 }
                 return self.keep(start, name_length, value);
             }
-            Class::ContentLength => {
+            FieldClass::ContentLength => {
                 self.commit_content_length(value);
                 return self.keep(start, name_length, value);
             }
@@ -217,7 +217,7 @@ impl HeaderList {
         }
     }
 
-    fn keep(&mut self, start: usize, name_length: usize, value: Span) {
+    fn keep(&mut self, start: usize, name_length: usize, value: ByteSpan) {
         self.fields.push(FieldSpan {
             start: start as u32,
             name_length: name_length as u32,
@@ -225,7 +225,7 @@ impl HeaderList {
         });
     }
 
-    fn commit_content_length(&mut self, value: Span) {
+    fn commit_content_length(&mut self, value: ByteSpan) {
         let text = std::str::from_utf8(self.get_span(value)).ok();
         let number = text
             .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
@@ -242,7 +242,7 @@ impl HeaderList {
     }
 
     #[inline]
-    fn get_span(&self, span: Span) -> &[u8] {
+    fn get_span(&self, span: ByteSpan) -> &[u8] {
         &self.bytes[span.start as usize..(span.start + span.length) as usize]
     }
 
@@ -328,7 +328,7 @@ mod tests {
         for (name, value) in fields {
             let valid = is_valid_field(name.as_bytes(), value.as_bytes());
             if list.admit(name.len(), value.len()) {
-                list.push(Class::of(name.as_bytes()), valid, name.as_bytes(), value.as_bytes());
+                list.push(FieldClass::of(name.as_bytes()), valid, name.as_bytes(), value.as_bytes());
             }
         }
         list

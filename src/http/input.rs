@@ -9,7 +9,7 @@ use super::frame::{FrameHeader, HEADER_LENGTH, flag, kind};
 
 /// Received bytes not yet parsed.
 #[derive(Debug, Default)]
-pub(crate) struct Input {
+pub(crate) struct InputBuffer {
     /// The unparsed rest of the newest chunk. It first completes `partial`, if that is not empty.
     chunk: Bytes,
     /// The start of an incomplete frame.
@@ -20,7 +20,7 @@ pub(crate) struct Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameTooLong;
 
-impl Input {
+impl InputBuffer {
     pub fn push(&mut self, bytes: Bytes) {
         if self.chunk.is_empty() {
             self.chunk = bytes;
@@ -42,7 +42,7 @@ impl Input {
         *self = Self::default();
     }
 
-    /// The next `length` bytes, if all are there. Used for the preface.
+    /// Consumes the next `length` bytes if all have arrived. Used for the connection preface.
     pub fn take_exact(&mut self, length: usize) -> Option<Bytes> {
         if self.partial.is_empty() && self.chunk.len() >= length {
             return Some(self.chunk.split_to(length));
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn frames(input: &mut Input) -> Vec<(u8, Vec<u8>)> {
+    fn frames(input: &mut InputBuffer) -> Vec<(u8, Vec<u8>)> {
         let mut found = Vec::new();
         while let Some((header, payload)) = input.next_frame(16_384).unwrap() {
             found.push((header.kind, payload.to_vec()));
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn complete_frame_is_not_copied_and_partial_frame_does_not_pin_its_chunk() {
         let bytes = Bytes::from(wire(&[(0, vec![7; 100]), (1, vec![8; 100])]));
-        let mut input = Input::default();
+        let mut input = InputBuffer::default();
         input.push(bytes.slice(..150));
         let (_, payload) = input.next_frame(16_384).unwrap().unwrap();
         assert_eq!(payload.as_ptr(), bytes[9..].as_ptr());
@@ -183,10 +183,10 @@ mod tests {
 
     #[test]
     fn a_frame_too_long_is_refused_before_its_payload_comes() {
-        let mut input = Input::default();
+        let mut input = InputBuffer::default();
         input.push(Bytes::from_static(&[0, 0x40, 1, 0, 0, 0, 0, 0, 1]));
         assert_eq!(input.next_frame(16_384), Err(FrameTooLong));
-        let mut input = Input::default();
+        let mut input = InputBuffer::default();
         input.push(Bytes::from_static(&[0, 0x40]));
         assert_eq!(input.next_frame(16_384), Ok(None));
         input.push(Bytes::from_static(&[1, 0, 0, 0, 0, 0, 1]));
@@ -201,7 +201,7 @@ mod tests {
             lazy: bool,
         ) {
             let bytes = Bytes::from(wire(&sent));
-            let mut input = Input::default();
+            let mut input = InputBuffer::default();
             let mut found = Vec::new();
             let mut position = 0;
             for cut in cuts.iter().cycle() {

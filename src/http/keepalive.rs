@@ -24,9 +24,9 @@ pub(crate) struct State {
     pinged: Option<Duration>,
 }
 
-/// The action that the timer requires.
+/// The action that the keepalive timer requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum KeepaliveAction {
     None,
     Ping,
     Close,
@@ -62,16 +62,16 @@ impl State {
         self.strikes <= MAX_STRIKES
     }
 
-    /// Called at [`deadline`](Self::deadline) or at any other time.
-    pub fn on_timer(&mut self, now: Duration, config: &Keepalive) -> Action {
+    /// Runs the keepalive timer. May be called at [`deadline`](Self::deadline) or at any other time.
+    pub fn on_timer(&mut self, now: Duration, config: &Keepalive) -> KeepaliveAction {
         if now < self.deadline(config) {
-            return Action::None;
+            return KeepaliveAction::None;
         }
         if self.pinged.is_some() {
-            return Action::Close;
+            return KeepaliveAction::Close;
         }
         self.pinged = Some(now);
-        Action::Ping
+        KeepaliveAction::Ping
     }
 
     /// When [`on_timer`](Self::on_timer) has something to do next.
@@ -152,12 +152,12 @@ mod tests {
     fn idle_client_is_pinged_then_closed() {
         let mut state = State::default();
         state.on_read(at(10));
-        assert_eq!(state.on_timer(at(7209), &CONFIG), Action::None);
-        assert_eq!(state.on_timer(at(7210), &CONFIG), Action::Ping);
-        assert_eq!(state.on_timer(at(7229), &CONFIG), Action::None);
+        assert_eq!(state.on_timer(at(7209), &CONFIG), KeepaliveAction::None);
+        assert_eq!(state.on_timer(at(7210), &CONFIG), KeepaliveAction::Ping);
+        assert_eq!(state.on_timer(at(7229), &CONFIG), KeepaliveAction::None);
         state.on_read(at(7229));
-        assert_eq!(state.on_timer(at(7230), &CONFIG), Action::None);
-        assert_eq!(state.on_timer(at(14_429), &CONFIG), Action::Ping);
-        assert_eq!(state.on_timer(at(14_449), &CONFIG), Action::Close);
+        assert_eq!(state.on_timer(at(7230), &CONFIG), KeepaliveAction::None);
+        assert_eq!(state.on_timer(at(14_429), &CONFIG), KeepaliveAction::Ping);
+        assert_eq!(state.on_timer(at(14_449), &CONFIG), KeepaliveAction::Close);
     }
 }

@@ -36,9 +36,9 @@ pub use stream::StreamKey;
 pub enum SniffedProtocol {
     /// The HTTP/2 preface, or enough of it that no HTTP/1 request can follow.
     Http2,
-    /// Anything else.
+    /// Any first bytes other than the HTTP/2 preface.
     Http1,
-    /// More bytes are needed.
+    /// More bytes are needed to detect the protocol.
     More,
 }
 

@@ -54,12 +54,12 @@ pub(crate) enum SendState {
 
 /// The end of the response, which follows the queued data.
 #[derive(Debug)]
-pub(crate) enum Tail {
-    /// Nothing yet.
+pub(crate) enum ResponseEnd {
+    /// The response has not ended yet.
     None,
     /// END_STREAM on the last DATA frame.
     EndStream,
-    /// Trailers.
+    /// A HEADERS frame with these trailers.
     Trailers(OwnedFields),
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct Stream {
     pub content_left: Option<u64>,
     queue: VecDeque<Bytes>,
     pub queued: usize,
-    pub tail: Tail,
+    pub tail: ResponseEnd,
     /// When the response last made progress, or began to wait.
     pub progressed: Duration,
 }
@@ -108,20 +108,20 @@ impl Stream {
             content_left: None,
             queue: VecDeque::new(),
             queued: 0,
-            tail: Tail::None,
+            tail: ResponseEnd::None,
             progressed: Duration::ZERO,
         }
     }
 
-    /// Whether something waits to be sent.
+    /// Whether the stream has data or the end of its response waiting to be sent.
     #[inline]
     pub fn has_pending(&self) -> bool {
-        self.queued > 0 || !matches!(self.tail, Tail::None)
+        self.queued > 0 || !matches!(self.tail, ResponseEnd::None)
     }
 
     /// Whether the scheduler could send something for the stream, ignoring the connection's window.
     pub fn is_sendable(&self) -> bool {
-        (self.queued > 0 && self.send.available() > 0) || (self.queued == 0 && !matches!(self.tail, Tail::None))
+        (self.queued > 0 && self.send.available() > 0) || (self.queued == 0 && !matches!(self.tail, ResponseEnd::None))
     }
 
     /// Whether a reset by the peer would waste work: the response has not started, or some of it is unsent.
@@ -205,7 +205,7 @@ impl Streams {
         Some(stream)
     }
 
-    /// A connection that once had many streams does not keep their memory.
+    /// Shrinks the stream table, so that a connection that once had many streams does not keep their memory.
     fn shrink(&mut self) {
         const KEEP: usize = 64;
         if self.slots.capacity() > KEEP {

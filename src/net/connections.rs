@@ -1,13 +1,13 @@
 //! The tasks behind a serve core's connections: accept, read, write, end-of-turn flush, timer and shutdown.
 
-use super::driver::{Driver, Flushed};
+use super::driver::{Driver, FlushOutcome};
 use super::handler::Handler;
 use super::ids::{ClientInfo, ConnectionKey};
 use super::local_events;
 use super::options::Options;
 use super::table::Net;
 use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
-use crate::reactor::accept::{Accepted, AcceptedReceiver};
+use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
 use crate::reactor::serve::{self, BellWaiter, Notify, Stream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, Security, common_name};
 use std::cell::RefCell;
@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 
 /// The connections and the handler of the current serve core. Clones share the same state.
 pub struct Connections<H: Handler> {
-    shared: Rc<Shared<H>>,
+    shared: Rc<SharedState<H>>,
 }
 
-struct Shared<H> {
+struct SharedState<H> {
     driver: RefCell<Driver<H>>,
     turn: Notify,
 }
@@ -35,11 +35,11 @@ impl<H: Handler> Clone for Connections<H> {
 }
 
 impl<H: Handler> Connections<H> {
-    /// Creates an empty set, and spawns its flush, timer and revocation tasks on the current core.
+    /// Creates an empty set of connections, and spawns its flush, timer and revocation tasks on the current core.
     pub fn new(handler: H, options: Options) -> Connections<H> {
         let net = Net::new(options);
         let core = Connections {
-            shared: Rc::new(Shared {
+            shared: Rc::new(SharedState {
                 driver: RefCell::new(Driver { handler, net }),
                 turn: Notify::new(),
             }),
@@ -92,7 +92,7 @@ impl<H: Handler> Connections<H> {
     }
 
     /// Adds an accepted connection, or closes it if the core is at its limit or shutting down.
-    pub fn accept(&self, connection: Accepted) {
+    pub fn accept(&self, connection: AcceptedConnection) {
         let net = &mut self.shared.driver.borrow_mut().net;
         let open = net.connections.len() + net.lingering.len() + net.handshakes;
         if net.closing || open >= net.options.connections {
@@ -266,7 +266,7 @@ impl<H: Handler> Connections<H> {
                 }
                 let flushed = driver.flush(slot, &mut any_events);
                 driver.net.recount(slot);
-                if let Flushed::Blocked(buffer, sent) = flushed {
+                if let FlushOutcome::Blocked(buffer, sent) = flushed {
                     let (key, stream) = (driver.net.key_of(slot), driver.net.connections[slot].stream.clone());
                     serve::spawn(self.clone().write(key, stream, buffer, sent));
                 }
@@ -282,7 +282,7 @@ impl<H: Handler> Connections<H> {
 
 /// Performs the TLS handshake, and registers the connection if it succeeds.
 async fn tls_handshake<H: Handler>(
-    shared: Weak<Shared<H>>,
+    shared: Weak<SharedState<H>>,
     stream: Stream,
     listener: usize,
     plaintext: Option<usize>,
@@ -310,7 +310,7 @@ async fn tls_handshake<H: Handler>(
 }
 
 /// Checks timeouts every `NET_TICK`, until the connections are dropped.
-async fn run_timer<H: Handler>(shared: Weak<Shared<H>>) {
+async fn run_timer<H: Handler>(shared: Weak<SharedState<H>>) {
     loop {
         serve::sleep(limits::NET_TICK).await;
         let Some(shared) = shared.upgrade() else { return };

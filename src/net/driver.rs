@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The state of a connection after a flush.
-pub(super) enum Flushed {
+pub(super) enum FlushOutcome {
     /// All output was written.
     Done,
     /// The connection has used up its budget for this turn; the rest follows in the next.
@@ -227,7 +227,7 @@ impl<H: Handler> Driver<H> {
 
     /// Writes the output of a dirty connection, as far as the socket accepts it. Sets `any_events` if the handler
     /// received events meanwhile, as it does when send capacity frees up.
-    pub(super) fn flush(&mut self, slot: usize, any_events: &mut bool) -> Flushed {
+    pub(super) fn flush(&mut self, slot: usize, any_events: &mut bool) -> FlushOutcome {
         let mut sent = 0;
         loop {
             *any_events |= self.pump(slot);
@@ -235,7 +235,7 @@ impl<H: Handler> Driver<H> {
             let now = self.net.now();
             let connection = &mut self.net.connections[slot];
             if connection.writing.is_some() {
-                return Flushed::Done;
+                return FlushOutcome::Done;
             }
             let spare = std::mem::take(&mut connection.spare);
             let output = connection.protocol.take_output(spare, now);
@@ -243,7 +243,7 @@ impl<H: Handler> Driver<H> {
                 connection.spare = shrunk(output);
                 connection.drained.drain(..).for_each(|drained| drained.notify());
                 if has_backlog {
-                    return Flushed::Again;
+                    return FlushOutcome::Again;
                 }
                 return self.after_flush(slot);
             }
@@ -253,7 +253,7 @@ impl<H: Handler> Driver<H> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => {
                     self.disconnect(slot);
-                    return Flushed::Closed;
+                    return FlushOutcome::Closed;
                 }
             };
             self.net.statistics.sent_bytes += written as u64;
@@ -265,7 +265,7 @@ impl<H: Handler> Driver<H> {
                     length,
                     progressed: now,
                 });
-                return Flushed::Blocked(output, written);
+                return FlushOutcome::Blocked(output, written);
             }
             connection.spare = output;
             connection.spare.clear();
@@ -273,22 +273,22 @@ impl<H: Handler> Driver<H> {
             let has_more_events = has_backlog && !self.net.connections[slot].paused;
             if sent >= limits::NET_FLUSH_BYTES || has_more_events {
                 self.net.mark(slot);
-                return Flushed::Again;
+                return FlushOutcome::Again;
             }
         }
     }
 
     /// Once all output is written, removes the connection if it is closed, or else resumes reading.
-    fn after_flush(&mut self, slot: usize) -> Flushed {
+    fn after_flush(&mut self, slot: usize) -> FlushOutcome {
         let connection = &mut self.net.connections[slot];
         if let Some(reason) = connection.protocol.closed() {
             tracing::debug!(peer = ?connection.info.address, "connection closed: {reason}");
             self.forget_exchange(slot);
             self.remove(slot, Shutdown::Write);
-            return Flushed::Closed;
+            return FlushOutcome::Closed;
         }
         connection.resume.notify();
-        Flushed::Done
+        FlushOutcome::Done
     }
 
     /// Whether the read task should read. Not reading propagates backpressure to the peer through TCP.

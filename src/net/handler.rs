@@ -16,10 +16,10 @@ pub trait Handler: 'static {
     /// The data that the handler keeps from a call's path and metadata.
     type Head;
 
-    /// Extracts that data from the headers of a new call. The headers are not available afterwards.
+    /// Extracts a [`Self::Head`] from the headers of a new call. The headers are not available afterwards.
     fn head(&mut self, request: &Request<'_>, peer: &ClientInfo) -> Self::Head;
 
-    /// Copies into the head of a nested call what it inherits from the open call `parent`.
+    /// Copies the data that a nested call inherits from the open call `parent` into the nested call's head.
     fn inherit(&self, head: &mut Self::Head, parent: Call, tag: u64) {
         let (_, _, _) = (head, parent, tag);
     }

@@ -28,14 +28,14 @@ pub enum LocalEvent {
 /// The local calls of a core.
 #[derive(Default)]
 pub(super) struct LocalCalls {
-    calls: Slab<Local>,
+    calls: Slab<LocalCallState>,
     generation: u32,
     /// The calls whose handles were dropped.
     pub(super) dropped: Rc<RefCell<Vec<Call>>>,
 }
 
 /// The state of one local call.
-pub(super) struct Local {
+pub(super) struct LocalCallState {
     generation: u32,
     pub(super) parent: ParentRequest,
     /// The tag that the handler gave the call.
@@ -60,12 +60,12 @@ impl LocalCalls {
         self.calls.len()
     }
 
-    pub(super) fn get(&self, id: LocalId) -> Option<&Local> {
+    pub(super) fn get(&self, id: LocalId) -> Option<&LocalCallState> {
         let local = self.calls.get(id.slot as usize);
         local.filter(|local| local.generation == id.generation)
     }
 
-    pub(super) fn get_mut(&mut self, id: LocalId) -> Option<&mut Local> {
+    pub(super) fn get_mut(&mut self, id: LocalId) -> Option<&mut LocalCallState> {
         let local = self.calls.get_mut(id.slot as usize);
         local.filter(|local| local.generation == id.generation)
     }
@@ -74,7 +74,7 @@ impl LocalCalls {
     pub(super) fn insert(&mut self, parent: ParentRequest, deadline: Option<Duration>, changed: Rc<Notify>) -> LocalId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
-        let slot = self.calls.insert(Local {
+        let slot = self.calls.insert(LocalCallState {
             generation,
             parent,
             tag: 0,
@@ -93,13 +93,13 @@ impl LocalCalls {
         }
     }
 
-    pub(super) fn remove(&mut self, id: LocalId) -> Option<Local> {
+    pub(super) fn remove(&mut self, id: LocalId) -> Option<LocalCallState> {
         self.get(id)?;
         Some(self.calls.remove(id.slot as usize))
     }
 
     /// The calls that have not completed.
-    pub(super) fn open(&self) -> impl Iterator<Item = (Call, &Local)> {
+    pub(super) fn open(&self) -> impl Iterator<Item = (Call, &LocalCallState)> {
         let open = self.calls.iter().filter(|(_, local)| local.is_open());
         open.map(|(slot, local)| {
             let id = LocalId {
@@ -111,7 +111,7 @@ impl LocalCalls {
     }
 }
 
-impl Local {
+impl LocalCallState {
     pub(super) fn is_open(&self) -> bool {
         !self.is_finished
     }
@@ -130,7 +130,7 @@ impl Local {
         }
     }
 
-    /// Whether the task has consumed every part sent so far.
+    /// Whether the calling task has consumed every response part sent so far.
     pub(super) fn flows(&self) -> bool {
         self.bytes == 0
     }

@@ -103,7 +103,7 @@ pub(super) fn expire<H: Handler>(driver: &mut Driver<H>) {
     let over = net.locals.open().filter_map(|(call, local)| {
         let is_late = local.deadline.is_some_and(|deadline| net.now() >= deadline);
         let status = is_late.then(Status::deadline_exceeded);
-        // A nested unary call completes by itself, and its task has to learn what it wrote in order to undo that.
+        // A nested unary call is left to complete: its task needs the response in order to undo the call's write.
         let completes = local.is_unary && matches!(local.parent, ParentRequest::Call(..));
         let status = status.or_else(|| (!completes && !net.is_awaited(&local.parent)).then(cancelled));
         Some((call, local.tag, status?))

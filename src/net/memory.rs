@@ -56,7 +56,7 @@ impl Drop for Reservation {
 }
 
 /// The total usage of a core's connections, and its limits for responses and for partial requests.
-pub(super) struct Memory {
+pub(super) struct MemoryAccounting {
     responses_max: usize,
     requests_max: usize,
     pub(super) used: MemoryUsage,
@@ -70,10 +70,10 @@ pub(super) struct Memory {
     is_waiting: FxHashSet<Call>,
 }
 
-impl Memory {
-    /// Creates the accounting for an idle core, with its shares in bytes.
-    pub(super) fn new(responses_max: usize, requests_max: usize) -> Memory {
-        Memory {
+impl MemoryAccounting {
+    /// Creates the memory accounting of a core, with its limits for responses and for partial requests, in bytes.
+    pub(super) fn new(responses_max: usize, requests_max: usize) -> MemoryAccounting {
+        MemoryAccounting {
             responses_max,
             requests_max,
             used: MemoryUsage::default(),
@@ -91,7 +91,7 @@ impl Memory {
         self.used.requests = self.used.requests + now.requests - before.requests;
     }
 
-    /// The core's shares.
+    /// The core's memory limits for responses and for partial requests.
     pub(super) fn limits(&self) -> MemoryUsage {
         MemoryUsage {
             responses: self.responses_max,
@@ -99,28 +99,28 @@ impl Memory {
         }
     }
 
-    /// Whether responses use their whole share.
+    /// Whether unsent responses use their whole share of the memory budget.
     pub(super) fn is_full(&self) -> bool {
         self.used.responses >= self.responses_max
     }
 
-    /// Whether responses exceed their share.
+    /// Whether unsent responses exceed their share of the memory budget.
     pub(super) fn is_overfull(&self) -> bool {
         self.used.responses > self.responses_max
     }
 
-    /// Whether partial requests exceed their share.
+    /// Whether partial requests exceed their share of the memory budget.
     pub(super) fn requests_over_limit(&self) -> bool {
         self.used.requests > self.requests_max
     }
 
-    /// Whether partial requests use more than half of their share.
+    /// Whether partial requests use more than half of their share of the memory budget.
     pub(super) fn has_request_pressure(&self) -> bool {
         self.used.requests > self.requests_max / 2
     }
 
-    /// Whether a call with an open window may produce output. `flows` returns whether its client consumes output
-    /// immediately.
+    /// Whether a call with an open flow control window may produce output. `flows` returns whether its client consumes
+    /// output immediately.
     pub(super) fn admits(&self, flows: impl FnOnce() -> bool) -> bool {
         let used = self.used.responses + self.reserved.get();
         used < self.responses_max / 2 || used < self.responses_max && flows()

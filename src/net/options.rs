@@ -8,9 +8,9 @@ use std::sync::Arc;
 /// Settings of a core's connections.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// HTTP/2.
+    /// The HTTP/2 settings.
     pub http: Arc<http::Config>,
-    /// gRPC.
+    /// The gRPC settings.
     pub grpc: Arc<grpc::Config>,
     /// Longest body of an HTTP/1.1 request, in bytes.
     pub max_body: u64,

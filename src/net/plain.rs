@@ -13,7 +13,7 @@ pub(super) struct PlainRequests {
 
 struct PendingRequest {
     id: CallId,
-    /// `Some` until the body is complete.
+    /// The request's head, until its body is complete.
     request: Option<Request>,
     body: Vec<u8>,
     /// For HEAD the response has no body, even if the handler supplies one.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The protocol of a connection, detected from its first bytes.
 pub(super) enum Protocol {
-    /// Too few bytes have arrived to detect it.
+    /// Too few bytes have arrived to detect the protocol.
     Unknown(Vec<u8>),
     /// gRPC over HTTP/2.
     Grpc(Box<grpc::Connection>),
@@ -30,7 +30,7 @@ pub(super) struct Http1 {
     pub(super) input_ended: bool,
     /// After a protocol upgrade, wakes the task that reads the new protocol.
     pub(super) upgrade_input: Option<Rc<Notify>>,
-    /// Bytes of the upgraded protocol that this task buffers until more arrive.
+    /// Bytes of the upgraded protocol that its reading task buffers until more arrive.
     pub(super) unfinished: usize,
 }
 
@@ -39,9 +39,9 @@ pub(super) struct Http1 {
 pub(super) enum ResponseState {
     /// There is no request, or its response is complete.
     None,
-    /// Not started.
+    /// The response has not started.
     Due,
-    /// Started, with a streamed body.
+    /// The response has started, and its body is streamed.
     Streaming,
 }
 

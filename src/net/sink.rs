@@ -1,6 +1,6 @@
 //! Routes a call's response to an HTTP/2 stream or to a local call.
 
-use super::local_calls::Local;
+use super::local_calls::LocalCallState;
 use crate::grpc::{self, CallId, Status};
 use crate::http::{ErrorCode, SendError};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ pub(super) enum ResponseSink<'a> {
     /// A remote client.
     Stream(&'a mut grpc::Connection, CallId),
     /// A task of this core.
-    Local(&'a mut Local),
+    Local(&'a mut LocalCallState),
 }
 
 /// Collects the message that `write` appends, which must be `length` bytes long.

@@ -4,8 +4,8 @@ mod exchanges;
 
 use super::connection::Connection;
 use super::ids::{Call, ClientInfo, ConnectionKey, Id};
-use super::local_calls::{self, Local, LocalCalls};
-use super::memory::{Memory, MemoryUsage, Reservation};
+use super::local_calls::{self, LocalCallState, LocalCalls};
+use super::memory::{MemoryAccounting, MemoryUsage, Reservation};
 use super::options::Options;
 use super::plain::PlainRequests;
 use super::protocol::Protocol;
@@ -43,7 +43,7 @@ pub struct Net {
     /// Calls of the core's own tasks.
     pub(super) locals: LocalCalls,
     pub(super) statistics: Statistics,
-    pub(super) memory: Memory,
+    pub(super) memory: MemoryAccounting,
     pub(super) options: Options,
     /// The number of TLS handshakes in flight.
     pub(super) handshakes: usize,
@@ -69,7 +69,7 @@ impl Net {
             paused: VecDeque::new(),
             locals: LocalCalls::default(),
             statistics: Statistics::default(),
-            memory: Memory::new(options.response_bytes_max, options.request_bytes_max),
+            memory: MemoryAccounting::new(options.response_bytes_max, options.request_bytes_max),
             options,
             handshakes: 0,
             closing: false,
@@ -93,13 +93,13 @@ impl Net {
         self.began + self.now
     }
 
-    /// Reads the clock.
+    /// Reads the clock and updates [`Net::now`].
     pub(super) fn tick(&mut self) -> Duration {
         self.now = self.began.elapsed();
         self.now
     }
 
-    /// Counters since startup.
+    /// The core's connection and traffic counters since startup.
     pub fn statistics(&self) -> Statistics {
         Statistics {
             connections: self.connections.len(),
@@ -252,7 +252,7 @@ impl Net {
     pub(super) fn own_capacity(&self, call: Call) -> usize {
         match call.id {
             Id::Stream(id) => self.grpc(call.connection).map_or(0, |grpc| grpc.capacity(id)),
-            Id::Local(id) => self.locals.get(id).map_or(0, Local::capacity),
+            Id::Local(id) => self.locals.get(id).map_or(0, LocalCallState::capacity),
         }
     }
 
@@ -272,7 +272,7 @@ impl Net {
     pub fn is_open(&self, call: Call) -> bool {
         match call.id {
             Id::Stream(id) => self.grpc(call.connection).is_some_and(|grpc| grpc.is_open(id)),
-            Id::Local(id) => self.locals.get(id).is_some_and(Local::is_open),
+            Id::Local(id) => self.locals.get(id).is_some_and(LocalCallState::is_open),
         }
     }
 
@@ -297,7 +297,7 @@ impl Net {
     /// Whether the memory budget lets a call produce output.
     pub(super) fn may_produce(&self, call: Call) -> bool {
         self.memory.admits(|| match call.id {
-            Id::Local(id) => self.locals.get(id).is_some_and(Local::flows),
+            Id::Local(id) => self.locals.get(id).is_some_and(LocalCallState::flows),
             Id::Stream(id) => self.find(call.connection).is_some_and(|slot| {
                 let connection = &self.connections[slot];
                 connection.writing.is_none() && matches!(&connection.protocol, Protocol::Grpc(grpc) if grpc.flows(id))
@@ -397,7 +397,7 @@ impl Net {
     }
 
     /// The state of a local call.
-    pub(super) fn local(&self, call: Call) -> Option<&Local> {
+    pub(super) fn local(&self, call: Call) -> Option<&LocalCallState> {
         match call.id {
             Id::Local(id) => self.locals.get(id),
             Id::Stream(_) => None,

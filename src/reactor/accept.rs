@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 
 /// An accepted connection for a serve core.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AcceptedConnection {
     /// The socket.
     pub socket: OwnedFd,
-    /// The index of the listener that accepted it.
+    /// The index of the listener that accepted the connection.
     pub listener: usize,
 }
 
@@ -35,20 +35,20 @@ pub enum Placement {
     FirstCore,
 }
 
-/// The receiving end on a serve core.
-pub type AcceptedReceiver = mailbox::Receiver<Accepted, 1>;
+/// A serve core's receiving end of the mailbox of accepted connections.
+pub type AcceptedReceiver = mailbox::Receiver<AcceptedConnection, 1>;
 
 /// One serve core as the acceptor sees it.
 pub struct Target {
     clock: CoreClock,
-    sender: mailbox::Sender<Accepted, 1>,
+    sender: mailbox::Sender<AcceptedConnection, 1>,
     cpu_time: Duration,
-    load: Load,
+    load: CoreLoad,
 }
 
 /// The load estimate of a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Load {
+struct CoreLoad {
     /// Recent CPU utilization, between 0 and 1.
     busy: f64,
     /// Connections assigned since the last sample.
@@ -59,7 +59,7 @@ struct Load {
 
 /// The assumed load of a new connection until the next sample.
 const LOAD_PER_CONNECTION: f64 = 0.01;
-/// Loads that differ by less count as equal.
+/// Cores whose loads differ by less than this count as equally loaded.
 const LOAD_STEP: f64 = 0.05;
 
 impl Target {
@@ -70,7 +70,7 @@ impl Target {
             clock,
             sender,
             cpu_time: clock.cpu_time(),
-            load: Load::default(),
+            load: CoreLoad::default(),
         };
         (target, receiver)
     }
@@ -81,16 +81,16 @@ impl Target {
     }
 }
 
-/// Flags that the thread reads before it sleeps.
+/// Flags that the acceptor thread reads before it sleeps.
 #[derive(Default)]
-struct Control {
+struct AcceptorFlags {
     stop: AtomicBool,
     accepts_clients: AtomicBool,
 }
 
 /// The acceptor thread.
 pub struct Acceptor {
-    control: Arc<Control>,
+    control: Arc<AcceptorFlags>,
     bell: Doorbell,
     thread: Option<thread::JoinHandle<()>>,
 }
@@ -112,7 +112,7 @@ impl Acceptor {
         bell: &Doorbell,
     ) -> io::Result<Acceptor> {
         assert!(!targets.is_empty(), "the acceptor needs a serve core");
-        let control = Arc::<Control>::default();
+        let control = Arc::<AcceptorFlags>::default();
         let (thread_control, thread_bell) = (control.clone(), bell.clone());
         let thread = thread::Builder::new().name("accept".to_string()).spawn(move || {
             accept_until(&thread_control, &listeners, targets, &thread_bell);
@@ -152,7 +152,7 @@ impl Drop for Acceptor {
     }
 }
 
-fn accept_until(control: &Control, listeners: &[(ListenSocket, Placement)], mut targets: Vec<Target>, bell: &Doorbell) {
+fn accept_until(control: &AcceptorFlags, listeners: &[(ListenSocket, Placement)], mut targets: Vec<Target>, bell: &Doorbell) {
     let mut sampled = Instant::now();
     let mut warnings = WarningLimiter::default();
     while !control.stop.load(Ordering::Acquire) {
@@ -184,8 +184,8 @@ fn last_descriptor(placement: Placement, max: u64) -> u64 {
     }
 }
 
-/// Sleeps until a listener has a connection or the bell rings.
-fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, control: &Control, accepts_clients: bool) {
+/// Sleeps until a listener has a connection or the doorbell rings.
+fn wait(listeners: &[(ListenSocket, Placement)], bell: &Doorbell, control: &AcceptorFlags, accepts_clients: bool) {
     let entry = |fd| libc::pollfd {
         fd,
         events: libc::POLLIN,
@@ -238,7 +238,7 @@ fn accept_from(
                 }
             }
             Ok(socket) => {
-                let accepted = Accepted {
+                let accepted = AcceptedConnection {
                     socket,
                     listener: index,
                 };
@@ -296,8 +296,8 @@ fn is_connection_error(error: &io::Error) -> bool {
 }
 
 /// Sends a connection to the least loaded core whose mailbox is not full. If all are, closes it and returns `false`.
-fn hand_over(mut connection: Accepted, targets: &mut [Target]) -> bool {
-    let loads: Vec<Load> = targets.iter().map(|target| target.load).collect();
+fn hand_over(mut connection: AcceptedConnection, targets: &mut [Target]) -> bool {
+    let loads: Vec<CoreLoad> = targets.iter().map(|target| target.load).collect();
     for index in by_load(&loads) {
         let target = &mut targets[index];
         match target.sender.send(0, connection) {
@@ -313,8 +313,8 @@ fn hand_over(mut connection: Accepted, targets: &mut [Target]) -> bool {
 }
 
 /// The cores from least to most loaded.
-fn by_load(loads: &[Load]) -> Vec<usize> {
-    let step = |load: &Load| {
+fn by_load(loads: &[CoreLoad]) -> Vec<usize> {
+    let step = |load: &CoreLoad| {
         let expected = load.busy + f64::from(load.assigned) * LOAD_PER_CONNECTION;
         (expected / LOAD_STEP) as u64
     };
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_less_busy_core_comes_first() {
-        let load = |busy, assigned, total| Load { busy, assigned, total };
+        let load = |busy, assigned, total| CoreLoad { busy, assigned, total };
         assert_eq!(by_load(&[load(0.9, 0, 1), load(0.1, 0, 100)]), [1, 0]);
         assert_eq!(by_load(&[load(0.11, 0, 7), load(0.12, 0, 5)]), [1, 0]);
         // A burst fills the idle core only until it is expected to be as busy as the other.
@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn a_burst_is_spread_over_idle_cores() {
-        let mut loads = [Load::default(); 3];
+        let mut loads = [CoreLoad::default(); 3];
         for _ in 0..90 {
             let next = by_load(&loads)[0];
             loads[next].assigned += 1;

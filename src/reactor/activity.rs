@@ -34,9 +34,9 @@ impl CoreClock {
 /// The activity counters of one core's thread. Only that thread writes them. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Activity {
-    /// Its CPU time.
+    /// The clock of the thread's CPU time.
     pub clock: CoreClock,
-    /// Iterations of its event loop.
+    /// Iterations of the thread's event loop.
     pub turns: Arc<Cell>,
 }
 
@@ -57,7 +57,7 @@ pub struct MailboxGauge {
     pub name: &'static str,
     /// The serve core's name.
     pub core: String,
-    /// Its occupancy.
+    /// The mailbox's occupancy.
     pub gauge: Gauge,
 }
 
@@ -66,8 +66,8 @@ pub struct MailboxGauge {
 pub struct ThreadStats {
     /// The name and activity of each serve core, in order.
     pub serve: Vec<(String, Activity)>,
-    /// The log core.
+    /// The activity of the log core.
     pub log: Activity,
-    /// The mailboxes between them.
+    /// The mailboxes between the serve cores and other threads.
     pub mailboxes: Vec<MailboxGauge>,
 }

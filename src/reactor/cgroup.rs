@@ -22,22 +22,22 @@ fn groups_of_this_process() -> String {
 }
 
 /// How to read a limit in each cgroup version.
-struct Limit<T> {
+struct LimitReader<T> {
     /// The controller's name in version 1, which is also the directory of its hierarchy.
     controller: &'static str,
     version_1: fn(&Path) -> Option<T>,
     version_2: fn(&Path) -> Option<T>,
 }
 
-const CPU: Limit<f64> = Limit {
+const CPU: LimitReader<f64> = LimitReader {
     controller: "cpu",
     version_1: quota_of_version_1,
     version_2: quota_of_version_2,
 };
 
-const MEMORY: Limit<u64> = Limit {
+const MEMORY: LimitReader<u64> = LimitReader {
     controller: "memory",
-    // Without a limit it is a number larger than any memory.
+    // Without a limit, the file holds a number larger than any machine's memory.
     version_1: |group| number(group, "memory.limit_in_bytes"),
     version_2: |group| {
         // Above `memory.high` a cgroup is throttled until it barely runs, which is no better than being killed.
@@ -47,7 +47,7 @@ const MEMORY: Limit<u64> = Limit {
 };
 
 /// The lowest limit of the cgroups in `groups`, the contents of `/proc/self/cgroup`.
-fn lowest_limit<T: PartialOrd>(root: &Path, groups: &str, bound: &Limit<T>) -> Option<T> {
+fn lowest_limit<T: PartialOrd>(root: &Path, groups: &str, bound: &LimitReader<T>) -> Option<T> {
     let mut found: Vec<T> = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::time::Duration;
 
-/// A handle to one thread's bell; clones ring the same one.
+/// A handle to one thread's doorbell; clones ring the same one.
 #[derive(Clone, Debug)]
 pub struct Doorbell {
-    bell: Arc<Bell>,
+    bell: Arc<DoorbellState>,
 }
 
 #[derive(Debug)]
-struct Bell {
+struct DoorbellState {
     owner: String,
     sleeping: AtomicBool,
-    /// Rung since the owner last checked.
+    /// Whether the doorbell was rung since its owner last checked.
     rung: AtomicBool,
     /// When the sleeping owner was rung, as `stall::now_ns`; 0 once it has woken.
     rung_at_ns: AtomicU64,
@@ -30,10 +30,10 @@ struct Bell {
 }
 
 impl Doorbell {
-    /// A bell for the thread named `owner` (for the log only).
+    /// Creates a doorbell for the thread named `owner`. The name is used only in log messages.
     pub fn new(owner: &str) -> io::Result<Doorbell> {
         Ok(Doorbell {
-            bell: Arc::new(Bell {
+            bell: Arc::new(DoorbellState {
                 owner: owner.to_string(),
                 sleeping: AtomicBool::new(false),
                 rung: AtomicBool::new(false),
@@ -43,7 +43,7 @@ impl Doorbell {
         })
     }
 
-    /// Wakes the owner if it sleeps or is about to. Everything written before is visible to it then.
+    /// Wakes the owning thread if it sleeps or is about to. The caller's earlier writes are then visible to it.
     pub fn ring(&self) {
         self.bell.rung.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -53,7 +53,8 @@ impl Doorbell {
         }
     }
 
-    /// Whether it was rung since the last call, asleep or not. If so, the ringer's earlier writes are visible.
+    /// Whether the doorbell was rung since the last call, even while its owner was awake. If so, the ringer's earlier
+    /// writes are visible.
     pub(super) fn was_rung(&self) -> bool {
         self.bell.rung.load(Ordering::Relaxed) && self.bell.rung.swap(false, Ordering::AcqRel)
     }
@@ -79,7 +80,8 @@ impl Doorbell {
         self.bell.event.wait(Some(Duration::ZERO));
     }
 
-    /// Sleeps until rung, at most `timeout`, unless `has_work` finds something after the bell was armed.
+    /// Sleeps until the doorbell rings, for at most `timeout`, unless `has_work` returns true after the doorbell is
+    /// armed.
     pub fn sleep_unless(&self, timeout: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.about_to_sleep();
         if !has_work() {

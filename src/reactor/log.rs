@@ -22,7 +22,8 @@ pub enum Writer {
 }
 
 impl Default for Writer {
-    /// Has the lowest tail latency and CPU use with many writes in flight. With one, all backends are equally fast.
+    /// The default backend has the lowest tail latency and CPU use with many writes in flight. With one write in
+    /// flight, all backends are equally fast.
     fn default() -> Writer {
         Writer::Ring(WriteMethod::Dsync)
     }
@@ -30,9 +31,9 @@ impl Default for Writer {
 
 /// The log core's disk, chosen at startup.
 pub enum LogDisk {
-    /// On the log core's own ring.
+    /// Disk I/O on the log core's own io_uring ring.
     Ring(Box<RingDisk>),
-    /// On helper threads.
+    /// Disk I/O on helper threads.
     Threads(Box<ThreadDisk>),
 }
 
@@ -80,7 +81,7 @@ pub struct LogReactor {
     disk: LogDisk,
     turn_began: Instant,
     disk_checked: Instant,
-    disk_wait: stall::Wait,
+    disk_wait: stall::WaitMonitor,
 }
 
 impl LogReactor {
@@ -94,7 +95,7 @@ impl LogReactor {
             disk,
             turn_began: Instant::now(),
             disk_checked: Instant::now(),
-            disk_wait: stall::Wait::new(limits::STALL_REPORT),
+            disk_wait: stall::WaitMonitor::new(limits::STALL_REPORT),
         })
     }
 
@@ -179,7 +180,7 @@ mod tests {
         for _ in 0..2 {
             reactor.begin_turn();
             assert!(reactor.end_turn() < LONG, "earlier time was counted");
-            // As if the turn that just ended had begun then.
+            // Pretend that the loop iteration that just ended began long ago.
             reactor.turn_began = long_ago();
         }
         assert!(reactor.end_turn() >= LONG);

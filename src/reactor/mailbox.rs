@@ -40,7 +40,7 @@ pub struct Reservation {
 }
 
 /// State that both ends share besides the lanes' queues.
-struct Shared {
+struct MailboxState {
     closed: AtomicBool,
     /// The sender found a lane full and wants to be woken when there is space.
     wants_space: AtomicBool,
@@ -51,7 +51,7 @@ struct Shared {
 
 /// Reads a mailbox's statistics from any thread, without keeping its queues or messages alive.
 #[derive(Clone)]
-pub struct Gauge(Arc<Shared>);
+pub struct Gauge(Arc<MailboxState>);
 
 impl Gauge {
     /// The approximate number of queued messages.
@@ -72,10 +72,10 @@ impl fmt::Debug for Gauge {
     }
 }
 
-/// The sending end. It stays on one core.
+/// The sending end of a mailbox. It stays on one core.
 pub struct Sender<T, const LANES: usize> {
     lanes: [SendLane<T>; LANES],
-    shared: Arc<Shared>,
+    shared: Arc<MailboxState>,
     receiver_bell: Doorbell,
     unannounced: bool,
 }
@@ -85,10 +85,10 @@ struct SendLane<T> {
     reserved: usize,
 }
 
-/// The receiving end. It stays on one core.
+/// The receiving end of a mailbox. It stays on one core.
 pub struct Receiver<T, const LANES: usize> {
     lanes: [spsc::Consumer<T>; LANES],
-    shared: Arc<Shared>,
+    shared: Arc<MailboxState>,
     sender_bell: Doorbell,
     popped_since_check: usize,
     check_every: usize,
@@ -112,7 +112,7 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
         }
     });
     let mut consumers = consumers.into_iter();
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(MailboxState {
         closed: AtomicBool::new(false),
         wants_space: AtomicBool::new(false),
         refusals: Cell::default(),
@@ -139,7 +139,7 @@ pub fn mailbox<T: Send + 'static, const LANES: usize>(
 }
 
 impl<T, const LANES: usize> Sender<T, LANES> {
-    /// `push` and `ring`.
+    /// Pushes a message and wakes the receiver.
     pub fn send(&mut self, lane: usize, message: T) -> Result<(), SendError<T>> {
         self.push(lane, message)?;
         self.ring();
@@ -217,7 +217,7 @@ impl<T, const LANES: usize> Sender<T, LANES> {
         has_space
     }
 
-    /// A gauge for metrics.
+    /// A gauge of the mailbox's occupancy, for metrics.
     pub fn gauge(&self) -> Gauge {
         Gauge(self.shared.clone())
     }
@@ -243,7 +243,7 @@ impl<T, const LANES: usize> Receiver<T, LANES> {
         self.lanes.iter_mut().all(spsc::Consumer::is_empty)
     }
 
-    /// A gauge for metrics.
+    /// A gauge of the mailbox's occupancy, for metrics.
     pub fn gauge(&self) -> Gauge {
         Gauge(self.shared.clone())
     }

@@ -30,22 +30,22 @@ impl FileRead {
 }
 
 /// A completed read and its key.
-pub(super) struct Report {
+pub(super) struct CompletedRead {
     pub(super) key: usize,
     pub(super) read: FileRead,
     pub(super) result: io::Result<usize>,
 }
 
 /// The reader threads. A new one starts when all others are busy. They are detached, and exit after their last read.
-pub(super) struct Readers {
+pub(super) struct ReaderPool {
     owner: String,
     bell: Doorbell,
     threads: Vec<Reader>,
     waiting: VecDeque<(usize, FileRead)>,
-    report: mpsc::Sender<(usize, Report)>,
-    reports: mpsc::Receiver<(usize, Report)>,
+    report: mpsc::Sender<(usize, CompletedRead)>,
+    reports: mpsc::Receiver<(usize, CompletedRead)>,
     /// Reads that ran inline because no thread could be spawned.
-    inline: VecDeque<Report>,
+    inline: VecDeque<CompletedRead>,
 }
 
 struct Reader {
@@ -54,11 +54,11 @@ struct Reader {
     queued: usize,
 }
 
-impl Readers {
+impl ReaderPool {
     /// Creates a pool without threads. `bell`, the doorbell of `owner`, is rung after every completed read.
-    pub(super) fn new(owner: &str, bell: &Doorbell) -> Readers {
+    pub(super) fn new(owner: &str, bell: &Doorbell) -> ReaderPool {
         let (report, reports) = mpsc::channel();
-        Readers {
+        ReaderPool {
             owner: owner.to_string(),
             bell: bell.clone(),
             threads: Vec::new(),
@@ -82,7 +82,7 @@ impl Readers {
     }
 
     /// The next completed read. Call after arming the doorbell and before sleeping.
-    pub(super) fn next_report(&mut self) -> Option<Report> {
+    pub(super) fn next_report(&mut self) -> Option<CompletedRead> {
         if let Ok((number, report)) = self.reports.try_recv() {
             self.threads[number].queued -= 1;
             self.dispatch();
@@ -109,7 +109,7 @@ impl Readers {
                     );
                     let inline = self.waiting.pop_front().map(|(key, mut read)| {
                         let result = read.execute();
-                        Report { key, read, result }
+                        CompletedRead { key, read, result }
                     });
                     self.inline.extend(inline);
                 }
@@ -143,7 +143,7 @@ impl Readers {
         thread.spawn(move || {
             for (key, mut read) in queued {
                 let result = read.execute();
-                if report.send((number, Report { key, read, result })).is_err() {
+                if report.send((number, CompletedRead { key, read, result })).is_err() {
                     return;
                 }
                 bell.ring();
@@ -172,7 +172,7 @@ mod tests {
         std::fs::write(&path, bytes).unwrap();
         let file = Arc::new(open(&path, OpenMode::ReadOnly, true).unwrap().0);
         let bell = Doorbell::new("test").unwrap();
-        let mut readers = Readers::new("test", &bell);
+        let mut readers = ReaderPool::new("test", &bell);
         for key in 0..READS {
             let read = FileRead {
                 file: file.clone(),
@@ -182,14 +182,14 @@ mod tests {
             };
             readers.begin(key, read);
         }
-        let queued = |readers: &Readers| readers.threads.iter().map(|thread| thread.queued).sum::<usize>();
+        let queued = |readers: &ReaderPool| readers.threads.iter().map(|thread| thread.queued).sum::<usize>();
         assert!(queued(&readers) <= READ_THREADS * READS_PER_THREAD);
         let cancelled = (0..READS).filter(|key| key % 2 == 0 && readers.cancel(*key)).count();
         assert!(cancelled >= READS / 2 - READ_THREADS * READS_PER_THREAD);
         let mut reported = 0;
         while reported < READS - cancelled {
             match readers.next_report() {
-                Some(Report { key, read, result }) => {
+                Some(CompletedRead { key, read, result }) => {
                     assert_eq!(result.unwrap(), ALIGNMENT);
                     assert!(read.buffer.iter().all(|byte| *byte == key as u8));
                     assert!(!readers.cancel(key));

@@ -75,16 +75,16 @@ impl fmt::Debug for CpuSet {
 pub struct Role {
     /// The thread's name.
     pub name: String,
-    /// The CPUs it may use.
+    /// The CPUs that the thread may use.
     pub cpus: CpuSet,
 }
 
 /// The roles of all cores.
 #[derive(Clone, Debug)]
 pub struct Roles {
-    /// Raft, log, apply.
+    /// The log core, which runs raft, writes the WAL and applies entries.
     pub log: Role,
-    /// Connections, requests, reads, watches.
+    /// The serve cores, which handle connections, requests, reads and watches.
     pub serve: Vec<Role>,
 }
 
@@ -116,7 +116,7 @@ pub enum RolesError {
     TooMany {
         /// The requested number of cores.
         requested: usize,
-        /// CPUs in the mask.
+        /// The number of CPUs in the affinity mask.
         usable: usize,
     },
 }

@@ -26,7 +26,7 @@ impl Termination {
         Ok(Termination { signals })
     }
 
-    /// Waits for one of the signals and returns its name.
+    /// Waits for SIGTERM or SIGINT, and returns the signal's name.
     pub fn wait(&self) -> &'static str {
         loop {
             let mut signal = 0;

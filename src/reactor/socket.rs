@@ -55,7 +55,7 @@ pub struct ListenOptions {
 /// Why an address could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another socket listens there.
+    /// Another socket listens on the address.
     #[error("{0}: address already in use; stop the process that uses it (`ss -ltnp`, `ss -lxp`) or use another URL")]
     InUse(ListenAddress),
     /// The address is not local.
@@ -64,10 +64,10 @@ pub enum BindError {
     /// The port or path needs a privilege.
     #[error("{0}: permission denied; ports below 1024 need CAP_NET_BIND_SERVICE, a Unix socket a writable directory")]
     Denied(ListenAddress),
-    /// Anything else.
+    /// Binding failed for another reason.
     #[error("{address}: {source}")]
     Other {
-        /// The address.
+        /// The address that could not be bound.
         address: ListenAddress,
         /// The system's error.
         source: io::Error,

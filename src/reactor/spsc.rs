@@ -11,20 +11,20 @@ use std::sync::{Arc, Weak};
 
 /// A counter on its own pair of cache lines, to avoid false sharing.
 #[repr(align(128))]
-struct Padded(AtomicUsize);
+struct PaddedCounter(AtomicUsize);
 
-struct Shared<T> {
-    head: Padded,
-    tail: Padded,
+struct RingBuffer<T> {
+    head: PaddedCounter,
+    tail: PaddedCounter,
     slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
 }
 
 // SAFETY: a slot is accessed by one side at a time: by the producer before its `tail` was stored with release order, by
 // the consumer after it loaded that `tail` with acquire order and until it stored `head`. Values move between the
 // threads.
-unsafe impl<T: Send> Sync for Shared<T> {}
+unsafe impl<T: Send> Sync for RingBuffer<T> {}
 // SAFETY: as above; nothing in it is tied to a thread.
-unsafe impl<T: Send> Send for Shared<T> {}
+unsafe impl<T: Send> Send for RingBuffer<T> {}
 
 /// A read-only view of a queue for other threads.
 pub(super) trait Queue: Send + Sync {
@@ -32,7 +32,7 @@ pub(super) trait Queue: Send + Sync {
     fn length(&self) -> usize;
 }
 
-impl<T: Send> Queue for Shared<T> {
+impl<T: Send> Queue for RingBuffer<T> {
     fn length(&self) -> usize {
         // Values pushed between the two loads are counted even if others were popped, hence the cap.
         let head = self.head.0.load(Ordering::Acquire);
@@ -41,16 +41,16 @@ impl<T: Send> Queue for Shared<T> {
     }
 }
 
-/// The pushing side.
+/// The producer's end of the queue.
 pub(super) struct Producer<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<RingBuffer<T>>,
     tail: usize,
     head_seen: usize,
 }
 
-/// The popping side.
+/// The consumer's end of the queue.
 pub(super) struct Consumer<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<RingBuffer<T>>,
     head: usize,
     tail_seen: usize,
 }
@@ -59,9 +59,9 @@ pub(super) struct Consumer<T> {
 pub(super) fn queue<T: Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
     assert!(capacity.is_power_of_two(), "capacity {capacity} is not a power of two");
     let slots = (0..capacity).map(|_| UnsafeCell::new(MaybeUninit::uninit())).collect();
-    let shared = Arc::new(Shared {
-        head: Padded(AtomicUsize::new(0)),
-        tail: Padded(AtomicUsize::new(0)),
+    let shared = Arc::new(RingBuffer {
+        head: PaddedCounter(AtomicUsize::new(0)),
+        tail: PaddedCounter(AtomicUsize::new(0)),
         slots,
     });
     let producer = Producer {
@@ -77,7 +77,7 @@ pub(super) fn queue<T: Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
     (producer, consumer)
 }
 
-impl<T> Shared<T> {
+impl<T> RingBuffer<T> {
     fn slot(&self, counter: usize) -> *mut MaybeUninit<T> {
         self.slots[counter & (self.slots.len() - 1)].get()
     }
@@ -140,7 +140,7 @@ impl<T> Consumer<T> {
     }
 }
 
-impl<T> Drop for Shared<T> {
+impl<T> Drop for RingBuffer<T> {
     fn drop(&mut self) {
         let (mut head, tail) = (*self.head.0.get_mut(), *self.tail.0.get_mut());
         while head != tail {

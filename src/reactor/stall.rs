@@ -39,16 +39,16 @@ pub fn report(waited: Duration, resource: &dyn Display) {
 /// An ongoing wait that is checked repeatedly. It is logged when it exceeds the limit, and again each time its duration
 /// doubles.
 #[derive(Debug)]
-pub struct Wait {
+pub struct WaitMonitor {
     limit: Duration,
     /// The duration of the wait when it was last logged.
     logged: Duration,
 }
 
-impl Wait {
+impl WaitMonitor {
     /// Tracks waits that count as stalled after `limit`.
-    pub fn new(limit: Duration) -> Wait {
-        Wait {
+    pub fn new(limit: Duration) -> WaitMonitor {
+        WaitMonitor {
             limit,
             logged: Duration::ZERO,
         }
@@ -85,14 +85,14 @@ mod tests {
     #[test]
     fn long_wait_is_logged_with_exponential_backoff() {
         let interval = Duration::from_millis(250);
-        let mut wait = Wait::new(Duration::from_secs(1));
+        let mut wait = WaitMonitor::new(Duration::from_secs(1));
         let logged: Vec<f64> = (0..=2400)
             .map(|checks| checks * interval)
             .filter(|&waited| wait.should_log(waited))
             .map(|waited| waited.as_secs_f64())
             .collect();
         assert_eq!(logged, [1.25, 2.5, 5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0]);
-        // The next wait starts from scratch.
+        // The next wait does not inherit the logged duration of the previous one.
         assert!(!wait.should_log(interval));
         let logged = (1..=8).filter(|&checks| wait.should_log(checks * interval)).count();
         assert_eq!(logged, 1);

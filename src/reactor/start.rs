@@ -7,7 +7,7 @@ use std::io;
 /// How cores wait for sockets and files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// One io_uring ring each.
+    /// One io_uring ring per core.
     #[default]
     IoUring,
     /// epoll for sockets, a few threads for files.
@@ -23,17 +23,17 @@ pub enum StartError {
     /// The kernel's io_uring lacks required features.
     #[error("this kernel's io_uring is too old: run Linux 5.13 or newer")]
     TooOld,
-    /// Switched off by sysctl.
+    /// io_uring is disabled by the sysctl `kernel.io_uring_disabled`.
     #[error(
         "io_uring is disabled on this machine (kernel.io_uring_disabled = {setting}): set it with `sysctl \
          kernel.io_uring_disabled=0`{}",
         if *setting == 1 { ", or run as a member of the group kernel.io_uring_group" } else { "" }
     )]
     Disabled {
-        /// 1: disabled for unprivileged processes. 2: disabled for all.
+        /// The sysctl's value. 1: disabled for unprivileged processes. 2: disabled for all.
         setting: u32,
     },
-    /// Forbidden by a seccomp profile or a security module.
+    /// io_uring is forbidden by a seccomp profile or a security module.
     #[error(
         "io_uring is forbidden to this process (EPERM, and kernel.io_uring_disabled is 0), probably by a container's \
         default seccomp profile; use the profile docs/seccomp-ringd.json (docker: --security-opt \
@@ -48,10 +48,10 @@ pub enum StartError {
     LockedMemory {
         /// The total size of all rings.
         needed_kib: u64,
-        /// The limit, after raising it to the hard limit.
+        /// The locked memory limit, after raising it to the hard limit.
         limit_kib: u64,
     },
-    /// Setup failed for another reason.
+    /// io_uring setup failed for another reason.
     #[error("failed to set up io_uring: {0}")]
     Setup(io::Error),
     /// The executor of a serve core could not be created.

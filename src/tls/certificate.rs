@@ -4,7 +4,7 @@
 
 use super::der::{BIT_STRING, Der, SEQUENCE};
 use super::extensions::Extensions;
-use super::names::{Names, ascii};
+use super::names::{SubjectAltNames, ascii};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use x509_parser::nom::Parser;
 /// An error in a certificate's encoding.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed certificate: {0}")]
-pub(super) struct Malformed(String);
+pub(super) struct MalformedCertificate(String);
 
 /// The common name of a certificate's subject.
 pub fn common_name(certificate: &CertificateDer<'static>) -> Option<String> {
@@ -33,10 +33,10 @@ pub(super) struct Certificate {
     pub issuer: Vec<u8>,
     pub common_name: String,
     pub serial: Vec<u8>,
-    /// Seconds since 1970.
+    /// The validity period, in seconds since 1970.
     pub valid: RangeInclusive<i64>,
     pub public_key: SubjectPublicKeyInfoDer<'static>,
-    pub names: Names,
+    pub names: SubjectAltNames,
     pub extensions: Extensions,
     pub signature: Signature,
 }
@@ -52,10 +52,10 @@ pub(super) struct Signature {
 
 impl Certificate {
     /// Parses a certificate.
-    pub fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Malformed> {
-        let malformed = |problem: &str| Malformed(problem.to_string());
+    pub fn parse(der: &CertificateDer<'_>) -> Result<Certificate, MalformedCertificate> {
+        let malformed = |problem: &str| MalformedCertificate(problem.to_string());
         let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
-        let (rest, parsed) = parser.parse(der).map_err(|error| Malformed(error.to_string()))?;
+        let (rest, parsed) = parser.parse(der).map_err(|error| MalformedCertificate(error.to_string()))?;
         if !rest.is_empty() {
             return Err(malformed("trailing data"));
         }
@@ -94,22 +94,23 @@ impl Certificate {
         })
     }
 
-    /// Whether both have the same subject, key and names, so that one adds nothing to a chain that contains the other.
+    /// Whether two certificates have the same subject, key and names, so that one adds nothing to a chain that contains
+    /// the other.
     pub fn is_equivalent(&self, other: &Certificate) -> bool {
         self.subject == other.subject && self.public_key == other.public_key && self.names == other.names
     }
 }
 
-fn extensions(certificate: &X509Certificate<'_>) -> Result<(Names, Extensions), Malformed> {
-    let (mut names, mut extensions, mut seen) = (Names::default(), Extensions::default(), HashSet::new());
+fn extensions(certificate: &X509Certificate<'_>) -> Result<(SubjectAltNames, Extensions), MalformedCertificate> {
+    let (mut names, mut extensions, mut seen) = (SubjectAltNames::default(), Extensions::default(), HashSet::new());
     // Only version 3 has extensions; Go does not read those of other versions.
     for extension in certificate.extensions().iter().filter(|_| certificate.version().0 == 2) {
         let oid = &extension.oid;
         if !seen.insert(oid) {
-            return Err(Malformed(format!("duplicate extension {oid}")));
+            return Err(MalformedCertificate(format!("duplicate extension {oid}")));
         }
         let added = extensions.add(&mut names, oid.as_bytes(), extension.critical, extension.value);
-        added.ok_or_else(|| Malformed(format!("invalid extension {oid}")))?;
+        added.ok_or_else(|| MalformedCertificate(format!("invalid extension {oid}")))?;
     }
     Ok((names, extensions))
 }
@@ -121,7 +122,7 @@ fn text(value: &Any<'_>) -> Option<String> {
     match value.tag() {
         _ if value.class() != Class::Universal || value.header.is_constructed() => None,
         Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
-        // `*` and `&` are not allowed there, but common.
+        // `*` and `&` are not allowed in a PrintableString, but common.
         Tag::PrintableString => only(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
         Tag::NumericString => only(|byte| byte.is_ascii_digit() || *byte == b' '),
         Tag::Ia5String => only(u8::is_ascii),

@@ -5,7 +5,7 @@
 //! CA as its own leaf, anyExtendedKeyUsage, and constraints on directory names, email addresses and URIs.
 
 use super::certificate::Certificate;
-use super::extensions::Usage;
+use super::extensions::CertificateRole;
 use super::policies;
 use super::rejection::{Rejection, certificate_error};
 use crate::limits::tls::CHAIN_SIGNATURES_MAX;
@@ -38,8 +38,8 @@ pub(super) struct ChainSearch<'a> {
     pub cas: &'a TrustedCas,
     /// The certificates that were sent after the leaf.
     pub intermediates: &'a [Certificate],
-    pub usage: Usage,
-    /// Seconds since 1970.
+    pub usage: CertificateRole,
+    /// The time of verification, in seconds since 1970.
     pub now: i64,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
@@ -110,7 +110,7 @@ impl<'a> ChainSearch<'a> {
         is_valid.then_some(()).ok_or(CertificateError::BadSignature)
     }
 
-    /// The checks that apply at every position, the root's included.
+    /// Runs the checks that apply to every certificate of a chain, including the root.
     fn check_certificate(&self, certificate: &Certificate) -> Result<(), CertificateError> {
         let unix = |seconds: i64| UnixTime::since_unix_epoch(Duration::from_secs(seconds.max(0).unsigned_abs()));
         let (time, start, end) = (unix(self.now), *certificate.valid.start(), *certificate.valid.end());

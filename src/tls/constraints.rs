@@ -1,7 +1,7 @@
 //! Name constraints: the names that a CA may certify, by Go's rules.
 
 use super::der::{CONSTRUCTED_CONTEXT, Der, SEQUENCE};
-use super::names::{DNS, EMAIL, IP, Names, URI, address, ascii, is_domain, mailbox};
+use super::names::{DNS, EMAIL, IP, SubjectAltNames, URI, address, ascii, is_domain, mailbox};
 use std::net::IpAddr;
 
 /// The name constraints extension of a CA.
@@ -14,16 +14,16 @@ pub struct NameConstraints {
 #[derive(Clone, Debug, Default)]
 struct Subtrees {
     hosts: Vec<String>,
-    /// Network and mask.
+    /// IP ranges, each as network and mask.
     networks: Vec<(IpAddr, IpAddr)>,
-    /// The local part, unless the whole domain is meant, and the domain.
+    /// Email constraints: the local part, unless the whole domain is meant, and the domain.
     emails: Vec<(Option<String>, String)>,
     uri_hosts: Vec<String>,
     has_unsupported: bool,
 }
 
 impl NameConstraints {
-    /// Parses the extension.
+    /// Parses a name constraints extension.
     pub fn parse(mut value: Der<'_>) -> Option<NameConstraints> {
         let mut lists = value.read(SEQUENCE)?;
         let permitted = lists.optional(CONSTRUCTED_CONTEXT)?.unwrap_or_default();
@@ -37,14 +37,15 @@ impl NameConstraints {
         })
     }
 
-    /// Whether it constrains a kind of name that is not compared, such as a directoryName. The other kinds still apply.
+    /// Whether the extension constrains a kind of name that is not compared, such as a directoryName. The other kinds
+    /// still apply.
     pub fn has_unsupported(&self) -> bool {
         self.permitted.has_unsupported || self.excluded.has_unsupported
     }
 
     /// Returns the first name that the CA may not certify. An invalid name always fails, whichever kinds are
     /// constrained.
-    pub fn check(&self, names: &Names) -> Result<(), String> {
+    pub fn check(&self, names: &SubjectAltNames) -> Result<(), String> {
         let hosts = names.hosts.iter().filter(|host| !self.allows_host(host));
         let emails = names.emails.iter().filter(|email| !self.allows_email(email));
         let uris = names.uri_hosts.iter().filter(|host| !self.allows_uri(host));
@@ -57,7 +58,8 @@ impl NameConstraints {
         refused.next().map_or(Ok(()), Err)
     }
 
-    /// The second argument of `matches` is whether the subtree is an excluded one.
+    /// Whether the permitted and excluded subtrees allow a name. The second argument of `matches` is whether the
+    /// subtree is an excluded one.
     fn allows<T>(&self, kind: fn(&Subtrees) -> &Vec<T>, matches: impl Fn(&T, bool) -> bool) -> bool {
         let (permitted, excluded) = (kind(&self.permitted), kind(&self.excluded));
         (permitted.is_empty() || permitted.iter().any(|subtree| matches(subtree, false)))

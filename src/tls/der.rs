@@ -13,7 +13,7 @@ pub const SEQUENCE: u8 = 0x30;
 pub const CONTEXT: u8 = 0x80;
 pub const CONSTRUCTED_CONTEXT: u8 = 0xa0;
 
-/// The elements that are not read yet. Every method returns `None` for invalid input.
+/// A reader over the DER elements that are not read yet. Every method returns `None` for invalid input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Der<'a>(pub &'a [u8]);
 

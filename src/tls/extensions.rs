@@ -2,7 +2,7 @@
 
 use super::constraints::NameConstraints;
 use super::der::{BIT_STRING, BOOLEAN, CONSTRUCTED_CONTEXT, CONTEXT, Der, INTEGER, OCTET_STRING, OID, SEQUENCE};
-use super::names::{Names, URI};
+use super::names::{SubjectAltNames, URI};
 use super::policies::Policies;
 
 const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
@@ -12,7 +12,7 @@ const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
 /// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub enum CertificateRole {
     Client,
     Server,
 }
@@ -32,7 +32,7 @@ pub struct Extensions {
     /// The certificate has a key usage extension without keyCertSign.
     pub forbids_signing: bool,
     /// The roles that the extended key usage omits.
-    pub forbidden_usages: Vec<Usage>,
+    pub forbidden_usages: Vec<CertificateRole>,
     pub constraints: Option<NameConstraints>,
     pub policies: Policies,
     pub has_unhandled_critical: bool,
@@ -40,7 +40,7 @@ pub struct Extensions {
 
 impl Extensions {
     /// Adds an extension, or stores it in `names`; `None` if it is invalid.
-    pub fn add(&mut self, names: &mut Names, oid: &[u8], is_critical: bool, value: &[u8]) -> Option<()> {
+    pub fn add(&mut self, names: &mut SubjectAltNames, oid: &[u8], is_critical: bool, value: &[u8]) -> Option<()> {
         let is_handled = match oid {
             // The key identifiers, like the access locations, must not be critical.
             [0x55, 0x1d, 14 | 35] | AUTHORITY_INFO_ACCESS if is_critical => return None,
@@ -53,15 +53,15 @@ impl Extensions {
     }
 
     /// Adds the extension 2.5.29.`number`. Returns whether all of it is understood.
-    fn add_standard(&mut self, names: &mut Names, number: u8, mut value: Der<'_>) -> Option<bool> {
+    fn add_standard(&mut self, names: &mut SubjectAltNames, number: u8, mut value: Der<'_>) -> Option<bool> {
         // Go ignores a negative number of certificates.
         let count = |number: Option<i64>| number.and_then(|number| usize::try_from(number).ok());
         match number {
             14 => _ = value.read(OCTET_STRING)?,
             15 => self.forbids_signing = forbids_signing(value)?,
             17 => {
-                *names = Names::parse(value)?;
-                return Some(*names != Names::default());
+                *names = SubjectAltNames::parse(value)?;
+                return Some(*names != SubjectAltNames::default());
             }
             19 => self.basic = Some(basic_constraints(value)?),
             30 => {
@@ -93,7 +93,7 @@ impl Extensions {
             37 => {
                 let listed = value.read(SEQUENCE)?.all(Der::oid)?;
                 let is_limited = !listed.is_empty() && !listed.contains(&ANY_USAGE);
-                let all = [(Usage::Client, CLIENT_AUTH), (Usage::Server, SERVER_AUTH)];
+                let all = [(CertificateRole::Client, CLIENT_AUTH), (CertificateRole::Server, SERVER_AUTH)];
                 let missing = all.into_iter().filter(|(_, oid)| is_limited && !listed.contains(oid));
                 self.forbidden_usages = missing.map(|(usage, _)| usage).collect();
             }
@@ -104,7 +104,7 @@ impl Extensions {
     }
 }
 
-/// A key usage without any bit restricts nothing.
+/// Whether a key usage extension forbids signing certificates. One without any bit restricts nothing.
 fn forbids_signing(mut value: Der<'_>) -> Option<bool> {
     const KEY_CERT_SIGN: u8 = 0x80 >> 5;
     let (unused, bits) = value.read(BIT_STRING)?.0.split_first()?;

@@ -14,7 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// As lenient as the decoders of Go and rustls together.
+/// A base64 decoder that accepts whatever the decoder of Go or of rustls accepts.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -28,7 +28,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct TlsError {
     /// The flag that names the file.
     pub flag: String,
-    /// The file.
+    /// The file's path.
     pub path: PathBuf,
     /// The problem, and how to fix it.
     pub problem: String,
@@ -39,21 +39,21 @@ pub struct TlsError {
 pub struct File {
     flag: String,
     path: PathBuf,
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
     bytes: Vec<u8>,
 }
 
 /// The metadata that changes when a file is written or replaced, also through a symlink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
+struct FileStamp {
     file: (u64, u64),
     length: u64,
     changed: (i64, i64),
 }
 
-impl Stamp {
-    fn of(metadata: &Metadata) -> Stamp {
-        Stamp {
+impl FileStamp {
+    fn of(metadata: &Metadata) -> FileStamp {
+        FileStamp {
             file: (metadata.dev(), metadata.ino()),
             length: metadata.len(),
             changed: (metadata.ctime(), metadata.ctime_nsec()),
@@ -98,7 +98,7 @@ impl File {
     pub fn refresh(&mut self) -> Result<bool, TlsError> {
         let to_error = |error: io::Error| self.error(error);
         let metadata = fs::metadata(&self.path).map_err(to_error)?;
-        let stamp = Stamp::of(&metadata);
+        let stamp = FileStamp::of(&metadata);
         if self.stamp == Some(stamp) {
             return Ok(false);
         }
@@ -140,7 +140,7 @@ impl File {
         }
     }
 
-    /// The raw content.
+    /// The file's raw content.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }

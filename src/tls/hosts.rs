@@ -51,7 +51,8 @@ pub struct UnverifiedHosts {
 }
 
 impl UnverifiedHosts {
-    /// `None` if the certificate lists `address`, or neither hosts nor addresses. An error if no lookup can help.
+    /// Collects the certificate's names to look up. Returns `None` if the certificate lists `address`, or neither hosts
+    /// nor addresses. Fails if no lookup can help.
     pub fn of(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<Option<UnverifiedHosts>, String> {
         let certificate = Certificate::parse(leaf).map_err(|error| error.to_string())?;
         let (hosts, addresses) = (certificate.names.hosts.clone(), certificate.names.addresses.clone());

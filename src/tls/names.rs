@@ -10,7 +10,7 @@ pub const IP: u8 = CONTEXT + 7;
 
 /// The subject alternative names of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct SubjectAltNames {
     pub hosts: Vec<String>,
     pub addresses: Vec<IpAddr>,
     pub emails: Vec<String>,
@@ -18,10 +18,10 @@ pub struct Names {
     pub uri_hosts: Vec<String>,
 }
 
-impl Names {
-    /// Parses the extension. Other kinds of names are ignored.
-    pub fn parse(mut value: Der<'_>) -> Option<Names> {
-        let mut names = Names::default();
+impl SubjectAltNames {
+    /// Parses a subject alternative name extension. Kinds other than DNS, IP, email and URI are ignored.
+    pub fn parse(mut value: Der<'_>) -> Option<SubjectAltNames> {
+        let mut names = SubjectAltNames::default();
         for (tag, name) in value.read(SEQUENCE)?.all(Der::any)? {
             match tag {
                 DNS => names.hosts.push(ascii(name)?.to_string()),

@@ -11,22 +11,22 @@ const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
 #[derive(Clone, Debug, Default)]
 pub struct Policies {
     pub asserted: BTreeSet<Vec<u8>>,
-    /// The issuer's policy and the subject's.
+    /// Policy mappings: pairs of the issuer's policy and the subject's.
     pub mappings: Vec<(Vec<u8>, Vec<u8>)>,
-    /// After how many further certificates each rule applies.
+    /// After how many further certificates each policy constraint applies.
     pub require_explicit: Option<usize>,
     pub inhibit_mapping: Option<usize>,
     pub inhibit_any: Option<usize>,
 }
 
 /// Each valid policy, with the policies that it maps to in the next certificate.
-type Level<'a> = BTreeMap<&'a [u8], BTreeSet<&'a [u8]>>;
+type PolicyTreeLevel<'a> = BTreeMap<&'a [u8], BTreeSet<&'a [u8]>>;
 
 /// Checks a chain that begins below the root and ends with the leaf: the policies of each certificate, and whether it
 /// is self-issued.
 pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
     let (mut explicit, mut mapping, mut any) = (usize::MAX, usize::MAX, usize::MAX);
-    let mut level = Some(Level::from([(ANY, BTreeSet::from([ANY]))]));
+    let mut level = Some(PolicyTreeLevel::from([(ANY, BTreeSet::from([ANY]))]));
     for (number, (policies, is_self_issued)) in chain.iter().enumerate() {
         let is_leaf = number + 1 == chain.len();
         let allows_any = any > 0 || (*is_self_issued && !is_leaf);
@@ -55,7 +55,7 @@ pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
 }
 
 impl Policies {
-    fn level_below<'a>(&'a self, above: &Level<'a>, allows_any: bool) -> Level<'a> {
+    fn level_below<'a>(&'a self, above: &PolicyTreeLevel<'a>, allows_any: bool) -> PolicyTreeLevel<'a> {
         let expected: BTreeSet<&[u8]> = above.values().flatten().copied().collect();
         let asserted = self.asserted.iter().map(Vec::as_slice);
         let named = asserted.filter(|policy| *policy != ANY && (expected.contains(policy) || expected.contains(ANY)));
@@ -64,9 +64,9 @@ impl Policies {
         valid.map(|policy| (policy, BTreeSet::from([policy]))).collect()
     }
 
-    /// Applies the mappings; false if one is invalid.
-    fn map<'a>(&'a self, level: &mut Level<'a>, is_allowed: bool) -> bool {
-        let mut mapped = Level::new();
+    /// Applies the certificate's policy mappings. Returns `false` if one is invalid.
+    fn map<'a>(&'a self, level: &mut PolicyTreeLevel<'a>, is_allowed: bool) -> bool {
+        let mut mapped = PolicyTreeLevel::new();
         for (issuer, subject) in &self.mappings {
             if !is_allowed {
                 level.remove(&issuer[..]);

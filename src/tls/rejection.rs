@@ -1,6 +1,6 @@
 //! Error messages for failed handshakes, and the rate-limited log of rejected connections.
 
-use super::certificate::Malformed;
+use super::certificate::MalformedCertificate;
 use crate::limits::tls::{REJECTIONS_LOGGED_MAX, REJECTIONS_WINDOW};
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error, OtherError};
@@ -15,7 +15,7 @@ use x509_parser::time::ASN1Time;
 #[derive(thiserror::Error)]
 pub(super) enum Rejection {
     #[error(transparent)]
-    Malformed(Malformed),
+    Malformed(MalformedCertificate),
     #[error("issuer {0:?} is not allowed to sign certificates")]
     NotCa(String),
     #[error("too many intermediate CAs for the path length constraint of {0:?}")]
@@ -80,15 +80,15 @@ pub fn handshake_error(error: &Error) -> io::Error {
     )
 }
 
-/// Logs each reason once per remote address and window.
+/// Logs each rejection reason once per remote address and time window.
 #[derive(Default)]
-pub(super) struct RejectionLog(Mutex<Window>);
+pub(super) struct RejectionLog(Mutex<RateLimitWindow>);
 
 #[derive(Default)]
-struct Window {
+struct RateLimitWindow {
     start: Option<Instant>,
     logged: Vec<(Option<IpAddr>, String)>,
-    /// Rejections since the last line.
+    /// Rejections suppressed since the last log line.
     suppressed: u64,
 }
 
@@ -119,7 +119,7 @@ impl RejectionLog {
     }
 }
 
-impl Window {
+impl RateLimitWindow {
     /// If this rejection should be logged, returns how many were suppressed before it.
     fn admit(&mut self, now: Instant, address: Option<IpAddr>, reason: &str) -> Option<u64> {
         if self.start.is_none_or(|start| now >= start + REJECTIONS_WINDOW) {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn repeated_and_excess_rejections_are_counted_and_logged_in_the_next_window() {
-        let (mut window, now) = (Window::default(), Instant::now());
+        let (mut window, now) = (RateLimitWindow::default(), Instant::now());
         let address = |last: usize| Some(IpAddr::from([127, 0, 0, last as u8]));
         assert_eq!(window.admit(now, address(0), "expired"), Some(0));
         assert_eq!(window.admit(now, address(0), "expired"), None);

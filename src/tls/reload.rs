@@ -4,13 +4,13 @@ use super::files::{File, TlsError};
 use std::sync::Arc;
 
 /// Builds the value from the files.
-type Build<T> = Box<dyn Fn(&[File]) -> Result<T, TlsError> + Send + Sync>;
+type BuildFn<T> = Box<dyn Fn(&[File]) -> Result<T, TlsError> + Send + Sync>;
 
 /// A value and its source files. If a reload fails, as when a certificate was replaced but its key not yet, the
 /// previous value stays in use.
 pub struct Reloadable<T> {
     files: Vec<File>,
-    build: Build<T>,
+    build: BuildFn<T>,
     value: Arc<T>,
     /// A file has changed since the last attempt to build the value.
     is_stale: bool,

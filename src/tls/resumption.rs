@@ -11,36 +11,36 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 /// The earliest expiry among the verified chains, in seconds since 1970.
 #[derive(Debug)]
-pub(super) struct Expiry(AtomicI64);
+pub(super) struct EarliestExpiry(AtomicI64);
 
-impl Default for Expiry {
-    fn default() -> Expiry {
-        Expiry(AtomicI64::new(i64::MAX))
+impl Default for EarliestExpiry {
+    fn default() -> EarliestExpiry {
+        EarliestExpiry(AtomicI64::new(i64::MAX))
     }
 }
 
-impl Expiry {
+impl EarliestExpiry {
     /// Records a verified chain that is valid up to and including this second.
     pub fn include(&self, not_after: i64) {
         self.0.fetch_min(not_after, SeqCst);
     }
 
-    /// As in Go, a chain counts as expired from the start of that second.
+    /// Whether a verified chain has expired. As in Go, a chain counts as expired from the start of its last second.
     pub fn has_passed(&self) -> bool {
         UnixTime::now().as_secs().cast_signed() >= self.0.load(SeqCst)
     }
 }
 
-/// A server's sessions. It checks the expiry itself, because a client may delay its ClientHello after the
-/// configuration for its connection was chosen.
+/// A server's store of resumable TLS sessions. It checks the expiry itself, because a client may delay its ClientHello
+/// after the configuration for its connection was chosen.
 #[derive(Debug)]
 pub(super) struct Sessions {
     cache: Arc<ServerSessionMemoryCache>,
-    expiry: Arc<Expiry>,
+    expiry: Arc<EarliestExpiry>,
 }
 
 impl Sessions {
-    pub fn new(expiry: Arc<Expiry>) -> Sessions {
+    pub fn new(expiry: Arc<EarliestExpiry>) -> Sessions {
         let cache = ServerSessionMemoryCache::new(SESSIONS_MAX);
         Sessions { cache, expiry }
     }

@@ -5,7 +5,7 @@ use super::files::{File, TlsError};
 use super::material::{self, Revocations};
 use super::rejection::RejectionLog;
 use super::reload::Reloadable;
-use super::resumption::{Expiry, Sessions};
+use super::resumption::{EarliestExpiry, Sessions};
 use super::verifier::Verifier;
 use super::{generated, protocol, sni};
 use crate::config::security::{AllowedNames, KeyPair, TlsSettings};
@@ -22,26 +22,26 @@ use std::{fmt, io};
 pub struct Security {
     settings: TlsSettings,
     provider: Arc<CryptoProvider>,
-    state: Mutex<State>,
+    state: Mutex<TlsMaterial>,
     rejections: RejectionLog,
 }
 
 #[derive(Default)]
-struct State {
+struct TlsMaterial {
     own: Option<Reloadable<CertifiedKey>>,
     connecting: Option<Reloadable<CertifiedKey>>,
     authorities: Option<Reloadable<TrustedCas>>,
     revocations: Option<Reloadable<Revocations>>,
-    /// Built from the files, until one changes or `expiry` passes. Resumable sessions are dropped with them, because a
-    /// resumed session is not verified again.
+    /// The rustls configurations, cached until a file changes or `expiry` passes. Resumable sessions are dropped with
+    /// them, because a resumed session is not verified again.
     server_configs: Option<Arc<ServerConfigs>>,
     client_config: Option<Arc<ClientConfig>>,
-    expiry: Arc<Expiry>,
+    expiry: Arc<EarliestExpiry>,
 }
 
 struct ServerConfigs {
     standard: ServerConfig,
-    /// See [`sni`].
+    /// The configuration for connections whose invalid SNI was masked; see [`sni`].
     for_masked_sni: ServerConfig,
 }
 
@@ -79,7 +79,7 @@ impl Security {
         let own = settings.key_pair.as_ref().or(generated.as_ref());
         let authorities = settings.trusted_ca.as_ref();
         let revocations = settings.crl.as_ref();
-        let state = State {
+        let state = TlsMaterial {
             own: own.map(load).transpose()?,
             connecting: settings.client_key_pair.as_ref().map(load).transpose()?,
             authorities: authorities
@@ -88,7 +88,7 @@ impl Security {
             revocations: revocations
                 .map(|file| Reloadable::load(vec![File::new(file)], material::revocations))
                 .transpose()?,
-            ..State::default()
+            ..TlsMaterial::default()
         };
         Ok(Arc::new(Security {
             settings: settings.clone(),
@@ -99,7 +99,7 @@ impl Security {
     }
 
     /// Locks the state, and reloads the files that changed.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TlsMaterial> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.refresh();
         state
@@ -155,7 +155,7 @@ impl Security {
         Ok(state.server_configs.insert(Arc::new(configs)).clone())
     }
 
-    fn server_config(&self, state: &State, provider: Arc<CryptoProvider>) -> Result<ServerConfig, Error> {
+    fn server_config(&self, state: &TlsMaterial, provider: Arc<CryptoProvider>) -> Result<ServerConfig, Error> {
         let own = state.own.as_ref().map(|own| own.value().clone());
         let own = own.ok_or_else(|| Error::General("no server certificate is configured".to_string()))?;
         let builder = ServerConfig::builder_with_provider(provider)
@@ -173,7 +173,7 @@ impl Security {
         Ok(config)
     }
 
-    fn verifier(&self, state: &State, authorities: Option<Arc<TrustedCas>>, revocations: Arc<Revocations>) -> Verifier {
+    fn verifier(&self, state: &TlsMaterial, authorities: Option<Arc<TrustedCas>>, revocations: Arc<Revocations>) -> Verifier {
         let allowed = match authorities {
             Some(_) => self.settings.allowed.clone(),
             None => AllowedNames::All,
@@ -183,7 +183,7 @@ impl Security {
     }
 }
 
-impl State {
+impl TlsMaterial {
     fn refresh(&mut self) {
         let mut is_new = false;
         is_new |= self.own.as_mut().is_some_and(Reloadable::refresh);

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 const SERVER_NAME: [u8; 2] = [0, 0];
-/// From the range for private use.
+/// The extension type that replaces an invalid SNI's, from the range for private use.
 const MASKED: [u8; 2] = [0xff, 0x5e];
 
 const RECORD_HEADER_BYTES: usize = 5;
@@ -97,7 +97,7 @@ pub(super) fn unmasked(transcript: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The same provider, for connections with a masked SNI.
+/// A copy of `provider` for connections with a masked SNI: its transcript hashes restore the extension's type.
 pub(super) fn unmasking(provider: &CryptoProvider) -> CryptoProvider {
     // rustls requires `'static` cipher suites.
     static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
@@ -111,7 +111,7 @@ pub(super) fn unmasking(provider: &CryptoProvider) -> CryptoProvider {
 
 fn unmasking_suite(suite: &SupportedCipherSuite) -> SupportedCipherSuite {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
-        hash_provider: Box::leak(Box::new(Unmasking(common.hash_provider))),
+        hash_provider: Box::leak(Box::new(UnmaskingHash(common.hash_provider))),
         ..*common
     };
     match *suite {
@@ -127,11 +127,11 @@ fn unmasking_suite(suite: &SupportedCipherSuite) -> SupportedCipherSuite {
 }
 
 /// Wraps a hash function or its state. rustls passes it handshake messages from their first byte.
-struct Unmasking<T>(T);
+struct UnmaskingHash<T>(T);
 
-impl Hash for Unmasking<&'static dyn Hash> {
+impl Hash for UnmaskingHash<&'static dyn Hash> {
     fn start(&self) -> Box<dyn Context> {
-        Box::new(Unmasking(self.0.start()))
+        Box::new(UnmaskingHash(self.0.start()))
     }
 
     fn hash(&self, data: &[u8]) -> Output {
@@ -147,13 +147,13 @@ impl Hash for Unmasking<&'static dyn Hash> {
     }
 }
 
-impl Context for Unmasking<Box<dyn Context>> {
+impl Context for UnmaskingHash<Box<dyn Context>> {
     fn fork_finish(&self) -> Output {
         self.0.fork_finish()
     }
 
     fn fork(&self) -> Box<dyn Context> {
-        Box::new(Unmasking(self.0.fork()))
+        Box::new(UnmaskingHash(self.0.fork()))
     }
 
     fn finish(self: Box<Self>) -> Output {

@@ -179,7 +179,7 @@ fn revoked_client_is_rejected_and_cannot_resume() {
     assert_eq!(connect(&other, &server), Ok(false));
 }
 
-/// The server's side of this is in `tests/blackbox/member/tls_handshakes.rs`.
+/// The server's side of this case is tested in `tests/blackbox/member/tls_handshakes.rs`.
 #[test]
 fn client_does_not_resume_after_the_servers_certificate_has_expired() {
     let directory = tempfile::tempdir().unwrap();

@@ -2,11 +2,11 @@
 
 use super::certificate::Certificate;
 use super::chain::{ChainSearch, TrustedCas};
-use super::extensions::Usage;
+use super::extensions::CertificateRole;
 use super::hosts::is_valid_for_host;
 use super::material::Revocations;
 use super::rejection::{Rejection, certificate_error};
-use super::resumption::Expiry;
+use super::resumption::EarliestExpiry;
 use super::sni::unmasked;
 use crate::config::security::AllowedNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -27,7 +27,7 @@ pub(super) struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
     /// The CA subjects, sent to clients so that they can choose a certificate.
     subjects: Vec<DistinguishedName>,
-    expiry: Arc<Expiry>,
+    expiry: Arc<EarliestExpiry>,
 }
 
 impl Verifier {
@@ -37,7 +37,7 @@ impl Verifier {
         revocations: Arc<Revocations>,
         allowed: AllowedNames,
         algorithms: WebPkiSupportedAlgorithms,
-        expiry: Arc<Expiry>,
+        expiry: Arc<EarliestExpiry>,
     ) -> Verifier {
         let content = |subject: &[u8]| Any::from_der(subject).ok().map(|(_, name)| name.data.to_vec());
         let subjects = cas.iter().flat_map(|cas| cas.subjects());
@@ -58,7 +58,7 @@ impl Verifier {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        usage: Usage,
+        usage: CertificateRole,
         now: UnixTime,
     ) -> Result<Certificate, CertificateError> {
         let parse = |der| Certificate::parse(der).map_err(|error| certificate_error(Rejection::Malformed(error)));
@@ -135,7 +135,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, intermediates, Usage::Client, now)?;
+        self.verify(leaf, intermediates, CertificateRole::Client, now)?;
         if self.revocations.contains_any(std::slice::from_ref(leaf)) || self.revocations.contains_any(intermediates) {
             return Err(CertificateError::Revoked.into());
         }
@@ -175,7 +175,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = self.verify(leaf, intermediates, Usage::Server, now)?;
+        let certificate = self.verify(leaf, intermediates, CertificateRole::Server, now)?;
         if self.cas.is_some() && !is_valid_for_host(&certificate, &host.to_str()) {
             return Err(not_valid_for(&certificate, &[host.to_str().into_owned()]).into());
         }

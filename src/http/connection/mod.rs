@@ -27,7 +27,7 @@ use super::flow::{DEFAULT_WINDOW, ReceiveWindow, SendWindow};
 use super::frame::{self, ErrorCode, setting};
 use super::headers::HeaderList;
 use super::hpack::{Decoder, Encoder};
-use super::input::Input;
+use super::input::InputBuffer;
 use super::keepalive;
 use super::rate_limits::RateLimits;
 use super::stream::{StreamKey, Streams};
@@ -107,7 +107,7 @@ impl Fault {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ConnectionPhase {
     /// Waiting for the client's connection preface.
     Preface,
     /// The first frame has to be SETTINGS.
@@ -116,7 +116,7 @@ enum Phase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Drain {
+enum ShutdownState {
     No,
     /// The first GOAWAY, which refuses no stream yet, was sent at this time.
     Announced(Duration),
@@ -139,24 +139,24 @@ pub struct Connection {
     config: Arc<Config>,
     now: Duration,
     opened: Duration,
-    phase: Phase,
-    drain: Drain,
+    phase: ConnectionPhase,
+    drain: ShutdownState,
     closed: Option<CloseReason>,
 
-    input: Input,
+    input: InputBuffer,
     decoder: Decoder,
     headers: HeaderList,
     block: Option<Box<PartialBlock>>,
-    /// The size limit of `block`, in bytes.
+    /// The size limit of a header block that spans frames, in bytes.
     block_max: usize,
     receive: ReceiveWindow,
     rate_limits: RateLimits,
     keepalive: keepalive::State,
 
     streams: Streams,
-    /// The highest stream the peer opened.
+    /// The highest stream ID that the peer opened.
     last_stream: u32,
-    /// The last stream named in the final GOAWAY, which no later one may exceed.
+    /// The last stream ID in the final GOAWAY, which no later GOAWAY may exceed.
     announced_last_stream: u32,
     /// Streams that we reset. Their late frames are not errors.
     recently_reset: VecDeque<u32>,
@@ -183,7 +183,7 @@ pub struct Connection {
     ended: u32,
     /// Streams whose producers wait for send capacity.
     waiting: Vec<StreamKey>,
-    /// Whether one of them may have gained capacity.
+    /// Whether a stream in `waiting` may have gained send capacity.
     recheck_waiting: bool,
 }
 
@@ -200,10 +200,10 @@ impl Connection {
         let mut connection = Self {
             now,
             opened: now,
-            phase: Phase::Preface,
-            drain: Drain::No,
+            phase: ConnectionPhase::Preface,
+            drain: ShutdownState::No,
             closed: None,
-            input: Input::default(),
+            input: InputBuffer::default(),
             decoder: Decoder::new(HTTP_HEADER_TABLE_BYTES),
             headers: HeaderList::new(config.max_header_list as usize),
             block: None,
@@ -273,9 +273,9 @@ impl Connection {
                 return None;
             }
             match self.advance() {
-                Ok(Step::Event(event)) => return Some(event),
-                Ok(Step::Again) => {}
-                Ok(Step::NeedBytes) => return None,
+                Ok(ParseStep::Event(event)) => return Some(event),
+                Ok(ParseStep::Again) => {}
+                Ok(ParseStep::NeedBytes) => return None,
                 Err(fault) => self.fail(fault),
             }
         }
@@ -402,7 +402,7 @@ impl Connection {
             self.queued -= removed.queued;
             self.ended -= u32::from(removed.local == super::stream::SendState::Ended);
             self.recheck_waiting |= !self.waiting.is_empty();
-            if self.streams.is_empty() && self.drain == Drain::Final {
+            if self.streams.is_empty() && self.drain == ShutdownState::Final {
                 self.end(CloseReason::Drained);
             }
         }
@@ -427,7 +427,7 @@ impl Connection {
 }
 
 /// The result of one parser step.
-enum Step {
+enum ParseStep {
     Event(Event),
     Again,
     NeedBytes,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Connection, Drain, Event, Fault, PartialBlock, Phase, Step};
+use super::{Connection, ShutdownState, Event, Fault, PartialBlock, ConnectionPhase, ParseStep};
 use crate::http::flow::{MAX_WINDOW, ReceiveWindow, SendWindow};
 use crate::http::frame::{self, ErrorCode, FrameHeader, flag, kind, read_u32, setting};
 use crate::http::stream::{Stream, StreamKey};
@@ -12,19 +12,19 @@ use crate::limits::{
 };
 
 impl Connection {
-    /// Handles one frame.
+    /// Parses and handles the next received frame.
     #[inline]
-    pub(super) fn advance(&mut self) -> Result<Step, Fault> {
-        if self.phase == Phase::Preface && !self.read_magic()? {
-            return Ok(Step::NeedBytes);
+    pub(super) fn advance(&mut self) -> Result<ParseStep, Fault> {
+        if self.phase == ConnectionPhase::Preface && !self.read_magic()? {
+            return Ok(ParseStep::NeedBytes);
         }
         let frame = self.input.next_frame(HTTP_FRAME_BYTES);
         let frame = frame.map_err(|_| Fault::connection(ErrorCode::FRAME_SIZE_ERROR, "frame too long"))?;
         let Some((header, payload)) = frame else {
-            return Ok(Step::NeedBytes);
+            return Ok(ParseStep::NeedBytes);
         };
         let event = self.on_frame(&header, payload)?;
-        Ok(event.map_or(Step::Again, Step::Event))
+        Ok(event.map_or(ParseStep::Again, ParseStep::Event))
     }
 
     fn read_magic(&mut self) -> Result<bool, Fault> {
@@ -35,7 +35,7 @@ impl Connection {
         }
         match self.input.take_exact(frame::PREFACE.len()) {
             Some(magic) if magic[..] == frame::PREFACE[..] => {
-                self.phase = Phase::FirstSettings;
+                self.phase = ConnectionPhase::FirstSettings;
                 Ok(true)
             }
             Some(_) => Err(Fault::protocol("no HTTP/2 preface")),
@@ -45,11 +45,11 @@ impl Connection {
 
     #[inline]
     fn on_frame(&mut self, header: &FrameHeader, payload: Bytes) -> Result<Option<Event>, Fault> {
-        if self.phase == Phase::FirstSettings {
+        if self.phase == ConnectionPhase::FirstSettings {
             if header.kind != kind::SETTINGS || header.has(flag::ACK) {
                 return Err(Fault::protocol("first frame is not SETTINGS"));
             }
-            self.phase = Phase::Open;
+            self.phase = ConnectionPhase::Open;
         }
         if let Some(block) = &self.block
             && (header.kind != kind::CONTINUATION || header.stream != block.id)
@@ -160,7 +160,7 @@ impl Connection {
 
     fn on_request(&mut self, id: u32, end: bool) -> Result<Option<Event>, Fault> {
         self.last_stream = id;
-        if self.drain == Drain::Final {
+        if self.drain == ShutdownState::Final {
             // Above the last stream ID in GOAWAY: the client retries the request on another connection.
             self.remember_reset(id);
             return self.on_idle_frame().map(|()| None);
@@ -168,7 +168,7 @@ impl Connection {
         self.headers.check_request();
         if self.headers.is_truncated() {
             self.refuse_large_request(id, end);
-            // Free the list, which has grown with the block.
+            // Free the header list, which has grown with the block.
             self.headers.clear();
             return Ok(None);
         }
@@ -196,7 +196,7 @@ impl Connection {
     }
 
     fn on_trailers(&mut self, key: StreamKey, end: bool) -> Result<Event, Fault> {
-        // The check below modifies the list, so it must not be reused for an identical block.
+        // The check below modifies the header list, so the decoder must not reuse it for an identical block.
         self.decoder.forget();
         self.headers.check_trailers();
         let broken = self.headers.malformed().is_some() || self.headers.is_truncated() || !end;

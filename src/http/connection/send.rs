@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Connection, Event};
 use crate::http::frame::{self, ErrorCode, FrameHeader, HEADER_LENGTH, flag, kind};
 use crate::http::hpack::Field;
-use crate::http::stream::{OwnedField, OwnedFields, SendState, Stream, StreamKey, Tail};
+use crate::http::stream::{OwnedField, OwnedFields, SendState, Stream, StreamKey, ResponseEnd};
 use crate::limits::{
     HTTP_CONNECTION_QUEUE_BYTES, HTTP_DIRECT_BYTES, HTTP_DIRECT_FRAMES_BYTES, HTTP_FRAME_BYTES, HTTP_OUTPUT_BYTES,
     HTTP_PINGS_PER_DATA, HTTP_RESET_MEMORY, HTTP_STREAM_QUEUE_BYTES, HTTP_WINDOW_UPDATES_PER_DATA,
@@ -32,9 +32,9 @@ pub enum SendError {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastData {
     stream: u32,
-    /// The offset of its header.
+    /// The offset of the frame's header in the output buffer.
     start: usize,
-    /// The offset at which its payload ends once fully written.
+    /// The offset at which the frame's payload ends once fully written.
     end: usize,
 }
 
@@ -84,9 +84,9 @@ impl Connection {
             }
         } else {
             if !prefix.is_empty() {
-                self.enqueue(stream, Bytes::copy_from_slice(prefix), Tail::None);
+                self.enqueue(stream, Bytes::copy_from_slice(prefix), ResponseEnd::None);
             }
-            self.enqueue(stream, data, if end { Tail::EndStream } else { Tail::None });
+            self.enqueue(stream, data, if end { ResponseEnd::EndStream } else { ResponseEnd::None });
         }
         Ok(())
     }
@@ -124,7 +124,7 @@ impl Connection {
             self.enqueue(
                 stream,
                 Bytes::from(body),
-                if end { Tail::EndStream } else { Tail::None },
+                if end { ResponseEnd::EndStream } else { ResponseEnd::None },
             );
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Connection {
                 value: field.value.into(),
                 repeated: field.repeated,
             };
-            found.tail = Tail::Trailers(OwnedFields(fields.iter().map(own).collect()));
+            found.tail = ResponseEnd::Trailers(OwnedFields(fields.iter().map(own).collect()));
             return Ok(());
         }
         self.write_trailers(stream, fields);
@@ -185,7 +185,8 @@ impl Connection {
         found.queued == 0 && window >= MIN_WAKE_BYTES && self.output.len() < HTTP_OUTPUT_BYTES
     }
 
-    /// Whether both flow-control windows cover all that the stream has queued, and that or the output is worth a flush.
+    /// Whether both flow control windows cover the stream's queued data, and that data or the output buffer is large
+    /// enough to be worth a flush.
     pub fn is_flushing(&self, stream: StreamKey) -> bool {
         self.streams.get(stream).is_some_and(|found| {
             let is_covered = found.queued <= found.send.available().min(self.send.available());
@@ -268,7 +269,7 @@ impl Connection {
                 continue;
             }
             stream.progressed = self.now;
-            let end = last && matches!(stream.tail, Tail::EndStream);
+            let end = last && matches!(stream.tail, ResponseEnd::EndStream);
             if length > 0 || end {
                 self.queued -= length;
                 self.write_data_header(key, length, end);
@@ -290,7 +291,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(key) else {
             return;
         };
-        if let Tail::Trailers(fields) = std::mem::replace(&mut stream.tail, Tail::None) {
+        if let ResponseEnd::Trailers(fields) = std::mem::replace(&mut stream.tail, ResponseEnd::None) {
             let borrowed: Vec<Field<'_>> = fields
                 .0
                 .iter()
@@ -347,7 +348,7 @@ impl Connection {
         is_free && length <= HTTP_DIRECT_FRAMES_BYTES && self.streams.get(stream).is_some_and(fits)
     }
 
-    /// Has `write` append a body to the output in one piece, then moves its parts apart to make frames of them.
+    /// Has `write` append a body to the output buffer in one piece, then splits it in place into DATA frames.
     fn write_frames(&mut self, key: StreamKey, length: usize, end: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let (start, frames) = (self.output().len(), length.div_ceil(HTTP_FRAME_BYTES));
         self.output.reserve(length + frames * HEADER_LENGTH);
@@ -385,7 +386,7 @@ impl Connection {
         }
     }
 
-    fn enqueue(&mut self, key: StreamKey, data: Bytes, tail: Tail) {
+    fn enqueue(&mut self, key: StreamKey, data: Bytes, tail: ResponseEnd) {
         let now = self.now;
         let Some(stream) = self.streams.get_mut(key) else {
             return;
@@ -395,7 +396,7 @@ impl Connection {
         }
         self.queued += data.len();
         stream.enqueue(data);
-        if matches!(tail, Tail::EndStream) {
+        if matches!(tail, ResponseEnd::EndStream) {
             stream.local = SendState::Ended;
             stream.tail = tail;
             self.ended += 1;
@@ -485,7 +486,7 @@ impl Connection {
         self.output[start + 1..start + 3].copy_from_slice(&(length as u16).to_be_bytes());
     }
 
-    /// Splits a block that is longer than a frame into HEADERS and CONTINUATION frames.
+    /// Splits a header block that is longer than a frame into HEADERS and CONTINUATION frames.
     #[cold]
     fn split_headers(&mut self, start: usize) {
         let block = self.output.split_off(start + HEADER_LENGTH);

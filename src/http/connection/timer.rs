@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::{CloseReason, Connection, Drain, Event, Phase};
+use super::{CloseReason, Connection, ShutdownState, Event, ConnectionPhase};
 use crate::http::flow::MAX_WINDOW;
 use crate::http::frame::{self, ErrorCode, HEADER_LENGTH};
-use crate::http::keepalive::Action;
+use crate::http::keepalive::KeepaliveAction;
 use crate::limits::{HTTP_DRAIN_SECONDS, HTTP_PREFACE_SECONDS};
 
 /// Marks the ping between the two GOAWAY frames of a shutdown; a keepalive ping is all zeros.
@@ -20,18 +20,18 @@ impl Connection {
         if self.closed.is_some() {
             return;
         }
-        if self.phase == Phase::Preface && now >= self.opened + Duration::from_secs(HTTP_PREFACE_SECONDS) {
+        if self.phase == ConnectionPhase::Preface && now >= self.opened + Duration::from_secs(HTTP_PREFACE_SECONDS) {
             return self.end(CloseReason::PrefaceTimeout);
         }
         match self.keepalive.on_timer(now, &self.config.keepalive) {
-            Action::None => {}
-            Action::Ping => {
+            KeepaliveAction::None => {}
+            KeepaliveAction::Ping => {
                 frame::write_ping(self.output(), 0, &[0; 8]);
                 self.count_control(HEADER_LENGTH + 8);
             }
-            Action::Close => return self.end(CloseReason::KeepaliveTimeout),
+            KeepaliveAction::Close => return self.end(CloseReason::KeepaliveTimeout),
         }
-        if let Drain::Announced(since) = self.drain
+        if let ShutdownState::Announced(since) = self.drain
             && now >= since + Duration::from_secs(HTTP_DRAIN_SECONDS)
         {
             self.finish_drain();
@@ -42,8 +42,8 @@ impl Connection {
     /// The latest time at which [`on_timer`](Self::on_timer) must be called next.
     pub fn deadline(&self) -> Duration {
         let keepalive = self.keepalive.deadline(&self.config.keepalive);
-        let waits = self.phase == Phase::Preface
-            || matches!(self.drain, Drain::Announced(_))
+        let waits = self.phase == ConnectionPhase::Preface
+            || matches!(self.drain, ShutdownState::Announced(_))
             || self.queued > 0
             || !self.waiting.is_empty()
             || !self.output.is_empty();
@@ -95,26 +95,26 @@ impl Connection {
     /// Starts a graceful shutdown: open streams and those in flight are served, and then the connection closes.
     pub fn shutdown(&mut self, now: Duration) {
         self.now = now;
-        if self.closed.is_some() || self.drain != Drain::No {
+        if self.closed.is_some() || self.drain != ShutdownState::No {
             return;
         }
-        if self.phase != Phase::Open {
+        if self.phase != ConnectionPhase::Open {
             return self.finish_drain();
         }
-        self.drain = Drain::Announced(now);
+        self.drain = ShutdownState::Announced(now);
         let output = self.output();
         frame::write_goaway(output, MAX_WINDOW, ErrorCode::NO_ERROR, &[]);
         frame::write_ping(output, 0, &DRAIN_PING);
     }
 
     pub(super) fn on_ping_ack(&mut self, payload: &[u8; 8]) {
-        if *payload == DRAIN_PING && matches!(self.drain, Drain::Announced(_)) {
+        if *payload == DRAIN_PING && matches!(self.drain, ShutdownState::Announced(_)) {
             self.finish_drain();
         }
     }
 
     fn finish_drain(&mut self) {
-        self.drain = Drain::Final;
+        self.drain = ShutdownState::Final;
         let last_stream = self.last_stream;
         self.announced_last_stream = last_stream;
         frame::write_goaway(self.output(), last_stream, ErrorCode::NO_ERROR, &[]);

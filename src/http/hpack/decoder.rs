@@ -2,7 +2,7 @@
 
 use super::table::Table;
 use super::{STATIC_TABLE, huffman, read_integer};
-use crate::http::headers::{Class, HeaderList, is_valid_field};
+use crate::http::headers::{FieldClass, HeaderList, is_valid_field};
 
 /// An HPACK decoding error. It invalidates the dynamic table, so the connection must close (COMPRESSION_ERROR).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum HpackError {
     LateSizeUpdate,
 }
 
-/// A block up to this length is cached, so that decoding it again costs only a comparison.
+/// A header block up to this length is cached, so that decoding it again costs only a comparison.
 const REPEAT_BYTES: usize = 48;
 
 /// The receiving half of HPACK for one connection.
@@ -28,7 +28,7 @@ pub struct Decoder {
     table: Table,
     /// The table size that our SETTINGS_HEADER_TABLE_SIZE allows.
     allowed: usize,
-    /// The last block, if it did not modify the table, and the table's generation at that time.
+    /// The last header block, if it did not modify the dynamic table, and the table's generation at that time.
     repeat: Vec<u8>,
     repeat_generation: u32,
 }
@@ -66,7 +66,7 @@ impl Decoder {
         Ok(true)
     }
 
-    /// Drops the cached block. Call this after modifying the list.
+    /// Drops the cached header block. Call this after modifying the decoded header list.
     pub fn forget(&mut self) {
         self.repeat.clear();
     }
@@ -111,7 +111,7 @@ impl Decoder {
     #[inline]
     /// Class, validity, name and value of the entry at `index`.
     #[expect(clippy::type_complexity)]
-    fn entry(&self, index: usize) -> Result<(Class, bool, &[u8], &[u8]), HpackError> {
+    fn entry(&self, index: usize) -> Result<(FieldClass, bool, &[u8], &[u8]), HpackError> {
         let static_index = index.checked_sub(1).ok_or(HpackError::NoSuchEntry(0))?;
         if let Some((name, value)) = STATIC_TABLE.get(static_index) {
             return Ok((STATIC_CLASSES[static_index], true, name.as_bytes(), value.as_bytes()));
@@ -146,7 +146,7 @@ impl Decoder {
         let name_length = list.buffer().len() - start;
         read_string(block, position, list.buffer())?;
         let (name, value) = list.buffer()[start..].split_at(name_length);
-        let class = known.unwrap_or_else(|| Class::of(name));
+        let class = known.unwrap_or_else(|| FieldClass::of(name));
         let valid = is_valid_field(name, value);
         if insert {
             self.table.insert(&list.buffer()[start..], name_length, class, valid);
@@ -171,11 +171,11 @@ fn read_string(block: &[u8], position: &mut usize, out: &mut Vec<u8>) -> Result<
     }
 }
 
-static STATIC_CLASSES: [Class; STATIC_TABLE.len()] = {
-    let mut classes = [Class::Other; STATIC_TABLE.len()];
+static STATIC_CLASSES: [FieldClass; STATIC_TABLE.len()] = {
+    let mut classes = [FieldClass::Other; STATIC_TABLE.len()];
     let mut index = 0;
     while index < STATIC_TABLE.len() {
-        classes[index] = Class::of(STATIC_TABLE[index].0.as_bytes());
+        classes[index] = FieldClass::of(STATIC_TABLE[index].0.as_bytes());
         index += 1;
     }
     classes
@@ -211,9 +211,9 @@ mod tests {
     }
 
     /// A block, its expected list, and the table's size afterwards.
-    type Step<'a> = (&'a str, &'a [(&'a str, &'a str)], usize);
+    type DecodeExample<'a> = (&'a str, &'a [(&'a str, &'a str)], usize);
 
-    fn run(table_size: usize, steps: &[Step<'_>]) {
+    fn run(table_size: usize, steps: &[DecodeExample<'_>]) {
         let mut decoder = Decoder::new(table_size);
         let mut list = HeaderList::new(65_536);
         for (block, expected, size) in steps {

@@ -39,7 +39,7 @@ impl<'a> Field<'a> {
 /// The sending half of HPACK for one connection.
 #[derive(Debug)]
 pub struct Encoder {
-    /// The peer's table as we filled it, oldest first.
+    /// The entries that this encoder inserted into the peer's dynamic table, oldest first.
     entries: Vec<(Box<str>, Box<[u8]>)>,
     size: usize,
     /// The current table size, as the peer knows it from our updates.
@@ -87,7 +87,7 @@ impl Encoder {
         self.fields(fields, out);
     }
 
-    /// Appends the block of trailers.
+    /// Appends the header block of a response's trailers.
     pub fn encode_trailers(&mut self, fields: &[Field<'_>], out: &mut Vec<u8>) {
         self.announce_size(out);
         self.fields(fields, out);

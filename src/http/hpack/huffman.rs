@@ -28,23 +28,23 @@ const LENGTHS: [u8; 256] = [
 const LONGEST: usize = 30;
 const FAST_BITS: u32 = 9;
 
-struct Code {
-    /// By nine leading bits: (length, byte), length 0 where the code is longer.
+struct HuffmanTables {
+    /// Maps nine leading bits to (code length, byte). The length is 0 where the code is longer.
     fast: [(u8, u8); 1 << FAST_BITS],
-    /// By length: the first code of the length, left-aligned in 32 bits.
+    /// For each code length, the first code of that length, left-aligned in 32 bits.
     first: [u32; LONGEST + 2],
-    /// By length: index into `ordered` of the first code's byte.
+    /// For each code length, the index into `ordered` of the first code's byte.
     offset: [u16; LONGEST + 2],
     /// Bytes in code order.
     ordered: [u8; 256],
-    /// By byte: the code, right-aligned.
+    /// The Huffman code of each byte, right-aligned.
     codes: [u32; 256],
 }
 
-static CODE: Code = build();
+static CODE: HuffmanTables = build();
 
-const fn build() -> Code {
-    let mut code = Code {
+const fn build() -> HuffmanTables {
+    let mut code = HuffmanTables {
         fast: [(0, 0); 1 << FAST_BITS],
         first: [u32::MAX; LONGEST + 2],
         offset: [0; LONGEST + 2],
@@ -127,7 +127,7 @@ fn decode_into(encoded: &[u8], out: &mut [u8]) -> Result<usize, InvalidHuffman> 
     }
 }
 
-/// Takes as many whole bytes of `rest` as fit.
+/// Moves as many whole bytes of `rest` as fit into the bit buffer.
 #[inline]
 fn refill(mut bits: u64, mut available: u32, mut rest: &[u8]) -> (u64, u32, &[u8]) {
     if let Some(next) = rest.first_chunk::<8>() {

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::ENTRY_OVERHEAD;
-use crate::http::headers::Class;
+use crate::http::headers::FieldClass;
 
 /// The number of evicted bytes at the front of the buffer above which compaction is worthwhile.
 const COMPACT_BYTES: usize = 1_024;
@@ -17,7 +17,7 @@ pub(super) struct Entry {
     name_length: u16,
     value_length: u16,
     /// The class of the name, computed once at insertion.
-    pub class: Class,
+    pub class: FieldClass,
     /// Whether name and value conform to RFC 9113 §8.2.1.
     pub valid: bool,
 }
@@ -28,7 +28,7 @@ pub(super) struct Table {
     bytes: Vec<u8>,
     /// The offset of the oldest entry in `bytes`.
     front: usize,
-    /// Size by the RFC's count.
+    /// The dynamic table's size, counted as in RFC 7541 §4.1.
     size: usize,
     maximum: usize,
     /// Increases with every change, so that the decoder can detect whether its cached block is still valid.
@@ -72,7 +72,7 @@ impl Table {
 
     /// Inserts a name (the first `name_length` bytes of `field`) and its value (the rest). An entry larger than the
     /// table empties it, which is not an error (RFC 7541 §4.4).
-    pub fn insert(&mut self, field: &[u8], name_length: usize, class: Class, valid: bool) {
+    pub fn insert(&mut self, field: &[u8], name_length: usize, class: FieldClass, valid: bool) {
         self.generation = self.generation.wrapping_add(1);
         let cost = field.len() + ENTRY_OVERHEAD;
         if cost > self.maximum {
@@ -116,7 +116,7 @@ impl Table {
         self.front = 0;
     }
 
-    /// Bytes of memory held.
+    /// The bytes of memory that the dynamic table uses.
     #[cfg(test)]
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.entries.capacity() * size_of::<Entry>()
@@ -135,7 +135,7 @@ mod tests {
 
     fn insert(table: &mut Table, name: &str, value: &str) {
         let field = format!("{name}{value}");
-        table.insert(field.as_bytes(), name.len(), Class::Other, true);
+        table.insert(field.as_bytes(), name.len(), FieldClass::Other, true);
     }
 
     #[test]

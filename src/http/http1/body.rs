@@ -7,7 +7,7 @@ use crate::limits::HTTP1_CHUNK_LINE_BYTES;
 /// The parser state of a body.
 #[derive(Debug)]
 pub(super) struct Body {
-    state: State,
+    state: BodyState,
     /// Body bytes returned so far.
     taken: u64,
     /// Bytes of trailer lines so far.
@@ -15,8 +15,8 @@ pub(super) struct Body {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// This many bytes remain.
+enum BodyState {
+    /// A body with Content-Length, of which this many bytes remain.
     Sized(u64),
     /// Expecting a chunk's size line.
     ChunkSize,
@@ -29,7 +29,7 @@ enum State {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum BodyPiece {
     Data(Bytes),
     More,
     End,
@@ -44,7 +44,7 @@ pub(super) enum BodyError {
 impl Body {
     pub fn sized(length: u64) -> Self {
         Self {
-            state: State::Sized(length),
+            state: BodyState::Sized(length),
             taken: 0,
             trailer_bytes: 0,
         }
@@ -52,20 +52,20 @@ impl Body {
 
     pub fn chunked() -> Self {
         Self {
-            state: State::ChunkSize,
+            state: BodyState::ChunkSize,
             taken: 0,
             trailer_bytes: 0,
         }
     }
 
-    /// Whether it is certain that no bytes remain.
+    /// Whether the body is known to have no bytes left.
     pub fn is_empty(&self) -> bool {
-        self.state == State::Sized(0)
+        self.state == BodyState::Sized(0)
     }
 
     /// The remaining length by Content-Length; 0 for a chunked body.
     pub fn announced(&self) -> u64 {
-        if let State::Sized(length) = self.state {
+        if let BodyState::Sized(length) = self.state {
             length
         } else {
             0
@@ -73,50 +73,50 @@ impl Body {
     }
 
     /// Consumes the next piece from `input`. `max` limits the total length of a chunked body.
-    pub fn next(&mut self, input: &mut BytesMut, max: u64) -> Result<Piece, BodyError> {
+    pub fn next(&mut self, input: &mut BytesMut, max: u64) -> Result<BodyPiece, BodyError> {
         loop {
             match self.state {
-                State::Sized(0) => return Ok(Piece::End),
-                State::Sized(left) => {
+                BodyState::Sized(0) => return Ok(BodyPiece::End),
+                BodyState::Sized(left) => {
                     let Some(data) = self.take(input, left) else {
-                        return Ok(Piece::More);
+                        return Ok(BodyPiece::More);
                     };
-                    self.state = State::Sized(left - data.len() as u64);
-                    return Ok(Piece::Data(data));
+                    self.state = BodyState::Sized(left - data.len() as u64);
+                    return Ok(BodyPiece::Data(data));
                 }
-                State::Chunk(left) => {
+                BodyState::Chunk(left) => {
                     let Some(data) = self.take(input, left) else {
-                        return Ok(Piece::More);
+                        return Ok(BodyPiece::More);
                     };
                     let left = left - data.len() as u64;
-                    self.state = if left == 0 { State::ChunkEnd } else { State::Chunk(left) };
-                    return Ok(Piece::Data(data));
+                    self.state = if left == 0 { BodyState::ChunkEnd } else { BodyState::Chunk(left) };
+                    return Ok(BodyPiece::Data(data));
                 }
-                State::ChunkSize => {
+                BodyState::ChunkSize => {
                     let Some(line) = take_line(input)? else {
-                        return Ok(Piece::More);
+                        return Ok(BodyPiece::More);
                     };
                     let size = chunk_size(&line)?;
                     if size > max.saturating_sub(self.taken) {
                         return Err(BodyError::TooLarge);
                     }
-                    self.state = if size == 0 { State::Trailers } else { State::Chunk(size) };
+                    self.state = if size == 0 { BodyState::Trailers } else { BodyState::Chunk(size) };
                 }
-                State::ChunkEnd => {
+                BodyState::ChunkEnd => {
                     let Some(line) = take_line(input)? else {
-                        return Ok(Piece::More);
+                        return Ok(BodyPiece::More);
                     };
                     if !line.is_empty() {
                         return Err(BodyError::Malformed("missing CRLF after a chunk"));
                     }
-                    self.state = State::ChunkSize;
+                    self.state = BodyState::ChunkSize;
                 }
-                State::Trailers => {
+                BodyState::Trailers => {
                     let Some(line) = take_line(input)? else {
-                        return Ok(Piece::More);
+                        return Ok(BodyPiece::More);
                     };
                     if line.is_empty() {
-                        self.state = State::Sized(0);
+                        self.state = BodyState::Sized(0);
                         continue;
                     }
                     self.trailer_bytes += line.len();
@@ -138,7 +138,7 @@ impl Body {
     }
 }
 
-/// Takes a line that ends in CR LF, without its end.
+/// Consumes a line that ends in CRLF, and returns it without the CRLF.
 fn take_line(input: &mut BytesMut) -> Result<Option<Bytes>, BodyError> {
     let window = &input[..input.len().min(HTTP1_CHUNK_LINE_BYTES)];
     match memchr::memchr(b'\n', window) {

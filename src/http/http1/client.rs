@@ -3,7 +3,7 @@
 //! It is used for requests between members. Heads and bodies are bounded, and bodies are returned in parts. With no
 //! limit on the body, a response may be endless.
 
-use super::body::{Body, BodyError, Piece};
+use super::body::{Body, BodyError, BodyPiece};
 use crate::limits::{HTTP1_HEAD_BYTES, HTTP1_HEADERS};
 use bytes::{Bytes, BytesMut};
 
@@ -55,12 +55,12 @@ pub enum ClientError {
 pub struct Responses {
     input: BytesMut,
     ended: bool,
-    state: State,
+    state: ParserState,
     body_max: u64,
 }
 
 #[derive(Debug)]
-enum State {
+enum ParserState {
     Head,
     Body(Body),
     /// The body extends to the end of the connection.
@@ -75,7 +75,7 @@ impl Responses {
         Responses {
             input: BytesMut::new(),
             ended: false,
-            state: State::Head,
+            state: ParserState::Head,
             body_max,
         }
     }
@@ -89,29 +89,29 @@ impl Responses {
     /// Returns the next event, or `None` if more input is needed.
     pub fn next_event(&mut self) -> Result<Option<ResponseEvent>, ClientError> {
         match &mut self.state {
-            State::Head => self.head(),
-            State::Body(body) => match body.next(&mut self.input, self.body_max) {
-                Ok(Piece::Data(data)) => Ok(Some(ResponseEvent::Body(data))),
-                Ok(Piece::More) => self.want(),
-                Ok(Piece::End) => {
-                    self.state = State::Head;
+            ParserState::Head => self.head(),
+            ParserState::Body(body) => match body.next(&mut self.input, self.body_max) {
+                Ok(BodyPiece::Data(data)) => Ok(Some(ResponseEvent::Body(data))),
+                Ok(BodyPiece::More) => self.want(),
+                Ok(BodyPiece::End) => {
+                    self.state = ParserState::Head;
                     Ok(Some(ResponseEvent::End))
                 }
                 Err(BodyError::TooLarge) => Err(ClientError::TooLarge),
                 Err(BodyError::Malformed(reason)) => Err(ClientError::Malformed(reason)),
             },
-            State::UntilEof { taken } if !self.input.is_empty() => {
+            ParserState::UntilEof { taken } if !self.input.is_empty() => {
                 *taken += self.input.len() as u64;
                 if *taken > self.body_max {
                     return Err(ClientError::TooLarge);
                 }
                 Ok(Some(ResponseEvent::Body(self.input.split().freeze())))
             }
-            State::UntilEof { .. } if self.ended => {
-                self.state = State::Head;
+            ParserState::UntilEof { .. } if self.ended => {
+                self.state = ParserState::Head;
                 Ok(Some(ResponseEvent::End))
             }
-            State::UntilEof { .. } => Ok(None),
+            ParserState::UntilEof { .. } => Ok(None),
         }
     }
 
@@ -152,7 +152,7 @@ impl Responses {
             self.state = self.body_of(&head)?;
             let connection_header = head.get("connection").unwrap_or_default();
             head.keeps_alive = minor > 0
-                && !matches!(self.state, State::UntilEof { .. })
+                && !matches!(self.state, ParserState::UntilEof { .. })
                 && !connection_header
                     .split(',')
                     .any(|token| token.trim().eq_ignore_ascii_case("close"));
@@ -160,19 +160,19 @@ impl Responses {
         }
     }
 
-    /// RFC 9112 §6.3.
-    fn body_of(&self, head: &ResponseHead) -> Result<State, ClientError> {
+    /// Determines how a response's body is delimited (RFC 9112 §6.3).
+    fn body_of(&self, head: &ResponseHead) -> Result<ParserState, ClientError> {
         if matches!(head.status, 204 | 304) {
-            return Ok(State::Body(Body::sized(0)));
+            return Ok(ParserState::Body(Body::sized(0)));
         }
         if let Some(encoding) = head.get("transfer-encoding") {
             if !encoding.eq_ignore_ascii_case("chunked") {
                 return Err(ClientError::Malformed("unknown transfer encoding"));
             }
-            return Ok(State::Body(Body::chunked()));
+            return Ok(ParserState::Body(Body::chunked()));
         }
         let Some(length) = head.get("content-length") else {
-            return Ok(State::UntilEof { taken: 0 });
+            return Ok(ParserState::UntilEof { taken: 0 });
         };
         let digits = Some(length).filter(|length| length.bytes().all(|byte| byte.is_ascii_digit()));
         let length = digits.and_then(|digits| digits.parse().ok());
@@ -180,7 +180,7 @@ impl Responses {
         if length > self.body_max {
             return Err(ClientError::TooLarge);
         }
-        Ok(State::Body(Body::sized(length)))
+        Ok(ParserState::Body(Body::sized(length)))
     }
 }
 

@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::limits::{
     HTTP_OUTPUT_BYTES, HTTP_STALL_SECONDS, HTTP1_HEAD_BYTES, HTTP1_HEAD_SECONDS, HTTP1_PIPELINE_PAUSE,
 };
-use body::{Body, BodyError, Piece};
+use body::{Body, BodyError, BodyPiece};
 pub use request::Request;
 use request::{HeadError, parse_head};
 
@@ -24,7 +24,7 @@ use request::{HeadError, parse_head};
 pub enum Event {
     /// A request started.
     Request(Request),
-    /// A part of its body, never empty.
+    /// A part of the request's body, never empty.
     Body(Bytes),
     /// The request is complete.
     End,
@@ -43,7 +43,7 @@ pub enum ResponseError {
 
 /// The state of the response to the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Response {
+enum ResponseState {
     /// There is no request.
     Idle,
     /// The response has not started.
@@ -56,12 +56,13 @@ enum Response {
 
 /// The handling of pipelined bytes, which arrive after a request whose response is not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pipeline {
-    /// Reading pauses once the first of them arrive.
+enum PipelineState {
+    /// Reading pauses once the first pipelined bytes arrive.
     Paused,
     /// The response is slow, so reading resumes: only a read detects that the client has disconnected.
     Buffered,
-    /// They exceeded the buffer. The connection closes after the response, and the client must resend them.
+    /// The pipelined bytes exceeded the buffer. The connection closes after the response, and the client must resend
+    /// them.
     Discarded,
 }
 
@@ -73,7 +74,7 @@ pub struct Connection {
     scanned: usize,
     /// The rest of the current request's body, if there is any.
     body: Option<Body>,
-    response: Response,
+    response: ResponseState,
     max_body: u64,
     /// The current request is HEAD: no body in the response.
     is_head: bool,
@@ -82,7 +83,7 @@ pub struct Connection {
     keep_alive: bool,
     /// The connection was upgraded to another protocol, so input is no longer parsed here.
     is_switched: bool,
-    pipeline: Pipeline,
+    pipeline: PipelineState,
     /// Bytes of the chunk begun by [`Connection::begin_chunk`] that are still to come.
     chunk_left: usize,
     closed: bool,
@@ -99,13 +100,13 @@ impl Connection {
             input: BytesMut::new(),
             scanned: 0,
             body: None,
-            response: Response::Idle,
+            response: ResponseState::Idle,
             max_body,
             is_head: false,
             is_http10: false,
             keep_alive: true,
             is_switched: false,
-            pipeline: Pipeline::Paused,
+            pipeline: PipelineState::Paused,
             chunk_left: 0,
             closed: false,
             output: Vec::new(),
@@ -123,7 +124,7 @@ impl Connection {
     /// Buffers bytes from the peer.
     pub fn receive(&mut self, bytes: &[u8], now: Duration) {
         self.now = now;
-        if self.closed || self.pipeline == Pipeline::Discarded {
+        if self.closed || self.pipeline == PipelineState::Discarded {
             return;
         }
         if self.input.is_empty() {
@@ -134,16 +135,16 @@ impl Connection {
     }
 
     fn bound_pipeline(&mut self) {
-        if self.pipeline == Pipeline::Buffered && self.input.len() > HTTP1_HEAD_BYTES {
-            (self.pipeline, self.keep_alive) = (Pipeline::Discarded, false);
+        if self.pipeline == PipelineState::Buffered && self.input.len() > HTTP1_HEAD_BYTES {
+            (self.pipeline, self.keep_alive) = (PipelineState::Discarded, false);
             self.input = BytesMut::new();
         }
     }
 
     /// Whether reading is paused until the current response is complete.
     fn is_paused(&self) -> bool {
-        let is_waiting = self.body.is_none() && self.response != Response::Idle;
-        is_waiting && !self.input.is_empty() && self.pipeline == Pipeline::Paused
+        let is_waiting = self.body.is_none() && self.response != ResponseState::Idle;
+        is_waiting && !self.input.is_empty() && self.pipeline == PipelineState::Paused
     }
 
     /// Returns the next event, or `None` while more input or the current response is outstanding.
@@ -154,7 +155,7 @@ impl Connection {
         if self.body.is_some() {
             return self.next_piece();
         }
-        if self.response != Response::Idle {
+        if self.response != ResponseState::Idle {
             return None;
         }
         while self.input.starts_with(b"\r\n") {
@@ -199,7 +200,7 @@ impl Connection {
                 return None;
             }
         };
-        self.response = Response::Due;
+        self.response = ResponseState::Due;
         self.is_head = request.method == "HEAD";
         self.is_http10 = request.minor_version == 0;
         self.keep_alive = request.keep_alive;
@@ -217,12 +218,12 @@ impl Connection {
             return None;
         }
         match body.next(&mut self.input, self.max_body) {
-            Ok(Piece::Data(data)) => Some(Event::Body(data)),
-            Ok(Piece::More) => None,
-            Ok(Piece::End) => {
+            Ok(BodyPiece::Data(data)) => Some(Event::Body(data)),
+            Ok(BodyPiece::More) => None,
+            Ok(BodyPiece::End) => {
                 self.body = None;
-                if self.response == Response::Done {
-                    self.response = Response::Idle;
+                if self.response == ResponseState::Done {
+                    self.response = ResponseState::Idle;
                 }
                 self.head_since = self.now;
                 Some(Event::End)
@@ -241,8 +242,8 @@ impl Connection {
     /// Sends an error response, unless a response has already started, and closes the connection.
     fn refuse(&mut self, status: u16, reason: &str) {
         self.keep_alive = false;
-        if matches!(self.response, Response::Idle | Response::Due) {
-            self.response = Response::Due;
+        if matches!(self.response, ResponseState::Idle | ResponseState::Due) {
+            self.response = ResponseState::Due;
             self.is_head = false;
             let text = format!("{status} {}: {reason}\n", phrase(status));
             let sent = self.respond(
@@ -290,7 +291,7 @@ impl Connection {
             self.output.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
         self.output.extend_from_slice(b"\r\n");
-        self.response = Response::Streaming { chunked };
+        self.response = ResponseState::Streaming { chunked };
         Ok(())
     }
 
@@ -303,7 +304,7 @@ impl Connection {
         self.output.extend_from_slice(b"\r\n");
         self.keep_alive = false;
         self.is_switched = true;
-        self.response = Response::Streaming { chunked: false };
+        self.response = ResponseState::Streaming { chunked: false };
         Ok(())
     }
 
@@ -322,7 +323,7 @@ impl Connection {
 
     /// Sends a part of a streamed body. See [`output_length`](Self::output_length) for backpressure.
     pub fn send_part(&mut self, part: &[u8]) -> Result<(), ResponseError> {
-        let Response::Streaming { chunked } = self.response else {
+        let ResponseState::Streaming { chunked } = self.response else {
             return Err(ResponseError::NotStreaming);
         };
         if part.is_empty() || self.is_head {
@@ -346,7 +347,7 @@ impl Connection {
 
     /// Makes one chunk of the next parts, which must have `length` bytes in all. Otherwise each part is a chunk.
     pub fn begin_chunk(&mut self, length: usize) -> Result<(), ResponseError> {
-        let Response::Streaming { chunked } = self.response else {
+        let ResponseState::Streaming { chunked } = self.response else {
             return Err(ResponseError::NotStreaming);
         };
         if chunked && length > 0 && !self.is_head {
@@ -359,7 +360,7 @@ impl Connection {
 
     /// Ends a streamed response.
     pub fn finish_response(&mut self) -> Result<(), ResponseError> {
-        let Response::Streaming { chunked } = self.response else {
+        let ResponseState::Streaming { chunked } = self.response else {
             return Err(ResponseError::NotStreaming);
         };
         if chunked && !self.is_head {
@@ -376,20 +377,20 @@ impl Connection {
 
     fn check_due(&self) -> Result<(), ResponseError> {
         match self.response {
-            Response::Due => Ok(()),
-            Response::Idle => Err(ResponseError::NoRequest),
-            Response::Streaming { .. } | Response::Done => Err(ResponseError::Begun),
+            ResponseState::Due => Ok(()),
+            ResponseState::Idle => Err(ResponseError::NoRequest),
+            ResponseState::Streaming { .. } | ResponseState::Done => Err(ResponseError::Begun),
         }
     }
 
     fn finish(&mut self) {
         self.response = if self.body.is_some() {
-            Response::Done
+            ResponseState::Done
         } else {
-            Response::Idle
+            ResponseState::Idle
         };
         self.head_since = self.now;
-        self.pipeline = Pipeline::Paused;
+        self.pipeline = PipelineState::Paused;
         if !self.keep_alive {
             self.end();
         }
@@ -446,7 +447,7 @@ impl Connection {
 
     /// Whether nothing is in flight, so that a shutdown may close the connection now.
     pub fn is_idle(&self) -> bool {
-        self.response == Response::Idle && self.body.is_none() && self.output.is_empty()
+        self.response == ResponseState::Idle && self.body.is_none() && self.output.is_empty()
     }
 
     /// Closes the connection after the current request.
@@ -461,7 +462,7 @@ impl Connection {
     /// second.
     pub fn on_timer(&mut self, now: Duration) {
         self.now = now;
-        let is_slow = self.response == Response::Idle
+        let is_slow = self.response == ResponseState::Idle
             && !self.input.is_empty()
             && now >= self.head_since + Duration::from_secs(HTTP1_HEAD_SECONDS);
         let is_unread = !self.output.is_empty() && now >= self.output_since + Duration::from_secs(HTTP_STALL_SECONDS);
@@ -469,7 +470,7 @@ impl Connection {
             self.end();
         }
         if self.is_paused() && !self.is_switched && now >= self.head_since + HTTP1_PIPELINE_PAUSE {
-            self.pipeline = Pipeline::Buffered;
+            self.pipeline = PipelineState::Buffered;
             self.bound_pipeline();
         }
     }

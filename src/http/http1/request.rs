@@ -8,11 +8,11 @@ use crate::limits::HTTP1_HEADERS;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub method: String,
-    /// As sent: a path with its query, or an absolute URI.
+    /// The request target as sent: a path with its query, or an absolute URI.
     pub target: String,
     /// Fields in the order of arrival, names in lower case.
     pub fields: Vec<(String, Vec<u8>)>,
-    /// 0 or 1.
+    /// The minor HTTP version: 0 or 1.
     pub minor_version: u8,
     pub(super) keep_alive: bool,
     pub(super) expects_continue: bool,
@@ -153,7 +153,8 @@ pub(super) fn parse_head(head: &[u8]) -> Result<(Request, Body), HeadError> {
     Ok((request, body))
 }
 
-/// RFC 9112 §6.3. Rejects every request whose length is ambiguous, to prevent request smuggling.
+/// Determines the length of a request's body (RFC 9112 §6.3). Rejects every request whose length is ambiguous, to
+/// prevent request smuggling.
 fn body_length(request: &Request) -> Result<Body, HeadError> {
     let mut lengths = request.all("content-length");
     let length = lengths.next();

@@ -9,7 +9,7 @@ use crate::http::frame::{self, FrameHeader, HEADER_LENGTH, flag, kind};
 use crate::http::hpack::Decoder;
 use crate::http::{Config, Connection, ErrorCode, Event, HeaderList};
 
-/// A frame of the server.
+/// An HTTP/2 frame that the server sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub kind: u8,
@@ -121,7 +121,7 @@ impl Client {
         std::iter::from_fn(|| self.server.next_event()).collect()
     }
 
-    /// The one event expected.
+    /// Asserts that the server reports exactly one event, and returns it.
     pub fn event(&mut self) -> Event {
         let mut events = self.events();
         assert_eq!(events.len(), 1, "{events:?}, closed: {:?}", self.server.closed());

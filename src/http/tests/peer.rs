@@ -16,7 +16,7 @@ use crate::http::{CloseReason, Config, Connection, ErrorCode, Event, Field, Stre
 /// A server whose behaviour is selected by the request path.
 struct Server {
     connection: Connection,
-    bodies: HashMap<u64, (Vec<u8>, Kind)>,
+    bodies: HashMap<u64, (Vec<u8>, RequestKind)>,
     /// Bytes still to be produced for each `/produce/N`.
     producing: HashMap<u64, usize>,
     seen: Rc<RefCell<Counters>>,
@@ -32,7 +32,7 @@ struct Counters {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+enum RequestKind {
     Echo,
     Produce(usize),
     Refuse,
@@ -84,12 +84,12 @@ impl Server {
                     .unwrap()
                     .to_string();
                 let kind = match path.split('/').collect::<Vec<_>>()[..] {
-                    ["", "echo"] => Kind::Echo,
-                    ["", "produce", length] => Kind::Produce(length.parse().unwrap()),
-                    ["", "refuse"] => Kind::Refuse,
-                    _ => Kind::Hang,
+                    ["", "echo"] => RequestKind::Echo,
+                    ["", "produce", length] => RequestKind::Produce(length.parse().unwrap()),
+                    ["", "refuse"] => RequestKind::Refuse,
+                    _ => RequestKind::Hang,
                 };
-                if kind == Kind::Refuse {
+                if kind == RequestKind::Refuse {
                     return self.connection.respond(stream, 404, &[], true).unwrap();
                 }
                 self.bodies.insert(stream.to_u64(), (Vec::new(), kind));
@@ -116,7 +116,7 @@ impl Server {
         let Some((body, kind)) = self.bodies.remove(&stream.to_u64()) else {
             return;
         };
-        if kind == Kind::Hang {
+        if kind == RequestKind::Hang {
             return;
         }
         self.connection
@@ -127,7 +127,7 @@ impl Server {
                 false,
             )
             .unwrap();
-        if let Kind::Produce(length) = kind {
+        if let RequestKind::Produce(length) = kind {
             self.producing.insert(stream.to_u64(), length);
             return self.produce(stream);
         }

@@ -128,14 +128,14 @@ impl ServerSide {
 
 /// The client's side: collects replies and opens windows a little at a time.
 #[derive(Default)]
-struct Received {
+struct ClientSide {
     replies: BTreeMap<u32, Vec<u8>>,
     ended: Vec<u32>,
     windows: BTreeMap<u32, i64>,
     connection_window: i64,
 }
 
-impl Received {
+impl ClientSide {
     fn on(&mut self, output: &[u8], step: u32) -> Vec<u8> {
         let mut back = Vec::new();
         for frame in frames(output) {
@@ -169,12 +169,12 @@ impl Received {
     }
 }
 
-fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (ServerSide, Received) {
+fn converse(exchanges: &[Exchange], wire: &[u8], cuts: &[usize], step: u32) -> (ServerSide, ClientSide) {
     let mut connection = Connection::new(Arc::new(Config::default()), NOW);
     let mut served = ServerSide::default();
-    let mut received = Received {
+    let mut received = ClientSide {
         connection_window: 65_535,
-        ..Received::default()
+        ..ClientSide::default()
     };
     let mut wire = Bytes::copy_from_slice(wire);
     let mut cuts = cuts.iter().cycle();

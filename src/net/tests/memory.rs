@@ -163,7 +163,7 @@ fn partial_requests_share_one_limit_across_connections() {
             let message = framed(&vec![7; 900_000]);
             body.send_data(message.slice(..300_000), false).unwrap();
             let response = tokio::spawn(read_response(response));
-            // Without the prefixes.
+            // The buffered bytes exclude the 5-byte gRPC message prefixes.
             let all_held = (open.len() + 1) * (300_000 - 5);
             wait_for_request_bytes(&server, |held| held >= all_held, || response.is_finished()).await;
             if response.is_finished() {

@@ -5,7 +5,7 @@ use crate::grpc::{self, Code, Request, Status};
 use crate::http;
 use crate::limits;
 use crate::reactor::Doorbell;
-use crate::reactor::accept::{Accepted, Acceptor, Placement, Target};
+use crate::reactor::accept::{AcceptedConnection, Acceptor, Placement, Target};
 use crate::reactor::serve::{BellWaiter, CoreOptions, ServeCore, Stream, run_blocking, sleep, spawn};
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
@@ -545,7 +545,7 @@ fn connection_without_preface_times_out() {
         };
         let core = Connections::new(echo, options());
         let socket = listener.accept().unwrap().0.into();
-        core.accept(Accepted { socket, listener: 0 });
+        core.accept(AcceptedConnection { socket, listener: 0 });
         sleep(limits::NET_TICK * 2).await;
         core.with(|_, net| {
             assert_eq!(net.statistics().connections, 1);

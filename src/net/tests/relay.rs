@@ -86,7 +86,7 @@ fn responses_from_a_mailbox_reach_their_calls() {
         let core = Connections::new(Relay { requests, responses }, options());
         let socket = run_blocking(move || listener.accept().unwrap().0).await;
         let socket = socket.into();
-        core.accept(Accepted { socket, listener: 0 });
+        core.accept(AcceptedConnection { socket, listener: 0 });
         let mut waiter = BellWaiter::new(&bell);
         while count.get() < 100 {
             core.with(|relay, net| {

@@ -11,7 +11,7 @@
 
 /// The completions of one submission.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Attempt {
+pub(super) struct SubmissionAttempt {
     /// Completions still outstanding: two for a write with a linked sync.
     outstanding: u8,
     /// The result of the read, write or fallocate, if there is one.
@@ -23,27 +23,27 @@ pub(super) struct Attempt {
     may_be_unlinked: bool,
 }
 
-/// The next step after an attempt.
+/// The next step for a disk operation after one submission to the ring has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum AttemptOutcome {
     /// This many bytes were transferred. If that is the full length, any requested sync has succeeded too.
     Moved(usize),
     /// Resubmit. The errno is reported if the retries run out.
     Retry(i32),
-    /// The kernel did not run it, or its sync.
+    /// The kernel did not run the operation, or its sync.
     Cancelled,
     /// The sync may have run before the write.
     Unordered,
-    /// It failed with this errno.
+    /// The operation failed with this errno.
     Failed(i32),
 }
 
-impl Attempt {
-    pub(super) fn new(entries: usize) -> Attempt {
-        Attempt {
+impl SubmissionAttempt {
+    pub(super) fn new(entries: usize) -> SubmissionAttempt {
+        SubmissionAttempt {
             outstanding: entries as u8,
             is_linked: entries > 1,
-            ..Attempt::default()
+            ..SubmissionAttempt::default()
         }
     }
 
@@ -59,27 +59,28 @@ impl Attempt {
         self.outstanding == 0
     }
 
-    /// `length` is the number of bytes that the attempt should have transferred.
-    pub(super) fn next(&self, length: usize) -> Next {
+    /// Decides the next step from the completions. `length` is the number of bytes that the attempt should have
+    /// transferred.
+    pub(super) fn next(&self, length: usize) -> AttemptOutcome {
         let sync_errno = self.sync.filter(|result| *result < 0).map(|result| -result);
         if let Some(errno) = sync_errno.filter(|errno| !matches!(*errno, libc::ECANCELED | libc::EINTR)) {
-            return Next::Failed(errno);
+            return AttemptOutcome::Failed(errno);
         }
         let result = self.transfer.unwrap_or(0);
         let Ok(moved) = usize::try_from(result) else {
             return match -result {
-                libc::ECANCELED => Next::Cancelled,
-                errno @ (libc::EINTR | libc::EAGAIN) => Next::Retry(errno),
-                errno => Next::Failed(errno),
+                libc::ECANCELED => AttemptOutcome::Cancelled,
+                errno @ (libc::EINTR | libc::EAGAIN) => AttemptOutcome::Retry(errno),
+                errno => AttemptOutcome::Failed(errno),
             };
         };
         match sync_errno {
             // The rest is written with another sync, which covers these bytes too.
-            _ if moved < length => Next::Moved(moved),
-            Some(libc::ECANCELED) => Next::Cancelled,
-            Some(errno) => Next::Retry(errno),
-            None if self.may_be_unlinked => Next::Unordered,
-            None => Next::Moved(moved),
+            _ if moved < length => AttemptOutcome::Moved(moved),
+            Some(libc::ECANCELED) => AttemptOutcome::Cancelled,
+            Some(errno) => AttemptOutcome::Retry(errno),
+            None if self.may_be_unlinked => AttemptOutcome::Unordered,
+            None => AttemptOutcome::Moved(moved),
         }
     }
 }
@@ -91,42 +92,42 @@ mod tests {
 
     const LENGTH: i32 = 8192;
 
-    fn linked(write: i32, sync: i32) -> Attempt {
-        let mut attempt = Attempt::new(2);
+    fn linked(write: i32, sync: i32) -> SubmissionAttempt {
+        let mut attempt = SubmissionAttempt::new(2);
         assert!(!attempt.note(false, write) && attempt.note(true, sync));
         attempt
     }
 
     #[test]
     fn full_write_completes_only_with_a_successful_sync() {
-        let next = |attempt: Attempt| attempt.next(LENGTH as usize);
-        assert_eq!(next(linked(LENGTH, 0)), Next::Moved(LENGTH as usize));
+        let next = |attempt: SubmissionAttempt| attempt.next(LENGTH as usize);
+        assert_eq!(next(linked(LENGTH, 0)), AttemptOutcome::Moved(LENGTH as usize));
         for errno in 1..200 {
             let expected = match errno {
-                ECANCELED => Next::Cancelled,
-                EINTR => Next::Retry(EINTR),
-                _ => Next::Failed(errno),
+                ECANCELED => AttemptOutcome::Cancelled,
+                EINTR => AttemptOutcome::Retry(EINTR),
+                _ => AttemptOutcome::Failed(errno),
             };
             assert_eq!(next(linked(LENGTH, -errno)), expected);
-            let mut alone = Attempt::new(1);
+            let mut alone = SubmissionAttempt::new(1);
             alone.note(true, -errno);
             assert_eq!(alone.next(0), expected);
         }
         let mut split = linked(LENGTH, 0);
         split.note_partial_submission();
-        assert_eq!(next(split), Next::Unordered);
+        assert_eq!(next(split), AttemptOutcome::Unordered);
     }
 
     #[test]
     fn short_or_failed_write_decides_over_its_cancelled_sync() {
         for (write, expected) in [
-            (4096, Next::Moved(4096)),
-            (-ENOSPC, Next::Failed(ENOSPC)),
-            (-EAGAIN, Next::Retry(EAGAIN)),
-            (-ECANCELED, Next::Cancelled),
+            (4096, AttemptOutcome::Moved(4096)),
+            (-ENOSPC, AttemptOutcome::Failed(ENOSPC)),
+            (-EAGAIN, AttemptOutcome::Retry(EAGAIN)),
+            (-ECANCELED, AttemptOutcome::Cancelled),
         ] {
             assert_eq!(linked(write, -ECANCELED).next(LENGTH as usize), expected);
-            assert_eq!(linked(write, -EIO).next(LENGTH as usize), Next::Failed(EIO));
+            assert_eq!(linked(write, -EIO).next(LENGTH as usize), AttemptOutcome::Failed(EIO));
         }
     }
 }

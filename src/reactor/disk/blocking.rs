@@ -18,8 +18,8 @@ pub(super) struct Job {
     pub(super) file: Option<Arc<OpenFile>>,
 }
 
-/// The result of a job.
-pub(super) enum Finished {
+/// The result of a blocking disk operation.
+pub(super) enum JobOutput {
     /// The operation has completed.
     Outcome(Outcome),
     /// A newly opened file and its length, to be added to the file table.
@@ -27,7 +27,7 @@ pub(super) enum Finished {
 }
 
 /// Runs `job` to completion.
-pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<Finished> {
+pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<JobOutput> {
     let Job { operation, file } = job;
     let open = || match &file {
         Some(open) => open,
@@ -36,12 +36,12 @@ pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<Finished> {
     let file = || &open().file;
     match operation {
         Operation::Open { path, mode } => {
-            return files::open(&path, mode, options.direct).map(|(file, length)| Finished::Opened(file, length));
+            return files::open(&path, mode, options.direct).map(|(file, length)| JobOutput::Opened(file, length));
         }
         Operation::Close { .. } => {}
         Operation::Read { offset, mut buffer, .. } => {
             let length = read(file(), offset, &mut buffer)?;
-            return Ok(Finished::Outcome(Outcome::Read { buffer, length }));
+            return Ok(JobOutput::Outcome(Outcome::Read { buffer, length }));
         }
         Operation::Write {
             offset,
@@ -50,7 +50,7 @@ pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<Finished> {
             ..
         } => {
             write(open(), offset, &buffer, durable && !options.no_fsync)?;
-            return Ok(Finished::Outcome(Outcome::Written { buffer }));
+            return Ok(JobOutput::Outcome(Outcome::Written { buffer }));
         }
         Operation::Sync { .. } if options.no_fsync => {}
         Operation::Sync { .. } => file().sync_data()?,
@@ -62,9 +62,9 @@ pub(super) fn execute(job: Job, options: DiskOptions) -> io::Result<Finished> {
         Operation::CreateDirectory { path } => create_directory(&path)?,
         Operation::SyncDirectory { .. } if options.no_fsync => {}
         Operation::SyncDirectory { path } => File::open(path)?.sync_all()?,
-        Operation::List { path } => return Ok(Finished::Outcome(Outcome::Listed { names: list(&path)? })),
+        Operation::List { path } => return Ok(JobOutput::Outcome(Outcome::Listed { names: list(&path)? })),
     }
-    Ok(Finished::Outcome(Outcome::Done))
+    Ok(JobOutput::Outcome(Outcome::Done))
 }
 
 /// The fallocate mode that deallocates a range.
@@ -72,7 +72,7 @@ pub(super) const PUNCH_HOLE: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_
 
 /// The state of a transfer after a possibly short read or write.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::reactor) enum Progress {
+pub(in crate::reactor) enum TransferProgress {
     /// The transfer is complete, with this many bytes.
     Complete(usize),
     /// Continue at this offset in the buffer.
@@ -82,26 +82,26 @@ pub(in crate::reactor) enum Progress {
 }
 
 /// A read is complete at end of file, which with O_DIRECT shows as an unaligned byte count.
-pub(in crate::reactor) fn after_read(done: usize, moved: usize, length: usize) -> Progress {
+pub(in crate::reactor) fn after_read(done: usize, moved: usize, length: usize) -> TransferProgress {
     let done = done + moved;
     assert!(done <= length, "read {done} bytes into {length}");
     if moved == 0 || done == length || !done.is_multiple_of(ALIGNMENT) {
-        return Progress::Complete(done);
+        return TransferProgress::Complete(done);
     }
-    Progress::Continue(done)
+    TransferProgress::Continue(done)
 }
 
 /// A short write resumes at the last aligned offset, rewriting part of a block.
-pub(super) fn after_write(done: usize, moved: usize, length: usize) -> Progress {
+pub(super) fn after_write(done: usize, moved: usize, length: usize) -> TransferProgress {
     let reached = done + moved;
     assert!(reached <= length, "wrote {reached} bytes of {length}");
     if reached == length {
-        return Progress::Complete(length);
+        return TransferProgress::Complete(length);
     }
     if moved == 0 {
-        return Progress::Stuck;
+        return TransferProgress::Stuck;
     }
-    Progress::Continue(reached - reached % ALIGNMENT)
+    TransferProgress::Continue(reached - reached % ALIGNMENT)
 }
 
 /// The error for a write that returned zero.
@@ -118,9 +118,9 @@ pub(in crate::reactor) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> i
             other => other?,
         };
         match after_read(done, moved, buffer.len()) {
-            Progress::Complete(done) => return Ok(done),
-            Progress::Continue(reached) => done = reached,
-            Progress::Stuck => unreachable!("a read that moves nothing is at the end of the file"),
+            TransferProgress::Complete(done) => return Ok(done),
+            TransferProgress::Continue(reached) => done = reached,
+            TransferProgress::Stuck => unreachable!("a read that moves nothing is at the end of the file"),
         }
     }
     Err(io::Error::other("too many short reads"))
@@ -147,10 +147,10 @@ fn write(open: &OpenFile, offset: u64, buffer: &[u8], durable: bool) -> io::Resu
             return Err(error);
         };
         match after_write(done, moved, buffer.len()) {
-            Progress::Complete(_) if durable && !open.honours_dsync => return file.sync_data(),
-            Progress::Complete(_) => return Ok(()),
-            Progress::Continue(reached) => done = reached,
-            Progress::Stuck => break,
+            TransferProgress::Complete(_) if durable && !open.honours_dsync => return file.sync_data(),
+            TransferProgress::Complete(_) => return Ok(()),
+            TransferProgress::Continue(reached) => done = reached,
+            TransferProgress::Stuck => break,
         }
     }
     Err(write_is_stuck())
@@ -194,17 +194,17 @@ mod tests {
 
     #[test]
     fn short_reads_continue_until_end_of_file() {
-        assert_eq!(after_read(0, 8192, 8192), Progress::Complete(8192));
-        assert_eq!(after_read(0, 4096, 8192), Progress::Continue(4096));
-        assert_eq!(after_read(4096, 0, 8192), Progress::Complete(4096));
-        assert_eq!(after_read(0, 5000, 8192), Progress::Complete(5000));
+        assert_eq!(after_read(0, 8192, 8192), TransferProgress::Complete(8192));
+        assert_eq!(after_read(0, 4096, 8192), TransferProgress::Continue(4096));
+        assert_eq!(after_read(4096, 0, 8192), TransferProgress::Complete(4096));
+        assert_eq!(after_read(0, 5000, 8192), TransferProgress::Complete(5000));
     }
 
     #[test]
     fn short_writes_resume_at_a_block_boundary() {
-        assert_eq!(after_write(0, 8192, 8192), Progress::Complete(8192));
-        assert_eq!(after_write(0, 4608, 8192), Progress::Continue(4096));
-        assert_eq!(after_write(4096, 512, 8192), Progress::Continue(4096));
-        assert_eq!(after_write(4096, 0, 8192), Progress::Stuck);
+        assert_eq!(after_write(0, 8192, 8192), TransferProgress::Complete(8192));
+        assert_eq!(after_write(0, 4608, 8192), TransferProgress::Continue(4096));
+        assert_eq!(after_write(4096, 512, 8192), TransferProgress::Continue(4096));
+        assert_eq!(after_write(4096, 0, 8192), TransferProgress::Stuck);
     }
 }

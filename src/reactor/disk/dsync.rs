@@ -18,7 +18,7 @@ const HONOURING: [libc::c_long; 4] = [
     libc::TMPFS_MAGIC,
 ];
 
-/// Whether the file system of `file` is known to honor the flag. If not, each durable write is followed by an
+/// Whether the file system of `file` is known to honor RWF_DSYNC. If not, each durable write is followed by an
 /// fdatasync, and this is logged once.
 pub(super) fn is_honoured(file: &File, path: &Path) -> io::Result<bool> {
     let kind = file_system(file)?;

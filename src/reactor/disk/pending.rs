@@ -1,6 +1,6 @@
 //! The bookkeeping for an in-flight disk operation: its token, target and start time.
 
-use super::blocking::Finished;
+use super::blocking::JobOutput;
 use super::files::{FileTable, OpenFile};
 use crate::io::disk::{Completion, DiskError, FileId, Operation, Outcome};
 use crate::reactor::stall;
@@ -11,45 +11,45 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The file or path that an operation targets.
-pub(super) enum Subject {
+pub(super) enum OperationTarget {
     File(Arc<OpenFile>),
     Path(PathBuf),
 }
 
-impl Subject {
+impl OperationTarget {
     pub(super) fn path(&self) -> PathBuf {
         match self {
-            Subject::File(file) => file.name(),
-            Subject::Path(path) => path.clone(),
+            OperationTarget::File(file) => file.name(),
+            OperationTarget::Path(path) => path.clone(),
         }
     }
 }
 
 /// An operation in flight.
-pub(super) struct Pending {
+pub(super) struct PendingOperation {
     pub(super) token: u64,
     pub(super) name: &'static str,
-    pub(super) subject: Subject,
+    pub(super) subject: OperationTarget,
     /// For a close: the ID to remove from the file table on completion.
     closes: Option<FileId>,
     pub(super) since: Instant,
 }
 
-impl Pending {
-    pub(super) fn new(token: u64, operation: &Operation, file: Option<Arc<OpenFile>>) -> Pending {
+impl PendingOperation {
+    pub(super) fn new(token: u64, operation: &Operation, file: Option<Arc<OpenFile>>) -> PendingOperation {
         let closes = match operation {
             Operation::Close { file } => Some(*file),
             _ => None,
         };
-        Pending {
+        PendingOperation {
             token,
             name: match operation {
                 Operation::Write { durable: true, .. } => "durable write",
                 _ => operation.name(),
             },
             subject: match file {
-                Some(file) => Subject::File(file),
-                None => Subject::Path(operation.path().unwrap_or(Path::new("")).to_path_buf()),
+                Some(file) => OperationTarget::File(file),
+                None => OperationTarget::Path(operation.path().unwrap_or(Path::new("")).to_path_buf()),
             },
             closes,
             since: Instant::now(),
@@ -65,14 +65,14 @@ impl Pending {
     }
 
     /// Converts a helper thread's result to a completion, and updates the file table after an open or close.
-    pub(super) fn complete(&self, result: io::Result<Finished>, files: &mut FileTable) -> Completion {
+    pub(super) fn complete(&self, result: io::Result<JobOutput>, files: &mut FileTable) -> Completion {
         self.report_stall();
         if let Some(id) = self.closes {
             files.remove(id);
         }
         let result = match result {
-            Ok(Finished::Outcome(outcome)) => Ok(outcome),
-            Ok(Finished::Opened(file, length)) => Ok(Outcome::Opened {
+            Ok(JobOutput::Outcome(outcome)) => Ok(outcome),
+            Ok(JobOutput::Opened(file, length)) => Ok(Outcome::Opened {
                 file: files.insert(file),
                 length,
             }),
@@ -90,7 +90,7 @@ impl Pending {
     }
 }
 
-impl fmt::Display for Pending {
+impl fmt::Display for PendingOperation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} of {}", self.name, self.subject.path().display())
     }

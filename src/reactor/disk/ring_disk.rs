@@ -5,10 +5,10 @@
 //! disk completions, helpers, mailboxes and a timeout.
 
 use super::DiskOptions;
-use super::attempt::{Attempt, Next};
-use super::blocking::{self, Job, PUNCH_HOLE, Progress};
+use super::attempt::{SubmissionAttempt, AttemptOutcome};
+use super::blocking::{self, Job, PUNCH_HOLE, TransferProgress};
 use super::files::{FileTable, OpenFile};
-use super::pending::Pending;
+use super::pending::PendingOperation;
 use super::workers::Workers;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Completion, Disk, FileId, Operation, Outcome};
@@ -35,7 +35,7 @@ pub enum WriteMethod {
     Thread,
 }
 
-/// `user_data` of the bell's poll. Other values are a key in `in_flight` times two, plus one for a sync.
+/// `user_data` of the doorbell's poll. Other values are a key in `in_flight` times two, plus one for a sync.
 const BELL: u64 = u64::MAX;
 
 /// The io_uring disk. Bound to the thread that created it.
@@ -50,28 +50,28 @@ pub struct RingDisk {
     lacks_workers: bool,
     files: FileTable,
     workers: Workers,
-    in_flight: Slab<InFlight>,
+    in_flight: Slab<InFlightOperation>,
     /// Keys of operations that wait for space in the submission queue.
     backlog: VecDeque<usize>,
     ready: VecDeque<Completion>,
     _on_one_thread: PhantomData<Rc<()>>,
 }
 
-struct InFlight {
-    pending: Pending,
+struct InFlightOperation {
+    pending: PendingOperation,
     /// The operation on the ring, or `None` while a helper thread runs it.
     transfer: Option<Transfer>,
-    attempt: Attempt,
+    attempt: SubmissionAttempt,
     continuations: u32,
 }
 
 struct Transfer {
     id: FileId,
     file: Arc<OpenFile>,
-    kind: Kind,
+    kind: TransferKind,
 }
 
-enum Kind {
+enum TransferKind {
     Read {
         offset: u64,
         buffer: AlignedBuffer,
@@ -180,7 +180,7 @@ impl RingDisk {
             if unsafe { self.ring.submission().push_multiple(&entries) }.is_err() {
                 return;
             }
-            self.in_flight[key].attempt = Attempt::new(entries.len());
+            self.in_flight[key].attempt = SubmissionAttempt::new(entries.len());
             self.backlog.pop_front();
         }
     }
@@ -195,12 +195,12 @@ impl RingDisk {
         let user_data = key as u64 * 2;
         let fdatasync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build();
         match kind {
-            Kind::Read { offset, buffer, done } => {
+            TransferKind::Read { offset, buffer, done } => {
                 let (position, rest) = (*offset + *done as u64, &mut buffer[*done..]);
                 let read = opcode::Read::new(fd, rest.as_mut_ptr(), length_of(rest)).offset(position);
                 vec![read.build().user_data(user_data)]
             }
-            Kind::Write {
+            TransferKind::Write {
                 offset,
                 buffer,
                 done,
@@ -216,8 +216,8 @@ impl RingDisk {
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
                 vec![write.rw_flags(flags).build().user_data(user_data)]
             }
-            Kind::Sync => vec![fdatasync.user_data(user_data + 1)],
-            Kind::Fallocate { mode, offset, length } => {
+            TransferKind::Sync => vec![fdatasync.user_data(user_data + 1)],
+            TransferKind::Fallocate { mode, offset, length } => {
                 let fallocate = opcode::Fallocate::new(fd, *length).offset(*offset).mode(*mode);
                 vec![fallocate.build().user_data(user_data)]
             }
@@ -250,17 +250,17 @@ impl RingDisk {
             unreachable!("only transfers complete on the ring")
         };
         let length = match &transfer.kind {
-            Kind::Read { buffer, done, .. } | Kind::Write { buffer, done, .. } => buffer.len() - done,
-            Kind::Sync | Kind::Fallocate { .. } => 0,
+            TransferKind::Read { buffer, done, .. } | TransferKind::Write { buffer, done, .. } => buffer.len() - done,
+            TransferKind::Sync | TransferKind::Fallocate { .. } => 0,
         };
         let moved = match entry.attempt.next(length) {
-            Next::Moved(moved) => moved,
-            Next::Retry(_) if may_continue => return self.backlog.push_back(key),
-            Next::Retry(errno) | Next::Failed(errno) => {
+            AttemptOutcome::Moved(moved) => moved,
+            AttemptOutcome::Retry(_) if may_continue => return self.backlog.push_back(key),
+            AttemptOutcome::Retry(errno) | AttemptOutcome::Failed(errno) => {
                 return self.complete(key, |_| Err(io::Error::from_raw_os_error(errno)));
             }
-            Next::Unordered => return self.send_to_helper(key),
-            Next::Cancelled => {
+            AttemptOutcome::Unordered => return self.send_to_helper(key),
+            AttemptOutcome::Cancelled => {
                 if !std::mem::replace(&mut self.lacks_workers, true) {
                     tracing::warn!(
                         operation = %entry.pending,
@@ -272,16 +272,16 @@ impl RingDisk {
             }
         };
         let progress = match &transfer.kind {
-            Kind::Read { buffer, done, .. } => blocking::after_read(*done, moved, buffer.len()),
-            Kind::Write { buffer, done, .. } => blocking::after_write(*done, moved, buffer.len()),
-            Kind::Sync | Kind::Fallocate { .. } => Progress::Complete(0),
+            TransferKind::Read { buffer, done, .. } => blocking::after_read(*done, moved, buffer.len()),
+            TransferKind::Write { buffer, done, .. } => blocking::after_write(*done, moved, buffer.len()),
+            TransferKind::Sync | TransferKind::Fallocate { .. } => TransferProgress::Complete(0),
         };
         match (progress, &mut transfer.kind) {
-            (Progress::Continue(reached), Kind::Read { done, .. } | Kind::Write { done, .. }) if may_continue => {
+            (TransferProgress::Continue(reached), TransferKind::Read { done, .. } | TransferKind::Write { done, .. }) if may_continue => {
                 *done = reached;
                 self.backlog.push_back(key);
             }
-            (Progress::Complete(length), _) => self.complete(key, |kind| Ok(outcome_of(kind, length))),
+            (TransferProgress::Complete(length), _) => self.complete(key, |kind| Ok(outcome_of(kind, length))),
             _ => self.complete(key, |_| Err(blocking::write_is_stuck())),
         }
     }
@@ -295,8 +295,8 @@ impl RingDisk {
         self.workers.send(key, Job { operation, file });
     }
 
-    fn complete(&mut self, key: usize, outcome: impl FnOnce(Kind) -> io::Result<Outcome>) {
-        let InFlight { pending, transfer, .. } = self.in_flight.remove(key);
+    fn complete(&mut self, key: usize, outcome: impl FnOnce(TransferKind) -> io::Result<Outcome>) {
+        let InFlightOperation { pending, transfer, .. } = self.in_flight.remove(key);
         pending.report_stall();
         let Some(transfer) = transfer else {
             unreachable!("only transfers complete on the ring")
@@ -320,18 +320,18 @@ fn length_of(part: &[u8]) -> u32 {
     u32::try_from(part.len()).unwrap_or(1 << 30)
 }
 
-fn outcome_of(kind: Kind, length: usize) -> Outcome {
+fn outcome_of(kind: TransferKind, length: usize) -> Outcome {
     match kind {
-        Kind::Read { buffer, .. } => Outcome::Read { buffer, length },
-        Kind::Write { buffer, .. } => Outcome::Written { buffer },
-        Kind::Sync | Kind::Fallocate { .. } => Outcome::Done,
+        TransferKind::Read { buffer, .. } => Outcome::Read { buffer, length },
+        TransferKind::Write { buffer, .. } => Outcome::Written { buffer },
+        TransferKind::Sync | TransferKind::Fallocate { .. } => Outcome::Done,
     }
 }
 
-fn operation_of(file: FileId, kind: Kind) -> Operation {
+fn operation_of(file: FileId, kind: TransferKind) -> Operation {
     match kind {
-        Kind::Read { offset, buffer, .. } => Operation::Read { file, offset, buffer },
-        Kind::Write {
+        TransferKind::Read { offset, buffer, .. } => Operation::Read { file, offset, buffer },
+        TransferKind::Write {
             offset,
             buffer,
             durable,
@@ -342,17 +342,17 @@ fn operation_of(file: FileId, kind: Kind) -> Operation {
             buffer,
             durable,
         },
-        Kind::Sync => Operation::Sync { file },
-        Kind::Fallocate { mode, offset, length } => match mode {
+        TransferKind::Sync => Operation::Sync { file },
+        TransferKind::Fallocate { mode, offset, length } => match mode {
             PUNCH_HOLE => Operation::PunchHole { file, offset, length },
             _ => Operation::Allocate { file, offset, length },
         },
     }
 }
 
-fn kind_of(operation: Operation) -> Kind {
+fn kind_of(operation: Operation) -> TransferKind {
     match operation {
-        Operation::Read { offset, buffer, .. } => Kind::Read {
+        Operation::Read { offset, buffer, .. } => TransferKind::Read {
             offset,
             buffer,
             done: 0,
@@ -362,19 +362,19 @@ fn kind_of(operation: Operation) -> Kind {
             buffer,
             durable,
             ..
-        } => Kind::Write {
+        } => TransferKind::Write {
             offset,
             buffer,
             done: 0,
             durable,
         },
-        Operation::Sync { .. } => Kind::Sync,
-        Operation::Allocate { offset, length, .. } => Kind::Fallocate {
+        Operation::Sync { .. } => TransferKind::Sync,
+        Operation::Allocate { offset, length, .. } => TransferKind::Fallocate {
             mode: 0,
             offset,
             length,
         },
-        Operation::PunchHole { offset, length, .. } => Kind::Fallocate {
+        Operation::PunchHole { offset, length, .. } => TransferKind::Fallocate {
             mode: PUNCH_HOLE,
             offset,
             length,
@@ -388,12 +388,12 @@ impl Disk for RingDisk {
     /// by the next `poll`, `wait` or `park`.
     fn submit(&mut self, token: u64, operation: Operation) {
         let file = self.files.resolve(&operation);
-        let pending = Pending::new(token, &operation, file.clone());
+        let pending = PendingOperation::new(token, &operation, file.clone());
         let urgent = matches!(operation, Operation::Write { durable: true, .. });
-        let mut entry = InFlight {
+        let mut entry = InFlightOperation {
             pending,
             transfer: None,
-            attempt: Attempt::default(),
+            attempt: SubmissionAttempt::default(),
             continuations: 0,
         };
         if !self.uses_ring(&operation) {

@@ -267,7 +267,7 @@ fn park_returns_on_doorbell_timeout_and_completion() {
         }
     });
     for _ in 0..3 {
-        // Rings coalesce, so request the next one only after the last was observed.
+        // Doorbell rings coalesce, so request the next one only after the last was observed.
         parking.send(()).unwrap();
         disk.park(Some(Duration::from_secs(60)), || false);
     }

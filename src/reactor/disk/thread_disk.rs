@@ -2,13 +2,13 @@
 //! plus an fdatasync where the file system may ignore that flag.
 
 use super::DiskOptions;
-use super::blocking::{Finished, Job};
+use super::blocking::{JobOutput, Job};
 use super::files::FileTable;
-use super::pending::Pending;
+use super::pending::PendingOperation;
 use super::workers::Workers;
 use crate::io::disk::{Completion, Disk, Operation, Outcome};
 use crate::reactor::Doorbell;
-use crate::reactor::readers::{FileRead, Readers, Report};
+use crate::reactor::readers::{FileRead, ReaderPool, CompletedRead};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::io;
@@ -19,8 +19,8 @@ pub struct ThreadDisk {
     files: FileTable,
     workers: Workers,
     /// Reads have their own threads, because startup has many in flight.
-    readers: Readers,
-    in_flight: Slab<Pending>,
+    readers: ReaderPool,
+    in_flight: Slab<PendingOperation>,
     /// Completions collected from the threads but not yet returned to the caller.
     ready: VecDeque<Completion>,
     bell: Doorbell,
@@ -32,7 +32,7 @@ impl ThreadDisk {
         Ok(ThreadDisk {
             files: FileTable::default(),
             workers: Workers::start(options, bell)?,
-            readers: Readers::new("disk", bell),
+            readers: ReaderPool::new("disk", bell),
             in_flight: Slab::new(),
             ready: VecDeque::new(),
             bell: bell.clone(),
@@ -68,10 +68,10 @@ impl ThreadDisk {
             let pending = self.in_flight.remove(key);
             self.ready.push_back(pending.complete(result, &mut self.files));
         }
-        while let Some(Report { key, read, result }) = self.readers.next_report() {
+        while let Some(CompletedRead { key, read, result }) = self.readers.next_report() {
             let pending = self.in_flight.remove(key);
             let buffer = read.buffer;
-            let result = result.map(|length| Finished::Outcome(Outcome::Read { buffer, length }));
+            let result = result.map(|length| JobOutput::Outcome(Outcome::Read { buffer, length }));
             self.ready.push_back(pending.complete(result, &mut self.files));
         }
     }
@@ -80,7 +80,7 @@ impl ThreadDisk {
 impl Disk for ThreadDisk {
     fn submit(&mut self, token: u64, operation: Operation) {
         let file = self.files.resolve(&operation);
-        let key = self.in_flight.insert(Pending::new(token, &operation, file.clone()));
+        let key = self.in_flight.insert(PendingOperation::new(token, &operation, file.clone()));
         match (operation, file) {
             (Operation::Read { offset, buffer, .. }, Some(file)) => {
                 let done = 0;

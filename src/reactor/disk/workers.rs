@@ -2,7 +2,7 @@
 //! another file's sync.
 
 use super::DiskOptions;
-use super::blocking::{self, Finished, Job};
+use super::blocking::{self, JobOutput, Job};
 use crate::io::disk::Operation;
 use crate::reactor::Doorbell;
 use std::io;
@@ -11,7 +11,7 @@ use std::thread;
 
 /// Which thread runs an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lane {
+enum WorkerLane {
     /// Durable writes, which client acknowledgements wait for.
     Durable,
     /// Plain reads and writes.
@@ -20,24 +20,24 @@ enum Lane {
     Slow,
 }
 
-const LANES: [Lane; 3] = [Lane::Durable, Lane::Plain, Lane::Slow];
+const LANES: [WorkerLane; 3] = [WorkerLane::Durable, WorkerLane::Plain, WorkerLane::Slow];
 
-fn lane_of(operation: &Operation) -> Lane {
+fn lane_of(operation: &Operation) -> WorkerLane {
     match operation {
-        Operation::Write { durable: true, .. } => Lane::Durable,
-        Operation::Write { durable: false, .. } | Operation::Read { .. } => Lane::Plain,
-        _ => Lane::Slow,
+        Operation::Write { durable: true, .. } => WorkerLane::Durable,
+        Operation::Write { durable: false, .. } | Operation::Read { .. } => WorkerLane::Plain,
+        _ => WorkerLane::Slow,
     }
 }
 
 /// The result of a job, with its key.
-pub(super) type Report = (usize, io::Result<Finished>);
+pub(super) type JobReport = (usize, io::Result<JobOutput>);
 
 /// The worker threads. Dropping this waits for their queued jobs.
 pub(super) struct Workers {
     queues: [Option<mpsc::Sender<(usize, Job)>>; LANES.len()],
     threads: Vec<thread::JoinHandle<()>>,
-    reports: mpsc::Receiver<Report>,
+    reports: mpsc::Receiver<JobReport>,
 }
 
 impl Workers {
@@ -74,7 +74,7 @@ impl Workers {
         assert!(sent, "a disk thread has exited");
     }
 
-    pub(super) fn next_report(&self) -> Option<Report> {
+    pub(super) fn next_report(&self) -> Option<JobReport> {
         self.reports.try_recv().ok()
     }
 }

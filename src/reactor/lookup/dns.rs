@@ -20,7 +20,7 @@ const RESPONSE: u16 = 0x8000;
 const TRUNCATED: u16 = 0x0200;
 const RECURSION_DESIRED: u16 = 0x0100;
 const CODE: u16 = 0x000f;
-/// Bytes before the question.
+/// The length of a DNS message's header, which precedes the question.
 const HEADER: usize = 12;
 
 /// An SRV record. Also holds the target of a PTR record, with all numbers 0.
@@ -63,7 +63,7 @@ impl Resolver {
                     let server = words.next().and_then(|server| literal_address(server, 53)?.ok());
                     resolver.servers.extend(server);
                 }
-                // The last one wins.
+                // The last `search` or `domain` line wins.
                 Some("search" | "domain") => resolver.search = words.map(str::to_string).collect(),
                 Some("options") => words.for_each(|option| resolver.set_option(option)),
                 _ => {}
@@ -75,7 +75,7 @@ impl Resolver {
         resolver
     }
 
-    /// The bounds are those of resolv.conf(5).
+    /// Applies one entry of an `options` line, within the bounds of resolv.conf(5).
     fn set_option(&mut self, option: &str) {
         let (name, value) = option.split_once(':').unwrap_or((option, ""));
         match (name, value.parse::<u32>()) {
@@ -87,7 +87,7 @@ impl Resolver {
         }
     }
 
-    /// These servers, with default options.
+    /// Creates a resolver for these name servers, with default options.
     pub fn with(servers: Vec<SocketAddr>) -> Resolver {
         Resolver {
             servers,
@@ -134,10 +134,10 @@ impl Resolver {
         for _ in 0..self.attempts {
             for server in &self.servers {
                 match self.query(*server, name, kind) {
-                    Ok(Answer::Records(records)) if !records.is_empty() => return Ok(records),
-                    Ok(Answer::Records(_) | Answer::Code(3)) => return Err(format!("lookup {name}: no such host")),
-                    Ok(Answer::Code(code)) => last = format!("lookup {name} on {server}: server returned RCODE {code}"),
-                    Ok(Answer::Truncated) => last = format!("lookup {name} on {server}: truncated response"),
+                    Ok(DnsResponse::Records(records)) if !records.is_empty() => return Ok(records),
+                    Ok(DnsResponse::Records(_) | DnsResponse::Code(3)) => return Err(format!("lookup {name}: no such host")),
+                    Ok(DnsResponse::Code(code)) => last = format!("lookup {name} on {server}: server returned RCODE {code}"),
+                    Ok(DnsResponse::Truncated) => last = format!("lookup {name} on {server}: truncated response"),
                     Err(error) => last = format!("lookup {name} on {server}: {error}"),
                 }
             }
@@ -145,12 +145,12 @@ impl Resolver {
         Err(last)
     }
 
-    fn query(&self, server: SocketAddr, name: &str, kind: u16) -> io::Result<Answer> {
+    fn query(&self, server: SocketAddr, name: &str, kind: u16) -> io::Result<DnsResponse> {
         let id = rand::random();
         let question = question(id, name, kind).ok_or_else(|| io::Error::other("not a valid DNS name"))?;
         if !self.is_tcp_only {
             match over_udp(server, &question, Instant::now() + self.timeout)? {
-                Answer::Truncated => {}
+                DnsResponse::Truncated => {}
                 answer => return Ok(answer),
             }
         }
@@ -171,7 +171,7 @@ fn reverse_name(address: IpAddr) -> String {
 
 /// A parsed DNS response.
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
+enum DnsResponse {
     Records(Vec<SrvRecord>),
     Truncated,
     Code(u16),
@@ -186,7 +186,7 @@ fn time_left(deadline: Instant) -> io::Result<Option<Duration>> {
     }
 }
 
-fn over_udp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Result<Answer> {
+fn over_udp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Result<DnsResponse> {
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -208,10 +208,10 @@ fn over_udp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Resul
     }
 }
 
-fn over_tcp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Result<Answer> {
+fn over_tcp(server: SocketAddr, question: &[u8], deadline: Instant) -> io::Result<DnsResponse> {
     let mut socket = connect_any(&[server.into()], deadline)?;
     let length = (question.len() as u16).to_be_bytes();
-    // This much always fits the send buffer.
+    // A DNS query always fits the socket's send buffer.
     socket.write_all(&[&length, question].concat())?;
     let mut length = [0; 2];
     fill(&mut socket, &mut length, deadline)?;
@@ -251,17 +251,17 @@ fn question(id: u16, name: &str, kind: u16) -> Option<Vec<u8>> {
 }
 
 /// Parses a response. Returns `None` if it is malformed or does not match the question.
-fn read(message: &[u8], question: &[u8]) -> Option<Answer> {
+fn read(message: &[u8], question: &[u8]) -> Option<DnsResponse> {
     let number = |at: usize| Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]));
     let flags = number(2)?;
     if message[..2] != question[..2] || flags & RESPONSE == 0 {
         return None;
     }
     if flags & CODE != 0 {
-        return Some(Answer::Code(flags & CODE));
+        return Some(DnsResponse::Code(flags & CODE));
     }
     if flags & TRUNCATED != 0 {
-        return Some(Answer::Truncated);
+        return Some(DnsResponse::Truncated);
     }
     // PTR records decide about access, so the response has to repeat the question, not just its ID.
     let mut at = question.len();
@@ -291,7 +291,7 @@ fn read(message: &[u8], question: &[u8]) -> Option<Answer> {
         at = data + usize::from(number(at + 8)?);
     }
     records.sort_by_key(|record| (record.priority, u16::MAX - record.weight));
-    Some(Answer::Records(records))
+    Some(DnsResponse::Records(records))
 }
 
 /// Parses the possibly compressed name at offset `at`. Returns it and the offset after it.
@@ -329,7 +329,7 @@ pub(crate) mod tests {
         }
         out.extend_from_slice(&question[HEADER..]);
         for (priority, weight, port, host) in records {
-            // The name is the question's.
+            // The record's name is a pointer to the name in the question.
             out.extend_from_slice(&[192, HEADER as u8]);
             for number in [SRV, INTERNET, 0, 0] {
                 out.extend_from_slice(&number.to_be_bytes());
@@ -392,7 +392,7 @@ pub(crate) mod tests {
 
     #[test]
     fn truncated_response_is_retried_over_tcp() {
-        // A port that is free for both.
+        // Find a port that is free for both UDP and TCP.
         let (socket, listener) = std::iter::repeat_with(|| UdpSocket::bind("127.0.0.1:0").unwrap())
             .find_map(|socket| {
                 let listener = std::net::TcpListener::bind(socket.local_addr().unwrap()).ok()?;
@@ -451,10 +451,10 @@ pub(crate) mod tests {
     fn malformed_responses_are_rejected() {
         let question = question(7, "a.example", SRV).unwrap();
         let whole = answer(&question, &[(0, 0, 7, "b.example")], 0);
-        assert!(matches!(read(&whole, &question), Some(Answer::Records(_))));
+        assert!(matches!(read(&whole, &question), Some(DnsResponse::Records(_))));
         for length in 0..whole.len() {
             assert!(
-                !matches!(read(&whole[..length], &question), Some(Answer::Records(records)) if !records.is_empty())
+                !matches!(read(&whole[..length], &question), Some(DnsResponse::Records(records)) if !records.is_empty())
             );
         }
         let mut looping = whole.clone();

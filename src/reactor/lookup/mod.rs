@@ -6,7 +6,7 @@ mod pool;
 use crate::config::urls::hosts_file::{self, HostsFile};
 use crate::config::urls::{NetAddress, Resolve, literal_addresses};
 use crate::limits::client::{DIAL_ADDRESSES_MAX, RESOLVE_PAUSE, RESOLVE_TIMEOUT};
-use pool::Pool;
+use pool::LookupPool;
 use socket2::SockAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
@@ -18,11 +18,12 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
-/// The names in peer URLs and flags.
-static DIAL_NAMES: Pool<String, Vec<SocketAddr>> = Pool::new(|host| forward(host));
-/// The names in certificates. They have a pool of their own, so that incoming connections cannot starve dials.
-static CERTIFICATE_NAMES: Pool<String, Vec<SocketAddr>> = Pool::new(|host| forward(host));
-static REVERSE: Pool<IpAddr, Vec<String>> = Pool::new(|address| reverse(*address));
+/// Lookups of the host names in peer URLs and flags.
+static DIAL_NAMES: LookupPool<String, Vec<SocketAddr>> = LookupPool::new(|host| forward(host));
+/// Lookups of the host names in certificates. They have a pool of their own, so that incoming connections cannot starve
+/// dials.
+static CERTIFICATE_NAMES: LookupPool<String, Vec<SocketAddr>> = LookupPool::new(|host| forward(host));
+static REVERSE: LookupPool<IpAddr, Vec<String>> = LookupPool::new(|address| reverse(*address));
 
 /// Starts the lookup of a host at once. The result is in the order in which to dial, and not empty.
 pub fn addresses(host: String, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> {
@@ -55,7 +56,7 @@ pub async fn resolves_to(name: &str, address: IpAddr) -> io::Result<bool> {
     Ok(found.iter().any(|found| found.ip().to_canonical() == address))
 }
 
-/// All names of an address.
+/// Reverse lookup: all host names of an IP address.
 pub async fn names(address: IpAddr) -> io::Result<Vec<String>> {
     REVERSE.start(address).await
 }

@@ -17,48 +17,48 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 /// The lookups of one kind that are in flight.
-pub(super) struct Pool<K, V> {
+pub(super) struct LookupPool<K, V> {
     look_up: fn(&K) -> io::Result<V>,
-    in_flight: Mutex<BTreeMap<K, InFlight<V>>>,
+    in_flight: Mutex<BTreeMap<K, InFlightLookups<V>>>,
 }
 
-/// The lookups of one key.
-struct InFlight<V> {
+/// The in-flight lookups of one name or address, and their waiters.
+struct InFlightLookups<V> {
     threads: usize,
-    /// The start of the newest one, while it runs.
+    /// The start time of the newest lookup, while it runs.
     newest: Option<Instant>,
-    waiters: Vec<Weak<Mutex<Slot<V>>>>,
+    waiters: Vec<Weak<Mutex<ResultSlot<V>>>>,
 }
 
-struct Slot<V> {
+struct ResultSlot<V> {
     result: Option<Result<V, String>>,
     waker: Option<Waker>,
 }
 
 /// A future for the result of a lookup. May be dropped at any time.
-pub(super) struct Lookup<V>(Arc<Mutex<Slot<V>>>);
+pub(super) struct Lookup<V>(Arc<Mutex<ResultSlot<V>>>);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<K: Ord + Clone + Send, V: Clone + Send> Pool<K, V> {
-    pub const fn new(look_up: fn(&K) -> io::Result<V>) -> Pool<K, V> {
-        Pool {
+impl<K: Ord + Clone + Send, V: Clone + Send> LookupPool<K, V> {
+    pub const fn new(look_up: fn(&K) -> io::Result<V>) -> LookupPool<K, V> {
+        LookupPool {
             look_up,
             in_flight: Mutex::new(BTreeMap::new()),
         }
     }
 
-    /// Starts a lookup, or joins those of the same key.
+    /// Starts a lookup of `key`, or joins the in-flight lookups of the same key.
     pub fn start(&'static self, key: K) -> Lookup<V> {
-        let slot = Arc::new(Mutex::new(Slot {
+        let slot = Arc::new(Mutex::new(ResultSlot {
             result: None,
             waker: None,
         }));
         let mut in_flight = lock(&self.in_flight);
         let is_full = in_flight.values().map(|entry| entry.threads).sum::<usize>() >= LOOKUP_THREADS_MAX;
-        let entry = in_flight.entry(key.clone()).or_insert(InFlight {
+        let entry = in_flight.entry(key.clone()).or_insert(InFlightLookups {
             threads: 0,
             newest: None,
             waiters: Vec::new(),
@@ -128,7 +128,7 @@ mod tests {
 
     /// Lookups of all keys but 0 block while this is held.
     static SILENT: RwLock<()> = RwLock::new(());
-    static POOL: Pool<usize, usize> = Pool::new(|key| {
+    static POOL: LookupPool<usize, usize> = LookupPool::new(|key| {
         if *key != 0 {
             drop(SILENT.read());
         }

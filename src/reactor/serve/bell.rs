@@ -23,7 +23,7 @@ impl BellWaiter {
         }
     }
 
-    /// Waits until the bell was rung since the last wait, or `has_work` finds a message.
+    /// Waits until the doorbell was rung since the last wait, or `has_work` finds a message.
     pub async fn wait_unless(&mut self, mut has_work: impl FnMut() -> bool) {
         poll_fn(|context| {
             if self.bell.was_rung() || has_work() {

@@ -9,14 +9,14 @@ use std::thread;
 type Call = Box<dyn FnOnce() + Send>;
 
 /// Four threads per core, each spawned on first use. They exit with the core, after running their queued calls.
-pub(super) struct Pool {
-    /// For short calls.
+pub(super) struct HelperPool {
+    /// The helper thread for short calls.
     pub short: Worker,
-    /// For calls that may take minutes.
+    /// The helper thread for calls that may take minutes.
     pub long: Worker,
-    /// For TLS handshakes, each of which costs as much CPU as many requests.
+    /// The helper thread for TLS handshakes, each of which costs as much CPU as many requests.
     pub handshakes: Worker,
-    /// For password hashing, which takes about 100 ms of CPU.
+    /// The helper thread for password hashing, which takes about 100 ms of CPU.
     pub heavy: Worker,
 }
 
@@ -27,10 +27,10 @@ pub(super) struct Worker {
     has_warned: Cell<bool>,
 }
 
-impl Pool {
+impl HelperPool {
     /// Creates the pool for the core named `core`.
-    pub fn new(core: &str) -> Pool {
-        Pool {
+    pub fn new(core: &str) -> HelperPool {
+        HelperPool {
             short: Worker::new(format!("{core}-blocking")),
             long: Worker::new(format!("{core}-long")),
             handshakes: Worker::new(format!("{core}-tls")),

@@ -4,9 +4,9 @@
 //! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no
 //! wakeups: tasks that wait for a mailbox poll it in every iteration, and doorbells are armed only during a sleep.
 
-use super::blocking::Pool;
+use super::blocking::HelperPool;
 use super::operations::Operations;
-use super::tasks::{Queue, Tasks};
+use super::tasks::{RunQueue, Tasks};
 use super::timers::Timers;
 use crate::limits::{SERVE_BACKGROUND_SHARES, SERVE_ROUNDS};
 use crate::reactor::activity::Activity;
@@ -27,7 +27,7 @@ pub(super) struct Executor {
     pub tasks: Rc<Tasks>,
     pub timers: Timers,
     pub operations: Operations,
-    pub pool: Pool,
+    pub pool: HelperPool,
     pub activity: Activity,
     /// Tasks that poll their mailbox in every iteration.
     mailbox_waiters: RefCell<Vec<Waker>>,
@@ -57,7 +57,7 @@ impl Executor {
             tasks: Tasks::new(bell),
             timers: Timers::default(),
             operations,
-            pool: Pool::new(name),
+            pool: HelperPool::new(name),
             activity: Activity::of_this_thread(),
             mailbox_waiters: RefCell::default(),
             deferred: RefCell::default(),
@@ -69,7 +69,7 @@ impl Executor {
     pub fn run(self, main: impl Future<Output = ()> + 'static) {
         let ended = Rc::new(Cell::new(false));
         let end = ended.clone();
-        self.tasks.spawn(Queue::Foreground, async move {
+        self.tasks.spawn(RunQueue::Foreground, async move {
             main.await;
             end.set(true);
         });
@@ -103,7 +103,7 @@ impl Executor {
         let mut sleep = None;
         if arms {
             self.operations.about_to_sleep();
-            // Find messages sent before the doorbells were armed. Later ones ring.
+            // Find messages sent before the doorbells were armed. Later messages ring a doorbell.
             self.poll_mailboxes();
             self.run_due();
             sleep = self.is_idle().then(|| self.timers.next(Instant::now()));
@@ -121,17 +121,17 @@ impl Executor {
 
     fn is_idle(&self) -> bool {
         self.tasks.collect();
-        self.tasks.due(Queue::Foreground) == 0
-            && self.tasks.due(Queue::Background) == 0
+        self.tasks.due(RunQueue::Foreground) == 0
+            && self.tasks.due(RunQueue::Background) == 0
             && self.deferred.borrow().is_empty()
     }
 
     /// Runs the runnable foreground tasks, those that they wake, and at most one background slice.
     fn run_due(&self) {
-        let background_waits = self.tasks.due(Queue::Background) > 0;
+        let background_waits = self.tasks.due(RunQueue::Background) > 0;
         let began = background_waits.then(Instant::now);
         for _ in 0..SERVE_ROUNDS {
-            let due = self.tasks.due(Queue::Foreground);
+            let due = self.tasks.due(RunQueue::Foreground);
             if due == 0 {
                 break;
             }
@@ -148,7 +148,7 @@ impl Executor {
         let share = began.elapsed() * SERVE_BACKGROUND_SHARES / 1000;
         let credit = (self.credit.get() + share).min(CREDIT_MAX);
         self.credit.set(credit);
-        let others_wait = self.tasks.due(Queue::Foreground) > 0 || !self.deferred.borrow().is_empty();
+        let others_wait = self.tasks.due(RunQueue::Foreground) > 0 || !self.deferred.borrow().is_empty();
         if others_wait && credit.is_zero() {
             return;
         }

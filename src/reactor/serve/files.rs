@@ -5,7 +5,7 @@ use super::waits;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{DiskError, OpenMode};
 use crate::limits::{DISK_CONTINUATIONS, PAGE_READS_IN_FLIGHT};
-use crate::reactor::disk::{OpenFile, Progress, after_read, open, read_at};
+use crate::reactor::disk::{OpenFile, TransferProgress, after_read, open, read_at};
 use crate::reactor::stall;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -95,12 +95,12 @@ impl PageFileReader {
                 Err(_) => return Err(self.failed(io::Error::from_raw_os_error(-result))),
             };
             match after_read(done, moved, buffer.len()) {
-                Progress::Continue(reached) => done = reached,
-                Progress::Complete(length) => {
+                TransferProgress::Continue(reached) => done = reached,
+                TransferProgress::Complete(length) => {
                     stall::report(began.elapsed(), &format_args!("read of {}", self.file.path.display()));
                     return Ok((buffer, length));
                 }
-                Progress::Stuck => break,
+                TransferProgress::Stuck => break,
             }
         }
         Err(self.failed(io::Error::other("too many short reads")))

@@ -15,7 +15,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 /// The result of one handshake step: the bytes to send, the unconsumed input, and any error.
-struct Step {
+struct HandshakeStep {
     output: Vec<u8>,
     remaining: Bytes,
     result: Result<(), rustls::Error>,
@@ -44,10 +44,10 @@ pub async fn accept_tls(stream: Stream, acceptor: &Arc<Acceptor>) -> io::Result<
     Ok(stream)
 }
 
-/// Receives the first record of a flight, and masks an invalid SNI in it. Returns whether there was one.
+/// Receives the first TLS record of a flight, and masks an invalid SNI in it. Also returns whether it masked one.
 async fn receive_hello(stream: &Stream) -> io::Result<(Bytes, bool)> {
     let mut input = Vec::new();
-    // The length of a record bounds this.
+    // The maximum length of a TLS record bounds this loop.
     while input.is_empty() || is_partial_hello(&input) {
         input.extend_from_slice(&receive_some(stream).await?);
     }
@@ -120,7 +120,7 @@ async fn handshake(
 }
 
 /// Feeds received bytes to the handshake. Bytes after the handshake stay encrypted.
-fn advance(connection: &mut Connection, mut remaining: Bytes) -> Step {
+fn advance(connection: &mut Connection, mut remaining: Bytes) -> HandshakeStep {
     let mut result = Ok(());
     while result.is_ok() && connection.is_handshaking() && !remaining.is_empty() {
         let mut input = &remaining[..];
@@ -134,7 +134,7 @@ fn advance(connection: &mut Connection, mut remaining: Bytes) -> Step {
     }
     let mut output = Vec::new();
     while connection.wants_write() && connection.write_tls(&mut output).is_ok() {}
-    Step {
+    HandshakeStep {
         output,
         remaining,
         result,

@@ -33,7 +33,7 @@ pub use self::notify::Notify;
 pub use self::stream::Stream;
 pub use self::waits::{run_blocking, run_heavy, run_long};
 
-use self::tasks::Queue;
+use self::tasks::RunQueue;
 use self::waits::Sleep;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -50,7 +50,7 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 /// foreground tasks get their share of the core (see [`crate::limits::SERVE_BACKGROUND_SHARES`]) and wait for at most a
 /// slice or two. Tasks spawned by a background task also run in the background.
 pub fn spawn_background(task: impl Future<Output = ()> + 'static) {
-    executor::with(|core| core.tasks.spawn(Queue::Background, task));
+    executor::with(|core| core.tasks.spawn(RunQueue::Background, task));
 }
 
 /// Waits for at least `duration`.

@@ -4,7 +4,7 @@
 //! An operation's resources are owned by its entry here, or by a reader thread, until it completes, even if it was
 //! cancelled.
 
-use super::driver::{Cancellation, Done, Driver, Work};
+use super::driver::{Cancellation, IoCompletion, Driver, IoRequest};
 use crate::reactor::{Doorbell, start};
 use slab::Slab;
 use std::cell::RefCell;
@@ -15,11 +15,11 @@ use std::time::Duration;
 /// The driver and its in-flight operations.
 pub(super) struct Operations {
     driver: RefCell<Driver>,
-    in_flight: RefCell<Slab<InFlight>>,
+    in_flight: RefCell<Slab<InFlightOperation>>,
 }
 
-struct InFlight {
-    work: Work,
+struct InFlightOperation {
+    work: IoRequest,
     waiter: Option<Waker>,
     result: Option<i32>,
     is_cancelled: bool,
@@ -60,7 +60,7 @@ impl Operations {
     pub fn enter(&self, sleep: Option<Option<Duration>>) {
         let mut in_flight = self.in_flight.borrow_mut();
         self.driver.borrow_mut().enter(sleep, |done| {
-            let Done { key, result, returned } = done;
+            let IoCompletion { key, result, returned } = done;
             let entry = &mut in_flight[key];
             entry.result = Some(result);
             if let Some(work) = returned {
@@ -75,8 +75,8 @@ impl Operations {
     }
 
     /// Submits an operation and returns its key. The caller must eventually pass the key to `cancel`, even on success.
-    pub fn begin(&self, work: Work) -> usize {
-        let key = self.in_flight.borrow_mut().insert(InFlight {
+    pub fn begin(&self, work: IoRequest) -> usize {
+        let key = self.in_flight.borrow_mut().insert(InFlightOperation {
             work,
             waiter: None,
             result: None,
@@ -93,21 +93,21 @@ impl Operations {
         key
     }
 
-    /// Takes an operation's result and work. If it is still in flight, registers `waiter` and returns `None`.
-    pub fn outcome(&self, key: usize, waiter: &Waker) -> Option<(i32, Work)> {
+    /// Takes an operation's result and resources. If it is still in flight, registers `waiter` and returns `None`.
+    pub fn outcome(&self, key: usize, waiter: &Waker) -> Option<(i32, IoRequest)> {
         let entry = &mut self.in_flight.borrow_mut()[key];
         if entry.result.is_none() {
             entry.waiter = Some(waiter.clone());
         }
         let result = entry.result?;
-        Some((result, std::mem::replace(&mut entry.work, Work::Moved)))
+        Some((result, std::mem::replace(&mut entry.work, IoRequest::Moved)))
     }
 
     /// Cancels the operation if it is in flight. Its entry is removed now or on completion.
     pub fn cancel(&self, key: usize) {
         loop {
             let mut in_flight = self.in_flight.borrow_mut();
-            // It may have completed while the submission queue was drained.
+            // The operation may have completed while the submission queue was drained.
             let Some(entry) = in_flight.get_mut(key) else { return };
             let outcome = match entry.result {
                 Some(_) => Cancellation::Done,
@@ -128,7 +128,7 @@ impl Operations {
 impl Drop for Operations {
     /// Waits for in-flight operations if the kernel owns their buffers.
     fn drop(&mut self) {
-        let waiting = |(key, entry): (usize, &InFlight)| (!entry.is_cancelled).then_some(key);
+        let waiting = |(key, entry): (usize, &InFlightOperation)| (!entry.is_cancelled).then_some(key);
         let keys: Vec<usize> = self.in_flight.borrow().iter().filter_map(waiting).collect();
         keys.into_iter().for_each(|key| self.cancel(key));
         while self.driver.borrow().borrows_buffers() && !self.in_flight.borrow().is_empty() {

@@ -163,7 +163,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Whether both are the same socket.
+    /// Whether `self` and `other` are the same socket.
     pub fn is_same(&self, other: &Stream) -> bool {
         Rc::ptr_eq(&self.socket, &other.socket)
     }

@@ -24,7 +24,7 @@ thread_local! {
 
 /// The run queue of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Queue {
+pub(super) enum RunQueue {
     /// Short, latency-sensitive work.
     Foreground,
     /// Long-running work that yields between slices.
@@ -37,19 +37,19 @@ pub(super) struct Tasks {
     foreground: RefCell<VecDeque<usize>>,
     background: RefCell<BackgroundQueue>,
     /// The queue of the running task, which the tasks that it spawns inherit.
-    current: Cell<Queue>,
+    current: Cell<RunQueue>,
     woken_elsewhere: mpsc::Receiver<usize>,
     remote: Arc<RemoteWakeups>,
 }
 
 struct Task {
-    queue: Queue,
+    queue: RunQueue,
     has_started: bool,
-    /// `None` while the task is polled.
-    work: Option<Work>,
+    /// The task's future and waker; `None` while the task is polled.
+    work: Option<TaskFuture>,
 }
 
-struct Work {
+struct TaskFuture {
     future: Pin<Box<dyn Future<Output = ()>>>,
     is_due: Arc<WakeState>,
     waker: Waker,
@@ -97,7 +97,7 @@ impl Tasks {
             all: RefCell::new(Slab::new()),
             foreground: RefCell::default(),
             background: RefCell::default(),
-            current: Cell::new(Queue::Foreground),
+            current: Cell::new(RunQueue::Foreground),
             woken_elsewhere,
             remote: Arc::new(RemoteWakeups { woken, bell }),
         });
@@ -107,12 +107,12 @@ impl Tasks {
     }
 
     /// The queue of the task that runs now.
-    pub fn current(&self) -> Queue {
+    pub fn current(&self) -> RunQueue {
         self.current.get()
     }
 
     /// Adds a runnable task to `queue`.
-    pub fn spawn(&self, queue: Queue, future: impl Future<Output = ()> + 'static) {
+    pub fn spawn(&self, queue: RunQueue, future: impl Future<Output = ()> + 'static) {
         let mut all = self.all.borrow_mut();
         let slot = all.vacant_entry();
         let key = slot.key();
@@ -121,7 +121,7 @@ impl Tasks {
             is_due: AtomicBool::new(true),
             remote: self.remote.clone(),
         });
-        let work = Work {
+        let work = TaskFuture {
             future: Box::pin(future),
             waker: Waker::from(is_due.clone()),
             is_due,
@@ -136,10 +136,10 @@ impl Tasks {
     }
 
     /// The number of runnable tasks in `queue`.
-    pub fn due(&self, queue: Queue) -> usize {
+    pub fn due(&self, queue: RunQueue) -> usize {
         match queue {
-            Queue::Foreground => self.foreground.borrow().len(),
-            Queue::Background => self.background.borrow().len(),
+            RunQueue::Foreground => self.foreground.borrow().len(),
+            RunQueue::Background => self.background.borrow().len(),
         }
     }
 
@@ -153,16 +153,16 @@ impl Tasks {
     /// Polls the foreground task that has been runnable the longest.
     pub fn run_next(&self) {
         let next = self.foreground.borrow_mut().pop_front();
-        next.into_iter().for_each(|key| self.run(Queue::Foreground, key));
+        next.into_iter().for_each(|key| self.run(RunQueue::Foreground, key));
     }
 
     /// Polls one background task.
     pub fn run_background(&self, now: Instant) {
         let next = self.background.borrow_mut().pop(now);
-        next.into_iter().for_each(|key| self.run(Queue::Background, key));
+        next.into_iter().for_each(|key| self.run(RunQueue::Background, key));
     }
 
-    fn run(&self, queue: Queue, key: usize) {
+    fn run(&self, queue: RunQueue, key: usize) {
         let begin = |task: &mut Task| {
             task.has_started = true;
             task.work.take()
@@ -182,12 +182,12 @@ impl Tasks {
         if is_finished {
             work.is_due.is_due.store(true, Ordering::Release);
             self.all.borrow_mut().remove(key);
-            // Dropped here, after the borrow: it may wake and spawn others.
+            // Drop the future after the borrow has ended: dropping it may wake and spawn other tasks.
             drop(work);
         } else {
             self.all.borrow_mut()[key].work = Some(work);
         }
-        self.current.set(Queue::Foreground);
+        self.current.set(RunQueue::Foreground);
     }
 
     /// Drops all tasks, including those spawned while dropping.
@@ -205,8 +205,8 @@ impl Tasks {
         let all = self.all.borrow();
         let Some(task) = all.get(key) else { return };
         match task.queue {
-            Queue::Foreground => self.foreground.borrow_mut().push_back(key),
-            Queue::Background => self.background.borrow_mut().push(key, task.has_started),
+            RunQueue::Foreground => self.foreground.borrow_mut().push_back(key),
+            RunQueue::Background => self.background.borrow_mut().push(key, task.has_started),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The futures that serve core tasks wait on: timers, socket readiness, file reads and blocking calls.
 
-use super::blocking::{Pool, Worker};
-use super::driver::Work;
+use super::blocking::{HelperPool, Worker};
+use super::driver::IoRequest;
 use super::executor;
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::reactor::disk::OpenFile;
@@ -30,7 +30,7 @@ impl Sleep {
     }
 }
 
-/// Some decades.
+/// The fallback for a deadline that would overflow: about 34 years.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
 impl Future for Sleep {
@@ -59,16 +59,16 @@ struct Operation {
 }
 
 impl Operation {
-    fn begin(work: Work) -> Operation {
+    fn begin(work: IoRequest) -> Operation {
         let key = executor::with(|core| core.operations.begin(work));
         Operation { key }
     }
 }
 
 impl Future for Operation {
-    type Output = (i32, Work);
+    type Output = (i32, IoRequest);
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(i32, Work)> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(i32, IoRequest)> {
         match executor::with(|core| core.operations.outcome(self.key, context.waker())) {
             Some(outcome) => Poll::Ready(outcome),
             None => Poll::Pending,
@@ -87,7 +87,7 @@ impl Drop for Operation {
 /// returns. Fails if the socket cannot be polled.
 pub(super) async fn ready(socket: &Rc<OwnedFd>, events: libc::c_short) -> io::Result<()> {
     let socket = socket.clone();
-    match Operation::begin(Work::Ready { socket, events }).await {
+    match Operation::begin(IoRequest::Ready { socket, events }).await {
         (error, _) if error < 0 => Err(io::Error::from_raw_os_error(-error)),
         _ => Ok(()),
     }
@@ -106,8 +106,8 @@ pub(super) async fn read(file: Arc<OpenFile>, offset: u64, buffer: AlignedBuffer
         buffer,
         done,
     };
-    match Operation::begin(Work::Read(read)).await {
-        (result, Work::Read(read)) => (read.buffer, result),
+    match Operation::begin(IoRequest::Read(read)).await {
+        (result, IoRequest::Read(read)) => (read.buffer, result),
         _ => unreachable!("a read returns its work"),
     }
 }
@@ -146,7 +146,7 @@ pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> 
         .expect("the caller is still waiting")
 }
 
-async fn run<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static, choose: fn(&Pool) -> &Worker) -> T {
+async fn run<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static, choose: fn(&HelperPool) -> &Worker) -> T {
     let (sender, outcome) = mpsc::channel();
     let mut call = Some((function, sender));
     poll_fn(|context| {

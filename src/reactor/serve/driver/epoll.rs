@@ -4,10 +4,10 @@
 //! cancelled wait thus needs no system call, and the kernel removes a socket when it is closed. Its descriptor may then
 //! be reused, so the state of a descriptor is valid only while it has a waiter, which keeps the socket open.
 
-use super::{Cancellation, Done, Work};
+use super::{Cancellation, IoCompletion, IoRequest};
 use crate::limits::SERVE_EVENTS;
 use crate::reactor::Doorbell;
-use crate::reactor::readers::{Readers, Report};
+use crate::reactor::readers::{ReaderPool, CompletedRead};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -23,22 +23,22 @@ pub(in crate::reactor::serve) struct Epoll {
     /// The buffer for `epoll_wait`.
     events: Vec<libc::epoll_event>,
     /// The waiters, indexed by descriptor.
-    sockets: Vec<Waits>,
-    readers: Readers,
+    sockets: Vec<SocketWaits>,
+    readers: ReaderPool,
     bells: Vec<Doorbell>,
     /// Waits that `epoll_ctl` rejected, with the errno.
     refused: Vec<(usize, i32)>,
 }
 
-/// The waits for one socket.
+/// The pending readiness waits on one socket.
 #[derive(Default)]
-struct Waits {
-    waiting: Vec<Wait>,
+struct SocketWaits {
+    waiting: Vec<ReadinessWait>,
     /// The events registered with the kernel. Valid only while there are waiters.
     armed: u32,
 }
 
-struct Wait {
+struct ReadinessWait {
     key: usize,
     events: u32,
 }
@@ -56,7 +56,7 @@ impl Epoll {
             set: unsafe { OwnedFd::from_raw_fd(set) },
             events: Vec::with_capacity(SERVE_EVENTS),
             sockets: Vec::new(),
-            readers: Readers::new(core, bell),
+            readers: ReaderPool::new(core, bell),
             bells: Vec::new(),
             refused: Vec::new(),
         })
@@ -79,12 +79,12 @@ impl Epoll {
         self.bells.iter().for_each(Doorbell::awake);
     }
 
-    pub fn begin(&mut self, key: usize, work: &mut Work) {
-        if let Work::Ready { socket, events } = work {
+    pub fn begin(&mut self, key: usize, work: &mut IoRequest) {
+        if let IoRequest::Ready { socket, events } = work {
             return self.wait_for(socket.as_raw_fd(), key, *events as u32);
         }
-        match std::mem::replace(work, Work::Moved) {
-            Work::Read(read) => self.readers.begin(key, read),
+        match std::mem::replace(work, IoRequest::Moved) {
+            IoRequest::Read(read) => self.readers.begin(key, read),
             _ => unreachable!("submitted work is present"),
         }
     }
@@ -92,13 +92,13 @@ impl Epoll {
     fn wait_for(&mut self, socket: RawFd, key: usize, events: u32) {
         let number = socket as usize;
         if number >= self.sockets.len() {
-            self.sockets.resize_with(number + 1, Waits::default);
+            self.sockets.resize_with(number + 1, SocketWaits::default);
         }
         let waits = &mut self.sockets[number];
         if waits.waiting.is_empty() {
             waits.armed = 0;
         }
-        waits.waiting.push(Wait { key, events });
+        waits.waiting.push(ReadinessWait { key, events });
         if waits.armed & events != events {
             self.arm(socket);
         }
@@ -122,9 +122,9 @@ impl Epoll {
         }
     }
 
-    pub fn cancel(&mut self, key: usize, work: &Work) -> Cancellation {
+    pub fn cancel(&mut self, key: usize, work: &IoRequest) -> Cancellation {
         let is_done = match work {
-            Work::Ready { socket, .. } => {
+            IoRequest::Ready { socket, .. } => {
                 let waiting = &mut self.sockets[socket.as_raw_fd() as usize].waiting;
                 let position = waiting.iter().position(|wait| wait.key == key);
                 position.map(|position| waiting.swap_remove(position)).is_some()
@@ -137,7 +137,7 @@ impl Epoll {
         }
     }
 
-    pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(Done)) {
+    pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(IoCompletion)) {
         // The doorbells are armed by now, so a read that completes after this check wakes the core.
         let has_completions = self.complete_others(&mut done);
         let timeout = match sleep {
@@ -171,13 +171,13 @@ impl Epoll {
     }
 
     /// Completes the waits on `socket` that match `events`, and rearms it for the others.
-    fn complete_waits(&mut self, socket: RawFd, events: u32, done: &mut impl FnMut(Done)) {
+    fn complete_waits(&mut self, socket: RawFd, events: u32, done: &mut impl FnMut(IoCompletion)) {
         let waits = &mut self.sockets[socket as usize];
         waits.armed = 0;
         waits.waiting.retain(|wait| {
             let is_done = events & (wait.events | BROKEN) != 0;
             if is_done {
-                done(Done {
+                done(IoCompletion {
                     key: wait.key,
                     result: (events & (wait.events | BROKEN)) as i32,
                     returned: None,
@@ -191,24 +191,24 @@ impl Epoll {
     }
 
     /// Completes finished reads and rejected waits. Returns whether there were any.
-    fn complete_others(&mut self, done: &mut impl FnMut(Done)) -> bool {
+    fn complete_others(&mut self, done: &mut impl FnMut(IoCompletion)) -> bool {
         let mut has_completions = !self.refused.is_empty();
         for (key, errno) in self.refused.drain(..) {
-            done(Done {
+            done(IoCompletion {
                 key,
                 result: -errno,
                 returned: None,
             });
         }
-        while let Some(Report { key, read, result }) = self.readers.next_report() {
+        while let Some(CompletedRead { key, read, result }) = self.readers.next_report() {
             has_completions = true;
-            done(Done {
+            done(IoCompletion {
                 key,
                 result: match result {
                     Ok(length) => i32::try_from(length).unwrap_or(i32::MAX),
                     Err(error) => -error.raw_os_error().unwrap_or(libc::EIO),
                 },
-                returned: Some(Work::Read(read)),
+                returned: Some(IoRequest::Read(read)),
             });
         }
         has_completions

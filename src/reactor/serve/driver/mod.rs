@@ -13,23 +13,23 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// An operation and the resources that it needs until it completes.
-pub(super) enum Work {
+/// An I/O operation and the resources that it needs until it completes.
+pub(super) enum IoRequest {
     /// Waits until the socket is ready for one of the events, or has an error.
     Ready { socket: Rc<OwnedFd>, events: libc::c_short },
     /// One read of a file, which may be short.
     Read(FileRead),
-    /// The work was moved to a reader thread or returned to its caller.
+    /// The operation's resources were moved to a reader thread or returned to the caller.
     Moved,
 }
 
-/// A completed operation.
-pub(super) struct Done {
+/// A completed I/O operation.
+pub(super) struct IoCompletion {
     pub key: usize,
     /// The system call's result, or a negative errno.
     pub result: i32,
-    /// The work, if a reader thread had it.
-    pub returned: Option<Work>,
+    /// The operation's resources, if a reader thread had them.
+    pub returned: Option<IoRequest>,
 }
 
 /// The result of cancelling an operation.
@@ -91,7 +91,7 @@ impl Driver {
     ///
     /// # Safety
     /// `work` must stay alive until the operation completes. It may be moved.
-    pub unsafe fn begin(&mut self, key: usize, work: &mut Work) -> bool {
+    pub unsafe fn begin(&mut self, key: usize, work: &mut IoRequest) -> bool {
         match self {
             // SAFETY: guaranteed by the caller.
             Driver::Ring(ring) => unsafe { ring.begin(key, work) },
@@ -103,7 +103,7 @@ impl Driver {
     }
 
     /// Cancels an in-flight operation.
-    pub fn cancel(&mut self, key: usize, work: &Work) -> Cancellation {
+    pub fn cancel(&mut self, key: usize, work: &IoRequest) -> Cancellation {
         match self {
             Driver::Ring(ring) => ring.cancel(key),
             Driver::Epoll(epoll) => epoll.cancel(key, work),
@@ -112,7 +112,7 @@ impl Driver {
 
     /// Submits queued operations and calls `done` for each completion. If `sleep` is `Some`, waits for a completion,
     /// with the inner value as an optional timeout.
-    pub fn enter(&mut self, sleep: Option<Option<Duration>>, done: impl FnMut(Done)) {
+    pub fn enter(&mut self, sleep: Option<Option<Duration>>, done: impl FnMut(IoCompletion)) {
         match self {
             Driver::Ring(ring) => ring.enter(sleep, done),
             Driver::Epoll(epoll) => epoll.enter(sleep, done),

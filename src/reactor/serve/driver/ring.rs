@@ -1,7 +1,7 @@
 //! The io_uring driver. All operations of a loop iteration are submitted in one system call, in which the core also
 //! sleeps.
 
-use super::{Cancellation, Done, Work};
+use super::{Cancellation, IoCompletion, IoRequest};
 use crate::limits::SERVE_RING_ENTRIES;
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -14,16 +14,16 @@ const IGNORED: u64 = u64::MAX;
 /// Set in the `user_data` of a doorbell poll, together with the doorbell's index.
 const BELL: u64 = 1 << 62;
 
-/// The ring of a core.
+/// The io_uring ring of a serve core.
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
-    bells: Vec<Bell>,
+    bells: Vec<PolledDoorbell>,
     /// A doorbell poll has completed since the doorbells were armed. Entering the kernel to drain a full submission
     /// queue can consume that completion, and nothing else would end the following sleep.
     was_rung: bool,
 }
 
-struct Bell {
+struct PolledDoorbell {
     bell: Doorbell,
     is_polled: bool,
 }
@@ -42,12 +42,12 @@ impl Ring {
 
     pub fn listen(&mut self, bell: &Doorbell) {
         let bell = bell.clone();
-        self.bells.push(Bell { bell, is_polled: false });
+        self.bells.push(PolledDoorbell { bell, is_polled: false });
     }
 
     pub fn about_to_sleep(&mut self) -> bool {
         self.was_rung = false;
-        for (number, Bell { bell, is_polled }) in self.bells.iter_mut().enumerate() {
+        for (number, PolledDoorbell { bell, is_polled }) in self.bells.iter_mut().enumerate() {
             bell.about_to_sleep();
             if !*is_polled {
                 let poll = opcode::PollAdd::new(types::Fd(bell.as_raw_fd()), libc::POLLIN as u32).multi(true);
@@ -68,18 +68,18 @@ impl Ring {
 
     /// # Safety
     /// `work` must stay alive until the operation completes. It may be moved, since its buffer is on the heap.
-    pub unsafe fn begin(&mut self, key: usize, work: &mut Work) -> bool {
+    pub unsafe fn begin(&mut self, key: usize, work: &mut IoRequest) -> bool {
         let entry = match work {
-            Work::Ready { socket, events } => {
+            IoRequest::Ready { socket, events } => {
                 opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), *events as u32).build()
             }
-            Work::Read(read) => {
+            IoRequest::Read(read) => {
                 let rest = &mut read.buffer[read.done..];
                 let length = u32::try_from(rest.len()).unwrap_or(1 << 30);
                 let operation = opcode::Read::new(types::Fd(read.file.file.as_raw_fd()), rest.as_mut_ptr(), length);
                 operation.offset(read.offset + read.done as u64).build()
             }
-            Work::Moved => unreachable!("submitted work is present"),
+            IoRequest::Moved => unreachable!("submitted work is present"),
         };
         // SAFETY: socket, file and buffer belong to `work`, which the caller keeps alive.
         unsafe { push(&mut self.ring, &entry.user_data(key as u64)) }
@@ -94,7 +94,7 @@ impl Ring {
         }
     }
 
-    pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(Done)) {
+    pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(IoCompletion)) {
         let sleep = sleep.filter(|_| !std::mem::take(&mut self.was_rung));
         if sleep.is_some() || ring::needs_enter(&mut self.ring) {
             ring::enter(&self.ring, sleep);
@@ -109,7 +109,7 @@ impl Ring {
                 self.bells[(data & !BELL) as usize].is_polled &= cqueue::more(completion.flags());
                 continue;
             }
-            done(Done {
+            done(IoCompletion {
                 key: data as usize,
                 result: completion.result(),
                 returned: None,
