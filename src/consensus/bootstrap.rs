@@ -70,7 +70,7 @@ fn bootstrap_entry((member, index): (&InitialMember, u64)) -> Entry {
         entry_type: EntryType::EntryConfChange as i32,
         term: 1,
         index,
-        // AddNode is 0 in raftpb as well, and the field numbers agree.
+        // `AddNode` is 0 in raftpb as well, and raft-rs's `ConfChange` has the same field numbers.
         data: prost::Message::encode_to_vec(&change).into(),
         ..Default::default()
     }
@@ -174,7 +174,8 @@ fn write_snapshot_record<D: Disk>(
         learners: applied.conf_state.learners.clone(),
         ..Default::default()
     };
-    // Write both in one batch: the commit index is what makes the snapshot the start of the log.
+    // Write the snapshot record and the hard state in one batch: the commit index is what makes the snapshot the start
+    // of the log.
     writer.save_snapshot(&wal::Snapshot {
         index: applied.position.index,
         term: applied.position.term,

@@ -62,19 +62,19 @@ pub(super) fn force<D: Disk>(
     Ok(recovered)
 }
 
-struct Members {
+struct VotersAndLearners {
     voters: BTreeSet<u64>,
     learners: BTreeSet<u64>,
 }
 
 /// The membership at the commit index.
-fn members(recovered: &Recovered, applied: &Applied, commit: u64) -> Members {
+fn members(recovered: &Recovered, applied: &Applied, commit: u64) -> VotersAndLearners {
     let is_unapplied = applied.position.index == 0;
     let state = match is_unapplied {
         true => initial_conf_state(&recovered.entries),
         false => applied.conf_state.clone(),
     };
-    let mut members = Members {
+    let mut members = VotersAndLearners {
         voters: state.voters.iter().copied().collect(),
         learners: state.learners.iter().copied().collect(),
     };

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 /// etcd's buckets for disk latency: 1 ms to 8.192 s.
 static DISK_BOUNDS: [f64; 14] = exponential(0.001, 2.0);
-/// 16 µs to 2.1 s.
+/// Buckets for WAL batch latency: 16 µs to 2.1 s.
 static TIME_BOUNDS: [f64; 18] = exponential(0.000_016, 2.0);
-/// Up to 16 384.
+/// Buckets for entries per WAL batch: 1 to 16 384.
 static ENTRIES_BOUNDS: [f64; 15] = exponential(1.0, 2.0);
-/// 256 B to 16 MiB.
+/// Buckets for bytes per WAL batch: 256 B to 16 MiB.
 static BYTES_BOUNDS: [f64; 9] = exponential(256.0, 4.0);
 
 /// An empty histogram with etcd's buckets for disk latency.
@@ -23,7 +23,7 @@ pub fn disk_times() -> Histogram {
 pub struct GroupCommits {
     /// The time from submitting a batch to seeing it durable, in etcd's buckets.
     pub syncs: Histogram,
-    /// The same in finer buckets, from 16 µs.
+    /// The same latency as `syncs` in finer buckets, from 16 µs.
     pub times: Histogram,
     /// Entries per batch.
     pub entries: Histogram,

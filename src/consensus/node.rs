@@ -16,7 +16,7 @@ pub mod status;
 mod tests;
 
 use super::position::Position;
-use super::storage::{LogStorage, Retained};
+use super::storage::{LogStorage, RetainedEntries};
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
@@ -30,7 +30,7 @@ pub fn quorum(voters: usize) -> usize {
 
 /// The state that must be persisted before raft can advance.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct ReadyBatch {
     /// Entries to append to the log.
     pub entries: Vec<Entry>,
     /// The hard state, when it changed.
@@ -56,7 +56,7 @@ pub struct Options {
 
 /// The outcome of a batch of proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proposed {
+pub enum ProposeOutcome {
     /// Appended to this leader's log; holds the position of the first of the consecutive entries.
     Appended(Position),
     /// Forwarded to the leader in a message that may be lost.
@@ -75,12 +75,12 @@ pub struct ReadIndex {
 }
 
 /// A batch that was returned by `next_batch` and is not persisted yet.
-struct Unpersisted {
-    /// The number of its Ready.
+struct UnpersistedBatch {
+    /// The number of the batch's raft-rs `Ready`.
     number: u64,
-    /// Whether it has entries; the member must not campaign until they are persisted (rule 17).
+    /// Whether the batch has entries; the member must not campaign until they are persisted (rule 17).
     has_entries: bool,
-    /// Whether it changes term or vote.
+    /// Whether the batch changes the term or the vote.
     changes_term: bool,
     /// Messages to send once the batch is persisted.
     messages: Vec<Message>,
@@ -89,8 +89,8 @@ struct Unpersisted {
 /// One member of the raft group.
 pub struct Node {
     raw: RawNode<LogStorage>,
-    /// Oldest first.
-    unpersisted: VecDeque<Unpersisted>,
+    /// The batches that are not persisted yet, oldest first.
+    unpersisted: VecDeque<UnpersistedBatch>,
     /// Committed entries not taken yet.
     committed: VecDeque<Entry>,
     /// Messages that are ready to send.
@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// Proposes payloads in order, as one message.
-    pub fn propose(&mut self, payloads: impl IntoIterator<Item = Bytes>) -> Proposed {
+    pub fn propose(&mut self, payloads: impl IntoIterator<Item = Bytes>) -> ProposeOutcome {
         let entries = payloads.into_iter().map(|data| Entry {
             data,
             ..Default::default()
@@ -250,7 +250,7 @@ impl Node {
     }
 
     /// Proposes a membership change, encoded as in raftpb, in a message of its own (rule 16).
-    pub fn propose_conf_change(&mut self, change: Bytes) -> Proposed {
+    pub fn propose_conf_change(&mut self, change: Bytes) -> ProposeOutcome {
         self.propose_entries(vec![Entry {
             entry_type: EntryType::EntryConfChange as i32,
             data: change,
@@ -258,7 +258,7 @@ impl Node {
         }])
     }
 
-    fn propose_entries(&mut self, entries: Vec<Entry>) -> Proposed {
+    fn propose_entries(&mut self, entries: Vec<Entry>) -> ProposeOutcome {
         let first = self.raw.raft.raft_log.last_index() + 1;
         let mut message = Message {
             from: self.raw.raft.id,
@@ -267,12 +267,12 @@ impl Node {
         };
         message.set_msg_type(MessageType::MsgPropose);
         if self.raw.step(message).is_err() {
-            return Proposed::Dropped;
+            return ProposeOutcome::Dropped;
         }
         if !self.is_leader() {
-            return Proposed::Forwarded;
+            return ProposeOutcome::Forwarded;
         }
-        Proposed::Appended(Position {
+        ProposeOutcome::Appended(Position {
             index: first,
             term: self.term(),
         })
@@ -322,14 +322,14 @@ impl Node {
         in_flight.map(|(id, progress)| (*id, progress.pending_snapshot))
     }
 
-    /// Whether there is something to persist, or to send.
+    /// Whether raft has state to persist or messages to send.
     pub fn has_batch(&self) -> bool {
         self.raw.has_ready()
     }
 
     /// The next batch to persist. Call until `None`; the batches must be persisted in this order, and `persisted`
     /// called for each.
-    pub fn next_batch(&mut self) -> Option<Batch> {
+    pub fn next_batch(&mut self) -> Option<ReadyBatch> {
         if !self.raw.has_ready() {
             return None;
         }
@@ -363,14 +363,14 @@ impl Node {
             .into_iter()
             .partition(|message| self.sends_early || may_send_before_persist(message, term_is_persisted, is_leader));
         self.outgoing.append(&mut immediate);
-        self.unpersisted.push_back(Unpersisted {
+        self.unpersisted.push_back(UnpersistedBatch {
             number: ready.number(),
             has_entries: !entries.is_empty(),
             changes_term,
             messages: after_persist,
         });
         self.raw.advance_append_async(ready);
-        Some(Batch {
+        Some(ReadyBatch {
             entries,
             hard_state,
             must_sync,
@@ -434,13 +434,13 @@ impl Node {
 
     /// Reports that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
     /// of its entries stay available to lagging followers.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: Retained) {
+    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: RetainedEntries) {
         let storage = self.raw.mut_store();
         storage.set_snapshot(position, conf_state);
         storage.release_to(position.index, retained);
     }
 
-    /// As [`LogStorage::take_snapshot_wanted`](super::storage::LogStorage::take_snapshot_wanted).
+    /// Whether a follower needs a new checkpoint as its snapshot. Clears the flag.
     pub fn take_snapshot_wanted(&self) -> bool {
         self.raw.store().take_snapshot_wanted()
     }
@@ -515,12 +515,12 @@ impl Node {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The last entry that is durable here.
+    /// The index of the last entry that is durable on this member.
     pub fn persisted_index(&self) -> u64 {
         self.raw.raft.raft_log.persisted
     }
 
-    /// Term of an entry still held, or of the last released one.
+    /// The term of an entry that is still in the log, or of the last released entry.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.raw.raft.raft_log.term(index).ok()
     }

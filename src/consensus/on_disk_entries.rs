@@ -9,18 +9,18 @@ use raft::eraftpb::Entry;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Entries between the released ones and those in memory.
+/// The range of log entries that are only in the WAL: after the released entries and before those in memory.
 #[derive(Debug)]
 pub(super) struct OnDiskEntries {
-    /// The entry before the first one.
+    /// The position of the entry just before the range.
     after: Position,
-    /// The last one's index; `after`'s when there are none.
+    /// The index of the range's last entry; that of `after` if the range is empty.
     last: u64,
     /// The first entry of each term after `after`.
     terms: VecDeque<Position>,
     /// The first missing index of each pending request.
     requested: RefCell<BTreeSet<u64>>,
-    /// The range that was read last.
+    /// The entries that were read from the WAL last.
     read: Vec<Entry>,
 }
 
@@ -36,12 +36,12 @@ impl OnDiskEntries {
         }
     }
 
-    /// The entry before the first one.
+    /// The position of the entry just before the range.
     pub fn after(&self) -> Position {
         self.after
     }
 
-    /// The last one's index; that of the entry before the first when there are none.
+    /// The index of the range's last entry; that of the preceding entry if the range is empty.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -71,7 +71,7 @@ impl OnDiskEntries {
         }
     }
 
-    /// The term of an entry here, or of the one before the first.
+    /// The term of an entry in the range, or of the entry just before it.
     pub fn term(&self, index: u64) -> Option<u64> {
         if !(self.after.index..=self.last).contains(&index) {
             return None;

@@ -5,6 +5,6 @@
 pub struct Position {
     /// Index of the entry; 0 stands for the start of the log.
     pub index: u64,
-    /// Term it was proposed in.
+    /// The term in which the entry was proposed.
     pub term: u64,
 }

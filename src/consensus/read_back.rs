@@ -14,7 +14,7 @@ pub(super) struct WalReader {
 }
 
 struct PendingRead {
-    /// The first entry that is wanted.
+    /// The index of the first entry to read.
     low: u64,
     read_back: wal::ReadBack,
     /// Whether a disk operation is in flight.

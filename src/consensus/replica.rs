@@ -15,7 +15,7 @@ use super::group_commit::GroupCommits;
 use super::node::{Node, Options};
 use super::position::Position;
 use super::read_back::WalReader;
-use super::storage::Retained;
+use super::storage::RetainedEntries;
 use crate::io::disk::{Disk, DiskError, Outcome};
 use crate::limits::LOG_WRITE_SLOW;
 use crate::wal;
@@ -37,7 +37,7 @@ pub struct Replica {
     lazy_state: Option<HardState>,
     /// When the in-flight WAL write was submitted.
     writing_since: Option<Duration>,
-    /// Whether that write was logged as slow.
+    /// Whether the in-flight WAL write was logged as slow.
     is_slow: bool,
     /// When a batch last became durable, or none was waiting.
     progressed_at: Duration,
@@ -221,12 +221,12 @@ impl Replica {
         &mut self.group_commits
     }
 
-    fn append(&mut self, batch: super::node::Batch) {
+    fn append(&mut self, batch: super::node::ReadyBatch) {
         if let Some(state) = batch.hard_state {
             self.lazy_state = Some(state);
         }
         if batch.entries.is_empty() && !batch.must_sync {
-            // Nothing here must be durable, but raft expects its batches reported in order.
+            // This batch need not be durable, but raft expects its batches reported in order.
             self.waiting
                 .push_back(self.waiting.back().copied().unwrap_or(self.wal.durable()));
             return;
@@ -246,7 +246,7 @@ impl Replica {
 
     /// Records that a durable checkpoint holds everything up to `position`, with this membership. `retained` says which
     /// of its entries stay available to lagging followers.
-    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: Retained) -> wal::Ticket {
+    pub fn checkpointed(&mut self, position: Position, conf_state: ConfState, retained: RetainedEntries) -> wal::Ticket {
         let recorded = wal::ConfState {
             voters: conf_state.voters.clone(),
             learners: conf_state.learners.clone(),
@@ -297,7 +297,7 @@ fn recover<D: Disk>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::node::Proposed;
+    use super::super::node::ProposeOutcome;
     use super::*;
     use crate::io::faulty::FaultyDisk;
     use crate::io::memory::MemoryDisk;
@@ -424,7 +424,7 @@ mod tests {
         let mut disk = disk();
         let (mut replica, _) = start(&mut disk, &Applied::default());
         let proposed = replica.node().propose(vec!["a".into(), "b".into()]);
-        let Proposed::Appended(first) = proposed else {
+        let ProposeOutcome::Appended(first) = proposed else {
             panic!("{proposed:?}");
         };
         settle(&mut replica, &mut disk);

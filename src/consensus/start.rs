@@ -20,7 +20,7 @@ pub struct Identity {
 /// A member that a new cluster is bootstrapped with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its id.
+    /// The member's ID.
     pub id: u64,
     /// The member in etcd's JSON, used as the context of its `ConfChange`.
     pub context: Bytes,
@@ -29,9 +29,9 @@ pub struct InitialMember {
 /// The state machine's applied state when a replica starts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Applied {
-    /// The last entry contained.
+    /// The last entry that the state machine has applied.
     pub position: Position,
-    /// Membership at that entry; empty for a state in which nothing was applied yet.
+    /// The membership as of `position`; empty if nothing was applied yet.
     pub conf_state: ConfState,
     /// The member that the state belongs to, if recorded.
     pub owner: Option<Identity>,
@@ -82,7 +82,7 @@ pub enum ReplicaError {
          snapshot into a new cluster"
     )]
     NoVoter {
-        /// This member.
+        /// This member's ID.
         member_id: u64,
     },
     /// The WAL belongs to another member.
@@ -105,11 +105,11 @@ pub enum ReplicaError {
     WalMismatch {
         /// The index of the contradicting WAL entry.
         found: u64,
-        /// Its term.
+        /// The term of the contradicting WAL entry.
         found_term: u64,
         /// The page store's applied index.
         applied: u64,
-        /// The term of that entry.
+        /// The term of the page store's last applied entry.
         applied_term: u64,
     },
     /// The WAL ends before the page store's applied index.

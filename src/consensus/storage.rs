@@ -40,18 +40,18 @@ struct StoredEntry {
 
 /// Which checkpointed entries stay available to lagging followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retained {
-    /// How many of the newest stay in memory.
+pub struct RetainedEntries {
+    /// How many of the newest checkpointed entries stay in memory.
     pub entries: u64,
-    /// The byte limit for those together with the entries after the checkpoint.
+    /// The byte limit for the retained entries in memory plus the entries after the checkpoint.
     pub bytes_max: usize,
     /// Entries after this index stay available in the WAL.
     pub on_disk_after: u64,
 }
 
-impl Retained {
+impl RetainedEntries {
     /// Retains as few entries as possible.
-    pub const NOTHING: Retained = Retained {
+    pub const NOTHING: RetainedEntries = RetainedEntries {
         entries: 0,
         bytes_max: 0,
         on_disk_after: u64::MAX,
@@ -139,7 +139,7 @@ impl LogStorage {
 
     /// Drops the checkpointed entries up to and including `index` from memory, except the `retained` ones and the last
     /// entry.
-    pub fn release_to(&mut self, index: u64, retained: Retained) {
+    pub fn release_to(&mut self, index: u64, retained: RetainedEntries) {
         self.applied(index.min(self.last()));
         let retained_after = index.saturating_sub(retained.entries);
         while self.entries.len() > 1
@@ -303,11 +303,11 @@ mod tests {
     }
 
     /// Retains entries in memory only.
-    fn retained(entries: u64, bytes_max: usize) -> Retained {
-        Retained {
+    fn retained(entries: u64, bytes_max: usize) -> RetainedEntries {
+        RetainedEntries {
             entries,
             bytes_max,
-            ..Retained::NOTHING
+            ..RetainedEntries::NOTHING
         }
     }
 
@@ -383,7 +383,7 @@ mod tests {
     fn on_disk_entries_are_requested_and_served_once_read() {
         let mut storage = storage();
         storage.append((8..=20).map(|index| entry(index, 2 + index / 12)));
-        let on_disk = Retained {
+        let on_disk = RetainedEntries {
             on_disk_after: 5,
             ..retained(2, usize::MAX)
         };

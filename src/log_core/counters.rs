@@ -30,7 +30,7 @@ pub struct Counters {
     pub promotions_refused: BTreeMap<&'static str, u64>,
     /// Puts applied.
     pub puts: u64,
-    /// Bytes of their keys and values.
+    /// Bytes of the keys and values of applied puts.
     pub put_bytes: u64,
     /// Delete operations applied, regardless of how many keys they deleted.
     pub deletes: u64,

@@ -35,7 +35,7 @@ pub enum Fatal {
     /// A log entry can't be applied.
     #[error("failed to apply raft entry {index}: {reason}")]
     Entry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
         /// A description of the problem.
         reason: String,

@@ -47,7 +47,8 @@ impl Leases {
                 return None;
             }
             Renewal::ClearCheckpoint => {
-                // The checkpointed TTL must not outlive the renewal. The renewal is retried once this is applied.
+                // The checkpointed TTL must not outlive the renewal. The renewal is retried once this lease checkpoint
+                // is applied.
                 self.renewals.push((id, waiter));
                 return Some(checkpoints(vec![(id, 0)]));
             }
@@ -89,7 +90,7 @@ impl Leases {
         }
     }
 
-    /// Removes and returns the renewals that waited for these checkpoints, so that the caller can retry them.
+    /// Removes and returns the renewals that waited for these lease checkpoints, so that the caller can retry them.
     pub fn take_written(&mut self, written: &LeaseCheckpointRequest) -> Vec<(i64, Waiter)> {
         let is_written = |id: i64| written.checkpoints.iter().any(|checkpoint| checkpoint.id == id);
         self.renewals.extract_if(.., |(id, _)| is_written(*id)).collect()

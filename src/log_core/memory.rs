@@ -9,20 +9,20 @@ use crate::pages::CacheUsage;
 
 /// The memory budget is divided into this many parts.
 pub const BUDGET_PARTS: u64 = 32;
-/// The parts for the index and leases.
+/// How many of the `BUDGET_PARTS` go to the index and leases.
 pub const INDEX_PARTS: u64 = 7;
 
 /// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// The event window after a checkpoint. Until the next one it may grow by what is not stored yet.
+    /// The event window's size after a checkpoint. Until the next one it may grow by the changes not yet checkpointed.
     pub window: usize,
-    /// Unstored bytes that trigger a checkpoint.
+    /// Bytes not yet checkpointed (unstored) that trigger a checkpoint.
     pub checkpoint_at: u64,
     /// Unstored bytes at which apply waits for a checkpoint. They are held twice: as entries, and as records in the
-    /// window.
+    /// event window.
     pub unstored_max: u64,
-    /// Proposals that are not applied yet.
+    /// The limit for proposals that are not applied yet.
     pub pending_max: usize,
     /// The page cache for records that entries depend on; the page store's own cache has the same size.
     pub cache: usize,
@@ -92,7 +92,7 @@ impl Default for Memory {
 /// The log core's current memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// The event window, with what is not stored yet.
+    /// The event window, including the changes not yet checkpointed.
     pub window: usize,
     /// Applied entries that no durable checkpoint contains.
     pub unstored: u64,
@@ -100,9 +100,9 @@ pub struct MemoryUse {
     pub entries: usize,
     /// Proposals that are not applied yet.
     pub proposals: usize,
-    /// Index and leases.
+    /// The key index and the leases.
     pub index: usize,
-    /// Both page caches.
+    /// The record loader's and the page store's page caches.
     pub cache: CacheUsage,
     /// The resident set of pages, which all cores read.
     pub resident: CacheUsage,
@@ -113,7 +113,7 @@ pub struct MemoryUse {
 }
 
 impl MemoryUse {
-    /// Everything together. A leader counts its proposals twice, since they are entries too.
+    /// The log core's total memory usage. A leader counts its proposals twice, since they are entries too.
     pub fn total(&self) -> usize {
         self.window
             + self.entries

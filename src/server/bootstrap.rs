@@ -221,7 +221,7 @@ fn check_version(list: &MemberList, security: &Arc<Security>, own: Identity) -> 
     let responses = query_concurrently(others.map(|member| member.peer_urls.clone()), query, Option::is_some);
     let (versions, is_downgrading): (Vec<_>, Vec<_>) =
         responses.into_iter().filter_map(|(_, response)| response).unzip();
-    // Any member's response will do.
+    // One response from any member is enough to know whether a downgrade is in progress.
     let is_downgrading = is_downgrading.into_iter().flatten().next();
     version::check_join(&versions, is_downgrading.unwrap_or(false)).map_err(|problem| ServerError::Join {
         problem: format!("incompatible with current running cluster: {problem}"),

@@ -4,7 +4,7 @@ use crate::pages::{CompressedValues, CompressionJob};
 use crate::reactor::{Doorbell, roles};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// The log core's handle. Dropping it ends the thread after its current job.
+/// The log core's handle to the compression thread. Dropping it stops the thread after its current job.
 pub struct CompressionThread {
     jobs: Sender<CompressionJob>,
     results: Receiver<CompressedValues>,
@@ -12,7 +12,7 @@ pub struct CompressionThread {
 }
 
 impl CompressionThread {
-    /// Starts the thread on any of `cpus`. It rings `bell` after each job.
+    /// Starts the compression thread on any of `cpus`. It rings the doorbell `bell` after each job.
     pub fn start(cpus: roles::CpuSet, bell: Doorbell) -> std::io::Result<CompressionThread> {
         let (jobs, job_receiver) = channel::<CompressionJob>();
         let (result_sender, results) = channel();
@@ -31,7 +31,7 @@ impl CompressionThread {
         Ok(CompressionThread { jobs, results, result })
     }
 
-    /// Starts a job. There is at most one at a time.
+    /// Starts a compression job. At most one runs at a time.
     pub fn submit(&self, job: CompressionJob) {
         assert!(self.jobs.send(job).is_ok(), "the compression thread has panicked");
     }

@@ -4,10 +4,10 @@ use super::Server;
 use super::ServerError;
 use super::ServerEvent;
 use super::budget::Budget;
-use super::log_thread::{Member, PeerPort, Port, Ports};
+use super::log_thread::{LogCoreHandles, PeerPort, ServeCorePort, LogCorePorts};
 use super::resources::listener_kinds;
 use super::security::TlsContexts;
-use super::spans::Exporter;
+use super::spans::SpanExporter;
 use super::system;
 use super::thread_stats;
 use crate::api::auth::jwt::{self, KeyFiles};
@@ -45,12 +45,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// A handle for stopping a serve core.
-pub struct StopCore {
+pub struct StopHandle {
     flag: Arc<AtomicBool>,
     bell: Doorbell,
 }
 
-impl StopCore {
+impl StopHandle {
     /// Signals the core to stop, without waiting for it.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
@@ -59,19 +59,19 @@ impl StopCore {
 }
 
 /// The running serve cores and their connections to other threads.
-pub struct Cores {
+pub struct ServeCores {
     /// The cores' threads.
     pub serving: Vec<ServeCore>,
     /// The acceptor's mailboxes to the cores.
     pub targets: Vec<Target>,
     /// The log core's ends of the mailboxes.
-    pub ports: Ports,
+    pub ports: LogCorePorts,
     /// One stop handle per core.
-    pub stops: Vec<StopCore>,
+    pub stops: Vec<StopHandle>,
     /// The acceptor thread's doorbell.
     pub acceptor_bell: Doorbell,
     /// Exports the cores' tracing spans.
-    pub exporter: Exporter,
+    pub exporter: SpanExporter,
 }
 
 /// The serve core that runs the peer transport.
@@ -132,15 +132,15 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
     }
 }
 
-impl Cores {
+impl ServeCores {
     /// Starts all serve cores. They are idle until the acceptor hands them connections.
     pub fn start(
         server: &Server<'_>,
         log_bell: &Doorbell,
         readers: &Readers,
-        member: &Member,
+        member: &LogCoreHandles,
         initial_check_job: Option<mpsc::Sender<ServerEvent>>,
-    ) -> Result<Cores, ServerError> {
+    ) -> Result<ServeCores, ServerError> {
         let Server {
             config,
             driver,
@@ -156,9 +156,9 @@ impl Cores {
         let local = local(config, security, member.identity);
         let mut peers = Some((local.clone(), mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
-        let exporter = Exporter::start(config.distributed_tracing.as_ref(), &bells);
+        let exporter = SpanExporter::start(config.distributed_tracing.as_ref(), &bells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
-        let mut cores = Cores::empty(peer_port, acceptor_bell, exporter);
+        let mut cores = ServeCores::empty(peer_port, acceptor_bell, exporter);
         let settings = settings(config, budget, member, local, roles.serve.len());
         cores.ports.write_throttle = settings.write_throttle.clone();
         let net = net_options(config, security, budget, roles.serve.len());
@@ -199,19 +199,19 @@ impl Cores {
             let _ = accepted_sender.send((receiver, accept_bell));
             cores.serving.push(core);
             cores.targets.push(target);
-            cores.ports.cores.push(Port::new(request_receiver, reply_sender));
-            cores.stops.push(StopCore { flag: stop, bell });
+            cores.ports.cores.push(ServeCorePort::new(request_receiver, reply_sender));
+            cores.stops.push(StopHandle { flag: stop, bell });
         }
         let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
         let _ = settings.activities.set(stats);
         Ok(cores)
     }
 
-    fn empty(peers: PeerPort, acceptor_bell: Doorbell, exporter: Exporter) -> Cores {
-        Cores {
+    fn empty(peers: PeerPort, acceptor_bell: Doorbell, exporter: SpanExporter) -> ServeCores {
+        ServeCores {
             serving: Vec::new(),
             targets: Vec::new(),
-            ports: Ports {
+            ports: LogCorePorts {
                 cores: Vec::new(),
                 peers,
                 compression: None,
@@ -225,8 +225,8 @@ impl Cores {
 }
 
 /// Stops the serve cores and waits for them to exit.
-pub fn stop(stops: &[StopCore], serving: Vec<ServeCore>) {
-    stops.iter().for_each(StopCore::stop);
+pub fn stop(stops: &[StopHandle], serving: Vec<ServeCore>) {
+    stops.iter().for_each(StopHandle::stop);
     for core in serving {
         core.join(SHUTDOWN_CORE);
     }
@@ -382,7 +382,7 @@ async fn dispatch_replies(
     }
 }
 
-fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMember, cores: usize) -> Settings {
+fn settings(config: &Config, budget: &Budget, member: &LogCoreHandles, local: LocalMember, cores: usize) -> Settings {
     let identity = member.identity;
     Settings {
         identity: api::Identity {
@@ -412,7 +412,7 @@ fn settings(config: &Config, budget: &Budget, member: &Member, local: LocalMembe
             bytes: budget.log_core.pending_max / 2 / cores,
         },
         write_throttle: Default::default(),
-        // Reads may temporarily hold twice this amount.
+        // Reads may temporarily hold twice their limit, so it is half of their share.
         read_memory: ReadMemory::new(budget.reads / 2),
         watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),

@@ -49,7 +49,7 @@ impl LogFile {
     }
 
     fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
-        let backups = Backups::of(&self.path);
+        let backups = RotatedFiles::of(&self.path);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         fs::rename(&self.path, backups.path(now))?;
         *self = LogFile::open(&self.path, Some(rotation))?;
@@ -60,19 +60,19 @@ impl LogFile {
 }
 
 /// The rotated files of a log.
-struct Backups {
+struct RotatedFiles {
     directory: PathBuf,
     /// The part of the file name before the timestamp.
     prefix: String,
-    /// The part after the timestamp.
+    /// The part of the file name after the timestamp.
     suffix: String,
 }
 
-impl Backups {
-    fn of(path: &Path) -> Backups {
+impl RotatedFiles {
+    fn of(path: &Path) -> RotatedFiles {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let suffix = path.extension().map(|_| format!(".{}", text(path.extension())));
-        Backups {
+        RotatedFiles {
             directory: path.parent().unwrap_or(Path::new("")).to_path_buf(),
             prefix: format!("{}-", text(path.file_stem())),
             suffix: suffix.unwrap_or_default(),
@@ -204,7 +204,7 @@ mod tests {
         let files = files(path.parent().unwrap());
         let texts: Vec<&str> = files.iter().map(|(_, text)| text.as_str()).collect();
         assert_eq!(texts, ["first\n2\n", "third\n"]);
-        assert!(Backups::of(&path).time(&files[0].0).is_some(), "{files:?}");
+        assert!(RotatedFiles::of(&path).time(&files[0].0).is_some(), "{files:?}");
         assert_eq!(files[1].0, "ringd.log");
     }
 
@@ -212,7 +212,7 @@ mod tests {
     fn old_files_are_compressed_and_removed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.log");
-        let backups = Backups::of(&path);
+        let backups = RotatedFiles::of(&path);
         let day = Duration::from_secs(86_400);
         for age in 1..=4 {
             fs::write(backups.path((10 - age) * day), age.to_string()).unwrap();

@@ -17,51 +17,51 @@ pub struct OutputError {
 }
 
 /// All configured log outputs.
-pub struct Outputs(Vec<Output>);
+pub struct LogWriters(Vec<LogWriter>);
 
-enum Output {
+enum LogWriter {
     Stderr,
     Stdout,
     Journal(Journal),
     File(Mutex<LogFile>),
 }
 
-impl Outputs {
+impl LogWriters {
     /// Opens the configured outputs.
-    pub fn open(log: &Log) -> Result<Outputs, OutputError> {
+    pub fn open(log: &Log) -> Result<LogWriters, OutputError> {
         let open = |output: &LogOutput| {
             let failed = |name: &dyn std::fmt::Display, source| OutputError {
                 name: name.to_string(),
                 source,
             };
             Ok(match output {
-                LogOutput::Stderr => Output::Stderr,
-                LogOutput::Stdout => Output::Stdout,
+                LogOutput::Stderr => LogWriter::Stderr,
+                LogOutput::Stdout => LogWriter::Stdout,
                 LogOutput::Journal => {
-                    Output::Journal(Journal::open().map_err(|error| failed(&"systemd/journal", error))?)
+                    LogWriter::Journal(Journal::open().map_err(|error| failed(&"systemd/journal", error))?)
                 }
                 LogOutput::File(path) => {
                     let file = LogFile::open(path, log.rotation).map_err(|error| failed(&path.display(), error))?;
-                    Output::File(Mutex::new(file))
+                    LogWriter::File(Mutex::new(file))
                 }
             })
         };
-        log.outputs.iter().map(open).collect::<Result<_, _>>().map(Outputs)
+        log.outputs.iter().map(open).collect::<Result<_, _>>().map(LogWriters)
     }
 }
 
-impl<'a> MakeWriter<'a> for Outputs {
-    type Writer = Line<'a>;
+impl<'a> MakeWriter<'a> for LogWriters {
+    type Writer = LogLineWriter<'a>;
 
-    fn make_writer(&'a self) -> Line<'a> {
-        Line {
+    fn make_writer(&'a self) -> LogLineWriter<'a> {
+        LogLineWriter {
             outputs: &self.0,
             level: Level::INFO,
         }
     }
 
-    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line<'a> {
-        Line {
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> LogLineWriter<'a> {
+        LogLineWriter {
             outputs: &self.0,
             level: *metadata.level(),
         }
@@ -69,20 +69,21 @@ impl<'a> MakeWriter<'a> for Outputs {
 }
 
 /// A writer for one log line, which must be written in a single call.
-pub struct Line<'a> {
-    outputs: &'a [Output],
+pub struct LogLineWriter<'a> {
+    outputs: &'a [LogWriter],
     level: Level,
 }
 
-impl Write for Line<'_> {
-    /// Errors are ignored: one failing output must not affect the others, and there is nowhere to report them.
+impl Write for LogLineWriter<'_> {
+    /// Writes the line to every output. Errors are ignored: one failing output must not affect the others, and there is
+    /// nowhere to report them.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for output in self.outputs {
             let _ = match output {
-                Output::Stderr => io::stderr().write_all(line),
-                Output::Stdout => io::stdout().write_all(line),
-                Output::Journal(journal) => journal.send(self.level, line).or_else(|_| io::stderr().write_all(line)),
-                Output::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).write(line),
+                LogWriter::Stderr => io::stderr().write_all(line),
+                LogWriter::Stdout => io::stdout().write_all(line),
+                LogWriter::Journal(journal) => journal.send(self.level, line).or_else(|_| io::stderr().write_all(line)),
+                LogWriter::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).write(line),
             };
         }
         Ok(line.len())

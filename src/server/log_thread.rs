@@ -31,7 +31,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// The log core's ends of the mailboxes to one serve core.
-pub struct Port {
+pub struct ServeCorePort {
     /// Requests from the serve core.
     pub requests: Receiver<Request, 1>,
     /// Replies and "view published" notifications to the serve core.
@@ -40,10 +40,10 @@ pub struct Port {
     pub reservations: Vec<Reservation>,
 }
 
-impl Port {
+impl ServeCorePort {
     /// A port without pending requests.
-    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> Port {
-        Port {
+    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 2>) -> ServeCorePort {
+        ServeCorePort {
             requests,
             replies,
             reservations: Vec::new(),
@@ -62,14 +62,14 @@ pub struct PeerPort {
 }
 
 /// All mailboxes of the log core.
-pub struct Ports {
-    /// One per serve core.
-    pub cores: Vec<Port>,
-    /// To the peer transport.
+pub struct LogCorePorts {
+    /// The mailboxes to the serve cores, one port per core.
+    pub cores: Vec<ServeCorePort>,
+    /// The mailboxes to the peer transport.
     pub peers: PeerPort,
-    /// `None` while checkpoints compress their own values.
+    /// The compression thread; `None` while checkpoints compress their own values.
     pub compression: Option<CompressionThread>,
-    /// Shared with the serve cores.
+    /// The write throttle, shared with the serve cores.
     pub write_throttle: WriteThrottle,
 }
 
@@ -128,7 +128,7 @@ impl Shutdown {
 }
 
 /// The handles that the serve cores need from a started log core.
-pub struct Member {
+pub struct LogCoreHandles {
     /// Cluster and member ID.
     pub identity: Identity,
     /// The store that serve cores read.
@@ -144,11 +144,11 @@ pub struct Member {
 }
 
 /// The result of starting the log core.
-pub type Started = Result<Member, BootError>;
+pub type StartupResult = Result<LogCoreHandles, BootError>;
 
 impl LogThread {
     /// Runs the log core until it exits. Reports the result of startup on `started`, then waits for its `ports`.
-    pub fn run(mut self, started: &mpsc::Sender<Started>, ports: &mpsc::Receiver<Ports>) -> Result<(), ServerError> {
+    pub fn run(mut self, started: &mpsc::Sender<StartupResult>, ports: &mpsc::Receiver<LogCorePorts>) -> Result<(), ServerError> {
         let (began, activity) = (Instant::now(), Activity::of_this_thread());
         let (mut reactor, mut core, mut store) = match self.start(began) {
             Ok(started) => started,
@@ -157,7 +157,7 @@ impl LogThread {
                 return Ok(());
             }
         };
-        let _ = started.send(Ok(Member {
+        let _ = started.send(Ok(LogCoreHandles {
             identity: core.identity(),
             store: store.clone(),
             raft_status: core.raft_status().clone(),
@@ -167,7 +167,7 @@ impl LogThread {
         }));
         let Ok(mut ports) = ports.recv() else { return Ok(()) };
         loop {
-            // A new thread for each log core, so that no result reaches the wrong one.
+            // Each log core gets a new compression thread, so that no result reaches the wrong log core.
             ports.compression = self.start_compression(&mut core);
             match serve(
                 &mut core,
@@ -223,7 +223,7 @@ impl LogThread {
 fn serve(
     core: &mut LogCore,
     reactor: &mut LogReactor,
-    ports: &mut Ports,
+    ports: &mut LogCorePorts,
     shutdown: &Shutdown,
     ready: &mut Option<mpsc::Sender<ServerEvent>>,
     began: Instant,
@@ -231,7 +231,7 @@ fn serve(
 ) -> Result<(), Fatal> {
     let mut completions = Vec::new();
     let mut last_checkpoint: Option<Duration> = None;
-    // After a write burst, checkpoint what it left in memory, then return the freed memory to the OS.
+    // After a write burst, checkpoint the changes that it left in memory, then return the freed memory to the OS.
     let (mut bursts, mut needs_trim, mut stored_at) = (BurstDetector::new(BURST_BYTES), false, None);
     loop {
         reactor.begin_turn();
@@ -337,7 +337,7 @@ fn send_to_peers(core: &mut LogCore, port: &mut PeerPort) {
 }
 
 /// Handles a batch of requests, reserving a reply slot for each (rule 18). Returns whether more may be queued.
-fn handle_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> bool {
+fn handle_requests(core: &mut LogCore, ports: &mut [ServeCorePort], now: Duration) -> bool {
     let mut has_more = false;
     for (number, port) in ports.iter_mut().enumerate() {
         for taken in 0.. {
@@ -363,11 +363,11 @@ fn handle_requests(core: &mut LogCore, ports: &mut [Port], now: Duration) -> boo
     has_more
 }
 
-fn send_replies(core: &mut LogCore, ports: &mut [Port]) {
+fn send_replies(core: &mut LogCore, ports: &mut [ServeCorePort]) {
     for (number, reply) in core.take_replies() {
         let port = &mut ports[number];
         if matches!(reply, Reply::Published) {
-            // If the lane is full, an unread notification already covers this view.
+            // If the notification lane is full, an unread notification already covers this view.
             let _ = port.replies.push(PUBLISHED_LANE, reply);
             continue;
         }

@@ -4,7 +4,7 @@
 //! parts separated by tabs, with the fields as an object at the end. Times are in UTC. An event is always one line of
 //! printable characters, whatever text clients and peers supply.
 
-use super::log_outputs::{OutputError, Outputs};
+use super::log_outputs::{OutputError, LogWriters};
 use crate::config::log::{Log, LogLevel};
 use crate::config::{Config, ETCD_VERSION};
 use crate::http::date::Civil;
@@ -27,13 +27,13 @@ pub fn start(log: &Log) -> Result<(), OutputError> {
         LogLevel::Warn => LevelFilter::WARN,
         LogLevel::Error => LevelFilter::ERROR,
     };
-    let outputs = Outputs::open(log)?;
+    let outputs = LogWriters::open(log)?;
     // Otherwise a failed write is reported on stderr, which panics if stderr is on the same full disk.
     tracing_subscriber::fmt()
         .log_internal_errors(false)
         .with_max_level(level)
         .with_writer(outputs)
-        .event_format(Format { json: log.is_json })
+        .event_format(LogFormat { json: log.is_json })
         .init();
     Ok(())
 }
@@ -99,18 +99,18 @@ pub fn log_resources(roles: &Roles, budget: &Budget) {
 }
 
 /// The log line format.
-struct Format {
+struct LogFormat {
     json: bool,
 }
 
-impl<S, N> FormatEvent<S, N> for Format
+impl<S, N> FormatEvent<S, N> for LogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, _context: &FmtContext<'_, S, N>, writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut fields = Fields {
+        let mut fields = EventFields {
             separators: if self.json { (",", ":") } else { (", ", ": ") },
             ..Default::default()
         };
@@ -119,8 +119,8 @@ where
     }
 }
 
-impl Format {
-    fn write(&self, mut out: Writer<'_>, now: Duration, event: &Event<'_>, fields: &Fields) -> fmt::Result {
+impl LogFormat {
+    fn write(&self, mut out: Writer<'_>, now: Duration, event: &Event<'_>, fields: &EventFields) -> fmt::Result {
         let metadata = event.metadata();
         let level = match *metadata.level() {
             Level::ERROR => "error",
@@ -130,7 +130,7 @@ impl Format {
         };
         let time = timestamp(now);
         let caller = format!("{}:{}", short_path(metadata.file()), metadata.line().unwrap_or(0));
-        let Fields { message, members, .. } = fields;
+        let EventFields { message, members, .. } = fields;
         if self.json {
             let (caller, message) = (quoted(&caller), quoted(message));
             write!(
@@ -200,15 +200,15 @@ fn write_escaped(out: &mut impl Write, text: &str) -> fmt::Result {
 
 /// The formatted fields of an event.
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
     /// The members of a JSON object, without the braces.
     members: String,
-    /// Between members, and between name and value.
+    /// The separators between JSON members, and between a name and its value.
     separators: (&'static str, &'static str),
 }
 
-impl Fields {
+impl EventFields {
     fn push(&mut self, field: &Field, value: impl fmt::Display) {
         let (between, colon) = self.separators;
         if !self.members.is_empty() {
@@ -227,7 +227,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.push_text(field, &format!("{value:?}"));
     }
@@ -275,7 +275,7 @@ mod tests {
 
     /// The lines that `act` logs.
     fn logged(json: bool, act: impl FnOnce()) -> Vec<String> {
-        let text = crate::logged::logged_as(Format { json }, act);
+        let text = crate::logged::logged_as(LogFormat { json }, act);
         text.lines().map(str::to_string).collect()
     }
 

@@ -42,7 +42,7 @@ use crate::tls::TlsError;
 use crate::{pages, wal};
 use bootstrap::Bootstrap;
 use budget::Budget;
-use cores::Cores;
+use cores::ServeCores;
 use log_thread::{LogThread, Shutdown};
 use resources::{listen, lock};
 use security::TlsContexts;
@@ -63,15 +63,15 @@ pub enum ServerError {
     /// A listen URL does not resolve to a bindable address.
     #[error("--{flag}: {problem}")]
     Listen {
-        /// The flag.
+        /// The name of the flag that holds the URL.
         flag: &'static str,
-        /// The reason.
+        /// Why the URL can't be used.
         problem: String,
     },
     /// A socket could not be bound.
     #[error("--{flag}: {source}")]
     Bind {
-        /// The flag.
+        /// The name of the flag that holds the address.
         flag: &'static str,
         /// The address and the reason.
         source: BindError,
@@ -79,7 +79,7 @@ pub enum ServerError {
     /// A directory is locked or unusable.
     #[error("--{flag}: {path}: {problem}")]
     Directory {
-        /// The flag that names it.
+        /// The flag that names the directory.
         flag: &'static str,
         /// The directory.
         path: PathBuf,
@@ -96,7 +96,7 @@ pub enum ServerError {
     AlreadyBootstrapped {
         /// This member's ID.
         id: u64,
-        /// The peer that reported it.
+        /// The URL of the peer that reported the earlier run.
         url: String,
     },
     /// The flags are inconsistent once host names are resolved.
@@ -105,7 +105,7 @@ pub enum ServerError {
     /// Joining an existing cluster failed.
     #[error("--initial-cluster-state=existing: {problem}")]
     Join {
-        /// The reason.
+        /// Why joining failed.
         problem: String,
     },
     /// The initial corruption check found a hash mismatch.
@@ -117,7 +117,7 @@ pub enum ServerError {
     /// Discovery of the initial cluster failed.
     #[error("discovery failed: {problem}")]
     Discovery {
-        /// The reason.
+        /// Why discovery failed.
         problem: String,
     },
     /// The TLS or JWT key files could not be loaded.
@@ -280,7 +280,7 @@ impl Server<'_> {
             Ok(member) => member?,
             Err(_) => return exit_result(self.event_receiver.recv()),
         };
-        let cores = Cores::start(&self, &log_bell, &readers, &member, check_result)?;
+        let cores = ServeCores::start(&self, &log_bell, &readers, &member, check_result)?;
         // Members that start together compare with each other, so peers are served during the check.
         let acceptor = Acceptor::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_bell);
         let acceptor = acceptor.map_err(system("start the acceptor thread"))?;

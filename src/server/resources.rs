@@ -116,11 +116,11 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, Placement)>, ServerE
 /// The properties of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerKind {
-    /// The protocols that it serves.
+    /// The protocols that the listener serves.
     pub speaks: Protocols,
-    /// The services that it exposes.
+    /// The services that the listener exposes.
     pub offer: ListenerRole,
-    /// Whether it uses TLS.
+    /// Whether the listener uses TLS.
     pub uses_tls: bool,
     /// On a mixed socket: the index of the listener for connections that do not start with a TLS handshake.
     pub plaintext: Option<usize>,
@@ -180,7 +180,7 @@ fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
     }
 }
 
-/// An existing directory is probed with an unnamed file, which leaves no trace.
+/// Whether the directory is read-only. An existing directory is probed with an unnamed file, which leaves no trace.
 fn is_read_only(directory: &Path, created: &io::Result<()>) -> bool {
     let is_erofs = |error: &io::Error| error.kind() == io::ErrorKind::ReadOnlyFilesystem;
     let mut unnamed = File::options();

@@ -12,9 +12,9 @@ use std::sync::Arc;
 /// The TLS contexts for client and peer connections.
 #[derive(Clone)]
 pub struct TlsContexts {
-    /// For client and metrics listeners.
+    /// The TLS context for client and metrics listeners.
     pub clients: Arc<Security>,
-    /// For incoming and outgoing peer connections.
+    /// The TLS context for incoming and outgoing peer connections.
     pub peers: Arc<Security>,
 }
 
@@ -61,7 +61,7 @@ impl TlsContexts {
             },
             checks_address: match kind.offer {
                 ListenerRole::Peer => config.peer_tls.checks_address,
-                // As in etcd.
+                // Metrics listeners always check the client certificate's address, as in etcd.
                 ListenerRole::Metrics => true,
                 ListenerRole::Client => false,
             },

@@ -47,13 +47,13 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 
 /// The exporter thread. It exits after all cores have, once it has sent their last spans.
-pub struct Exporter(Option<JoinHandle<()>>);
+pub struct SpanExporter(Option<JoinHandle<()>>);
 
-impl Exporter {
+impl SpanExporter {
     /// Starts the thread if tracing is enabled, and returns one tracer per core.
-    pub fn start(tracing: Option<&DistributedTracing>, cores: &[Doorbell]) -> io::Result<(Exporter, IntoIter<Tracer>)> {
+    pub fn start(tracing: Option<&DistributedTracing>, cores: &[Doorbell]) -> io::Result<(SpanExporter, IntoIter<Tracer>)> {
         let Some(tracing) = tracing.cloned() else {
-            return Ok((Exporter(None), Vec::new().into_iter()));
+            return Ok((SpanExporter(None), Vec::new().into_iter()));
         };
         let bell = Doorbell::new("spans")?;
         let mailboxes = cores.iter().map(|core| mailbox([SPANS_MAILBOX], &bell, core));
@@ -68,10 +68,10 @@ impl Exporter {
         };
         let thread = thread::Builder::new().name("spans".to_string());
         let thread = thread.spawn(move || export.run(&bell))?;
-        Ok((Exporter(Some(thread)), tracers.into_iter()))
+        Ok((SpanExporter(Some(thread)), tracers.into_iter()))
     }
 
-    /// Waits briefly for the thread to exit.
+    /// Waits briefly for the exporter thread to exit.
     pub fn stop(self) {
         let until = Instant::now() + SPANS_SHUTDOWN_TIMEOUT;
         while self.0.as_ref().is_some_and(|thread| !thread.is_finished()) && Instant::now() < until {
@@ -148,7 +148,7 @@ struct DroppedSpans {
     gauges: Vec<Gauge>,
     /// Spans in failed requests.
     failed: u64,
-    /// The total that has been logged so far, and when it was last logged.
+    /// The number of dropped spans logged so far, and when it was last logged.
     logged: u64,
     logged_at: Option<Instant>,
 }

@@ -11,9 +11,9 @@ use tracing::Level;
 /// The journal's native protocol socket.
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
-/// The member serves clients.
+/// The notification that the member serves clients.
 pub const READY: &str = "READY=1";
-/// Shutdown has begun.
+/// The notification that shutdown has begun.
 pub const STOPPING: &str = "STOPPING=1";
 
 /// Notifies the service manager, if `NOTIFY_SOCKET` is set.

@@ -13,8 +13,8 @@ impl Node {
         self.raw.mut_store().on_disk().requested()
     }
 
-    /// Stores the entries read from `low` on and sends them to the followers that need them. If there are none, they
-    /// are gone and a snapshot is sent instead.
+    /// Stores the entries read from `low` on and sends them to the followers that need them. An empty `entries` means
+    /// that the WAL no longer has them, and a snapshot is sent instead.
     pub(in crate::consensus) fn complete_disk_read(&mut self, low: u64, entries: Vec<Entry>) {
         let next = entries.last().map_or(low + 1, |last| last.index + 1);
         self.raw.mut_store().on_disk().take(low, entries);

@@ -31,7 +31,7 @@ impl Node {
         if leader == 0 || leader == own || !voters.contains(&own) {
             return None;
         }
-        // IDs wrap around.
+        // The ID order wraps around after the highest member ID.
         let distance = |id: u64| id.wrapping_sub(leader);
         let rank = voters
             .iter()

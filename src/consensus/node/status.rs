@@ -6,33 +6,33 @@ use raft::{ProgressState, StateRole};
 /// The fields of etcd's `raft.Status` that the log core does not report otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RaftStatus {
-    /// This member.
+    /// This member's ID.
     pub id: u64,
-    /// Its vote in this term; 0 for none.
+    /// The member that this member voted for in the current term; 0 for none.
     pub vote: u64,
-    /// Its role.
+    /// This member's raft role.
     pub role: StateRole,
-    /// The target of its leadership transfer; 0 for none.
+    /// The target of the leadership transfer in progress; 0 for none.
     pub transferee: u64,
-    /// On a leader: the replication to each member.
+    /// On a leader: the replication progress of each member.
     pub progress: Vec<Progress>,
 }
 
 /// A leader's view of one member's log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// The member.
+    /// The member's ID.
     pub id: u64,
-    /// The last index that it is known to have.
+    /// The last index that the member is known to have.
     pub matched: u64,
     /// The next index to send.
     pub next: u64,
-    /// How entries are sent.
+    /// The replication mode: probe, replicate or snapshot.
     pub state: ProgressState,
 }
 
 impl Node {
-    /// The current state.
+    /// Returns a copy of raft's current state.
     pub fn status(&self) -> RaftStatus {
         let raft = &self.raw.raft;
         let progress = raft.prs().iter().filter(|_| self.is_leader());

@@ -1,8 +1,8 @@
 //! Tests of the node without a WAL: its persistence guarantees and its handling of raft-rs's messages.
 
-use crate::consensus::node::{Node, Options, Proposed};
+use crate::consensus::node::{Node, Options, ProposeOutcome};
 use crate::consensus::position::Position;
-use crate::consensus::storage::{LogStorage, Retained};
+use crate::consensus::storage::{LogStorage, RetainedEntries};
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX};
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType};
@@ -56,7 +56,7 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
         index: 2,
         term: node.term(),
     };
-    assert_eq!(node.propose(vec!["a".into(), "b".into()]), Proposed::Appended(expected));
+    assert_eq!(node.propose(vec!["a".into(), "b".into()]), ProposeOutcome::Appended(expected));
     while node.next_committed().is_some() {}
     let batch = node.next_batch().unwrap();
     assert!(batch.must_sync);
@@ -72,7 +72,7 @@ fn a_sole_voter_leads_and_commits_only_what_is_persisted() {
         .collect();
     assert_eq!(applied, ["a", "b"]);
     node.applied(3);
-    node.checkpointed(Position { index: 2, term: 1 }, ConfState::default(), Retained::NOTHING);
+    node.checkpointed(Position { index: 2, term: 1 }, ConfState::default(), RetainedEntries::NOTHING);
     assert_eq!(node.term_at(2), Some(node.term()));
 }
 
@@ -166,7 +166,7 @@ fn bytes_in_flight_to_a_lagging_follower_are_bounded() {
 #[test]
 fn proposals_without_a_leader_are_dropped() {
     let mut node = node(&[7]);
-    assert_eq!(node.propose(vec!["a".into()]), Proposed::Dropped);
+    assert_eq!(node.propose(vec!["a".into()]), ProposeOutcome::Dropped);
     assert_eq!(node.last_index(), 0);
 }
 

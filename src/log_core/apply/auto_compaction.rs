@@ -22,7 +22,7 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The member's state, as input to the compactor.
 #[derive(Clone, Copy, Debug)]
-pub struct Observation {
+pub struct CompactorInput {
     /// The log core's time.
     pub now: Duration,
     /// The store's revision.
@@ -36,10 +36,10 @@ pub struct Observation {
 /// Decides when to compact, and to which revision.
 #[derive(Debug)]
 pub struct Compactor {
-    mode: Mode,
+    mode: CompactorMode,
     /// The time between two polls.
     interval: Duration,
-    /// When the next poll is due; `None` before the first call.
+    /// When the next poll is due; `None` before the first poll.
     next: Option<Duration>,
     /// The last revision that was compacted.
     last: i64,
@@ -48,13 +48,13 @@ pub struct Compactor {
 }
 
 #[derive(Debug)]
-enum Mode {
+enum CompactorMode {
     Periodic {
         period: Duration,
         /// Sampled revisions, oldest first; at most `samples_max`.
         samples: VecDeque<i64>,
         samples_max: usize,
-        /// The minimum time between the last success and the next compaction.
+        /// The minimum time between the last successful compaction and the next one.
         wait: Duration,
         last_success: Duration,
     },
@@ -64,14 +64,14 @@ enum Mode {
 }
 
 impl Compactor {
-    /// Returns `None` if auto compaction is off.
+    /// Creates a compactor, or returns `None` if auto compaction is off.
     pub fn new(settings: AutoCompaction) -> Option<Compactor> {
         let (mode, interval) = match settings {
             AutoCompaction::Off => return None,
-            AutoCompaction::Revision(retention) => (Mode::Revision { retention }, REVISION_INTERVAL),
+            AutoCompaction::Revision(retention) => (CompactorMode::Revision { retention }, REVISION_INTERVAL),
             AutoCompaction::Periodic(period) => {
                 let interval = (period.min(HOUR) / SAMPLES_PER_PERIOD).max(POLL_INTERVAL_MIN);
-                let mode = Mode::Periodic {
+                let mode = CompactorMode::Periodic {
                     period,
                     samples: VecDeque::new(),
                     samples_max: (period.as_nanos() / interval.as_nanos()) as usize + 1,
@@ -96,7 +96,7 @@ impl Compactor {
     }
 
     /// Checks the result of the last proposal, and returns the revision to compact to if a compaction is due.
-    pub fn poll(&mut self, observation: Observation) -> Option<i64> {
+    pub fn poll(&mut self, observation: CompactorInput) -> Option<i64> {
         self.check_success(observation);
         let Some(next) = self.next else {
             self.begin(observation);
@@ -118,15 +118,15 @@ impl Compactor {
         due.filter(|_| self.proposed.is_some())
     }
 
-    fn begin(&mut self, observation: Observation) {
-        if let Mode::Periodic { last_success, .. } = &mut self.mode {
+    fn begin(&mut self, observation: CompactorInput) {
+        if let CompactorMode::Periodic { last_success, .. } = &mut self.mode {
             *last_success = observation.now;
         }
         self.sample(observation.revision);
         self.next = Some(observation.now + self.interval);
     }
 
-    fn check_success(&mut self, observation: Observation) {
+    fn check_success(&mut self, observation: CompactorInput) {
         let done = self
             .proposed
             .filter(|(revision, _)| *revision <= observation.compact_revision);
@@ -135,7 +135,7 @@ impl Compactor {
         tracing::info!(revision, mode = self.mode.name(), ?took, "completed auto compaction");
         self.proposed = None;
         self.last = revision;
-        if let Mode::Periodic { last_success, .. } = &mut self.mode {
+        if let CompactorMode::Periodic { last_success, .. } = &mut self.mode {
             *last_success = observation.now;
         }
     }
@@ -148,10 +148,10 @@ impl Compactor {
     }
 
     /// The revision to compact to now, if any.
-    fn due(&mut self, observation: Observation) -> Option<i64> {
+    fn due(&mut self, observation: CompactorInput) -> Option<i64> {
         let revision = match &mut self.mode {
-            Mode::Revision { retention } => observation.revision - *retention,
-            Mode::Periodic {
+            CompactorMode::Revision { retention } => observation.revision - *retention,
+            CompactorMode::Periodic {
                 period,
                 samples,
                 wait,
@@ -172,7 +172,7 @@ impl Compactor {
     }
 
     fn sample(&mut self, revision: i64) {
-        if let Mode::Periodic {
+        if let CompactorMode::Periodic {
             samples, samples_max, ..
         } = &mut self.mode
         {
@@ -184,12 +184,12 @@ impl Compactor {
     }
 }
 
-impl Mode {
+impl CompactorMode {
     /// The value of etcd's `--auto-compaction-mode`.
     fn name(&self) -> &'static str {
         match self {
-            Mode::Periodic { .. } => "periodic",
-            Mode::Revision { .. } => "revision",
+            CompactorMode::Periodic { .. } => "periodic",
+            CompactorMode::Revision { .. } => "revision",
         }
     }
 }
@@ -221,7 +221,7 @@ mod tests {
         fn run(&mut self, minutes: std::ops::Range<u32>) -> Vec<(u32, i64)> {
             let mut found = Vec::new();
             for minute in minutes {
-                let observation = Observation {
+                let observation = CompactorInput {
                     now: MINUTE * minute,
                     revision: i64::from(minute) + 1,
                     compact_revision: self.compact_revision,
@@ -234,7 +234,7 @@ mod tests {
                 if self.proposals_succeed {
                     self.compact_revision = revision;
                     // The entry is applied in the same loop iteration.
-                    let applied = Observation {
+                    let applied = CompactorInput {
                         compact_revision: revision,
                         ..observation
                     };
@@ -297,7 +297,7 @@ mod tests {
         let mut compact_revision = -1;
         let mut proposed = Vec::new();
         for minute in 0..500 {
-            let observation = Observation {
+            let observation = CompactorInput {
                 now: MINUTE * minute,
                 revision: 9,
                 compact_revision,
@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn the_shortest_retention_does_not_spin() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_nanos(1))).unwrap();
-        let observation = Observation {
+        let observation = CompactorInput {
             now: Duration::ZERO,
             revision: 1,
             compact_revision: -1,

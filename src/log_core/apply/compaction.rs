@@ -1,8 +1,8 @@
 //! History compaction: proposes auto compactions, removes compacted records in slices, and replies to physical
 //! compactions when the removal is done.
 
-use super::auto_compaction::{Compactor, Observation};
-use super::loader::Loader;
+use super::auto_compaction::{Compactor, CompactorInput};
+use super::loader::RecordLoader;
 use crate::config::values::AutoCompaction;
 use crate::io::disk::Disk;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The result of one slice of compaction.
 pub enum CompactionStep {
-    /// There is nothing to do now.
+    /// No compaction work is due.
     Idle,
     /// Some records were removed, and more may remain.
     More,
@@ -30,7 +30,7 @@ pub enum CompactionStep {
 
 /// The state of the running compaction, if any.
 pub struct Compaction {
-    /// `None` if auto compaction is off.
+    /// The auto compactor; `None` if auto compaction is off.
     compactor: Option<Compactor>,
     /// Physical compaction requests that wait for the removal, each with its compact revision.
     waiting: Vec<(i64, Waiter, Outcome)>,
@@ -39,7 +39,7 @@ pub struct Compaction {
 }
 
 impl Compaction {
-    /// Creates an idle instance.
+    /// Creates the compaction state, with no compaction running.
     pub fn new(settings: AutoCompaction) -> Compaction {
         Compaction {
             compactor: Compactor::new(settings),
@@ -57,7 +57,7 @@ impl Compaction {
     pub fn begin_if_due(&mut self, state: &State, is_leader: bool, now: Duration) -> Option<InternalRaftRequest> {
         let compactor = self.compactor.as_mut()?;
         let readable = state.readable();
-        let revision = compactor.poll(Observation {
+        let revision = compactor.poll(CompactorInput {
             now,
             revision: readable.revision,
             compact_revision: readable.compact_revision,
@@ -83,23 +83,23 @@ impl Compaction {
         self.waiting.push((revision, waiter, outcome));
     }
 
-    /// Removes and returns all waiters.
+    /// Removes and returns the waiters of all physical compactions.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
         self.waiting.drain(..).map(|(_, waiter, _)| waiter)
     }
 
-    /// The compact revision if a slice is due. The slice must wait until no reader is below that revision.
+    /// The compact revision if a slice of removals is due. The slice must wait until no reader is below that revision.
     pub fn target(&self, state: &State, now: Duration) -> Option<i64> {
         state.compaction_target().filter(|_| now >= self.retry_at)
     }
 
-    /// Removes one slice of records.
+    /// Removes one slice of compacted records.
     pub fn step<D: Disk>(
         &mut self,
         disk: &mut D,
         state: &mut State,
         store: &PageStore,
-        loader: &mut Loader,
+        loader: &mut RecordLoader,
         counters: &mut Counters,
         now: Duration,
     ) -> CompactionStep {

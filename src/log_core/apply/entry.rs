@@ -3,7 +3,7 @@
 //! Apply never blocks the log core (rule 18). An entry that uses up its work budget resumes in the next loop iteration,
 //! and one whose records are not in memory waits while everything else continues.
 
-use super::loader::{Fetch, Loader};
+use super::loader::{FetchProgress, RecordLoader};
 use crate::consensus::position::Position;
 use crate::consensus::replica::Replica;
 use crate::io::disk::Disk;
@@ -33,10 +33,10 @@ pub struct Applier {
 }
 
 /// A decoded log entry.
-pub struct Decoded {
+pub struct DecodedEntry {
     /// The entry's index and term.
     pub position: Position,
-    /// Boxed because it is large and this struct is moved.
+    /// The entry's request, boxed because it is large and this struct is moved.
     pub request: Box<InternalRaftRequest>,
     /// The length of the entry's payload, in bytes.
     pub length: usize,
@@ -45,18 +45,18 @@ pub struct Decoded {
 }
 
 struct CurrentEntry {
-    entry: Decoded,
+    entry: DecodedEntry,
     /// Bytes of the records that the entry has written so far.
     record_bytes: u64,
-    /// Bytes already counted toward the next checkpoint.
+    /// The entry's bytes that were already counted toward the next checkpoint.
     counted_bytes: u64,
-    stage: Stage,
+    stage: EntryStage,
 }
 
-enum Stage {
-    /// Records are being fetched.
+enum EntryStage {
+    /// The records that the entry depends on are being fetched.
     Loading,
-    /// Started, and paused because its budget is used up.
+    /// The entry is partly applied, and paused because its work budget is used up.
     Begun,
 }
 
@@ -102,7 +102,7 @@ impl Applier {
     }
 
     /// Starts applying an entry.
-    pub fn begin(&mut self, entry: Decoded, state: &State, checkpoints: &Checkpoints, loader: &mut Loader) {
+    pub fn begin(&mut self, entry: DecodedEntry, state: &State, checkpoints: &Checkpoints, loader: &mut RecordLoader) {
         let needed = state.required_records(&entry.request);
         if !needed.is_empty() {
             let root = checkpoints.store().root().clone();
@@ -112,7 +112,7 @@ impl Applier {
             entry,
             record_bytes: 0,
             counted_bytes: 0,
-            stage: Stage::Loading,
+            stage: EntryStage::Loading,
         });
     }
 
@@ -122,14 +122,14 @@ impl Applier {
         disk: &mut D,
         state: &mut State,
         checkpoints: &mut Checkpoints,
-        loader: &mut Loader,
+        loader: &mut RecordLoader,
         now: Duration,
-    ) -> Result<Option<(Decoded, Outcome)>, Fatal> {
+    ) -> Result<Option<(DecodedEntry, Outcome)>, Fatal> {
         let current = self.current.as_mut().expect("an entry is being applied");
         let written = state.window().appended_bytes();
         let progress = match current.stage {
-            Stage::Loading => {
-                if loader.step(disk)? != Fetch::Done {
+            EntryStage::Loading => {
+                if loader.step(disk)? != FetchProgress::Done {
                     return Ok(None);
                 }
                 let entry = state::Entry {
@@ -141,7 +141,7 @@ impl Applier {
                 };
                 state.apply(&entry, loader.found(), APPLY_SLICE_RECORDS)
             }
-            Stage::Begun => state.resume(APPLY_SLICE_RECORDS),
+            EntryStage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
         // An entry can be longer than the records that it writes, or far shorter, as with `ignore_value` puts.
         current.record_bytes += state.window().appended_bytes() - written;
@@ -149,13 +149,13 @@ impl Applier {
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));
         match progress {
             Progress::More => {
-                current.stage = Stage::Begun;
+                current.stage = EntryStage::Begun;
                 Ok(None)
             }
             Progress::NeedsRecords(revisions) => {
                 let root = checkpoints.store().root().clone();
                 loader.start(root, revisions, state.placeholders(&current.entry.request));
-                current.stage = Stage::Loading;
+                current.stage = EntryStage::Loading;
                 Ok(None)
             }
             Progress::Done(outcome) => {
@@ -165,10 +165,10 @@ impl Applier {
         }
     }
 
-    /// Whether more can be applied without waiting.
-    pub fn has_more(&mut self, replica: &mut Replica, checkpoints: &Checkpoints, loader: &Loader) -> bool {
+    /// Whether more entries can be applied without waiting.
+    pub fn has_more(&mut self, replica: &mut Replica, checkpoints: &Checkpoints, loader: &RecordLoader) -> bool {
         match &self.current {
-            Some(current) => matches!(current.stage, Stage::Begun) || !loader.is_reading(),
+            Some(current) => matches!(current.stage, EntryStage::Begun) || !loader.is_reading(),
             None => {
                 let has_next = replica.node().has_committed() && self.may_begin_next(replica);
                 has_next && !checkpoints.is_saturated() && !loader.is_reading()

@@ -15,16 +15,16 @@ use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
-/// Fetches records of one root at a time.
-pub struct Loader {
+/// Fetches records from the page store, from one root at a time.
+pub struct RecordLoader {
     file: FileId,
-    /// One for each read that may be in flight.
+    /// The disk tokens, one for each read that may be in flight.
     tokens: Range<u64>,
     cache: PageCache,
     /// The most bytes in one batch of reads, so that the batch fits the cache.
     read_batch_bytes: usize,
     root: Option<Root>,
-    /// Ascending, fetched from the end.
+    /// The revisions still to fetch, in ascending order; they are taken from the end.
     wanted: Vec<Revision>,
     placeholders: Placeholders,
     found: HashMap<Revision, Bytes>,
@@ -38,20 +38,20 @@ pub struct Loader {
 
 /// The progress of a fetch.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Fetch {
+pub enum FetchProgress {
     /// All records are loaded.
     Done,
-    /// More work is ready.
+    /// The fetch can continue without waiting.
     More,
     /// Pages are being read.
     Reading,
 }
 
-impl Loader {
+impl RecordLoader {
     /// Creates a loader that reads `file` through a cache of `cache_bytes`, with at most one read in flight per token.
-    pub fn new(file: FileId, tokens: Range<u64>, cache_bytes: usize) -> Loader {
+    pub fn new(file: FileId, tokens: Range<u64>, cache_bytes: usize) -> RecordLoader {
         assert!(!tokens.is_empty(), "a read needs a token");
-        Loader {
+        RecordLoader {
             file,
             tokens,
             cache: PageCache::new(cache_bytes),
@@ -96,14 +96,14 @@ impl Loader {
     }
 
     /// Continues the fetch, by at most one slice of records.
-    pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<Fetch, LoadError> {
+    pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<FetchProgress, LoadError> {
         if self.is_reading() {
-            return Ok(Fetch::Reading);
+            return Ok(FetchProgress::Reading);
         }
         // If no record is wanted, any stored error belongs to a compaction.
         if self.wanted.is_empty() {
             self.root = None;
-            return Ok(Fetch::Done);
+            return Ok(FetchProgress::Done);
         }
         if let Some(error) = self.failed.take() {
             return Err(error);
@@ -113,7 +113,7 @@ impl Loader {
         for _ in 0..APPLY_SLICE_RECORDS {
             let Some(revision) = self.wanted.last().copied() else {
                 self.root = None;
-                return Ok(Fetch::Done);
+                return Ok(FetchProgress::Done);
             };
             if kept_bytes > APPLY_SLICE_BYTES {
                 break;
@@ -133,12 +133,12 @@ impl Loader {
                 Ok(None) => return Err(LoadError::Missing(revision)),
                 Err(ReadFailure::Missing(address)) => {
                     self.read_batch(disk, &root, address);
-                    return Ok(Fetch::Reading);
+                    return Ok(FetchProgress::Reading);
                 }
                 Err(failure) => return Err(failure.into()),
             }
         }
-        Ok(Fetch::More)
+        Ok(FetchProgress::More)
     }
 
     /// Reads the missing page together with the pages that the next records need. If the previous batch yielded no
@@ -208,7 +208,7 @@ pub fn stored_bytes(record: &crate::pages::RecordView<'_>) -> Bytes {
     bytes.into()
 }
 
-impl Loader {
+impl RecordLoader {
     /// Returns the keys of up to `budget` records of `root`, from `from` through main revision `through`, and the first
     /// revision not scanned. `None` while a page is being read: call again with the same arguments.
     pub fn keys<D: Disk + ?Sized>(

@@ -51,7 +51,7 @@ impl PendingOutcomes {
             .take()
             .map_or(Duration::ZERO, |since| now.saturating_sub(since));
         self.send_outcomes(&mut outcomes, apply_time, state, replies);
-        // Reuse the allocation, which is large.
+        // Reuse the outcome vector's allocation, which is large.
         self.outcomes = outcomes;
         replies.append(&mut self.members);
     }

@@ -6,14 +6,14 @@ use crate::log_core::storage::checkpoint::Checkpoints;
 use crate::state::State;
 use std::time::Duration;
 
-/// Sampled on every raft tick.
+/// Detects a stalled apply by sampling its progress on every raft tick.
 #[derive(Default)]
 pub struct StallDetector {
     /// The applied index and the bytes of records written, which also grow within a large entry.
     progress: (u64, u64),
-    /// Since when writes have waited at that point.
+    /// Since when writes have waited without `progress` changing.
     waiting_since: Option<Duration>,
-    /// The cause, while stalled.
+    /// Why apply is stalled; `None` if it is not.
     cause: Option<String>,
 }
 
@@ -23,7 +23,8 @@ impl StallDetector {
         self.cause.as_ref()
     }
 
-    /// `is_applying`: committed entries wait, or one is half applied.
+    /// Samples apply's progress and updates the stall state. `is_applying` means that committed entries wait, or one is
+    /// partly applied.
     pub fn sample(
         &mut self,
         is_applying: bool,

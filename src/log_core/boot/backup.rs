@@ -92,7 +92,7 @@ impl<'a, D: Disk> Restore<'a, D> {
     }
 }
 
-/// Returns the path of the page file.
+/// Creates the directories for the restored member. Returns the path of the page file.
 fn make_directories<D: Disk>(disk: &mut D, backup: &Backup) -> Result<PathBuf, DiskError> {
     let snap = backup.directory.join("snap");
     for directory in [&backup.directory, &snap] {

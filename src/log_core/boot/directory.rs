@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 pub const PAGE_FILE: &str = "db.ringd";
 /// The name of etcd's database in `member/snap`, which ringd uses for the guard file.
 pub const GUARD_FILE: &str = "db";
-/// The guard while it is being written.
+/// The guard file's name while it is being written.
 const GUARD_TEMPORARY: &str = "db.guard";
 /// The first line of the guard file.
 const GUARD_MARK: &str = "ringd data directory\n";
@@ -102,7 +102,7 @@ struct DirectoryContents {
 }
 
 impl DirectoryContents {
-    /// Changes nothing on disk.
+    /// Finds out which files the data directory holds, without changing anything on disk.
     fn inspect<D: Disk>(disk: &mut D, snap: &Path, wal: &Path) -> Result<DirectoryContents, BootError> {
         let names = match disk.list(snap) {
             Err(error) if error.is_not_found() => Vec::new(),

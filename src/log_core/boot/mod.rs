@@ -8,7 +8,7 @@ pub mod directory;
 pub(super) mod install;
 mod restore;
 
-use super::apply::loader::Loader;
+use super::apply::loader::RecordLoader;
 use super::core::LogCore;
 use super::fatal::Fatal;
 use super::membership::attributes::MemberAttributes;
@@ -83,7 +83,7 @@ pub trait StartupClock {
     /// The log core's time.
     fn now(&self) -> Duration;
 
-    /// Blocks for this long.
+    /// Blocks for `duration`.
     fn sleep(&self, duration: Duration) {
         std::thread::sleep(duration);
     }
@@ -107,7 +107,7 @@ pub enum BootError {
          data with `ringctl snapshot restore`"
     )]
     EtcdData {
-        /// The file found.
+        /// The etcd file that was found.
         path: PathBuf,
     },
     /// There is a WAL but no page file.
@@ -122,7 +122,7 @@ pub enum BootError {
         /// The page file.
         pages: PathBuf,
     },
-    /// The WAL, or its end, is not there.
+    /// The WAL, or its last segments, are missing.
     #[error(
         "{problem}; refusing to start without acknowledged writes. Check --wal-dir and that its volume is mounted. If \
          the WAL is lost: for a member of a cluster, remove it (`etcdctl member remove`), add it again (`etcdctl \
@@ -143,7 +143,7 @@ pub enum BootError {
     Page {
         /// The page file.
         path: PathBuf,
-        /// Which page and what is wrong.
+        /// Which page failed, and why.
         reason: String,
     },
     /// The page store's contents are not a valid state.
@@ -193,7 +193,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: Boot, clock: impl StartupClock) -> Res
     }
     // On a full disk the WAL makes space for its next segment by removing those it no longer needs.
     replica.wal().release_to(store.log_needed_after(), 0);
-    let loader = Loader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
+    let loader = RecordLoader::new(store.file(), boot.loader_tokens.clone(), boot.options.memory.cache);
     let readers = boot.readers.clone();
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     core.begin_migration(migration);

@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Scope;
 
-/// The state as of the page store's root, and its large values that are still in format 1.
+/// Rebuilds the state from the page store's root. Also returns the large values that are still in format 1.
 pub(super) fn restore<D: Disk>(
     disk: &mut D,
     store: &PageStore,
@@ -33,8 +33,8 @@ pub(super) fn restore<D: Disk>(
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
     let migration = std::thread::scope(|scope| {
-        let decoders = (0..decoders).map_while(|number| Decoder::start(scope, number));
-        let mut records = Records {
+        let decoders = (0..decoders).map_while(|number| DecoderThread::start(scope, number));
+        let mut records = RecordPipeline {
             store,
             scan: BootScan::new(store, disk)?,
             restore: &mut restore,
@@ -99,14 +99,14 @@ enum DecodeError {
 }
 
 /// The channels to and from one decoding thread. Each batch travels with the buffer for its records.
-struct Decoder {
+struct DecoderThread {
     work: Sender<(LeafBatch, RestoreBatch)>,
     done: Receiver<(LeafBatch, RestoreBatch, Result<(), DecodeError>)>,
 }
 
-impl Decoder {
-    /// Spawns the thread; `None` if that fails.
-    fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<Decoder> {
+impl DecoderThread {
+    /// Spawns a decoding thread; `None` if that fails.
+    fn start<'scope>(scope: &'scope Scope<'scope, '_>, number: usize) -> Option<DecoderThread> {
         let (work, batches) = channel::<(LeafBatch, RestoreBatch)>();
         let (results, done) = channel();
         let decode_all = move || {
@@ -119,7 +119,7 @@ impl Decoder {
         };
         let thread = std::thread::Builder::new().name(format!("restore-{number}"));
         match thread.spawn_scoped(scope, decode_all) {
-            Ok(_) => Some(Decoder { work, done }),
+            Ok(_) => Some(DecoderThread { work, done }),
             Err(error) => {
                 tracing::warn!(%error, threads = number, "failed to spawn a decoding thread; using fewer threads");
                 None
@@ -157,18 +157,18 @@ fn push(records: &mut RestoreBatch, head: &RecordHead<'_>) -> Result<(), index::
 }
 
 /// The pipeline that moves all records from the page file into the index.
-struct Records<'a> {
+struct RecordPipeline<'a> {
     store: &'a PageStore,
     scan: BootScan,
     restore: &'a mut Restore,
-    decoders: Vec<Decoder>,
+    decoders: Vec<DecoderThread>,
     /// Batches are sent to the decoders round-robin and received in the same order.
     sent: usize,
     received: usize,
     spare: Vec<RestoreBatch>,
 }
 
-impl Records<'_> {
+impl RecordPipeline<'_> {
     fn run<D: Disk>(&mut self, disk: &mut D) -> Result<(), BootError> {
         while let Some(leaves) = self.scan.next(self.store, disk)? {
             let mut records = self.spare.pop().unwrap_or_default();
@@ -178,7 +178,7 @@ impl Records<'_> {
                 continue;
             }
             let decoder = &self.decoders[self.sent % self.decoders.len()];
-            // If the thread has panicked, `receive` detects it.
+            // If the decoding thread has panicked, `receive` detects it.
             let _ = decoder.work.send((leaves, records));
             self.sent += 1;
             if self.sent - self.received > self.decoders.len() + 1 {

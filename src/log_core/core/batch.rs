@@ -6,7 +6,7 @@ use crate::consensus::position::Position;
 use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
-use crate::log_core::apply::entry::{Decoded, prefetch_committed_keys};
+use crate::log_core::apply::entry::{DecodedEntry, prefetch_committed_keys};
 use crate::log_core::mailbox::messages::Dropped;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
@@ -68,7 +68,7 @@ impl LogCore {
             .has_more(&mut self.replica, &self.checkpoints, &self.loader))
     }
 
-    /// Starts applying an entry. Returns false if it is already complete.
+    /// Starts applying an entry. Returns false if the entry needs no further steps.
     fn begin_entry(&mut self, entry: Entry, now: Duration) -> Result<bool, Fatal> {
         let position = Position {
             index: entry.index,
@@ -136,7 +136,7 @@ impl LogCore {
         if let Some(alarm) = &request.alarm {
             self.space.alarm_applied(alarm);
         }
-        let entry = Decoded {
+        let entry = DecodedEntry {
             position,
             request,
             length,
@@ -148,8 +148,8 @@ impl LogCore {
     }
 
     /// Handles the outcome of an entry. The reply to a physical compaction waits until the records are removed.
-    fn entry_applied(&mut self, entry: &Decoded, outcome: Outcome, now: Duration) {
-        let Decoded { request, waiter, .. } = entry;
+    fn entry_applied(&mut self, entry: &DecodedEntry, outcome: Outcome, now: Duration) {
+        let DecodedEntry { request, waiter, .. } = entry;
         self.counters.applied(request, &outcome);
         if let Some(written) = &request.lease_checkpoint {
             for (id, waiter) in self.leases.take_written(written) {
@@ -207,7 +207,8 @@ impl LogCore {
         else {
             return false;
         };
-        // Read the holds first: a serve core may register as a reader just before it releases its hold.
+        // Read the revision holds of sent replies first: a serve core may register as a reader just before it releases
+        // its hold.
         if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
         }

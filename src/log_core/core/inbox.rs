@@ -9,7 +9,7 @@ use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::memory::MemoryUse;
 use crate::log_core::replication::incoming::admit;
 use crate::log_core::replication::read_index::ReadWaiter;
-use crate::log_core::storage::space::{self, Admission};
+use crate::log_core::storage::space::{self, SpaceAdmission};
 use crate::peers::messages::{FromPeers, ReceivedSnapshot, SnapshotDecision};
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use bytes::Bytes;
@@ -109,11 +109,11 @@ impl LogCore {
     pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
         let (log, state) = (self.replica.wal(), &self.state);
         let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
-        if admission == Admission::Exhausted {
+        if admission == SpaceAdmission::Exhausted {
             let alarm = space::alarm(AlarmType::Nospace, self.member_id());
             self.proposals.add_internal(alarm, now);
         }
-        admission == Admission::Accepted
+        admission == SpaceAdmission::Accepted
     }
 
     pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
@@ -269,7 +269,8 @@ impl LogCore {
                 | FromPeers::SnapshotStarted
         );
         if self.snapshot_install.is_in_progress() && for_state {
-            // Any response would come from the state that is being replaced.
+            // Ignore peer messages during a snapshot installation: any response would come from the state that is being
+            // replaced.
             return;
         }
         let node = self.replica.node();

@@ -16,7 +16,7 @@ mod tests;
 
 use super::apply::compaction::Compaction;
 use super::apply::entry::Applier;
-use super::apply::loader::Loader;
+use super::apply::loader::RecordLoader;
 use super::apply::outcomes::PendingOutcomes;
 use super::apply::stall::StallDetector;
 use super::counters::Counters;
@@ -26,19 +26,19 @@ use super::mailbox::raft_status::SharedRaftStatus;
 use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
 use super::membership::changes::MemberChanges;
-use super::membership::removal::Removal;
+use super::membership::removal::RemovalTracker;
 use super::replication::connectivity::Connectivity;
-use super::replication::incoming::Incoming;
+use super::replication::incoming::IncomingMessages;
 use super::replication::leadership::Leadership;
-use super::replication::outgoing::Outgoing;
+use super::replication::outgoing::OutgoingCommands;
 use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use super::replication::snapshot_install::SnapshotInstall;
 use super::replication::ticker::Ticker;
-use super::storage::checkpoint::{Checkpoints, Event};
-use super::storage::compression::Compression;
-use super::storage::space::{self, Space};
-use super::storage::views::Views;
+use super::storage::checkpoint::{Checkpoints, CheckpointEvent};
+use super::storage::compression::CheckpointCompression;
+use super::storage::space::{self, SpaceTracker};
+use super::storage::views::ViewPublisher;
 use crate::auth::ROOT;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
@@ -64,17 +64,17 @@ pub struct LogCore {
     // The raft log and the state built from it.
     replica: Replica,
     state: State,
-    loader: Loader,
+    loader: RecordLoader,
     applier: Applier,
     checkpoints: Checkpoints,
     compaction: Compaction,
-    space: Space,
+    space: SpaceTracker,
     stall: StallDetector,
-    /// The most accounted memory at any point of startup, in bytes.
+    /// The peak of accounted memory during startup, in bytes.
     startup_bytes: usize,
 
     // Output to the serve cores.
-    views: Views,
+    views: ViewPublisher,
     outcomes: PendingOutcomes,
     replies: Replies,
     counters: Counters,
@@ -88,11 +88,11 @@ pub struct LogCore {
     // This member's role in the cluster.
     leadership: Leadership,
     connected: Connectivity,
-    incoming: Incoming,
-    outgoing: Outgoing,
+    incoming: IncomingMessages,
+    outgoing: OutgoingCommands,
     attribute_publisher: AttributePublisher,
     snapshot_install: SnapshotInstall,
-    removal: Removal,
+    removal: RemovalTracker,
     shutdown: Shutdown,
 }
 
@@ -103,7 +103,7 @@ impl LogCore {
         replica: Replica,
         mut state: State,
         store: PageStore,
-        loader: Loader,
+        loader: RecordLoader,
         readers: Readers,
     ) -> LogCore {
         let member_id = replica.identity().member_id;
@@ -117,10 +117,10 @@ impl LogCore {
             applier: Applier::default(),
             checkpoints: Checkpoints::new(store, &options),
             compaction: Compaction::new(options.auto_compaction),
-            space: Space::new(&options),
+            space: SpaceTracker::new(&options),
             stall: StallDetector::default(),
             startup_bytes,
-            views: Views::new(readers),
+            views: ViewPublisher::new(readers),
             outcomes: PendingOutcomes::default(),
             replies: Replies::default(),
             counters: Counters::default(),
@@ -130,11 +130,11 @@ impl LogCore {
             leases: Leases::default(),
             leadership: Leadership::new(&options, member_id),
             connected: Connectivity::default(),
-            incoming: Incoming::new(options.tick, options.memory.unapplied_max()),
-            outgoing: Outgoing::new(options.tick),
+            incoming: IncomingMessages::new(options.tick, options.memory.unapplied_max()),
+            outgoing: OutgoingCommands::new(options.tick),
             attribute_publisher: AttributePublisher::new(&options, member_id),
             snapshot_install: SnapshotInstall::default(),
-            removal: Removal::default(),
+            removal: RemovalTracker::default(),
             shutdown: Shutdown::default(),
         }
     }
@@ -156,7 +156,7 @@ impl LogCore {
         self.outgoing.update_peers(self.state.members(), self.member_id());
     }
 
-    /// A turn during startup, where a checkpoint that fails does not hold up the replay of the WAL.
+    /// Runs one loop iteration during startup, when a failing checkpoint does not block the WAL replay.
     pub(super) fn startup_turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, Fatal> {
         self.checkpoints.is_replaying = true;
         let busy = self.turn(disk, now);
@@ -293,9 +293,9 @@ impl LogCore {
         self.checkpoints
             .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
         match self.checkpoints.step(disk, replica.wal().durable(), now, pressure)? {
-            Event::None => return Ok(false),
-            Event::Busy => {}
-            Event::Committed(committed) => {
+            CheckpointEvent::None => return Ok(false),
+            CheckpointEvent::Busy => {}
+            CheckpointEvent::Committed(committed) => {
                 self.counters.commits.observe_time(committed.took);
                 let views = is_apply_idle.then_some(&mut self.views);
                 self.checkpoints
@@ -310,14 +310,14 @@ impl LogCore {
                     self.replies.send(core, Reply::Checkpointed { token, file });
                 }
             }
-            Event::NoSpace(reason) => {
+            CheckpointEvent::NoSpace(reason) => {
                 self.space.on_checkpoint_no_space(reason);
                 self.checkpoints.release_spare_wal(replica);
             }
-            Event::Unreadable(reason) => {
+            CheckpointEvent::Unreadable(reason) => {
                 tracing::warn!(error = reason, "failed to read a page for a checkpoint; retrying")
             }
-            Event::Corrupt(description) => self.raise_corrupt(&description, now),
+            CheckpointEvent::Corrupt(description) => self.raise_corrupt(&description, now),
         }
         Ok(true)
     }
@@ -367,7 +367,7 @@ impl LogCore {
     }
 
     /// Compression jobs for the driver to run on another thread.
-    pub fn compression(&mut self) -> &mut Compression {
+    pub fn compression(&mut self) -> &mut CheckpointCompression {
         self.checkpoints.compression()
     }
 
@@ -396,7 +396,7 @@ impl LogCore {
         self.checkpoints.request_checkpoint(&self.state);
     }
 
-    /// Whether that checkpoint has completed or aborted.
+    /// Whether the checkpoint from `request_checkpoint` has completed or aborted.
     pub fn is_checkpoint_done(&self) -> bool {
         self.checkpoints.is_checkpoint_done()
     }
@@ -414,7 +414,7 @@ impl LogCore {
         self.checkpoints.store()
     }
 
-    /// The node, for simulations.
+    /// The raft node, for simulations.
     pub fn node(&mut self) -> &mut Node {
         self.replica.node()
     }
@@ -448,7 +448,7 @@ impl LogCore {
         self.replica.node().last_index()
     }
 
-    /// The most accounted memory at any point of startup, in bytes.
+    /// The peak of accounted memory during startup, in bytes.
     pub fn startup_bytes(&self) -> usize {
         self.startup_bytes
     }
@@ -498,7 +498,7 @@ impl LogCore {
         self.replica.node().set_election_timeout(ticks);
     }
 
-    /// As `set_election_timeout`, for this and every later term.
+    /// Derives the election timeouts of this and every later term from `seed`, for simulations.
     pub fn seed_election_timeouts(&mut self, seed: u64) {
         self.replica.node().seed_election_timeouts(seed);
     }

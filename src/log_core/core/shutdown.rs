@@ -13,7 +13,7 @@ use crate::log_core::leases::Leases;
 use crate::log_core::mailbox::messages::Dropped;
 use crate::log_core::mailbox::replies::Replies;
 use crate::log_core::membership::changes::MemberChanges;
-use crate::log_core::membership::removal::Removal;
+use crate::log_core::membership::removal::RemovalTracker;
 use crate::log_core::replication::connectivity::Connectivity;
 use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::proposals::Proposals;
@@ -27,7 +27,7 @@ pub(super) struct Shutdown {
     since: Option<Duration>,
     /// Whether new proposals are refused.
     is_stopping: bool,
-    /// Whether the final checkpoint was cut. If it aborts, the WAL still holds its entries.
+    /// Whether the final checkpoint was started. If it aborts, the WAL still holds its entries.
     is_last_cut: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct Handoff {
     compaction: Compaction,
     leadership: Leadership,
     connected: Connectivity,
-    removal: Removal,
+    removal: RemovalTracker,
     counters: Counters,
     /// When a shutdown began, if one is in progress.
     shutdown_since: Option<Duration>,
@@ -103,7 +103,7 @@ impl LogCore {
         false
     }
 
-    /// Whether every proposal is applied, so that the final checkpoint can be cut.
+    /// Whether every proposal is applied, so that the final checkpoint can start.
     pub fn is_drained(&mut self) -> bool {
         self.proposals.count() == 0 && self.applier.is_idle() && self.replica.wal().is_idle()
     }

@@ -35,13 +35,13 @@ pub enum Request {
     /// Renew a lease. Reply: `Renewed`.
     Renew {
         token: u64,
-        /// The lease.
+        /// The lease ID.
         id: i64,
     },
     /// Get a lease's remaining TTL. Reply: `TimeToLive`.
     TimeToLive {
         token: u64,
-        /// The lease.
+        /// The lease ID.
         id: i64,
         /// Whether to return the attached keys.
         keys: bool,
@@ -51,7 +51,7 @@ pub enum Request {
         token: u64,
         /// The user's name, and the auth revision at which the user was authenticated.
         user: (String, u64),
-        /// The lease; `None` for all of them.
+        /// The lease ID; `None` for all leases.
         id: Option<i64>,
         /// Whether to check for write permission.
         writes: bool,
@@ -70,7 +70,7 @@ pub enum Request {
         token: u64,
         /// The unique request ID, stored in the `ConfChange`.
         id: u64,
-        /// The change.
+        /// The requested membership change.
         change: MemberChange,
         /// The other members that responded to a probe after the change was requested. `None` if they were not probed;
         /// the connection state is then used alone.
@@ -90,7 +90,7 @@ pub enum Request {
     },
     /// Raise the CORRUPT alarm because a read found a corrupt page. No reply.
     Corrupt {
-        /// Which file, page and offset, and what is wrong.
+        /// The file, page and offset of the corruption, and its kind.
         description: String,
     },
     /// Raise the CORRUPT alarm for a member whose data differs from the others'. No reply.
@@ -100,7 +100,7 @@ pub enum Request {
     },
     /// Set the cluster version if this member is still the leader. No reply.
     SetClusterVersion {
-        /// `major.minor.patch`.
+        /// The cluster version, as `major.minor.patch`.
         version: String,
     },
     /// A compaction was hashed or its hash skipped, so it may start removing records. No reply.
@@ -125,7 +125,7 @@ impl Request {
 pub struct DbSize {
     /// Bytes up to the last page in use.
     pub size: u64,
-    /// The same without free pages.
+    /// `size` without the free pages.
     pub size_in_use: u64,
     /// Whether the next checkpoint will delete compacted records.
     pub is_removing: bool,
@@ -143,8 +143,8 @@ pub enum Reply {
         /// The view published after the entry's batch, which holds the records that the outcome refers to. All replies
         /// of a batch share it.
         view: Arc<View>,
-        /// Keeps compaction from removing what the outcome's ranges will read; drop it once they are sent. `None` if
-        /// the batch has no such ranges.
+        /// Keeps compaction from removing the revisions that the outcome's ranges will read; drop it once they are
+        /// sent. `None` if the batch has no such ranges.
         hold: Option<Hold>,
         /// How long the batch took to apply.
         apply_time: Duration,
@@ -152,7 +152,7 @@ pub enum Reply {
     /// The request failed or its result is unknown.
     Dropped {
         token: u64,
-        /// The cause.
+        /// Why the request was dropped.
         reason: Dropped,
     },
     /// The result of a lease renewal.
@@ -172,28 +172,28 @@ pub enum Reply {
     /// A lease's remaining TTL.
     TimeToLive {
         token: u64,
-        /// `Ok(None)` if the lease does not exist.
+        /// The lease's TTL; `Ok(None)` if the lease does not exist.
         lease: Result<Option<TimeToLive>, NotPrimary>,
     },
     /// The leader's address.
     Leader {
         token: u64,
-        /// `None` if no leader is known.
+        /// The leader's address; `None` if no leader is known.
         leader: Option<LeaderAddress>,
     },
     /// All lease ids.
     Leases {
         token: u64,
-        /// Ordered by expiry; shared by all requests of one loop iteration.
+        /// The lease IDs, ordered by expiry; shared by all requests of one loop iteration.
         ids: Arc<[i64]>,
     },
     /// The member's status.
     Status {
         token: u64,
-        /// The status.
+        /// The member's status.
         status: Box<Status>,
     },
-    /// A checkpoint that was cut after the request is durable.
+    /// A checkpoint that started after the request is durable.
     Checkpointed {
         token: u64,
         /// The database size after the checkpoint.
@@ -311,11 +311,11 @@ pub enum Dropped {
     NoLeader,
     /// No leader was available before the deadline; the request will not be applied.
     Deadline,
-    /// The leader that it was sent to failed; it may have been applied.
+    /// The leader that the proposal was sent to failed; the proposal may have been applied.
     LeaderFailed,
-    /// The connection to the leader was lost; it may have been applied.
+    /// The connection to the leader was lost; the proposal may have been applied.
     ConnectionLost,
-    /// It timed out for no known reason; it may have been applied.
+    /// The request timed out for no known reason; it may have been applied.
     TimedOut,
     /// Too many proposals are pending (backpressure).
     TooManyRequests,
@@ -332,9 +332,9 @@ pub struct Status {
     pub leader: u64,
     /// Whether this member is the leader.
     pub is_leader: bool,
-    /// Whether it is the leader and has applied an entry of its own term.
+    /// Whether this member is the leader and has applied an entry of its own term.
     pub is_established_leader: bool,
-    /// Whether it is a learner.
+    /// Whether this member is a learner.
     pub is_learner: bool,
     /// The commit index.
     pub commit_index: u64,
@@ -344,11 +344,11 @@ pub struct Status {
     pub term: u64,
     /// Bytes of the data as the quota counts them.
     pub size: u64,
-    /// The same without free pages.
+    /// `size` without the free pages.
     pub size_in_use: u64,
     /// The alarms raised.
     pub alarms: Vec<AlarmMember>,
-    /// The members.
+    /// The cluster's members.
     pub members: Vec<Member>,
     /// The cluster's version once it is set.
     pub cluster_version: Option<String>,

@@ -21,7 +21,7 @@ impl SharedRaftStatus {
         self.is_learner.load(Ordering::Relaxed)
     }
 
-    /// Updates both values.
+    /// Updates the leader's ID and the learner flag.
     pub fn set(&self, leader: u64, is_learner: bool) {
         self.leader.store(leader, Ordering::Relaxed);
         self.is_learner.store(is_learner, Ordering::Relaxed);

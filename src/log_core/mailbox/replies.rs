@@ -5,7 +5,7 @@ use super::messages::{Dropped, Reply};
 /// Identifies a request that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// The serve core.
+    /// The index of the serve core that sent the request.
     pub core: usize,
     /// The token that the serve core chose.
     pub token: u64,
@@ -41,7 +41,7 @@ impl Replies {
         }
     }
 
-    /// Drains the queue.
+    /// Drains the queued replies, each with its serve core.
     pub fn take(&mut self) -> std::vec::Drain<'_, (usize, Reply)> {
         self.waiting.drain(..)
     }

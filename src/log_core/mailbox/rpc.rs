@@ -76,7 +76,7 @@ pub struct Applied {
     pub outcome: Outcome,
     /// The view published after the entry's batch.
     pub view: Arc<View>,
-    /// Keeps compaction from removing what the outcome's ranges will read.
+    /// Keeps compaction from removing the revisions that the outcome's ranges will read.
     pub hold: Option<Hold>,
     /// How long the batch took to apply.
     pub apply_time: Duration,

@@ -11,7 +11,7 @@ use crate::proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, Cluste
 use crate::state::members::Members;
 use std::time::Duration;
 
-/// The attributes to publish.
+/// The member attributes that this member publishes to the cluster.
 #[derive(Clone, Debug)]
 pub struct MemberAttributes {
     /// The member's name.
@@ -29,10 +29,10 @@ impl MemberAttributes {
     }
 }
 
-/// Proposes the attributes until they are applied.
+/// Proposes this member's attributes until they are applied.
 pub struct AttributePublisher {
     member_id: u64,
-    /// `None` once everything is applied.
+    /// The attributes to publish; `None` once they are applied.
     pending: Option<MemberAttributes>,
     /// When to propose again.
     retry_at: Duration,
@@ -41,7 +41,7 @@ pub struct AttributePublisher {
 }
 
 impl AttributePublisher {
-    /// Starts with nothing to publish.
+    /// Creates a publisher with no attributes pending.
     pub fn new(options: &Options, member_id: u64) -> AttributePublisher {
         AttributePublisher {
             member_id,
@@ -62,7 +62,8 @@ impl AttributePublisher {
         pending.are_applied(members, self.member_id) && !wants_version(members)
     }
 
-    /// Proposes whatever is not applied yet, if there is a leader, at most once per proposal timeout.
+    /// Proposes the attributes and cluster version that are not applied yet, if there is a leader, at most once per
+    /// proposal timeout.
     pub fn poll(
         &mut self,
         members: &Members,
@@ -77,7 +78,7 @@ impl AttributePublisher {
         if self.is_published(members) {
             self.pending = None;
         }
-        // A new leader first applies what earlier leaders committed.
+        // A new leader first applies the entries that earlier leaders committed.
         if node.is_leader() && !is_established_leader {
             return;
         }

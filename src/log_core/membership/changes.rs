@@ -1,7 +1,7 @@
 //! Checks and queues the membership changes that clients request. Each is proposed on its own, once no other is pending
 //! (rule 16).
 
-use super::conf_change::{self, Applied};
+use super::conf_change::{self, AppliedConfChange};
 use crate::consensus::node::{Node, quorum};
 use crate::limits::PROMOTION_MATCH_PERCENT;
 use crate::log_core::counters::Counters;
@@ -27,7 +27,7 @@ pub struct MemberChanges {
 }
 
 impl MemberChanges {
-    /// Creates an empty queue.
+    /// Creates an empty queue of membership changes.
     pub fn new(options: &Options) -> MemberChanges {
         MemberChanges {
             waiting: VecDeque::new(),
@@ -50,7 +50,7 @@ impl MemberChanges {
     }
 
     /// Applies a committed change from any proposer. Fails if the entry is not a valid etcd `ConfChange`.
-    pub fn apply(&self, entry: &Entry, node: &mut Node, members: &mut Members) -> Result<Applied, String> {
+    pub fn apply(&self, entry: &Entry, node: &mut Node, members: &mut Members) -> Result<AppliedConfChange, String> {
         conf_change::apply(entry, node, members, self.learners_max)
     }
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// The `ConfChange` context, in etcd's JSON.
 #[derive(Debug, Serialize, Deserialize)]
-struct Context {
+struct ConfChangeContext {
     #[serde(flatten)]
     member: Member,
     #[serde(rename = "isPromote", default, skip_serializing_if = "std::ops::Not::not")]
@@ -27,7 +27,7 @@ struct Context {
 }
 
 fn is_promotion(change: &ConfChange) -> bool {
-    let context = serde_json::from_slice::<Context>(&change.context);
+    let context = serde_json::from_slice::<ConfChangeContext>(&change.context);
     change.change_type == kind::ADD && context.is_ok_and(|context| context.is_promote)
 }
 
@@ -36,7 +36,7 @@ pub fn encode(change: MemberChange, id: u64, members: &Members, learners_max: us
     let with_context = |change_type, member: Member, is_promote| ConfChange {
         change_type,
         node_id: member.id,
-        context: serde_json::to_vec(&Context {
+        context: serde_json::to_vec(&ConfChangeContext {
             member,
             is_promote,
             learners_max: (change_type == kind::ADD_LEARNER).then_some(learners_max),
@@ -82,7 +82,7 @@ pub fn encode(change: MemberChange, id: u64, members: &Members, learners_max: us
 }
 
 /// The result of a committed change: applied, or rejected by every member.
-pub struct Applied {
+pub struct AppliedConfChange {
     /// The request ID.
     pub id: u64,
     /// The ID of the affected member.
@@ -94,7 +94,7 @@ pub struct Applied {
 }
 
 /// Applies a committed change. Fails if the entry is not a valid etcd `ConfChange`.
-pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max: usize) -> Result<Applied, String> {
+pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max: usize) -> Result<AppliedConfChange, String> {
     let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
     let result = match validate(&change, members, learners_max)? {
         Ok(context) => {
@@ -110,7 +110,7 @@ pub fn apply(entry: &Entry, node: &mut Node, members: &mut Members, learners_max
             Err(error)
         }
     };
-    Ok(Applied {
+    Ok(AppliedConfChange {
         id: change.id,
         member: change.node_id,
         is_promotion: is_promotion(&change),
@@ -124,7 +124,7 @@ fn validate(
     change: &ConfChange,
     members: &Members,
     learners_max: usize,
-) -> Result<Result<Option<Context>, MemberError>, String> {
+) -> Result<Result<Option<ConfChangeContext>, MemberError>, String> {
     let id = change.node_id;
     if id == 0 || members.is_removed(id) {
         return Ok(Err(MemberError::NotFound));
@@ -132,14 +132,14 @@ fn validate(
     let context = match change.change_type {
         kind::REMOVE => None,
         kind::ADD | kind::ADD_LEARNER | kind::UPDATE => {
-            let context: Context = serde_json::from_slice(&change.context)
+            let context: ConfChangeContext = serde_json::from_slice(&change.context)
                 .map_err(|error| format!("invalid member JSON in ConfChange: {error}"))?;
             Some(context)
         }
         other => return Err(format!("unknown ConfChange type {other}")),
     };
     let known = members.get(id);
-    let url_in_use = |context: &Context| {
+    let url_in_use = |context: &ConfChangeContext| {
         let others = members.iter().filter(|member| member.id != id);
         let mut urls = others.flat_map(|member| &member.peer_urls);
         urls.any(|url| context.member.peer_urls.contains(url))
@@ -166,7 +166,7 @@ fn validate(
 /// Applies a validated change to raft and to the member list.
 fn apply_validated(
     change: &ConfChange,
-    context: Option<Context>,
+    context: Option<ConfChangeContext>,
     node: &mut Node,
     members: &mut Members,
 ) -> Result<(), String> {

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 /// The state of this member's own removal.
 #[derive(Default)]
-pub struct Removal {
-    /// When it learned of the removal.
+pub struct RemovalTracker {
+    /// When this member learned of its removal.
     at: Option<Duration>,
     /// The peers that have reported the removal.
     reporters: BTreeSet<u64>,
 }
 
-impl Removal {
+impl RemovalTracker {
     /// Records that the entry removing this member was applied.
     pub fn applied(&mut self, now: Duration) {
         tracing::warn!("this member was removed from the cluster; exiting once the other members confirm it");

@@ -10,7 +10,7 @@ use std::time::Duration;
 pub struct Connectivity {
     /// When each peer connected, by member ID.
     since: BTreeMap<u64, Duration>,
-    /// [`Boot::initial_tick_advance`](crate::log_core::boot::Boot::initial_tick_advance); 0 once it is used.
+    /// Ticks by which to fast-forward the first election timeout (`--initial-election-tick-advance`); 0 once used.
     initial_tick_advance: usize,
 }
 

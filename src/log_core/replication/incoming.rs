@@ -13,8 +13,8 @@ use raft::StateRole;
 use raft::eraftpb::Message;
 use std::time::Duration;
 
-/// The state kept about incoming messages outside raft.
-pub struct Incoming {
+/// Validates incoming raft messages, counts the rejected ones and checks them for evidence of log loss.
+pub struct IncomingMessages {
     /// Messages rejected since the last log line.
     rejected: u64,
     /// When the next log line may be written.
@@ -72,10 +72,10 @@ pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), In
     validate::against_raft_state(message, &RaftView { node, members })
 }
 
-impl Incoming {
-    /// `unapplied_max` is the number of unapplied bytes above which a follower drops entries.
-    pub fn new(tick: Duration, unapplied_max: usize) -> Incoming {
-        Incoming {
+impl IncomingMessages {
+    /// Creates a handler for incoming messages. A follower drops entries above `unapplied_max` unapplied bytes.
+    pub fn new(tick: Duration, unapplied_max: usize) -> IncomingMessages {
+        IncomingMessages {
             rejected: 0,
             report_at: Duration::ZERO,
             log_loss: LogLossDetector::new(tick),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A leadership transfer requested by a client.
-struct Transfer {
+struct LeadershipTransfer {
     waiter: Waiter,
     to: u64,
     until: Duration,
@@ -25,14 +25,14 @@ pub struct Leadership {
     election_timeout: Duration,
     /// The timeout of a transfer or a proposal.
     timeout: Duration,
-    /// Shared with the serve cores.
+    /// The leader's ID and the learner flag, shared with the serve cores.
     raft_status: Arc<SharedRaftStatus>,
     /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
     since: Duration,
     /// Whether this member is the leader and has applied an entry of its own term.
     is_established_leader: bool,
-    transfer: Option<Transfer>,
+    transfer: Option<LeadershipTransfer>,
     /// Since when apply has been waiting for a checkpoint that lacks disk space.
     cannot_apply_since: Option<Duration>,
     /// During shutdown, how long to wait for the transferee to take over.
@@ -40,7 +40,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Starts without a known leader.
+    /// Creates the leadership state, with no known leader.
     pub fn new(options: &Options, member_id: u64) -> Leadership {
         Leadership {
             member_id,
@@ -160,13 +160,13 @@ impl Leadership {
         }
         node.transfer_leader(to);
         let until = now + self.timeout;
-        self.transfer = Some(Transfer { waiter, to, until });
+        self.transfer = Some(LeadershipTransfer { waiter, to, until });
     }
 
     /// Replies to the client once its transfer has succeeded or timed out.
     pub fn poll_transfer(&mut self, node: &Node, replies: &mut Replies, now: Duration) {
         let leader = node.leader();
-        let over = |transfer: &mut Transfer| transfer.to == leader || transfer.until <= now;
+        let over = |transfer: &mut LeadershipTransfer| transfer.to == leader || transfer.until <= now;
         if let Some(transfer) = self.transfer.take_if(over) {
             let result = if transfer.to == leader {
                 Ok(())

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 /// Consecutive heartbeats that refer to entries beyond this member's log.
 #[derive(Clone, Copy, Debug)]
-struct Streak {
+struct HeartbeatStreak {
     leader: u64,
     term: u64,
     count: u32,
@@ -44,12 +44,12 @@ struct Streak {
 #[derive(Debug)]
 pub struct LogLossDetector {
     tick: Duration,
-    streak: Option<Streak>,
+    streak: Option<HeartbeatStreak>,
     lost: Option<LogLost>,
 }
 
 impl LogLossDetector {
-    /// `tick` is the length of a raft tick.
+    /// Creates a detector; `tick` is the length of a raft tick.
     pub fn new(tick: Duration) -> LogLossDetector {
         LogLossDetector {
             tick,
@@ -63,7 +63,7 @@ impl LogLossDetector {
         self.lost.map_or(Ok(()), Err)
     }
 
-    /// Counts a heartbeat. Returns true if the streak is long enough.
+    /// Counts a heartbeat whose commit index is beyond this log. Returns true after `LOG_LOST_HEARTBEATS` in a row.
     fn count(&mut self, leader: u64, term: u64, now: Duration) -> bool {
         let streak = self
             .streak
@@ -72,7 +72,7 @@ impl LogLossDetector {
             Some(streak) if now < streak.last_at + self.tick / 2 => return false,
             streak => streak.map_or(0, |streak| streak.count) + 1,
         };
-        self.streak = Some(Streak {
+        self.streak = Some(HeartbeatStreak {
             leader,
             term,
             count,

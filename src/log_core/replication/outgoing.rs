@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Commands that the transport has not taken yet.
-pub struct Outgoing {
+pub struct OutgoingCommands {
     commands: Vec<ToPeers>,
     /// On a leader: when the last heartbeat was sent to each member.
     heartbeats: BTreeMap<u64, Duration>,
@@ -20,10 +20,10 @@ pub struct Outgoing {
     heartbeats_expected: Duration,
 }
 
-impl Outgoing {
-    /// `tick` is the length of a raft tick.
-    pub fn new(tick: Duration) -> Outgoing {
-        Outgoing {
+impl OutgoingCommands {
+    /// Creates an empty command queue; `tick` is the length of a raft tick.
+    pub fn new(tick: Duration) -> OutgoingCommands {
+        OutgoingCommands {
             commands: Vec::new(),
             heartbeats: BTreeMap::new(),
             heartbeats_expected: 2 * tick,

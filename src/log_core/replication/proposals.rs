@@ -2,7 +2,7 @@
 //! is no leader, and forwarded if another member is the leader.
 
 use super::waiters::Waiters;
-use crate::consensus::node::{Node, Proposed};
+use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::Position;
 use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
 use crate::log_core::mailbox::messages::Dropped;
@@ -13,9 +13,9 @@ use bytes::Bytes;
 use prost::Message;
 use std::time::Duration;
 
-/// One proposal.
+/// A request to propose to raft, with its waiter and deadline.
 pub struct Proposal {
-    /// `None` for an internal proposal.
+    /// The request that waits for the outcome; `None` for an internal proposal.
     pub waiter: Option<Waiter>,
     /// The id in the request's header.
     pub id: u64,
@@ -29,12 +29,12 @@ pub struct Proposal {
 
 /// All proposals that are not applied yet.
 pub struct Proposals {
-    /// Not yet submitted to raft.
+    /// Proposals not yet submitted to raft.
     queued: Vec<Proposal>,
     queued_bytes: usize,
     /// Scratch space for the waiters and lengths of the batch being appended; reused because it is large.
     appending: Vec<(Option<Waiter>, usize)>,
-    /// Submitted to raft.
+    /// Proposals submitted to raft and not yet applied.
     in_flight: Waiters,
     next_id: u64,
     /// The proposal timeout.
@@ -44,7 +44,7 @@ pub struct Proposals {
 }
 
 impl Proposals {
-    /// Starts with no proposals.
+    /// Creates an empty proposal queue.
     pub fn new(options: &Options) -> Proposals {
         Proposals {
             queued: Vec::new(),
@@ -166,7 +166,7 @@ impl Proposals {
         let proposed = node.propose(payloads);
         self.queued = proposals;
         match proposed {
-            Proposed::Appended(first) => {
+            ProposeOutcome::Appended(first) => {
                 let mut replaced = Vec::new();
                 for ((waiter, bytes), index) in waiters.drain(..).zip(first.index..) {
                     let position = Position {
@@ -177,7 +177,7 @@ impl Proposals {
                 }
                 replies.fail_all(replaced, Dropped::NoLeader);
             }
-            Proposed::Forwarded | Proposed::Dropped => {
+            ProposeOutcome::Forwarded | ProposeOutcome::Dropped => {
                 let waiters = waiters.drain(..).filter_map(|(waiter, _)| waiter);
                 replies.fail_all(waiters, Dropped::NoLeader);
             }
@@ -190,7 +190,7 @@ impl Proposals {
             return;
         }
         let payloads = proposals.iter().map(|proposal| proposal.payload.clone());
-        if node.propose(payloads) != Proposed::Forwarded {
+        if node.propose(payloads) != ProposeOutcome::Forwarded {
             let waiters = proposals.into_iter().filter_map(|proposal| proposal.waiter);
             return replies.fail_all(waiters, Dropped::NoLeader);
         }
@@ -207,16 +207,16 @@ impl Proposals {
     pub fn submit_conf_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
         let (waiter, bytes) = (change.waiter, change.payload.len());
         match node.propose_conf_change(change.payload) {
-            Proposed::Appended(position) => {
+            ProposeOutcome::Appended(position) => {
                 let mut replaced = Vec::new();
                 self.in_flight.appended(position, waiter, bytes, &mut replaced);
                 replies.fail_all(replaced, Dropped::NoLeader);
             }
-            Proposed::Forwarded => {
+            ProposeOutcome::Forwarded => {
                 self.in_flight
                     .forwarded(change.id, node.term(), waiter, bytes, change.deadline);
             }
-            Proposed::Dropped => replies.fail_all(waiter, Dropped::NoLeader),
+            ProposeOutcome::Dropped => replies.fail_all(waiter, Dropped::NoLeader),
         }
     }
 
@@ -248,7 +248,7 @@ impl Proposals {
         self.in_flight.take_appended()
     }
 
-    /// Takes all waiters.
+    /// Takes the waiters of all pending proposals.
     pub fn take_waiters(&mut self) -> Vec<Waiter> {
         let queued = self.take_queued().into_iter();
         let mut waiting: Vec<Waiter> = queued.filter_map(|proposal| proposal.waiter).collect();

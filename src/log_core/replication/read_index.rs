@@ -41,18 +41,18 @@ impl ReadWaiter {
 }
 
 /// A waiter and its arrival time.
-type Waiting = (Duration, ReadWaiter);
+type TimedWaiter = (Duration, ReadWaiter);
 
-/// A round that is not confirmed yet.
-struct Round {
+/// A ReadIndex round that a quorum has not confirmed yet.
+struct ReadIndexRound {
     /// The contexts sent to raft, each with its send time.
     contexts: Vec<(Bytes, Duration)>,
-    waiting: Vec<Waiting>,
+    waiting: Vec<TimedWaiter>,
     /// The leader and term when the round started.
     leader_and_term: (u64, u64),
 }
 
-impl Round {
+impl ReadIndexRound {
     /// When the round was last sent to raft.
     fn sent_at(&self) -> Duration {
         self.contexts.last().map_or(Duration::ZERO, |(_, at)| *at)
@@ -72,10 +72,10 @@ pub struct ReadIndexRounds {
     retry: Duration,
     /// How long a request waits before it times out.
     timeout: Duration,
-    waiting: Vec<Waiting>,
-    round: Option<Round>,
-    /// Confirmed, and waiting for their index to be published.
-    confirmed: VecDeque<(u64, Vec<Waiting>)>,
+    waiting: Vec<TimedWaiter>,
+    round: Option<ReadIndexRound>,
+    /// Confirmed rounds, each waiting for a view that contains its read index.
+    confirmed: VecDeque<(u64, Vec<TimedWaiter>)>,
     /// This member was still the leader of `confirmed_term` at some point after this time.
     confirmed_at: Duration,
     confirmed_term: u64,
@@ -85,7 +85,8 @@ pub struct ReadIndexRounds {
 }
 
 impl ReadIndexRounds {
-    /// Contexts are numbered from a value that differs with every startup.
+    /// Creates the state with no round in flight. ReadIndex contexts are numbered from a value that differs with every
+    /// startup.
     pub fn new(options: &Options, member_id: u64) -> ReadIndexRounds {
         ReadIndexRounds {
             member_id,
@@ -116,7 +117,7 @@ impl ReadIndexRounds {
         self.wanted || self.round.is_some()
     }
 
-    /// Takes all waiters.
+    /// Takes the waiters of all ReadIndex rounds.
     pub fn take_waiters(&mut self) -> Vec<Waiter> {
         let round = self.round.take().map(|round| round.waiting);
         let confirmed = std::mem::take(&mut self.confirmed)
@@ -154,8 +155,8 @@ impl ReadIndexRounds {
             }
             self.confirmed.push_back((read_index.index, round.waiting));
         }
-        let is_overdue = |round: &Round| now >= round.sent_at() + self.retry;
-        let is_abandoned = |round: &mut Round| {
+        let is_overdue = |round: &ReadIndexRound| now >= round.sent_at() + self.retry;
+        let is_abandoned = |round: &mut ReadIndexRound| {
             round.leader_and_term != leader_and_term || (round.waiting.is_empty() && is_overdue(round))
         };
         if let Some(mut round) = self.round.take_if(is_abandoned) {
@@ -182,7 +183,7 @@ impl ReadIndexRounds {
             round.contexts.push((context.clone(), now));
         } else {
             self.wanted = false;
-            self.round = Some(Round {
+            self.round = Some(ReadIndexRound {
                 contexts: vec![(context.clone(), now)],
                 waiting: std::mem::take(&mut self.waiting),
                 leader_and_term,
@@ -194,8 +195,8 @@ impl ReadIndexRounds {
     /// Fails the requests that have waited too long for a leader or a quorum.
     pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut Counters, now: Duration) {
         let timeout = self.timeout;
-        let is_expired = |(since, _): &mut Waiting| *since + timeout <= now;
-        let mut expired: Vec<Waiting> = self.waiting.extract_if(.., is_expired).collect();
+        let is_expired = |(since, _): &mut TimedWaiter| *since + timeout <= now;
+        let mut expired: Vec<TimedWaiter> = self.waiting.extract_if(.., is_expired).collect();
         if let Some(round) = &mut self.round {
             expired.extend(round.waiting.extract_if(.., is_expired));
         }

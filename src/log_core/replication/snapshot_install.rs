@@ -17,7 +17,7 @@ use crate::peers::messages::StagingResult;
 pub struct SnapshotInstall {
     /// Whether a snapshot is replacing the state, which must not be used any more.
     is_in_progress: bool,
-    /// The result of step 2, once known.
+    /// The result of renaming the new page file (step 2), once known.
     staging: Option<StagingResult>,
 }
 

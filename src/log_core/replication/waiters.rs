@@ -11,29 +11,29 @@ use std::time::Duration;
 
 /// A proposal that this member appended as the leader.
 #[derive(Debug)]
-struct Appended {
+struct AppendedProposal {
     position: Position,
-    /// `None` for an internal proposal.
+    /// The request that waits for the outcome; `None` for an internal proposal.
     waiter: Option<Waiter>,
     bytes: usize,
 }
 
 /// A proposal that was forwarded to the leader.
 #[derive(Debug)]
-struct Forwarded {
+struct ForwardedProposal {
     waiter: Option<Waiter>,
     bytes: usize,
     /// When to assume that the proposal was lost.
     deadline: Duration,
-    /// The term of the leader it went to.
+    /// The term of the leader that the proposal was forwarded to.
     term: u64,
 }
 
 /// The waiters of in-flight proposals.
 #[derive(Debug, Default)]
 pub struct Waiters {
-    queue: VecDeque<Appended>,
-    forwarded: HashMap<u64, Forwarded>,
+    queue: VecDeque<AppendedProposal>,
+    forwarded: HashMap<u64, ForwardedProposal>,
     bytes: usize,
 }
 
@@ -52,7 +52,7 @@ impl Waiters {
             dropped.extend(replaced.waiter);
         }
         self.bytes += bytes;
-        self.queue.push_back(Appended {
+        self.queue.push_back(AppendedProposal {
             position,
             waiter,
             bytes,
@@ -62,7 +62,7 @@ impl Waiters {
     /// Adds a proposal with request ID `id` that was forwarded to the leader of `term`.
     pub fn forwarded(&mut self, id: u64, term: u64, waiter: Option<Waiter>, bytes: usize, deadline: Duration) {
         self.bytes += bytes;
-        let forwarded = Forwarded {
+        let forwarded = ForwardedProposal {
             waiter,
             bytes,
             deadline,
@@ -122,8 +122,8 @@ impl Waiters {
         self.remove_forwarded(|forwarded| forwarded.term < term)
     }
 
-    fn remove_forwarded(&mut self, is_lost: impl Fn(&Forwarded) -> bool) -> Vec<Waiter> {
-        let mut lost: Vec<(u64, Forwarded)> = self.forwarded.extract_if(|_, forwarded| is_lost(forwarded)).collect();
+    fn remove_forwarded(&mut self, is_lost: impl Fn(&ForwardedProposal) -> bool) -> Vec<Waiter> {
+        let mut lost: Vec<(u64, ForwardedProposal)> = self.forwarded.extract_if(|_, forwarded| is_lost(forwarded)).collect();
         // Use request order rather than the hash map's.
         lost.sort_unstable_by_key(|(id, _)| *id);
         self.bytes -= lost.iter().map(|(_, forwarded)| forwarded.bytes).sum::<usize>();
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!((waiters.count(), waiters.bytes()), (0, 0));
     }
 
-    /// The waiters must be dropped even if nothing more is written.
+    /// The waiters of overwritten entries must be dropped even if nothing more is written.
     #[test]
     fn waiters_past_the_end_of_a_new_leaders_log_are_dropped() {
         let mut waiters = Waiters::default();

@@ -10,11 +10,11 @@
 //!
 //! A checkpoint that runs out of space is aborted and retried; no data is lost.
 
-use super::compression::Compression;
+use super::compression::CheckpointCompression;
 use super::conf_state;
-use super::cut::Deletions;
-use super::retention::Retention;
-use super::views::Views;
+use super::cut::PendingDeletions;
+use super::retention::LogRetention;
+use super::views::ViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::Position;
 use crate::consensus::replica::Replica;
@@ -37,7 +37,7 @@ use std::time::Duration;
 
 /// Which kind of space is running out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pressure {
+pub enum SpacePressure {
     /// There is enough space.
     None,
     /// The backend quota. Checkpoints shrink the file as long as it holds garbage.
@@ -47,13 +47,13 @@ pub enum Pressure {
 }
 
 /// The result of [`Checkpoints::step`].
-pub enum Event {
-    /// Nothing to report.
+pub enum CheckpointEvent {
+    /// The step has nothing to report.
     None,
-    /// More work is ready.
+    /// The checkpoint can continue without waiting.
     Busy,
     /// A checkpoint became durable.
-    Committed(Committed),
+    Committed(CommittedCheckpoint),
     /// The checkpoint ran out of space; writes should be refused until a later one succeeds.
     NoSpace(String),
     /// A page that the checkpoint needed is corrupt.
@@ -63,10 +63,10 @@ pub enum Event {
 }
 
 /// A durable checkpoint.
-pub struct Committed {
-    /// The new root.
+pub struct CommittedCheckpoint {
+    /// The page store's new root.
     pub root: Root,
-    /// The last entry it contains.
+    /// The last entry that the checkpoint contains.
     pub position: Position,
     /// The requests that wait for this checkpoint.
     pub waiters: Vec<Waiter>,
@@ -75,13 +75,13 @@ pub struct Committed {
     pub took: Duration,
 }
 
-/// A cut that has not become durable yet.
-struct Pending {
+/// The changes captured for a checkpoint (its cut) that is not durable yet.
+struct PendingCheckpoint {
     changes: Changes,
     membership: Bytes,
     /// The bytes that deleting all keys would add to the page file.
     tombstone_bytes: usize,
-    /// The commit index of the cut is durable with this ticket.
+    /// The WAL ticket with which the checkpoint's commit index is durable.
     ticket: Ticket,
 }
 
@@ -89,9 +89,9 @@ struct Pending {
 pub struct Checkpoints {
     store: PageStore,
     /// Decides how much of the raft log is kept after a checkpoint.
-    retention: Retention,
+    retention: LogRetention,
     memory: Memory,
-    /// Bytes applied since the last cut, and bytes in the cut that is not durable yet.
+    /// Bytes applied since the last checkpoint started, and bytes in the checkpoint that is not durable yet.
     dirty_bytes: u64,
     cut_bytes: u64,
     /// Since when apply has been blocked waiting for a checkpoint.
@@ -103,10 +103,10 @@ pub struct Checkpoints {
     running_waiters: Vec<Waiter>,
     /// Whether the next checkpoint should shrink the file, even by a small amount.
     shrink: bool,
-    pending: Option<Pending>,
+    pending: Option<PendingCheckpoint>,
     running: Option<Position>,
-    deletions: Deletions,
-    compression: Compression,
+    deletions: PendingDeletions,
+    compression: CheckpointCompression,
     /// The changes of the running checkpoint. If it aborts, they are merged into the next cut.
     uncommitted: Option<Changes>,
     last_at: Duration,
@@ -115,7 +115,7 @@ pub struct Checkpoints {
     retry_at: Duration,
     /// Consecutive aborted checkpoints.
     failures: u32,
-    /// Why the last of those aborted, and whether it lacked space.
+    /// Why the last aborted checkpoint failed, and whether it lacked space.
     last_failure: Option<String>,
     is_out_of_space: bool,
     /// Whether apply continues past the limit for unstored changes.
@@ -135,7 +135,7 @@ impl Checkpoints {
     pub fn new(store: PageStore, options: &Options) -> Checkpoints {
         Checkpoints {
             store,
-            retention: Retention::new(options.catchup_entries, options.memory.catchup_max()),
+            retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max()),
             memory: options.memory,
             dirty_bytes: 0,
             cut_bytes: 0,
@@ -146,8 +146,8 @@ impl Checkpoints {
             shrink: false,
             pending: None,
             running: None,
-            deletions: Deletions::default(),
-            compression: Compression::default(),
+            deletions: PendingDeletions::default(),
+            compression: CheckpointCompression::default(),
             uncommitted: None,
             last_at: Duration::ZERO,
             committing_since: None,
@@ -169,7 +169,7 @@ impl Checkpoints {
     }
 
     /// Compression jobs and the migration to format 2.
-    pub fn compression(&mut self) -> &mut Compression {
+    pub fn compression(&mut self) -> &mut CheckpointCompression {
         &mut self.compression
     }
 
@@ -235,7 +235,8 @@ impl Checkpoints {
         self.may_overrun = self.failures > 0 && (self.is_replaying || self.is_out_of_space && is_bounded());
     }
 
-    /// Drops stored records as new ones arrive, a few blocks at a time, so that the window can reuse their memory.
+    /// Drops checkpointed records from the event window as new ones arrive, a few blocks at a time, so that it can
+    /// reuse their memory.
     pub fn trim_window(&self, state: &mut State) {
         state
             .window_mut()
@@ -253,7 +254,7 @@ impl Checkpoints {
         self.shrink |= shrink;
     }
 
-    /// Removes and returns all waiters, so that the caller can fail them.
+    /// Removes and returns the requests that wait for a checkpoint, so that the caller can fail them.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = Waiter> {
         self.next_waiters.drain(..).chain(self.running_waiters.drain(..))
     }
@@ -289,15 +290,15 @@ impl Checkpoints {
     ///
     /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
     /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
-    fn is_due(&self, now: Duration, state: &State, pressure: Pressure) -> bool {
+    fn is_due(&self, now: Duration, state: &State, pressure: SpacePressure) -> bool {
         if self.is_active() || !self.store.is_idle() || now < self.retry_at {
             return false;
         }
         match pressure {
             _ if !self.next_waiters.is_empty() => return true,
             _ if self.migrates(pressure) && now >= self.last_at + MIGRATION_PAUSE => return true,
-            Pressure::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => return true,
-            Pressure::Quota
+            SpacePressure::Disk if now >= self.last_at + self.quota_pause().min(CHECKPOINT_SPACE_RETRY) => return true,
+            SpacePressure::Quota
                 if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
             {
                 return true;
@@ -312,13 +313,13 @@ impl Checkpoints {
     }
 
     /// Whether the next checkpoint continues the migration. It needs space, and must not be why checkpoints fail.
-    fn migrates(&self, pressure: Pressure) -> bool {
-        self.compression.is_migrating() && pressure != Pressure::Disk && self.failures == 0 && !self.is_replaying
+    fn migrates(&self, pressure: SpacePressure) -> bool {
+        self.compression.is_migrating() && pressure != SpacePressure::Disk && self.failures == 0 && !self.is_replaying
     }
 
     /// Whether checkpoints are about to reclaim quota space without operator action.
     pub fn is_reclaiming_space(&self, state: &State) -> bool {
-        let is_pending = |pending: &Pending| !pending.changes.removed.is_empty();
+        let is_pending = |pending: &PendingCheckpoint| !pending.changes.removed.is_empty();
         let is_removing = self.pending.as_ref().is_some_and(is_pending) || self.deletions.is_in_flight();
         self.fruitless < CHECKPOINT_NO_PROGRESS_MAX && (is_removing || self.has_garbage(state, 0))
     }
@@ -342,14 +343,14 @@ impl Checkpoints {
         self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
     }
 
-    /// Takes a cut if a checkpoint is due. `is_apply_idle`: no entry is partly applied.
+    /// Captures the changes for a checkpoint if one is due. `is_apply_idle` means that no entry is partly applied.
     pub fn cut_if_due<D: Disk>(
         &mut self,
         disk: &mut D,
         replica: &mut Replica,
         state: &mut State,
         is_apply_idle: bool,
-        pressure: Pressure,
+        pressure: SpacePressure,
         now: Duration,
     ) {
         self.is_wanted |= replica.node_ref().take_snapshot_wanted();
@@ -360,7 +361,8 @@ impl Checkpoints {
         }
     }
 
-    /// Takes a cut now. It is written once its commit index is durable in the WAL.
+    /// Captures the changes for a checkpoint (a cut) now. They are written once their commit index is durable in the
+    /// WAL.
     pub fn cut(&mut self, replica: &mut Replica, state: &mut State) {
         assert!(!self.is_active());
         self.running_waiters.append(&mut self.next_waiters);
@@ -368,7 +370,7 @@ impl Checkpoints {
         let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
         self.cut_bytes = std::mem::take(&mut self.dirty_bytes);
         let mut changes = state.take_changes();
-        // Older blocks can then be reused while the checkpoint runs.
+        // Older blocks of the event window can then be reused while the checkpoint runs.
         changes.window = changes.window.since(self.store.root().fields().revision + 1);
         if let Some(mut earlier) = self.uncommitted.take() {
             earlier.updates.append(&mut changes.updates);
@@ -379,7 +381,7 @@ impl Checkpoints {
         }
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
         let index = state.keys();
-        self.pending = Some(Pending {
+        self.pending = Some(PendingCheckpoint {
             changes,
             membership,
             tombstone_bytes: index.bytes().saturating_sub(index.keys() * INDEX_OVER_TOMBSTONE_BYTES),
@@ -403,8 +405,8 @@ impl Checkpoints {
         disk: &mut dyn Disk,
         durable: Ticket,
         now: Duration,
-        pressure: Pressure,
-    ) -> Result<Event, StoreFailure> {
+        pressure: SpacePressure,
+    ) -> Result<CheckpointEvent, StoreFailure> {
         log_warnings(&mut self.store);
         if self.store.is_idle() {
             match self
@@ -412,7 +414,7 @@ impl Checkpoints {
                 .take_if(|pending| pending.ticket <= durable && self.compression.is_ready())
             {
                 Some(pending) => self.begin(pending, now, pressure),
-                None => return Ok(Event::None),
+                None => return Ok(CheckpointEvent::None),
             }
         }
         let progress = self.store.step(disk)?;
@@ -420,22 +422,23 @@ impl Checkpoints {
             self.committing_since.get_or_insert(now);
         }
         Ok(match progress {
-            Progress::Idle | Progress::Waiting => Event::None,
-            Progress::Busy => Event::Busy,
+            Progress::Idle | Progress::Waiting => CheckpointEvent::None,
+            Progress::Busy => CheckpointEvent::Busy,
             Progress::Committed(commit) => self.committed(commit, now),
             Progress::Aborted(reason) => self.aborted(reason, now),
         })
     }
 
-    fn begin(&mut self, pending: Pending, now: Duration, pressure: Pressure) {
+    fn begin(&mut self, pending: PendingCheckpoint, now: Duration, pressure: SpacePressure) {
         self.track_reclaimed_space(pressure);
         let (changes, stored_main) = (pending.changes, self.store.root().fields().revision);
-        // Either variant may be the one that fits, so retries alternate between them.
+        // A checkpoint may fit only with, or only without, the compacted tombstones, so retries alternate between the
+        // two.
         let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
         let mut cut = self
             .deletions
             .cut(&changes, pending.membership, stored_main, omit_tombstones);
-        cut.urgent = pressure == Pressure::Disk;
+        cut.urgent = pressure == SpacePressure::Disk;
         let migrates = self.migrates(pressure);
         self.compression.begin(&mut cut, migrates);
         cut.shrink = std::mem::take(&mut self.shrink);
@@ -453,16 +456,16 @@ impl Checkpoints {
     }
 
     /// Records whether the previous checkpoint helped: whether the file, its used part or the queued deletions shrank.
-    fn track_reclaimed_space(&mut self, pressure: Pressure) {
+    fn track_reclaimed_space(&mut self, pressure: SpacePressure) {
         let extent = self.store.size() + self.store.size_in_use() + self.deletions.queued() as u64;
         self.fruitless = match pressure {
-            Pressure::Quota | Pressure::Disk if extent >= self.extent => self.fruitless.saturating_add(1),
+            SpacePressure::Quota | SpacePressure::Disk if extent >= self.extent => self.fruitless.saturating_add(1),
             _ => 0,
         };
         self.extent = extent;
     }
 
-    fn committed(&mut self, commit: Commit, now: Duration) -> Event {
+    fn committed(&mut self, commit: Commit, now: Duration) -> CheckpointEvent {
         let since = [self.committing_since.take(), self.apply_blocked_since.take()];
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
         self.cut_bytes = 0;
@@ -473,7 +476,7 @@ impl Checkpoints {
         (self.failures, self.last_failure, self.is_out_of_space) = (0, None, false);
         self.expire_pins(now);
         let position = self.running.take().expect("a checkpoint was running");
-        Event::Committed(Committed {
+        CheckpointEvent::Committed(CommittedCheckpoint {
             root: commit.root,
             position,
             waiters: std::mem::take(&mut self.running_waiters),
@@ -481,18 +484,18 @@ impl Checkpoints {
         })
     }
 
-    /// Performs steps 3 and 4 (see the module documentation) after a checkpoint became durable. `views` is `None` while
-    /// an entry is partly applied; that entry publishes the newest root when it completes.
+    /// After a checkpoint became durable: publishes its root, trims the event window and releases the WAL. `views` is
+    /// `None` while an entry is partly applied; that entry publishes the newest root when it completes.
     pub fn conclude(
         &mut self,
-        committed: &Committed,
-        views: Option<&mut Views>,
+        committed: &CommittedCheckpoint,
+        views: Option<&mut ViewPublisher>,
         replica: &mut Replica,
         state: &mut State,
-        pressure: Pressure,
+        pressure: SpacePressure,
         now: Duration,
     ) -> Result<(), Fatal> {
-        let Committed { root, position, .. } = committed;
+        let CommittedCheckpoint { root, position, .. } = committed;
         if let Some(views) = views {
             views.publish(state, replica.node_ref(), root.clone());
         }
@@ -503,7 +506,7 @@ impl Checkpoints {
         })?;
         self.is_wanted &= state.applied_index() > position.index;
         let stored_bytes = self.store.size_in_use();
-        let is_full = pressure == Pressure::Disk;
+        let is_full = pressure == SpacePressure::Disk;
         let retained = self
             .retention
             .retained_after(position.index, stored_bytes, is_full, replica, now);
@@ -541,7 +544,7 @@ impl Checkpoints {
         }
     }
 
-    fn aborted(&mut self, reason: Aborted, now: Duration) -> Event {
+    fn aborted(&mut self, reason: Aborted, now: Duration) -> CheckpointEvent {
         self.dirty_bytes += std::mem::take(&mut self.cut_bytes);
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
@@ -553,17 +556,17 @@ impl Checkpoints {
         self.failures += 1;
         self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
         self.is_out_of_space = matches!(reason, Aborted::DiskFull(_) | Aborted::Limit { .. });
-        // Pinned pages may be the space that is missing.
+        // The missing space may be held by pages that readers pin.
         self.expire_pins(now);
         match reason {
             Aborted::DiskFull(_) => {
                 let path = self.store.path().display();
-                Event::NoSpace(format!("the file system of {path} is full: {reason}"))
+                CheckpointEvent::NoSpace(format!("the file system of {path} is full: {reason}"))
             }
-            Aborted::Limit { .. } => Event::NoSpace(reason.to_string()),
-            Aborted::Corrupt(_) => Event::Corrupt(format!("page file {}: {reason}", self.store.path().display())),
+            Aborted::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
+            Aborted::Corrupt(_) => CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display())),
             // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
-            Aborted::Read(_) => Event::Unreadable(reason.to_string()),
+            Aborted::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
         }
     }
 }

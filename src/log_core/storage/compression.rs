@@ -8,10 +8,10 @@ use crate::state::Changes;
 
 /// The compression job of the pending checkpoint.
 #[derive(Default)]
-enum Job {
+enum JobState {
     #[default]
     None,
-    /// The driver has not taken it yet.
+    /// The driver has not taken the job yet.
     Queued(CompressionJob),
     Running,
     Done(CompressedValues),
@@ -19,40 +19,41 @@ enum Job {
 
 /// Compression state across checkpoints.
 #[derive(Default)]
-pub struct Compression {
+pub struct CheckpointCompression {
     /// Whether the driver runs jobs. If not, each checkpoint compresses its own values in small steps.
     is_offloaded: bool,
-    job: Job,
-    /// The event window's total of large records at the last cut.
+    job: JobState,
+    /// The event window's running total of bytes in large records, when the last checkpoint started.
     large_bytes: u64,
     migration: Migration,
-    /// The part of it that the running checkpoint rewrites.
+    /// The part of `migration` that the running checkpoint rewrites.
     migrating: Migration,
 }
 
-impl Compression {
-    /// From now on the caller runs the jobs that [`Compression::take_job`] returns.
+impl CheckpointCompression {
+    /// Makes the caller responsible for running the jobs that [`CheckpointCompression::take_job`] returns.
     pub fn offload(&mut self) {
         self.is_offloaded = true;
     }
 
-    /// A job to run on another thread. The checkpoint waits until its result is passed to [`Compression::finish_job`].
+    /// Takes a compression job to run on another thread. The checkpoint waits until its result is passed to
+    /// [`Self::finish_job`].
     pub fn take_job(&mut self) -> Option<CompressionJob> {
-        if !matches!(self.job, Job::Queued(_)) {
+        if !matches!(self.job, JobState::Queued(_)) {
             return None;
         }
-        match std::mem::replace(&mut self.job, Job::Running) {
-            Job::Queued(job) => Some(job),
+        match std::mem::replace(&mut self.job, JobState::Running) {
+            JobState::Queued(job) => Some(job),
             _ => None,
         }
     }
 
-    /// Takes the result of the running job.
+    /// Accepts the result of the running compression job.
     pub fn finish_job(&mut self, result: CompressedValues) {
-        self.job = Job::Done(result);
+        self.job = JobState::Done(result);
     }
 
-    /// Takes the format-1 values that startup found.
+    /// Queues the format-1 values that startup found, for later checkpoints to compress.
     pub fn begin_migration(&mut self, migration: Migration, store: &PageStore) {
         if store.compresses() && !migration.is_empty() {
             tracing::info!(bytes = migration.bytes(), "compressing stored values in the background");
@@ -64,23 +65,24 @@ impl Compression {
         !self.migration.is_empty()
     }
 
-    /// Queues a job for a new cut if that pays. `large_bytes` is the event window's total.
+    /// Queues a compression job for a new checkpoint if it has enough large values. `large_bytes` is the event window's
+    /// running total of bytes in large records.
     pub fn cut(&mut self, changes: &Changes, large_bytes: u64, store: &mut PageStore) {
         let new_bytes = large_bytes - std::mem::replace(&mut self.large_bytes, large_bytes);
         if self.is_offloaded && new_bytes >= COMPRESS_OFFLOAD_BYTES {
             let records = new_records(changes.window.clone(), store.root().fields().revision, changes.revision);
-            self.job = store.compression_job(Box::new(records)).map_or(Job::None, Job::Queued);
+            self.job = store.compression_job(Box::new(records)).map_or(JobState::None, JobState::Queued);
         }
     }
 
     /// Whether the pending checkpoint can begin.
     pub fn is_ready(&self) -> bool {
-        matches!(self.job, Job::None | Job::Done(_))
+        matches!(self.job, JobState::None | JobState::Done(_))
     }
 
-    /// Adds the job's result to the cut, and the next part of the migration if `migrates`.
+    /// Adds the compressed values to the checkpoint's `cut`, and the next part of the format migration if `migrates`.
     pub fn begin(&mut self, cut: &mut Cut, migrates: bool) {
-        if let Job::Done(result) = std::mem::take(&mut self.job) {
+        if let JobState::Done(result) = std::mem::take(&mut self.job) {
             cut.compressed = Some(result);
         }
         self.migrating = self
@@ -89,7 +91,7 @@ impl Compression {
         cut.migration = self.migrating.clone();
     }
 
-    /// The running checkpoint has committed.
+    /// Advances the format migration after the running checkpoint has committed.
     pub fn committed(&mut self) {
         let done = std::mem::take(&mut self.migrating);
         self.migration.advance(&done);
@@ -98,8 +100,9 @@ impl Compression {
         }
     }
 
-    /// The running checkpoint met a corrupt or unreadable page. It may be one that only the migration reads, which must
-    /// not keep later checkpoints from committing, so this part is skipped until the next startup.
+    /// Skips the current part of the format migration until the next startup, after a checkpoint met a corrupt or
+    /// unreadable page. The page may be one that only the migration reads, which must not keep later checkpoints from
+    /// committing.
     pub fn skip_migrating(&mut self) {
         self.migration.advance(&std::mem::take(&mut self.migrating));
     }

@@ -13,11 +13,11 @@ struct Membership {
     /// The member that owns the page file. Absent in older files, and in files built from a backup or snapshot until
     /// the member's first checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    owner: Option<Owner>,
+    owner: Option<PageFileOwner>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Owner {
+struct PageFileOwner {
     member: u64,
     cluster: u64,
 }
@@ -28,9 +28,9 @@ pub fn decode(bytes: &[u8]) -> Result<ConfState, serde_json::Error> {
     Ok(ConfState::from((voters, learners)))
 }
 
-/// Decodes the owner, if one is recorded.
+/// Decodes the member that owns the page file, if one is recorded.
 pub fn owner(bytes: &[u8]) -> Result<Option<Identity>, serde_json::Error> {
-    let identity = |owner: Owner| Identity {
+    let identity = |owner: PageFileOwner| Identity {
         cluster_id: owner.cluster,
         member_id: owner.member,
     };
@@ -49,7 +49,7 @@ pub fn encode(conf_state: &ConfState, identity: Identity) -> Bytes {
     let membership = Membership {
         voters: conf_state.voters.clone(),
         learners: conf_state.learners.clone(),
-        owner: Some(Owner {
+        owner: Some(PageFileOwner {
             member: identity.member_id,
             cluster: identity.cluster_id,
         }),

@@ -13,17 +13,17 @@ use std::collections::BTreeMap;
 
 /// Records that compactions removed and the page file still holds.
 #[derive(Default)]
-pub struct Deletions {
-    /// For the next checkpoint.
+pub struct PendingDeletions {
+    /// Records for the next checkpoint to delete.
     queued: Vec<RecordId>,
-    /// Given to the running checkpoint; queued again if it aborts.
+    /// Records that the running checkpoint deletes; queued again if it aborts.
     in_flight: Vec<RecordId>,
     /// Removed tombstones that the running checkpoint writes; queued when it commits.
     tombstones: Vec<RecordId>,
 }
 
-impl Deletions {
-    /// How many wait for the next checkpoint.
+impl PendingDeletions {
+    /// How many deletions wait for the next checkpoint.
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
@@ -33,7 +33,7 @@ impl Deletions {
         !self.in_flight.is_empty() || !self.tombstones.is_empty()
     }
 
-    /// The cut of `changes` for a store that holds everything through main revision `stored_main`.
+    /// Builds a checkpoint's input (its cut) from `changes`, for a store that holds main revisions up to `stored_main`.
     ///
     /// With `omit_tombstones` it writes no removed tombstone and in return makes all deletions at once. That can fit on
     /// a full disk where the tombstones of a mass deletion don't.
@@ -76,14 +76,14 @@ impl Deletions {
         }
     }
 
-    /// The running checkpoint committed without making the deletions in `remaining`.
+    /// Records that the running checkpoint committed without making the deletions in `remaining`.
     pub fn committed(&mut self, remaining: Vec<RecordId>) {
         self.queued = remaining;
         self.queued.append(&mut self.tombstones);
         self.in_flight = Vec::new();
     }
 
-    /// The running checkpoint aborted.
+    /// Queues the running checkpoint's deletions again, after it aborted.
     pub fn aborted(&mut self) {
         self.queued = std::mem::take(&mut self.in_flight);
         self.tombstones = Vec::new();
@@ -94,7 +94,7 @@ fn record_id(revision: Revision) -> RecordId {
     RecordId::new(revision.main, revision.sub)
 }
 
-/// The records that the store lacks, of an immutable view.
+/// The records of an event window view that the page store does not have yet.
 pub fn new_records(window: WindowView, stored_main: i64, through_main: i64) -> impl Iterator<Item = NewRecord> {
     let records = window.map_from(Revision::new(stored_main + 1, 0), |record, block| {
         let fields = record.fields();

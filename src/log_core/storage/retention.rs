@@ -12,33 +12,33 @@
 
 use crate::consensus::node::Node;
 use crate::consensus::replica::Replica;
-use crate::consensus::storage::Retained;
+use crate::consensus::storage::RetainedEntries;
 use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// On a leader: a member that is receiving a snapshot, or still catching up after one.
 #[derive(Clone, Copy, Debug)]
-struct CatchUp {
+struct CatchingUpMember {
     /// The snapshot's index, or the index that the member has reached. Later entries are retained.
     index: u64,
-    /// When to stop retaining them if the member makes no progress.
+    /// When to stop retaining entries for the member if it makes no progress.
     until: Duration,
 }
 
 /// The retention policy, and the members that are catching up.
-pub struct Retention {
-    catching_up: BTreeMap<u64, CatchUp>,
+pub struct LogRetention {
+    catching_up: BTreeMap<u64, CatchingUpMember>,
     /// The number of entries that are always retained.
     entries: u64,
-    /// The most bytes of them that stay in memory.
+    /// The most bytes of retained entries that stay in memory.
     bytes_max: usize,
 }
 
-impl Retention {
+impl LogRetention {
     /// Retains `entries` entries, at most `bytes_max` bytes of them in memory.
-    pub fn new(entries: u64, bytes_max: usize) -> Retention {
-        Retention {
+    pub fn new(entries: u64, bytes_max: usize) -> LogRetention {
+        LogRetention {
             catching_up: BTreeMap::new(),
             entries,
             bytes_max,
@@ -50,7 +50,7 @@ impl Retention {
         let catching_up = &mut self.catching_up;
         let until = now + SNAPSHOT_CATCHUP_TIME;
         for (id, index) in node.snapshots_in_flight() {
-            catching_up.insert(id, CatchUp { index, until });
+            catching_up.insert(id, CatchingUpMember { index, until });
         }
         let near = node.commit_index().saturating_sub(self.entries);
         catching_up.retain(|id, member| {
@@ -59,7 +59,7 @@ impl Retention {
                 return false;
             };
             if matched > member.index {
-                *member = CatchUp { index: matched, until };
+                *member = CatchingUpMember { index: matched, until };
             }
             // A member that has not responded yet is still loading the snapshot.
             now < member.until && (matched < member.index || matched < near)
@@ -75,17 +75,17 @@ impl Retention {
         is_full: bool,
         replica: &Replica,
         now: Duration,
-    ) -> Retained {
+    ) -> RetainedEntries {
         self.track_snapshots(replica.node_ref(), now);
         if is_full {
-            return Retained::NOTHING;
+            return RetainedEntries::NOTHING;
         }
         let wal = replica.wal_ref();
         let slowest = self.catching_up.values().map(|member| member.index).min();
         let followed = slowest.map(|index| index.max(wal.last_before(SNAPSHOT_CATCHUP_BYTES_MAX)));
         let cheaper = wal.last_before(stored_bytes.min(wal.bytes_kept()));
         let is_only_member = replica.node_ref().is_only_member();
-        Retained {
+        RetainedEntries {
             entries: if is_only_member { 0 } else { self.entries },
             bytes_max: self.bytes_max,
             on_disk_after: index

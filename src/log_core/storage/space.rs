@@ -1,7 +1,7 @@
 //! Space accounting for the disk, the backend quota and the index's memory: refuses writes when one runs out, manages
 //! the NOSPACE alarm, and tells checkpoints when to reclaim space.
 
-use super::checkpoint::{Checkpoints, Pressure};
+use super::checkpoint::{Checkpoints, SpacePressure};
 use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
 use crate::log_core::memory::Memory;
@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Whether there is space for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// There is space.
+pub enum SpaceAdmission {
+    /// There is space for the write.
     Accepted,
     /// There is no space, and the alarm is already raised or the shortage clears by itself.
     Refused,
@@ -27,7 +27,7 @@ pub enum Admission {
 }
 
 /// The member's space limits and current shortages.
-pub struct Space {
+pub struct SpaceTracker {
     quota_bytes: Option<u64>,
     memory: Memory,
     /// How long to wait for a proposed alarm to be applied.
@@ -46,10 +46,10 @@ pub struct Space {
     shortage: Option<String>,
 }
 
-impl Space {
-    /// Takes the limits from `options`.
-    pub fn new(options: &Options) -> Space {
-        Space {
+impl SpaceTracker {
+    /// Creates a tracker with the quota and memory limits from `options`.
+    pub fn new(options: &Options) -> SpaceTracker {
+        SpaceTracker {
             quota_bytes: options.quota_bytes,
             memory: options.memory,
             alarm_timeout: options.proposal_timeout(),
@@ -70,16 +70,16 @@ impl Space {
         state: &State,
         checkpoints: &Checkpoints,
         now: Duration,
-    ) -> Admission {
+    ) -> SpaceAdmission {
         if (wal.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
-            return Admission::Refused;
+            return SpaceAdmission::Refused;
         }
         let (size, index) = (size(state, checkpoints), index_bytes(state));
         let over_quota = |quota: u64| size + quota_bytes as u64 >= quota;
         self.has_refused = true;
         let reason = if self.quota_bytes.is_some_and(over_quota) {
             if self.is_reclaiming_space(state, checkpoints) {
-                return Admission::Refused;
+                return SpaceAdmission::Refused;
             }
             "message exceeded backend quota".to_string()
         } else if let Some(overflow) = self.memory.index_overflow(index)
@@ -89,12 +89,12 @@ impl Space {
         } else {
             self.disarmed &= checkpoints.is_reclaiming_space(state);
             self.has_refused = false;
-            return Admission::Accepted;
+            return SpaceAdmission::Accepted;
         };
         self.was_exhausted = true;
         let is_proposed = self.alarm_proposed.is_some_and(|until| until > now);
         if is_proposed || state.alarms().is_raised(AlarmType::Nospace) {
-            return Admission::Refused;
+            return SpaceAdmission::Refused;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
         let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
@@ -106,7 +106,7 @@ impl Space {
             alarm = "NOSPACE",
             "{reason}; raising alarm"
         );
-        Admission::Exhausted
+        SpaceAdmission::Exhausted
     }
 
     /// Whether the alarm was disarmed while compacted records are still being removed from the page file. Until then, a
@@ -146,7 +146,7 @@ impl Space {
         Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
     }
 
-    /// Call before any alarm request is applied.
+    /// Updates the NOSPACE state; call it before any alarm request is applied.
     pub fn alarm_applied(&mut self, request: &AlarmRequest) {
         self.alarm_proposed = None;
         if request.alarm == AlarmType::Nospace as i32 {
@@ -198,15 +198,15 @@ impl Space {
 
     /// Which kind of space is running out. A full disk may show first in the WAL or in the page file; checkpoints free
     /// space in both.
-    pub fn pressure(&self, wal: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> Pressure {
+    pub fn pressure(&self, wal: &wal::Writer, state: &State, checkpoints: &Checkpoints) -> SpacePressure {
         let size = size(state, checkpoints);
         let nearly_full = |quota: u64| size >= quota - quota / CHECKPOINT_QUOTA_MARGIN;
         if self.pages_are_full || wal.no_space() {
-            Pressure::Disk
+            SpacePressure::Disk
         } else if self.quota_bytes.is_some_and(nearly_full) || state.alarms().is_raised(AlarmType::Nospace) {
-            Pressure::Quota
+            SpacePressure::Quota
         } else {
-            Pressure::None
+            SpacePressure::None
         }
     }
 
@@ -222,7 +222,7 @@ fn size(state: &State, checkpoints: &Checkpoints) -> u64 {
     checkpoints.size() + state.keys().bytes() as u64
 }
 
-/// That size, with and without the page file's free pages.
+/// The size as the quota counts it, with and without the page file's free pages.
 pub fn sizes(state: &State, checkpoints: &Checkpoints) -> (u64, u64) {
     let (size, store) = (size(state, checkpoints), checkpoints.store());
     (size, size - store.size().saturating_sub(store.size_in_use()))
@@ -243,13 +243,14 @@ fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
         && index.count(b"", RangeEnd::from_request(b"\0"), NEWEST).0 == 0
 }
 
-/// Whether an entry is accepted however many others wait for space: operators need it to get out of a full disk.
+/// Whether an entry is accepted however many others wait for space: operators need it to recover from a full disk.
 pub fn is_remedy(payload: &Bytes) -> bool {
     let mut request = InternalRaftRequest::default();
     depth::decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())
 }
 
-/// Logs at startup what already refuses writes: stored alarms, and an index beyond its share of the memory budget.
+/// Logs at startup the conditions that already block writes: stored alarms, and an index beyond its share of the memory
+/// budget.
 pub fn log_write_blockers(state: &State, memory: &Memory) {
     for alarm in state.alarms().list(AlarmType::None as i32) {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);

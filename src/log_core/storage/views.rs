@@ -7,8 +7,8 @@ use crate::mvcc::readers::Readers;
 use crate::pages::Root;
 use crate::state::State;
 
-/// The state of view publication.
-pub struct Views {
+/// Publishes views of the state, and tracks the revisions that the serve cores read.
+pub struct ViewPublisher {
     /// The revisions that the serve cores are reading.
     readers: Readers,
     /// The applied index of the newest view.
@@ -17,10 +17,10 @@ pub struct Views {
     is_new: bool,
 }
 
-impl Views {
-    /// Nothing is published yet.
-    pub fn new(readers: Readers) -> Views {
-        Views {
+impl ViewPublisher {
+    /// Creates a publisher that has not published a view yet.
+    pub fn new(readers: Readers) -> ViewPublisher {
+        ViewPublisher {
             readers,
             index: 0,
             is_new: false,

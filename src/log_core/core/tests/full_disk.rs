@@ -58,7 +58,7 @@ fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
     harness.disk.add_fault(page_file_fault(libc::ENOSPC));
     harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
     assert!(harness.core.checkpoints.is_over_limit());
-    // Each of these is an entry that stays in memory.
+    // Each accepted delete is an entry that stays in memory.
     let accepted = (0..KEYS).take_while(|number| harness.request(delete(key(*number), ""), 0).is_ok());
     let accepted = accepted.count();
     assert!((200..500).contains(&accepted), "{accepted} deletions were accepted");

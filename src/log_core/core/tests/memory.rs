@@ -113,7 +113,7 @@ fn requested_checkpoint_stores_changes_early() {
     assert_eq!(stored(&harness), 2);
 }
 
-/// An `ignore_value` put: a few bytes in the WAL, but a whole record in the window.
+/// An `ignore_value` put: a few bytes in the WAL, but a whole record in the event window.
 fn keep(key: &str) -> PutRequest {
     PutRequest {
         key: key.to_string().into(),

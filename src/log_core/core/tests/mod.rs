@@ -137,7 +137,8 @@ impl<D: Disk> Harness<D> {
         let mut completions = Vec::new();
         loop {
             let busy = self.core.turn(&mut self.disk, self.now).unwrap();
-            // A guard of another test's thread would keep the old root's pages for any length of this test's time.
+            // An epoch guard held by another test's thread could keep the old root's pages for any length of this
+            // test's simulated time.
             let newest = self.core.pages().root().generation();
             if std::mem::replace(&mut generation, newest) != newest {
                 self.core.state().index().wait_for_guards();
@@ -217,8 +218,8 @@ fn puts_are_applied_published_and_survive_a_restart() {
     assert_eq!(harness.core.state().members().version(), Some("3.7.0"));
 }
 
-/// A checkpoint stores the window, so the WAL before it is not needed. A compare still works on a value that is only in
-/// the page store.
+/// A checkpoint stores the event window, so the WAL before it is not needed. A compare still works on a value that is
+/// only in the page store.
 #[test]
 fn checkpointed_state_survives_a_restart() {
     let mut harness = Harness::new(boot());
@@ -427,7 +428,7 @@ fn foreign_data_is_refused_untouched() {
     assert_eq!(disk.list(path.parent().unwrap()).unwrap(), ["db"]);
 }
 
-/// Every name below the data directory, with its contents.
+/// The name and contents of every file below the data directory.
 fn files(disk: &MemoryDisk) -> Vec<(String, Vec<u8>)> {
     let volume = disk.volume();
     let mut found = Vec::new();

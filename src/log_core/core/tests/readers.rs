@@ -89,7 +89,7 @@ fn range_in_txn(revision: i64) -> InternalRaftRequest {
     }
 }
 
-/// The hold in a reply, and the revision at which its range will be read.
+/// The revision hold in a reply, and the revision at which the reply's range will be read.
 fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<Hold>, i64) {
     let answer = replies.into_iter().find_map(|reply| match reply {
         Reply::Applied {
@@ -137,7 +137,7 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
 #[test]
 fn rule_13_compaction_waits_for_ranges_of_in_flight_replies() {
     let (mut harness, _) = harness_with_history();
-    // All of this may be applied in one batch, so the compaction is due before the serve core sees the reply.
+    // These proposals may be applied in one batch, so the compaction is due before the serve core sees the reply.
     let txn = harness.propose(&range_in_txn(6));
     for version in 0..VERSIONS {
         let put = PutRequest {

@@ -421,7 +421,7 @@ fn full_disk_purges_segments_retained_for_followers() {
     let generation = harness.core.pages().root().generation();
     let oldest = harness.core.replica.wal().segments().next().unwrap();
     harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
-    // More than the existing segments hold.
+    // Write more than the existing WAL segments hold.
     for key in 0..200 {
         harness.try_put(key).unwrap();
     }
@@ -433,7 +433,7 @@ fn full_disk_purges_segments_retained_for_followers() {
     );
 }
 
-/// They are also purged to make space for an incoming snapshot.
+/// WAL segments kept for lagging followers are also purged to make space for an incoming snapshot.
 #[test]
 fn incoming_snapshot_purges_spare_wal_segments() {
     let mut harness = with_spare_segments();

@@ -118,7 +118,7 @@ fn forged_heartbeats_between_real_ones_are_not_fatal() {
     deliver(&mut cluster, one, Duration::ZERO).unwrap();
     for _ in 0..10 {
         cluster.tick();
-        // Any number may arrive before the next real one.
+        // Any number of forged heartbeats may arrive before the next real one.
         for wait_ms in [0, 0, 1, 2, 60, 0, 1, 2] {
             let forged = forged(&mut cluster, leader);
             deliver(&mut cluster, forged, Duration::from_millis(wait_ms)).unwrap();
@@ -158,7 +158,7 @@ fn only_the_leader_of_this_term_or_of_a_later_one_is_believed() {
         ..from_leader.clone()
     };
     deliver(&mut cluster, fits, TICK).unwrap();
-    // Alternating senders form no streak.
+    // Heartbeats from alternating senders do not count as consecutive.
     let from_later_term = RaftMessage {
         term: from_other.term + 1,
         ..from_other

@@ -208,13 +208,13 @@ fn removed_member_exits() {
     );
     harness.now += Duration::from_secs(60);
     harness.core.turn(&mut harness.disk, harness.now).unwrap();
-    // It would form a quorum with either of the others until one of them confirms the removal.
+    // The removed member would form a quorum with either of the others until one of them confirms the removal.
     harness.core.handle_peer(FromPeers::Removed { by: leader }, harness.now);
     let error = harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
     assert!(error.to_string().contains("removed from the cluster"), "{error}");
 }
 
-/// Two of the peers that it knows may have been replaced while it was down.
+/// Two of the peers that a removed member knows may have been replaced while it was down.
 #[test]
 fn removed_member_exits_after_a_delay_if_one_peer_confirms() {
     let mut harness = Harness::new(boot_of(4, &[1, 2, 3, 4]));

@@ -50,7 +50,7 @@ fn rule_15_lost_read_index_round_is_resent_with_a_new_context() {
     ));
 }
 
-/// Responses take longer than the retry interval of a round.
+/// Heartbeat responses take longer than the retry interval of a ReadIndex round.
 #[test]
 fn read_index_completes_on_a_slow_network() {
     let mut cluster = Cluster::new(&[1, 2, 3]);

@@ -93,7 +93,8 @@ fn is_kept(cluster: &mut Cluster, leader: u64, index: u64) -> bool {
     cluster.up.get_mut(&leader).unwrap().core.node().first_index() <= index
 }
 
-/// Otherwise a member that is slow to receive a snapshot would immediately need the next one.
+/// The leader retains the entries after a snapshot in flight; otherwise a member that is slow to receive it would
+/// immediately need the next one.
 #[test]
 fn entries_after_a_snapshot_are_retained_while_it_is_in_flight() {
     let (mut cluster, leader) = lagging();
@@ -120,7 +121,7 @@ fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
     let (message, _root) = snapshot_of(&mut cluster);
     let snapshot = message.get_snapshot().get_metadata().index;
     cluster.stop(3);
-    // More than the default retention.
+    // Write more entries than the default retention.
     for number in 0..30 {
         cluster.put(leader, &format!("on its way {number}"));
     }
@@ -488,7 +489,7 @@ fn entries_after_a_snapshot_are_read_back_from_the_wal() {
     cluster.assert_equal();
 }
 
-/// The follower gets a snapshot instead, and the leader keeps running.
+/// A follower whose entries can't be read from the WAL gets a snapshot instead, and the leader keeps running.
 #[test]
 fn failed_wal_read_back_falls_back_to_a_snapshot() {
     let (mut cluster, leader) = installed_late();
