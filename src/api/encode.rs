@@ -16,7 +16,7 @@ use crate::state::range::{Projection, RangeRows, RangeRun, Row};
 use bytes::Bytes;
 use prost::Message;
 
-/// The ids in every response header.
+/// The cluster and member ids in every response header.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     /// The cluster's id.
@@ -26,7 +26,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A full header.
+    /// A response header with all fields set.
     pub fn header(self, revision: i64, raft_term: u64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id,
@@ -36,7 +36,7 @@ impl Identity {
         }
     }
 
-    /// The header for a view.
+    /// The response header for a view.
     pub fn header_of(self, view: &View) -> ResponseHeader {
         self.header(view.revision, view.term)
     }
@@ -137,7 +137,7 @@ pub fn single_row_length(length: usize) -> usize {
     kv_length(length) + COUNT_ONE.len()
 }
 
-/// Appends such a response after its header; `write` appends the row.
+/// Appends the fields after the header of a `RangeResponse` with one row; `write` appends the row.
 pub fn put_single_row(out: &mut Vec<u8>, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
     put_kv_with(out, length, write);
     out.extend_from_slice(&COUNT_ONE);
@@ -246,11 +246,11 @@ pub fn range_message(header: Option<ResponseHeader>, rows: &RangeRows, records: 
 
 /// The outcome of an operation in a transaction, with the rows of its ranges looked up. Only records remain to be read.
 pub enum ResolvedOp {
-    /// A range.
+    /// The rows of a range.
     Range(RangeRows),
-    /// A put.
+    /// The outcome of a put.
     Put(PutOutcome),
-    /// A deletion.
+    /// The outcome of a deletion.
     Delete(DeleteOutcome),
     /// A nested transaction.
     Txn(ResolvedTxn),
@@ -327,7 +327,7 @@ impl<K: KeyReader> RangeResolver<'_, K> {
         self.finish(run)
     }
 
-    /// Sorts the rows that a run has found and applies its limit.
+    /// Sorts the rows that a range scan has found and applies its limit.
     pub fn finish(&mut self, run: RangeRun) -> RangeRows {
         if run.needs_values() {
             self.require(run.rows().iter().map(|row| row.revision));
@@ -397,7 +397,7 @@ pub struct OnePutResponse {
 }
 
 impl OnePutResponse {
-    /// `None` for any other transaction.
+    /// Builds the response if the transaction's branch is a single put without `prev_kv`; otherwise `None`.
     pub fn of(outcome: &TxnOutcome, identity: Identity, raft_term: u64) -> Option<OnePutResponse> {
         let [
             OperationOutcome::Put(PutOutcome {

@@ -152,7 +152,7 @@ pub fn corrupt() -> Status {
     status(&StateError::Corrupt)
 }
 
-/// The read outlasted the state that it started on.
+/// The store, view or revision that a read started on is no longer available.
 pub fn expired() -> Status {
     Status::new(Code::Unavailable, "etcdserver: request timed out")
 }

@@ -73,13 +73,13 @@ pub(super) use methods;
 /// The permission that a method requires while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
-    /// None; anonymous callers are allowed.
+    /// No permission is required; anonymous callers are allowed.
     Anybody,
     /// Any user, authenticated by token or client certificate.
     User,
     /// A user with the role `root`.
     Root,
-    /// Depends on the keys or users in the request, and is checked where the request is executed.
+    /// The permission depends on the keys or users in the request, and is checked where the request is executed.
     Keys,
 }
 
@@ -100,7 +100,7 @@ macro_rules! permission {
 
 macro_rules! define {
     ($($variant:ident = $service:literal $name:literal $permission:ident $kind:ident $handler:path;)*) => {
-        /// A call of the API.
+        /// A gRPC method of the API.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[allow(missing_docs)]
         pub enum Method {
@@ -108,7 +108,7 @@ macro_rules! define {
         }
 
         impl Method {
-            /// Every method.
+            /// All gRPC methods.
             pub const ALL: &[Method] = &[$(Method::$variant,)*];
 
             /// The service and method name in the path.
@@ -167,7 +167,7 @@ impl Method {
         )
     }
 
-    /// Whether it changes state and its task may produce a long response.
+    /// Whether the method changes state and its task may produce a long response.
     pub fn has_long_write_response(self) -> bool {
         use Method::{Alarm, Campaign, Lock, MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
         matches!(

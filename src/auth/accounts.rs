@@ -28,26 +28,26 @@ pub struct Accounts {
     revision: u64,
     users: BTreeMap<String, authpb::User>,
     roles: BTreeMap<String, Role>,
-    /// Meaningful only while authentication is enabled.
+    /// The effective permissions; meaningful only while authentication is enabled.
     permissions: Arc<Permissions>,
-    changed: BTreeSet<Name>,
+    changed: BTreeSet<AccountName>,
     is_revision_changed: bool,
     is_enabled_changed: bool,
 }
 
 /// A user or role, each of which a checkpoint stores under its own key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Name {
+enum AccountName {
     User(String),
     Role(String),
 }
 
-/// A change since the last checkpoint, in etcd's encoding. A value of `None` is a deletion.
+/// A change to the auth store since the last checkpoint, in etcd's encoding. A value of `None` is a deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A user.
+    /// A user's name and encoded record.
     User(String, Option<Vec<u8>>),
-    /// A role.
+    /// A role's name and encoded record.
     Role(String, Option<Vec<u8>>),
     /// Whether authentication is enabled.
     Enabled(bool),
@@ -148,19 +148,19 @@ impl Accounts {
     pub fn restored(&mut self) {
         for (name, user) in self.users.iter_mut().filter(|(_, user)| user.changed_revision == 0) {
             user.changed_revision = self.revision;
-            self.changed.insert(Name::User(name.clone()));
+            self.changed.insert(AccountName::User(name.clone()));
         }
         self.recompute_all_permissions();
     }
 
-    /// Returns the changes since the last call.
+    /// Returns the changes to the auth store since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let stored = |name| match name {
-            Name::User(name) => {
+            AccountName::User(name) => {
                 let value = self.users.get(&name).map(Message::encode_to_vec);
                 Change::User(name, value)
             }
-            Name::Role(name) => {
+            AccountName::Role(name) => {
                 let value = self.roles.get(&name).map(Message::encode_to_vec);
                 Change::Role(name, value)
             }
@@ -271,7 +271,7 @@ impl Accounts {
         }
     }
 
-    /// The password was checked before this was proposed.
+    /// Applies a login. The password was checked before the entry was proposed.
     fn authenticate(&mut self, request: &InternalAuthenticateRequest, at: ApplyPoint) -> AuthResult {
         if !self.is_enabled {
             return Err(AuthError::NotEnabled);
@@ -400,12 +400,12 @@ impl Accounts {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-        // This finds the role's users, so it must run before the role is removed from them.
+        // `role_changed` finds the role's users, so it must run before the role is removed from them.
         self.role_changed(name);
         for (user, account) in &mut self.users {
             if let Some(position) = account.roles.iter().position(|role| role == name) {
                 account.roles.remove(position);
-                self.changed.insert(Name::User(user.clone()));
+                self.changed.insert(AccountName::User(user.clone()));
             }
         }
         Ok(AuthResponse::Done)
@@ -460,7 +460,7 @@ impl Accounts {
 
     fn user_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.changed.insert(Name::User(name.into()));
+        self.changed.insert(AccountName::User(name.into()));
         self.recompute_permissions(|user, _| user == name);
         if !self.users.contains_key(name) {
             let permissions = Arc::make_mut(&mut self.permissions);
@@ -470,7 +470,7 @@ impl Accounts {
 
     fn role_changed(&mut self, name: &str) {
         self.bump_revision();
-        self.changed.insert(Name::Role(name.into()));
+        self.changed.insert(AccountName::Role(name.into()));
         self.recompute_permissions(|_, account| account.roles.iter().any(|role| role == name));
     }
 

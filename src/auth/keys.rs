@@ -3,26 +3,26 @@
 use super::search_tree::SearchTree;
 use crate::proto::interval::RangeEnd;
 
-/// The union of some intervals.
+/// A set of keys: the union of some key intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeySet {
-    /// Sorted, disjoint and not adjacent.
-    union: Vec<Interval>,
+    /// The merged key intervals: sorted, disjoint and not adjacent.
+    union: Vec<KeyInterval>,
     /// The original intervals in their original order, for [`SearchTree`].
     original: Vec<RawInterval>,
 }
 
-/// A start and an end; an empty end is unbounded.
+/// A start key and an end key; an empty end is unbounded.
 type RawInterval = (Box<[u8]>, Box<[u8]>);
 
-/// A half-open interval. An end of `None` is unbounded.
+/// A half-open key interval. An end of `None` is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Interval {
+struct KeyInterval {
     start: Box<[u8]>,
     end: Option<Box<[u8]>>,
 }
 
-impl Interval {
+impl KeyInterval {
     /// Whether the interval extends at least up to `key`, exclusive.
     fn reaches(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_none_or(|end| &end[..] >= key)
@@ -43,13 +43,13 @@ impl KeySet {
         });
         let original: Vec<RawInterval> = original.collect();
         let is_nonempty = |(start, end): &&RawInterval| !start.is_empty() && (end.is_empty() || end > start);
-        let intervals = original.iter().filter(is_nonempty).map(|(start, end)| Interval {
+        let intervals = original.iter().filter(is_nonempty).map(|(start, end)| KeyInterval {
             start: start.clone(),
             end: (!end.is_empty()).then(|| end.clone()),
         });
         let mut intervals: Vec<_> = intervals.collect();
         intervals.sort_unstable_by(|a, b| a.start.cmp(&b.start));
-        let mut union: Vec<Interval> = Vec::with_capacity(intervals.len());
+        let mut union: Vec<KeyInterval> = Vec::with_capacity(intervals.len());
         for next in intervals {
             match union.last_mut() {
                 Some(last) if last.reaches(&next.start) => {

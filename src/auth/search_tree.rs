@@ -7,16 +7,16 @@
 
 use std::cmp::Ordering;
 
-/// No node.
+/// The node index that means "no node".
 const NIL: usize = usize::MAX;
 
-/// A start and an end. An empty key sorts after all others.
-type Interval<'a> = (&'a [u8], &'a [u8]);
+/// A start key and an end key. An empty key sorts after all others.
+type KeyBounds<'a> = (&'a [u8], &'a [u8]);
 
 struct Node<'a> {
-    interval: Interval<'a>,
+    interval: KeyBounds<'a>,
     parent: usize,
-    /// Left and right.
+    /// The indexes of the left and right child nodes.
     children: [usize; 2],
     is_red: bool,
 }
@@ -33,7 +33,7 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
 }
 
 /// Whether `one` is before, after or overlaps (`Equal`) `other`. Matches etcd, also for empty ranges.
-fn compare_intervals(one: Interval<'_>, other: Interval<'_>) -> Ordering {
+fn compare_intervals(one: KeyBounds<'_>, other: KeyBounds<'_>) -> Ordering {
     if compare(one.0, other.0).is_lt() && compare(one.1, other.0).is_le() {
         Ordering::Less
     } else if compare(one.0, other.1).is_ge() {
@@ -45,7 +45,7 @@ fn compare_intervals(one: Interval<'_>, other: Interval<'_>) -> Ordering {
 
 impl<'a> SearchTree<'a> {
     /// Builds the tree by inserting the intervals in order.
-    pub fn new(intervals: impl Iterator<Item = Interval<'a>>) -> SearchTree<'a> {
+    pub fn new(intervals: impl Iterator<Item = KeyBounds<'a>>) -> SearchTree<'a> {
         let mut tree = SearchTree {
             nodes: Vec::new(),
             root: NIL,
@@ -54,7 +54,7 @@ impl<'a> SearchTree<'a> {
         tree
     }
 
-    fn insert(&mut self, interval: Interval<'a>) {
+    fn insert(&mut self, interval: KeyBounds<'a>) {
         let new = self.nodes.len();
         let (mut parent, mut at, mut side) = (NIL, self.root, 0);
         while at != NIL {
@@ -137,11 +137,11 @@ impl<'a> SearchTree<'a> {
     }
 
     /// Whether etcd's search finds an interval that overlaps the empty range `wanted`.
-    pub fn intersects(&self, wanted: Interval<'_>) -> bool {
+    pub fn intersects(&self, wanted: KeyBounds<'_>) -> bool {
         self.subtree_intersects(self.root, wanted)
     }
 
-    fn subtree_intersects(&self, node: usize, wanted: Interval<'_>) -> bool {
+    fn subtree_intersects(&self, node: usize, wanted: KeyBounds<'_>) -> bool {
         if node == NIL {
             return false;
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The table is sharded, so that a login copies only one shard.
+/// The token table is sharded, so that a login copies only one shard.
 const SHARDS: usize = 64;
 
 /// The owner of a token, and the time of its last use in seconds.
@@ -101,7 +101,7 @@ mod tests {
             (published.user(b"abd.2", at(19)), published.user(b"abc.9", at(19))),
             (None, None)
         );
-        // A snapshot published earlier is unaffected.
+        // A clone of the token table that was published earlier is unaffected.
         tokens.issue(b"aaa.3", "cid", at(20));
         assert_eq!(tokens.shards[Tokens::shard_index(b"a")].len(), 2);
         tokens.revoke("ann");

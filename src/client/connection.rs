@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 /// A plaintext or TLS connection. Reads and writes fail after its deadline.
 pub enum Connection {
-    /// Plaintext.
+    /// A plaintext connection.
     Plain(DeadlineSocket),
-    /// TLS.
+    /// A TLS connection.
     Tls(Box<StreamOwned<ClientConnection, DeadlineSocket>>),
 }
 
@@ -41,7 +41,7 @@ impl Connection {
         Ok(Connection::Tls(Box::new(StreamOwned::new(session, stream))))
     }
 
-    /// Replaces the deadline.
+    /// Replaces the connection's I/O deadline.
     pub fn set_deadline(&mut self, deadline: Instant) {
         match self {
             Connection::Plain(stream) => stream.deadline = deadline,

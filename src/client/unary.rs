@@ -14,11 +14,11 @@ use prost::Message;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-/// The stream of the call.
+/// The HTTP/2 stream id of the call.
 const STREAM: u32 = 1;
 /// The largest frame accepted: the minimum of RFC 9113.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// The receive window. It exceeds any accepted response, so it is never replenished.
+/// The HTTP/2 receive window. It exceeds any accepted response, so it is never replenished.
 const WINDOW: u32 = 16 << 20;
 /// The initial send window, before the server's SETTINGS.
 const INITIAL_WINDOW: usize = (64 << 10) - 1;
@@ -41,7 +41,7 @@ pub enum CallError {
     Protocol {
         /// The server's address.
         address: String,
-        /// The violation.
+        /// A description of the protocol violation.
         reason: String,
     },
     /// The server returned an error status.
@@ -59,9 +59,9 @@ pub enum CallError {
 /// The timeouts of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// For connecting to one of the server's addresses.
+    /// The timeout for connecting to one of the server's addresses.
     pub dial: Duration,
-    /// For the request, once connected.
+    /// The timeout for the request, once connected.
     pub request: Duration,
 }
 
@@ -132,7 +132,7 @@ pub fn call<R: Message + Default>(
 /// A call in flight.
 struct Call {
     connection: Connection,
-    /// The last headers or trailers.
+    /// The most recently received response headers or trailers.
     headers: HeaderList,
     decoder: Decoder,
     body: Vec<u8>,

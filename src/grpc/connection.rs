@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::CallId;
 use super::gzip;
-use super::message::{Framed, MessageReader, PREFIX_LENGTH, compressed_prefix, message_prefix};
-use super::request::{Request, Subtype, Validation, not_grpc, validate};
+use super::message::{ReceivedMessage, MessageReader, PREFIX_LENGTH, compressed_prefix, message_prefix};
+use super::request::{Request, ContentSubtype, HeaderValidation, not_grpc, validate};
 use super::status::{Code, Status, encode_message};
 use crate::http::{self, CloseReason, ErrorCode, Field, SendError};
 use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_COMPRESSED_BYTES};
@@ -25,7 +25,7 @@ pub struct Config {
     pub plain_http: bool,
 }
 
-/// An event on a connection.
+/// An event on a gRPC connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A call started. [`Connection::request`] returns its path and metadata until the next call of `next_event`.
@@ -53,19 +53,19 @@ pub enum Event {
 struct Call {
     id: u64,
     reader: MessageReader,
-    subtype: Subtype,
+    subtype: ContentSubtype,
     /// `grpc-encoding`. With gzip the response is compressed as well.
     encoding: Vec<u8>,
     is_grpc: bool,
     header_sent: bool,
     paused: bool,
-    /// Whether further input is discarded.
+    /// Whether further input of the call is discarded.
     ignoring: bool,
     /// Bytes received while paused, and not yet returned to the flow control window.
     unreleased: usize,
     /// Bytes of the message begun by [`Connection::begin_message`] that are still to come.
     message_left: usize,
-    /// Nothing of that message was sent yet, not even its prefix.
+    /// Whether nothing of the message begun by `begin_message` was sent yet, not even its length prefix.
     prefix_pending: bool,
 }
 
@@ -168,7 +168,7 @@ impl Connection {
         self.http.buffered_bytes() + self.assembling
     }
 
-    /// The next event; see [`http::Connection::next_event`].
+    /// The next gRPC event; see [`http::Connection::next_event`].
     #[inline]
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
@@ -226,12 +226,12 @@ impl Connection {
 
     fn start(&mut self, call: CallId, end: bool) -> Option<Event> {
         let (subtype, timeout, encoding) = match validate(self.http.request()) {
-            Validation::Call {
+            HeaderValidation::Call {
                 subtype,
                 timeout,
                 encoding,
             } => (subtype, timeout, encoding),
-            Validation::Refused {
+            HeaderValidation::Refused {
                 http_status,
                 status,
                 subtype,
@@ -239,12 +239,12 @@ impl Connection {
                 self.send_status(call, Some((http_status, &subtype)), &status);
                 return None;
             }
-            Validation::NotGrpc { .. } if self.config.plain_http => {
-                self.remember(call, Subtype::None, Vec::new(), false);
+            HeaderValidation::NotGrpc { .. } if self.config.plain_http => {
+                self.remember(call, ContentSubtype::None, Vec::new(), false);
                 return Some(Event::Http(http::Event::Request { stream: call, end }));
             }
-            Validation::NotGrpc { content_type } => {
-                self.send_status(call, Some((415, &Subtype::None)), &not_grpc(&content_type));
+            HeaderValidation::NotGrpc { content_type } => {
+                self.send_status(call, Some((415, &ContentSubtype::None)), &not_grpc(&content_type));
                 return None;
             }
         };
@@ -259,7 +259,7 @@ impl Connection {
         Some(Event::Started { call, timeout })
     }
 
-    fn remember(&mut self, id: CallId, subtype: Subtype, encoding: Vec<u8>, is_grpc: bool) {
+    fn remember(&mut self, id: CallId, subtype: ContentSubtype, encoding: Vec<u8>, is_grpc: bool) {
         if self.calls.len() <= id.slot() {
             self.calls.resize_with(id.slot() + 1, || None);
         }
@@ -341,7 +341,7 @@ impl Connection {
 
     /// Decompresses a message if needed. The result counts against the limit on partial messages.
     #[inline]
-    fn decompress(&mut self, framed: Framed) -> Result<Bytes, Status> {
+    fn decompress(&mut self, framed: ReceivedMessage) -> Result<Bytes, Status> {
         if !framed.is_compressed {
             return Ok(framed.bytes);
         }
@@ -491,7 +491,7 @@ impl Connection {
         Ok(())
     }
 
-    fn send_status(&mut self, call: CallId, header: Option<(u16, &Subtype)>, status: &Status) {
+    fn send_status(&mut self, call: CallId, header: Option<(u16, &ContentSubtype)>, status: &Status) {
         let message = encode_message(&status.message);
         let fields = [
             Field {
@@ -552,7 +552,7 @@ impl Connection {
         self.http.capacity(call)
     }
 
-    /// Bytes in the call's queue.
+    /// Bytes in the call's send queue.
     pub fn queued(&self, call: CallId) -> usize {
         self.http.queued(call)
     }

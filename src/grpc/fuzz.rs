@@ -12,7 +12,7 @@ use crate::http::frame::{self, kind};
 use crate::http::{self, Field};
 use crate::limits::GRPC_ASSEMBLY_BYTES;
 
-/// The small parsers: timeouts, metadata, status messages, quoting.
+/// Fuzzes the small parsers: timeouts, metadata, status messages, quoting.
 pub fn values(input: &[u8]) {
     let _ = parse_timeout(input);
     let _ = decode_binary(input);
@@ -20,7 +20,7 @@ pub fn values(input: &[u8]) {
     let _ = quote(input);
 }
 
-/// A stream of messages, split into pieces whose length the first byte sets.
+/// Fuzzes the message reader with a stream of messages, split into pieces whose length the first byte sets.
 pub fn messages(input: &[u8]) {
     let Some((cut, rest)) = input.split_first() else { return };
     let mut reader = MessageReader::default();

@@ -17,7 +17,7 @@ pub(super) const NAME: &[u8] = b"gzip";
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 thread_local! {
-    /// Reused, because building its tables takes longer than compressing a small message.
+    /// The thread's deflate encoder. Reused, because building its tables takes longer than compressing a small message.
     static ENCODER: RefCell<DeflateEncoder<Vec<u8>>> =
         RefCell::new(DeflateEncoder::new(Vec::new(), Compression::fast()));
 }

@@ -25,9 +25,9 @@ fn prefix(flags: u8, length: usize) -> [u8; PREFIX_LENGTH] {
     [flags, length[0], length[1], length[2], length[3]]
 }
 
-/// A complete message as received.
+/// A complete gRPC message as received, before decompression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Framed {
+pub struct ReceivedMessage {
     pub bytes: Bytes,
     /// Whether the bytes are gzip-compressed.
     pub is_compressed: bool,
@@ -49,7 +49,7 @@ impl MessageReader {
     /// `max` is rejected as soon as its prefix is known. `encoding` is the call's `grpc-encoding`, empty if there was
     /// none; only gzip is supported.
     #[inline]
-    pub fn next(&mut self, data: &mut Bytes, max: usize, encoding: &[u8]) -> Result<Option<Framed>, Status> {
+    pub fn next(&mut self, data: &mut Bytes, max: usize, encoding: &[u8]) -> Result<Option<ReceivedMessage>, Status> {
         if self.prefix_filled == 0 {
             if let Some(prefix) = data.first_chunk::<PREFIX_LENGTH>() {
                 let length = message_length(prefix, max)?;
@@ -57,7 +57,7 @@ impl MessageReader {
                     let is_compressed = check_flags(prefix[0], encoding)?;
                     data.advance(PREFIX_LENGTH);
                     let bytes = data.split_to(length);
-                    return Ok(Some(Framed { bytes, is_compressed }));
+                    return Ok(Some(ReceivedMessage { bytes, is_compressed }));
                 }
             }
             if data.is_empty() {
@@ -67,7 +67,7 @@ impl MessageReader {
         self.assemble(data, max, encoding)
     }
 
-    fn assemble(&mut self, data: &mut Bytes, max: usize, encoding: &[u8]) -> Result<Option<Framed>, Status> {
+    fn assemble(&mut self, data: &mut Bytes, max: usize, encoding: &[u8]) -> Result<Option<ReceivedMessage>, Status> {
         let filled = usize::from(self.prefix_filled);
         if filled < PREFIX_LENGTH {
             let part = data.split_to(data.len().min(PREFIX_LENGTH - filled));
@@ -89,7 +89,7 @@ impl MessageReader {
         let is_compressed = check_flags(self.prefix[0], encoding)?;
         self.prefix_filled = 0;
         let bytes = std::mem::take(&mut self.body).freeze();
-        Ok(Some(Framed { bytes, is_compressed }))
+        Ok(Some(ReceivedMessage { bytes, is_compressed }))
     }
 
     /// The buffered bytes of a partial message.
@@ -147,7 +147,7 @@ mod tests {
         [&message_prefix(message.len())[..], message].concat()
     }
 
-    fn read(bytes: &[u8], max: usize, encoding: &[u8]) -> Result<Option<Framed>, Status> {
+    fn read(bytes: &[u8], max: usize, encoding: &[u8]) -> Result<Option<ReceivedMessage>, Status> {
         MessageReader::default().next(&mut Bytes::copy_from_slice(bytes), max, encoding)
     }
 

@@ -80,11 +80,12 @@ impl<'a> Metadata<'a> {
         self.headers.iter()
     }
 
-    /// All pairs in the order of arrival, a key as often as it was sent.
+    /// All metadata pairs in the order of arrival, a key as often as it was sent.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Cow<'a, [u8]>)> + use<'a> {
         let fields = self.headers.iter().filter(|(name, _)| !is_reserved(name));
         fields.map(|(name, value)| {
-            // Validated when the call started, so the fallback to the undecoded text is never taken.
+            // Binary metadata was validated when the call started, so the fallback to the undecoded text is never
+            // taken.
             let decoded = name.ends_with(b"-bin").then(|| decode_binary(value).ok()).flatten();
             (name, decoded.map_or(Cow::Borrowed(value), Cow::Owned))
         })
@@ -101,18 +102,18 @@ fn is_reserved(name: &[u8]) -> bool {
 
 /// The result of validating a request's headers.
 #[derive(Debug)]
-pub(super) enum Validation {
+pub(super) enum HeaderValidation {
     /// The request does not have a gRPC content type.
     NotGrpc { content_type: Vec<u8> },
     /// A call that is rejected with this HTTP status.
     Refused {
         http_status: u16,
         status: Status,
-        subtype: Subtype,
+        subtype: ContentSubtype,
     },
     /// A valid call.
     Call {
-        subtype: Subtype,
+        subtype: ContentSubtype,
         timeout: Option<Duration>,
         encoding: Vec<u8>,
     },
@@ -120,13 +121,13 @@ pub(super) enum Validation {
 
 /// The suffix after `application/grpc` in the content type. The response repeats it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Subtype {
+pub(super) enum ContentSubtype {
     None,
     Proto,
     Other(Box<[u8]>),
 }
 
-impl Subtype {
+impl ContentSubtype {
     /// Parses the subtype of a gRPC content type.
     fn of(content_type: &[u8]) -> Option<Self> {
         match content_type.strip_prefix(b"application/grpc")? {
@@ -147,13 +148,13 @@ impl Subtype {
 }
 
 /// Validates a request, with the checks in grpc-go's order.
-pub(super) fn validate(headers: &HeaderList) -> Validation {
+pub(super) fn validate(headers: &HeaderList) -> HeaderValidation {
     let mut found = ParsedHeaders::default();
     for (name, value) in headers.iter() {
         found.field(name, value);
     }
-    let subtype = found.subtype.unwrap_or(Subtype::None);
-    let refused = |http_status, code, text: String, subtype| Validation::Refused {
+    let subtype = found.subtype.unwrap_or(ContentSubtype::None);
+    let refused = |http_status, code, text: String, subtype| HeaderValidation::Refused {
         http_status,
         status: Status::new(code, text),
         subtype,
@@ -168,7 +169,7 @@ pub(super) fn validate(headers: &HeaderList) -> Validation {
         return refused(400, Code::Internal, text, subtype);
     }
     if !found.is_grpc {
-        return Validation::NotGrpc {
+        return HeaderValidation::NotGrpc {
             content_type: found.content_type,
         };
     }
@@ -181,13 +182,13 @@ pub(super) fn validate(headers: &HeaderList) -> Validation {
         return refused(405, Code::Internal, text, subtype);
     }
     if found.timeout == Some(Duration::ZERO) {
-        return Validation::Refused {
+        return HeaderValidation::Refused {
             http_status: 200,
             status: Status::deadline_exceeded(),
             subtype,
         };
     }
-    Validation::Call {
+    HeaderValidation::Call {
         subtype,
         timeout: found.timeout,
         encoding: found.encoding,
@@ -205,7 +206,7 @@ pub(super) fn not_grpc(content_type: &[u8]) -> Status {
 #[derive(Default)]
 struct ParsedHeaders {
     is_grpc: bool,
-    subtype: Option<Subtype>,
+    subtype: Option<ContentSubtype>,
     content_type: Vec<u8>,
     timeout: Option<Duration>,
     encoding: Vec<u8>,
@@ -217,7 +218,7 @@ impl ParsedHeaders {
     #[inline]
     fn field(&mut self, name: &[u8], value: &[u8]) {
         match name {
-            b"content-type" => match Subtype::of(value) {
+            b"content-type" => match ContentSubtype::of(value) {
                 Some(subtype) => {
                     self.is_grpc = true;
                     self.subtype = Some(subtype);
@@ -324,26 +325,26 @@ mod tests {
     #[test]
     fn content_types_are_those_of_grpc_go() {
         for (text, subtype, response) in [
-            ("application/grpc", Subtype::None, "application/grpc"),
-            ("application/grpc+", Subtype::None, "application/grpc"),
-            ("application/grpc+proto", Subtype::Proto, "application/grpc+proto"),
+            ("application/grpc", ContentSubtype::None, "application/grpc"),
+            ("application/grpc+", ContentSubtype::None, "application/grpc"),
+            ("application/grpc+proto", ContentSubtype::Proto, "application/grpc+proto"),
             (
                 "application/grpc;proto",
-                Subtype::Other(b"proto"[..].into()),
+                ContentSubtype::Other(b"proto"[..].into()),
                 "application/grpc+proto",
             ),
             (
                 "application/grpc+json",
-                Subtype::Other(b"json"[..].into()),
+                ContentSubtype::Other(b"json"[..].into()),
                 "application/grpc+json",
             ),
         ] {
-            let found = Subtype::of(text.as_bytes()).unwrap();
+            let found = ContentSubtype::of(text.as_bytes()).unwrap();
             assert_eq!(found, subtype);
             assert_eq!(&found.content_type()[..], response.as_bytes());
         }
         for text in ["application/json", "application/grpcx", "application/grpc-web", ""] {
-            assert_eq!(Subtype::of(text.as_bytes()), None);
+            assert_eq!(ContentSubtype::of(text.as_bytes()), None);
         }
     }
 

@@ -17,12 +17,12 @@ impl Cell {
         self.set(self.get().saturating_sub(amount));
     }
 
-    /// Sets the value.
+    /// Sets the gauge's value.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// A recent value.
+    /// A recent value of the counter or gauge.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

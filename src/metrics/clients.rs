@@ -6,18 +6,19 @@ use std::sync::OnceLock;
 
 /// The label for clients that declare no version, and for versions beyond the table's capacity.
 pub const UNKNOWN: &str = "unknown";
-/// Longer versions count as [`UNKNOWN`], as do those with whitespace or control characters.
+/// The length limit of a client version. Longer ones count as [`UNKNOWN`], as do those with whitespace or control
+/// characters.
 const VERSION_BYTES: usize = 32;
 
 /// The request counts of one core. Clients control the version string, so the number of labels is bounded.
 #[derive(Debug, Default)]
 pub struct ClientVersions {
     unknown: [Cell; 2],
-    known: [OnceLock<Version>; METRICS_CLIENT_VERSIONS],
+    known: [OnceLock<VersionCounts>; METRICS_CLIENT_VERSIONS],
 }
 
 #[derive(Debug)]
-struct Version {
+struct VersionCounts {
     name: Box<str>,
     requests: [Cell; 2],
 }
@@ -43,7 +44,7 @@ impl ClientVersions {
                     }
                     let name = name.into();
                     let requests = Default::default();
-                    slot.get_or_init(|| Version { name, requests })
+                    slot.get_or_init(|| VersionCounts { name, requests })
                 }
             };
             if known.name.as_bytes() == version {

@@ -3,7 +3,7 @@
 use super::cell::Cell;
 use std::time::Duration;
 
-/// `N` bounds, each `factor` times the one before.
+/// `N` histogram bucket bounds, each `factor` times the one before.
 pub const fn exponential<const N: usize>(start: f64, factor: f64) -> [f64; N] {
     let mut bounds = [start; N];
     let mut at = 1;
@@ -19,9 +19,9 @@ pub const fn exponential<const N: usize>(start: f64, factor: f64) -> [f64; N] {
 pub struct Buckets {
     /// Each upper bound, in ascending order, with the number of values at or below it.
     pub cumulative: Vec<(f64, u64)>,
-    /// How many values there were.
+    /// The number of observed values.
     pub count: u64,
-    /// Their sum.
+    /// The sum of the observed values.
     pub sum: f64,
 }
 
@@ -44,7 +44,7 @@ impl Histogram {
         }
     }
 
-    /// Counts a value.
+    /// Records a value in the histogram.
     pub fn observe(&mut self, value: f64) {
         self.counts[self.bounds.partition_point(|bound| *bound < value)] += 1;
         self.sum += value;
@@ -55,7 +55,7 @@ impl Histogram {
         self.observe(time.as_secs_f64());
     }
 
-    /// A snapshot of the counts.
+    /// A snapshot of the bucket counts.
     pub fn buckets(&self) -> Buckets {
         let mut count = 0;
         let cumulative = self.bounds.iter().zip(&self.counts).map(|(bound, own)| {
@@ -74,7 +74,7 @@ impl Histogram {
 /// A histogram of durations that one thread writes and any thread may read.
 #[derive(Debug)]
 pub struct SharedHistogram {
-    /// In seconds.
+    /// The upper bounds of the buckets, in seconds.
     bounds: &'static [f64],
     counts: Box<[Cell]>,
     sum_ns: Cell,
@@ -124,7 +124,7 @@ impl SharedHistogram {
 }
 
 impl Buckets {
-    /// A snapshot without observations.
+    /// A histogram snapshot without observations.
     pub fn empty(bounds: &[f64]) -> Buckets {
         Buckets {
             cumulative: bounds.iter().map(|bound| (*bound, 0)).collect(),

@@ -7,17 +7,17 @@ use super::cell::Cell;
 use super::histogram::Buckets;
 use std::time::Duration;
 
-/// Units in a millisecond.
+/// Histogram time units in a millisecond.
 const UNITS_PER_MS: u64 = 512;
-/// log2 of the buckets between two powers of two.
+/// log2 of the number of buckets between two powers of two.
 const FINE_BITS: u32 = 2;
 /// Buckets between two powers of two.
 const FINE: usize = 1 << FINE_BITS;
-/// Powers of two above the first `FINE` units: up to 16.384 s.
+/// The number of powers of two that the histogram covers above the first `FINE` time units: up to 16.384 s.
 const OCTAVES: usize = 21;
 /// Above this many units (8 ms), only power-of-two bounds are exported.
 const FINE_UP_TO: u64 = 8 * UNITS_PER_MS;
-/// Buckets with a bound.
+/// The number of buckets with a finite upper bound.
 const BOUNDED: usize = FINE + OCTAVES * FINE;
 
 /// The bucket for a duration of `units`, which the caller has rounded up.
@@ -42,21 +42,21 @@ fn bound_of(bucket: usize) -> u64 {
 
 /// A latency histogram with a single writer.
 #[derive(Debug)]
-pub struct Latency {
+pub struct LatencyHistogram {
     counts: Box<[Cell]>,
     sum_ns: Cell,
 }
 
-impl Default for Latency {
-    fn default() -> Latency {
-        Latency {
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
+        LatencyHistogram {
             counts: (0..=BOUNDED).map(|_| Cell::default()).collect(),
             sum_ns: Cell::default(),
         }
     }
 }
 
-impl Latency {
+impl LatencyHistogram {
     /// Records a duration.
     pub fn observe(&self, time: Duration) {
         let ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
@@ -66,7 +66,7 @@ impl Latency {
     }
 }
 
-/// Several cores' [`Latency`] added up.
+/// The sum of several cores' [`LatencyHistogram`]s.
 #[derive(Clone, Debug)]
 pub struct LatencySum {
     counts: Vec<u64>,
@@ -83,8 +83,8 @@ impl Default for LatencySum {
 }
 
 impl LatencySum {
-    /// Adds what a core counted.
-    pub fn add(&mut self, latency: &Latency) {
+    /// Adds one core's latency histogram to the sum.
+    pub fn add(&mut self, latency: &LatencyHistogram) {
         for (sum, cell) in self.counts.iter_mut().zip(&latency.counts) {
             *sum += cell.get();
         }
@@ -104,7 +104,7 @@ impl LatencySum {
         buckets
     }
 
-    /// With etcd's bounds: 1 ms to 8.192 s, doubling.
+    /// The latency buckets with etcd's bounds: 1 ms to 8.192 s, doubling.
     pub fn coarse(&self) -> Buckets {
         self.buckets(|units| units.is_power_of_two() && (UNITS_PER_MS..=UNITS_PER_MS << 13).contains(&units))
     }
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn cores_add_up_under_fine_and_coarse_bounds() {
-        let cores = [Latency::default(), Latency::default()];
+        let cores = [LatencyHistogram::default(), LatencyHistogram::default()];
         cores[0].observe(Duration::ZERO);
         cores[0].observe(Duration::from_micros(1000));
         cores[0].observe(Duration::from_nanos(1_000_001));
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn fine_bounds_begin_with_the_shortest_time() {
-        let latency = Latency::default();
+        let latency = LatencyHistogram::default();
         latency.observe(Duration::from_millis(3));
         latency.observe(Duration::from_millis(100));
         let mut sum = LatencySum::default();

@@ -15,7 +15,7 @@ mod text;
 
 pub use cell::Cell;
 pub use histogram::{Buckets, Histogram, SharedHistogram, exponential};
-pub use latency::{Latency, LatencySum};
-pub use process::Process;
+pub use latency::{LatencyHistogram, LatencySum};
+pub use process::ProcessStats;
 pub use registry::{CODES, CoreMetrics, MethodMetrics, Registry};
-pub use text::{Kind, Text};
+pub use text::{Kind, MetricsText};

@@ -7,12 +7,12 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// A snapshot of `/proc/self`. Values that could not be read are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessStats {
     /// CPU time used, in seconds.
     pub cpu_s: f64,
     /// Resident memory.
     pub resident_bytes: u64,
-    /// Address space.
+    /// The size of the virtual address space.
     pub virtual_bytes: u64,
     /// The address space limit; infinite if there is none.
     pub virtual_max_bytes: f64,
@@ -24,13 +24,14 @@ pub struct Process {
     pub started_s: f64,
     /// Bytes received over IP by everything in the process's network namespace.
     pub network_received_bytes: u64,
-    /// Bytes sent over IP by everything in that namespace.
+    /// Bytes sent over IP by everything in the process's network namespace.
     pub network_sent_bytes: u64,
 }
 
-impl Process {
-    /// Reads a few small files. Before Linux 6.2, also lists one directory entry per descriptor.
-    pub fn read() -> Process {
+impl ProcessStats {
+    /// Reads the process metrics from a few small files in `/proc`. Before Linux 6.2, also lists one directory entry
+    /// per descriptor.
+    pub fn read() -> ProcessStats {
         let file = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         let (stat, status, limits) = (file("stat"), file("status"), file("limits"));
         // The command name may contain anything. Field 3 starts after its last closing parenthesis.
@@ -39,7 +40,7 @@ impl Process {
         let boot = fs::read_to_string("/proc/stat").unwrap_or_default();
         let boot_s = number_after(&boot, "btime").unwrap_or(0);
         let network = file("net/netstat");
-        Process {
+        ProcessStats {
             cpu_s: (field(14) + field(15)) / TICKS_PER_SECOND,
             resident_bytes: number_after(&status, "VmRSS:").unwrap_or(0) << 10,
             virtual_bytes: number_after(&status, "VmSize:").unwrap_or(0) << 10,
@@ -93,7 +94,7 @@ mod tests {
     #[test]
     fn this_process_is_described() {
         let held: Vec<u8> = vec![1; 8 << 20];
-        let before = Process::read();
+        let before = ProcessStats::read();
         assert!(before.resident_bytes > held.len() as u64);
         assert!(before.virtual_bytes > before.resident_bytes);
         assert!(before.virtual_max_bytes >= before.virtual_bytes as f64);
@@ -106,9 +107,9 @@ mod tests {
         let files: Vec<_> = (0..40).map(|_| fs::File::open("/dev/null").unwrap()).collect();
         // CPU time advances in ticks, and on a busy machine this thread may wait long for one.
         let began = std::time::Instant::now();
-        let mut after = Process::read();
+        let mut after = ProcessStats::read();
         while after.cpu_s <= before.cpu_s && began.elapsed().as_secs() < 60 {
-            after = Process::read();
+            after = ProcessStats::read();
         }
         // Concurrent tests open and close descriptors too.
         assert!(after.descriptors >= before.descriptors + 20, "{before:?} {after:?}");

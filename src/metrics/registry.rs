@@ -3,7 +3,7 @@
 use super::cell::Cell;
 use super::clients::ClientVersions;
 use super::histogram::{SharedHistogram, exponential};
-use super::latency::Latency;
+use super::latency::LatencyHistogram;
 
 /// gRPC's status codes, by number.
 pub const CODES: [&str; 17] = [
@@ -38,9 +38,9 @@ pub struct MethodMetrics {
     /// Calls completed, by status code.
     pub handled: [Cell; CODES.len()],
     /// Latency from request to response, for successful calls.
-    pub succeeded: Latency,
-    /// The same for failed calls.
-    pub failed: Latency,
+    pub succeeded: LatencyHistogram,
+    /// Latency from request to response, for failed calls.
+    pub failed: LatencyHistogram,
     /// Handling time of all calls. Only with `--metrics=extensive`.
     pub handling: Option<SharedHistogram>,
 }
@@ -67,13 +67,13 @@ static RANGE_BOUNDS: [f64; 20] = exponential(0.0001, 2.0);
 /// Send durations of watch responses.
 #[derive(Debug)]
 pub struct WatchSends {
-    /// Responses with events.
+    /// Send durations of watch responses with events.
     pub events: SharedHistogram,
-    /// The same, divided by the number of events in the response.
+    /// Send durations of watch responses with events, divided by the number of events in the response.
     pub per_event: SharedHistogram,
-    /// Responses to create and cancel requests, and cancellations.
+    /// Send durations of responses to create and cancel requests, and of cancellations.
     pub control: SharedHistogram,
-    /// Progress notifications.
+    /// Send durations of progress notifications.
     pub progress: SharedHistogram,
 }
 
@@ -91,10 +91,10 @@ impl Default for WatchSends {
 
 /// A share of the memory budget, in bytes.
 #[derive(Debug, Default)]
-pub struct Share {
-    /// Bytes in use.
+pub struct MemoryShare {
+    /// Bytes of this memory share that are in use.
     pub used: Cell,
-    /// The limit.
+    /// The byte limit of this memory share.
     pub limit: Cell,
 }
 
@@ -102,7 +102,7 @@ pub struct Share {
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct CoreMetrics {
-    /// Indexed by method number.
+    /// The metrics of each gRPC method, indexed by method number.
     pub methods: Box<[MethodMetrics]>,
     /// Bytes of gRPC messages received.
     pub received_bytes: Cell,
@@ -141,11 +141,11 @@ pub struct CoreMetrics {
     /// Send durations of watch responses.
     pub watch_sends: WatchSends,
     /// Memory of unsent responses.
-    pub answers: Share,
+    pub answers: MemoryShare,
     /// Memory of partially received requests.
-    pub requests: Share,
+    pub requests: MemoryShare,
     /// Memory of the page cache.
-    pub page_cache: Share,
+    pub page_cache: MemoryShare,
     /// Page cache hits.
     pub page_hits: Cell,
     /// Page cache misses.
@@ -158,19 +158,19 @@ pub struct CoreMetrics {
     pub scrapes: Cell,
     /// Failure and success counts, indexed by health check.
     pub checks: Box<[[Cell; 2]]>,
-    /// The last result of each check, 1 for success; `NEVER` for none yet.
+    /// The last result of each health check, 1 for success; `NEVER` for none yet.
     last_checks: Box<[Cell]>,
 }
 
-impl Share {
-    /// Sets the usage and the limit.
+impl MemoryShare {
+    /// Sets the usage and the limit of this memory share.
     pub fn set(&self, used: usize, limit: usize) {
         self.used.set(used as u64);
         self.limit.set(limit as u64);
     }
 }
 
-/// Marks a check that has never run.
+/// Marks a health check that has never run.
 const NEVER: u64 = 2;
 
 impl CoreMetrics {
@@ -197,9 +197,9 @@ impl CoreMetrics {
             events: Cell::default(),
             pending_events: Cell::default(),
             watch_sends: WatchSends::default(),
-            answers: Share::default(),
-            requests: Share::default(),
-            page_cache: Share::default(),
+            answers: MemoryShare::default(),
+            requests: MemoryShare::default(),
+            page_cache: MemoryShare::default(),
             page_hits: Cell::default(),
             page_misses: Cell::default(),
             healthy: Cell::default(),
@@ -256,7 +256,7 @@ impl Registry {
         self.cores.iter()
     }
 
-    /// The sum of one cell over all cores.
+    /// The sum of one counter or gauge over all cores.
     pub fn sum<'a>(&'a self, cell: impl Fn(&'a CoreMetrics) -> &'a Cell) -> u64 {
         self.cores().map(|core| cell(core).get()).sum()
     }

@@ -6,24 +6,24 @@ use std::fmt::Write;
 /// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only increases.
+    /// A metric that only increases.
     Counter,
-    /// Any number.
+    /// A metric that can go up and down.
     Gauge,
-    /// A distribution.
+    /// A distribution of values in buckets.
     Histogram,
 }
 
 /// A builder for the text of a `/metrics` response.
 #[derive(Debug, Default)]
-pub struct Text {
+pub struct MetricsText {
     page: String,
     name: &'static str,
     /// The current family's HELP and TYPE lines, held back until its first series.
     head: String,
 }
 
-impl Text {
+impl MetricsText {
     /// Starts a metric family, to which the following series belong. A family without series is omitted.
     pub fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
         let kind = match kind {
@@ -41,13 +41,13 @@ impl Text {
         self.line("", labels, None, value);
     }
 
-    /// A family of one series without labels.
+    /// Writes a metric family of one series without labels.
     pub fn single(&mut self, name: &'static str, kind: Kind, help: &str, value: f64) {
         self.family(name, kind, help);
         self.series(&[], value);
     }
 
-    /// The series of a histogram.
+    /// Writes the series of a histogram.
     pub fn histogram(&mut self, labels: &[(&str, &str)], buckets: &Buckets) {
         for (bound, count) in &buckets.cumulative {
             self.line("_bucket", labels, Some(*bound), *count as f64);
@@ -84,14 +84,14 @@ impl Text {
                 '\\' => self.page.push_str(r"\\"),
                 '"' => self.page.push_str("\\\""),
                 '\n' => self.page.push_str(r"\n"),
-                // The format cannot escape these, and some parsers treat them as line breaks.
+                // The format cannot escape control characters, and some parsers treat them as line breaks.
                 c if c.is_control() => self.page.push(char::REPLACEMENT_CHARACTER),
                 c => self.page.push(c),
             }
         }
     }
 
-    /// Returns the text.
+    /// Returns the text of the `/metrics` response.
     pub fn finish(self) -> String {
         self.page
     }
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_page_has_families_series_and_histograms() {
-        let mut text = Text::default();
+        let mut text = MetricsText::default();
         text.single("a_total", Kind::Counter, "As.", 3.0);
         text.family("empty", Kind::Gauge, "None.");
         text.family("b", Kind::Gauge, "Bs.");

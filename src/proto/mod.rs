@@ -29,22 +29,22 @@ pub mod etcdserverpb {
     include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
 }
 
-/// Locks.
+/// Messages of the Lock service.
 pub mod v3lockpb {
     include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
 }
 
-/// Elections.
+/// Messages of the Election service.
 pub mod v3electionpb {
     include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
 }
 
-/// Requests about the cluster.
+/// Raft requests that set member attributes, the cluster version and the downgrade state.
 pub mod membershippb {
     include!(concat!(env!("OUT_DIR"), "/membershippb.rs"));
 }
 
-/// Leases as stored.
+/// Leases as they are stored in etcd's backend.
 pub mod leasepb {
     include!(concat!(env!("OUT_DIR"), "/leasepb.rs"));
 }
@@ -59,7 +59,7 @@ pub mod reflection {
     include!(concat!(env!("OUT_DIR"), "/grpc.reflection.v1.rs"));
 }
 
-/// One is allocated for each applied entry, and larger allocations take the allocator's slow path.
+/// An `InternalRaftRequest` is allocated for each applied entry, and larger allocations take the allocator's slow path.
 const _: () = assert!(size_of::<etcdserverpb::InternalRaftRequest>() <= 1024);
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ pub enum Value {
 }
 
 impl KeyValue {
-    /// An attribute.
+    /// Creates an OTLP attribute.
     pub fn new(key: &str, value: Value) -> KeyValue {
         KeyValue {
             key: key.to_string(),

@@ -4,9 +4,9 @@
 /// The fields of a message.
 #[derive(Debug)]
 pub struct Schema {
-    /// In the order of their numbers.
+    /// The message's fields, in the order of their numbers.
     fields: &'static [Field],
-    /// Parallel to `fields`. Stored separately because scans do not need it.
+    /// The names and types of `fields`, in the same order. Stored separately because scans do not need them.
     infos: &'static [FieldInfo],
 }
 
@@ -50,14 +50,14 @@ pub enum Kind {
     Enum(&'static [(i32, &'static str)]),
 }
 
-/// A message whose fields are known.
+/// A protobuf message type with a generated schema.
 pub trait HasSchema {
-    /// Its fields.
+    /// The schema of the message type.
     const SCHEMA: &'static Schema;
 }
 
 impl Schema {
-    /// The field of this number.
+    /// The field with this field number.
     pub fn field(&self, number: u64) -> Option<&'static Field> {
         // Most messages number their fields without a gap.
         let likely = self.fields.get((number as usize).wrapping_sub(1));
@@ -73,7 +73,7 @@ impl Schema {
         self.fields.iter().zip(self.infos)
     }
 
-    /// Whether this is that schema.
+    /// Whether `self` and `other` are the same schema.
     pub fn is(&'static self, other: &'static Schema) -> bool {
         std::ptr::eq(self, other)
     }
@@ -85,7 +85,7 @@ impl Field {
         wire_type == self.wire_type || (self.packable && wire_type == 2)
     }
 
-    /// Its number.
+    /// The protobuf field number.
     pub fn number(&self) -> u32 {
         self.number
     }

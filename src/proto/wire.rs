@@ -12,7 +12,7 @@ const HEADER_FIELD_BYTES: usize = 2 + 4 * (1 + VARINT_BYTES);
 /// Bytes that `put_varint` writes for `value`: 1 to 10.
 #[inline]
 pub fn varint_length(value: u64) -> usize {
-    // Seven bits to a byte, without a division.
+    // A varint has seven bits per byte; this computes the length without dividing by seven.
     ((value | 1).ilog2() as usize * 9 + 73) / 64
 }
 
@@ -38,7 +38,7 @@ pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     Some(value)
 }
 
-/// The varint at the front, and its length.
+/// The varint at the start of `bytes`, and its length.
 fn long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut value = 0;
     for (at, &byte) in bytes.iter().take(VARINT_BYTES).enumerate() {
@@ -57,7 +57,7 @@ pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     bytes.split_off(..length)
 }
 
-/// The value of a field.
+/// The value of a protobuf field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
     /// A varint.
@@ -87,7 +87,7 @@ pub struct HeaderField {
 }
 
 impl HeaderField {
-    /// Encodes a header.
+    /// Encodes a response header.
     pub fn new(header: &ResponseHeader) -> HeaderField {
         let numbers = [
             header.cluster_id,
@@ -127,7 +127,7 @@ mod tests {
     use prost::Message;
     use prost::encoding::{decode_varint, encode_varint};
 
-    /// Numbers of every length, and 0.
+    /// Generates 0 and numbers of every varint length.
     fn number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..=64u32).prop_map(|(number, shift)| number.unbounded_shr(shift))
     }

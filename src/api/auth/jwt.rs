@@ -32,11 +32,11 @@ const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 pub(in crate::api) struct Claims {
     /// The user that the token was issued to.
     pub username: String,
-    /// The auth revision when it was issued.
+    /// The auth revision at which the token was issued.
     pub revision: f64,
-    /// Expiry, in Unix seconds.
+    /// The token's expiry time, in Unix seconds.
     exp: Option<f64>,
-    /// Start of validity, in Unix seconds.
+    /// The time from which the token is valid, in Unix seconds.
     nbf: Option<f64>,
 }
 
@@ -69,7 +69,7 @@ enum SigningKey {
     None,
 }
 
-/// The keys of one algorithm.
+/// The JWT signing and verification keys of one algorithm.
 pub struct Keys {
     /// The value of the `alg` header.
     algorithm: &'static str,
@@ -262,7 +262,7 @@ fn now_s() -> f64 {
 }
 
 impl JwtProvider {
-    /// `ttl` is the TTL of new tokens.
+    /// Creates a provider with the keys in `files`. `ttl` is the TTL of new tokens.
     pub fn new(files: &KeyFiles, ttl: Duration) -> JwtProvider {
         JwtProvider {
             ttl,

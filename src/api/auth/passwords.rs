@@ -14,19 +14,20 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 /// The error text of Go's bcrypt.
 const TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 
-/// One serve core's hasher and cache. Its methods are slow and must run on a worker thread.
-pub struct Passwords {
+/// One serve core's bcrypt hasher and cache of verified passwords. Its methods are slow and must run on a worker
+/// thread.
+pub struct PasswordHasher {
     cost: u32,
     key: hmac::Key,
     verified: Mutex<HashSet<[u8; 32]>>,
-    /// Verified against for unknown users, so that timing does not reveal which users exist.
+    /// The hash that an unknown user's password is checked against, so that timing does not reveal which users exist.
     dummy_hash: OnceLock<String>,
 }
 
-impl Passwords {
+impl PasswordHasher {
     /// `cost` is the bcrypt cost for new hashes.
-    pub fn new(cost: u32) -> Passwords {
-        Passwords {
+    pub fn new(cost: u32) -> PasswordHasher {
+        PasswordHasher {
             cost,
             key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
             verified: Mutex::default(),
@@ -53,7 +54,7 @@ impl Passwords {
     pub fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
         let Some(hash) = hash.and_then(|hash| std::str::from_utf8(hash).ok()) else {
             let hash = self.dummy_hash.get_or_init(|| self.hashed("").unwrap_or_default());
-            // Run only for its duration.
+            // Verify and discard the result, so that an unknown user takes as long as a known one.
             let _ = bcrypt::verify(password, hash);
             return false;
         };
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn password_verifies_only_against_its_own_hash() {
-        let passwords = Passwords::new(4);
+        let passwords = PasswordHasher::new(4);
         let hash = STANDARD.decode(passwords.hash("secret").unwrap()).unwrap();
         assert!(hash.starts_with(b"$2a$04$"));
         for _ in 0..2 {

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The checks, and the timer for streams that require a leader.
-pub(super) struct Admission {
+/// The learner and leader checks on calls, and the timer that closes streams that require a leader.
+pub(super) struct CallAdmission {
     raft_status: Arc<SharedRaftStatus>,
     /// How long streams that require a leader stay open without one.
     grace: Duration,
@@ -22,9 +22,9 @@ pub(super) struct Admission {
     has_expired: bool,
 }
 
-impl Admission {
-    pub fn new(raft_status: Arc<SharedRaftStatus>, election_timeout: Duration) -> Admission {
-        Admission {
+impl CallAdmission {
+    pub fn new(raft_status: Arc<SharedRaftStatus>, election_timeout: Duration) -> CallAdmission {
+        CallAdmission {
             raft_status,
             grace: LEADERLESS_ELECTIONS * election_timeout,
             leaderless_since: None,

@@ -9,7 +9,7 @@ use super::calls::Calls;
 use super::credentials::{Credentials, CredentialsCache, PinnedUser, VerifiedUser};
 use super::token_wait::{TokenWaits, token_index};
 use crate::api::auth::jwt::{self, JwtProvider, KeyFiles};
-use crate::api::auth::passwords::Passwords;
+use crate::api::auth::passwords::PasswordHasher;
 use crate::api::error;
 use crate::api::method::Permission;
 use crate::auth::{AuthError, Permissions, Principal};
@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 /// The request whose keys are to be read.
 #[derive(Clone, Copy, Debug)]
 pub enum ReadTarget<'a> {
-    /// A range.
+    /// A range request.
     Range(&'a RangeRequest),
     /// A read-only transaction.
     Txn(&'a TxnRequest),
@@ -63,9 +63,9 @@ pub(in crate::api) struct Authenticator {
     now_s: u64,
     /// Simple tokens expire by the log core's clock.
     log_core_epoch: Instant,
-    /// Set with `--auth-token=jwt`.
+    /// The JWT provider; set only with `--auth-token=jwt`.
     jwt: Option<Rc<JwtProvider>>,
-    passwords: Arc<Passwords>,
+    passwords: Arc<PasswordHasher>,
     /// Password hashes and JWT signatures that are queued or running on worker threads.
     password_jobs: usize,
     pub(super) token_waits: TokenWaits,
@@ -78,7 +78,7 @@ impl Authenticator {
             now_s: 0,
             log_core_epoch: settings.log_core_epoch,
             jwt: None,
-            passwords: Arc::new(Passwords::new(settings.auth.bcrypt_cost)),
+            passwords: Arc::new(PasswordHasher::new(settings.auth.bcrypt_cost)),
             password_jobs: 0,
             token_waits: TokenWaits::default(),
         }
@@ -95,11 +95,11 @@ impl Authenticator {
         self.jwt.clone()
     }
 
-    pub fn passwords(&self) -> Arc<Passwords> {
+    pub fn passwords(&self) -> Arc<PasswordHasher> {
         self.passwords.clone()
     }
 
-    /// Counts a job for a worker thread. Returns false if there are too many already.
+    /// Counts a new password or signing job for a worker thread. Returns false if there are too many already.
     pub fn try_start_password_job(&mut self) -> bool {
         let is_admitted = self.password_jobs < LOGINS_WAITING_MAX;
         self.password_jobs += usize::from(is_admitted);
@@ -161,7 +161,7 @@ impl Authenticator {
             }
         };
         if let Some(user) = permissions.account(principal.name) {
-            // A stale result cannot be replaced; the check of `at` above skips it.
+            // A stale cached verification cannot be replaced; the check of `at` above skips it.
             let _ = credentials.verified.set(VerifiedUser {
                 at,
                 name: principal.name.into(),
@@ -182,7 +182,7 @@ pub(in crate::api) struct CallAuth<'a> {
 }
 
 impl<'a> CallAuth<'a> {
-    /// `None` once the call has completed.
+    /// The call's credentials; `None` once the call has completed.
     fn credentials(self) -> Option<&'a Credentials> {
         Some(&self.calls.get(self.caller)?.credentials)
     }

@@ -16,7 +16,7 @@ use crate::limits::overload::{
 };
 use std::time::Duration;
 
-/// The decision about a new write.
+/// Whether a new write is accepted or rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteAdmission {
     /// Accept the write.
@@ -27,32 +27,32 @@ pub(super) enum WriteAdmission {
     Reject,
 }
 
-/// Upper limits on the writes in flight, however fast the log is.
+/// Upper limits on the writes in flight, however fast the raft log commits them.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteLimits {
-    /// Number of writes.
+    /// The maximum number of writes in flight.
     pub count: usize,
-    /// Their total size.
+    /// The maximum total size of the writes in flight.
     pub bytes: usize,
 }
 
-/// Counts the writes in flight and decides about new ones.
+/// Counts the writes in flight, and accepts or rejects new ones.
 pub(super) struct WriteBackpressure {
     limits: WriteLimits,
-    /// The limit on `count`, lowered while the log is slow.
+    /// The limit on the number of writes in flight, lowered while the raft log is slow.
     current_limit: usize,
     count: usize,
     bytes: usize,
     /// Writes in flight by connection slot. Those of a closed connection count for the next one in its slot.
     per_connection: Vec<u32>,
-    interval: Interval,
+    interval: LatencySample,
     /// No write completed in the last interval, although some were in flight.
     is_stalled: bool,
 }
 
-/// Measurements since the limit was last updated.
+/// Write completions and latency since the in-flight limit was last updated.
 #[derive(Default)]
-struct Interval {
+struct LatencySample {
     end: Duration,
     completed: usize,
     shortest_wait: Option<Duration>,
@@ -68,12 +68,12 @@ impl WriteBackpressure {
             count: 0,
             bytes: 0,
             per_connection: Vec::new(),
-            interval: Interval::default(),
+            interval: LatencySample::default(),
             is_stalled: false,
         }
     }
 
-    /// Decides about a new write from the connection in `slot`.
+    /// Decides whether to accept a new write from the connection in `slot`.
     pub fn admit(&self, slot: usize) -> WriteAdmission {
         let has_few = || {
             self.per_connection
@@ -123,12 +123,12 @@ impl WriteBackpressure {
         self.bytes += bytes;
     }
 
-    /// A write completed or timed out after `waited`.
+    /// Records that a write completed or timed out after `waited`.
     pub fn remove(&mut self, slot: usize, bytes: usize, waited: Duration) {
         self.per_connection[slot] -= 1;
         self.count -= 1;
         self.bytes -= bytes;
-        let Interval {
+        let LatencySample {
             completed,
             shortest_wait,
             ..
@@ -137,20 +137,20 @@ impl WriteBackpressure {
         *shortest_wait = Some(shortest_wait.map_or(waited, |shortest| shortest.min(waited)));
     }
 
-    /// Recomputes the limit at the end of an interval.
+    /// Recomputes the limit on writes in flight at the end of a measurement interval.
     pub fn update(&mut self, now: Duration) {
         if now < self.interval.end {
             return;
         }
-        let next = Interval {
+        let next = LatencySample {
             end: now + WRITE_LATENCY_INTERVAL,
             started_busy: self.count > 0,
-            ..Interval::default()
+            ..LatencySample::default()
         };
         let last = std::mem::replace(&mut self.interval, next);
         self.is_stalled = last.completed == 0 && last.started_busy;
         match last.shortest_wait {
-            // Aim for three quarters of the target, which falls in the band where the limit stays unchanged.
+            // Aim for three quarters of the latency target, which falls in the band where the limit stays unchanged.
             Some(wait) if wait > WRITE_LATENCY_TARGET => {
                 let in_time =
                     last.completed as f64 * 0.75 * WRITE_LATENCY_TARGET.div_duration_f64(WRITE_LATENCY_INTERVAL);
@@ -175,7 +175,7 @@ mod tests {
     const STEP: Duration = Duration::from_millis(10);
 
     /// A log that completes a fixed number of writes per step, in order, and clients that try to send more.
-    struct Log {
+    struct SimulatedLog {
         writes: WriteBackpressure,
         queue: VecDeque<(usize, Duration)>,
         /// Connections that are not being read.
@@ -185,9 +185,9 @@ mod tests {
         longest: Duration,
     }
 
-    impl Log {
-        fn new() -> Log {
-            Log {
+    impl SimulatedLog {
+        fn new() -> SimulatedLog {
+            SimulatedLog {
                 writes: WriteBackpressure::new(LIMITS),
                 queue: VecDeque::new(),
                 paused: VecDeque::new(),
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn fast_log_rejects_no_write() {
-        let mut log = Log::new();
+        let mut log = SimulatedLog::new();
         log.run(Duration::from_secs(20), 900, 32, 150);
         assert_eq!(log.rejected, 0);
         assert!(log.longest < WRITE_LATENCY_TARGET, "{:?}", log.longest);
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn slow_log_limits_writes_to_what_it_completes_in_time() {
-        let mut log = Log::new();
+        let mut log = SimulatedLog::new();
         log.run(Duration::from_secs(20), 10, 32, 150);
         assert!(log.rejected > 0);
         log.run(Duration::from_secs(20), 10, 32, 150);
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn connection_with_few_writes_is_accepted_during_overload() {
-        let mut log = Log::new();
+        let mut log = SimulatedLog::new();
         log.run(Duration::from_secs(20), 10, 32, 150);
         while log.writes.admit(0) != WriteAdmission::Reject {
             log.writes.add(0, 300);
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn stalled_log_rejects_only_excess_writes_and_recovers() {
-        let mut log = Log::new();
+        let mut log = SimulatedLog::new();
         log.run(3 * WRITE_LATENCY_INTERVAL, 0, 1, 500);
         assert!(log.rejected > 0);
         let accepted = log.writes.count;

@@ -27,7 +27,7 @@ pub(super) struct CompletedCall {
 pub(super) struct CallTimes {
     /// When the call started.
     pub started: Duration,
-    /// When its latest request message arrived.
+    /// When the call's latest request message arrived.
     pub received: Duration,
     /// When a response that is sent in parts started. `None` if the response was sent as the call completed.
     pub responded: Option<Duration>,

@@ -19,9 +19,9 @@ use std::time::Duration;
 /// How much of a call's request side has arrived.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::api) enum RequestState {
-    /// No message yet.
+    /// No request message has arrived yet.
     Awaiting,
-    /// At least one message.
+    /// At least one request message has arrived.
     Received,
     /// The only message of a server-streaming call. As in grpc-go, it is dispatched once the client has half-closed.
     Held(Bytes),
@@ -60,7 +60,7 @@ pub(in crate::api) struct CallState {
     pub(super) progress: CallProgress,
     /// The size of a response that is being sent in parts.
     pub(super) response_length: usize,
-    /// From the client's `grpc-timeout`.
+    /// The call's deadline, from the client's `grpc-timeout`.
     pub(super) deadline: Option<Duration>,
     /// Wakes the call's task when there is send capacity or the call completes.
     pub(super) writable: Option<Rc<Notify>>,
@@ -68,7 +68,7 @@ pub(in crate::api) struct CallState {
     pub(super) has_version: bool,
     /// Whether the call has `hasleader: true` in its metadata.
     pub(super) wants_leader: bool,
-    /// Set if the call is traced.
+    /// The trace context, if the call is traced.
     pub(super) span_context: Option<Box<SpanContext>>,
     pub(super) credentials: Rc<Credentials>,
     /// The user who owns the stream's watches, once authentication has required one.
@@ -129,13 +129,13 @@ impl Calls {
         Caller { call, tag }
     }
 
-    /// `None` once the call has completed, even if its tag has been reused.
+    /// The state of a call; `None` once the call has completed, even if its tag has been reused.
     pub fn get(&self, caller: Caller) -> Option<&CallState> {
         let state = self.states.get(caller.tag as usize);
         state.filter(|state| state.call == caller.call)
     }
 
-    /// Like [`Calls::get`].
+    /// Like [`Calls::get`], but returns the call's state mutably.
     pub fn get_mut(&mut self, caller: Caller) -> Option<&mut CallState> {
         let state = self.states.get_mut(caller.tag as usize);
         state.filter(|state| state.call == caller.call)
@@ -212,7 +212,7 @@ impl Calls {
         self.states.remove(tag);
         if self.slow_log.is_slow(&times, now) {
             if !has_request {
-                // The slot still has the request of the call that used it before.
+                // The slow log's slot for this tag still holds the request of an earlier call.
                 self.slow_log.record_request(tag, method, &[]);
             }
             let result = result.map(|length| length.max(response_length));

@@ -1,4 +1,4 @@
-//! Tasks: calls that are not hot, long reads, and reads that need the disk.
+//! Async tasks for calls off the hot path, long reads, and reads that need the disk.
 //!
 //! A task reaches the log core, the published view and its client through a [`Context`]. A long read works in slices
 //! and yields between them, reserves memory before it allocates, and encodes only as the client's send window opens. It
@@ -15,7 +15,7 @@ use super::store::Store;
 use super::submit::{propose, query, read_index};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::read::memory::{Grant, GrowResult, ReadMemory};
+use crate::api::read::memory::{MemoryGrant, GrowResult, ReadMemory};
 use crate::api::read::records::{PageReader, RecordError, Records};
 use crate::auth::Permissions;
 use crate::grpc::Status;
@@ -62,9 +62,9 @@ pub struct Context {
 /// The scheduling class of a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Runs with ordinary calls, because it does no more work than they do.
+    /// The task runs with ordinary calls, because it does no more work than they do.
     Foreground,
-    /// Runs in the background queue, with the long reads.
+    /// The task runs in the background queue, with the long reads.
     Background,
 }
 
@@ -123,7 +123,7 @@ impl ApiCore {
     /// Completes the call of a task that has returned.
     fn task_ended(&mut self, net: &mut Net, caller: Caller, result: Result<(), TaskExit>) {
         match result {
-            // The bytes were counted as they were sent.
+            // The response bytes were already counted in the metrics as they were sent.
             Ok(()) => self.complete_ok(net, caller, 0),
             Err(TaskExit::CallClosed | TaskExit::HandedOver) => {}
             Err(TaskExit::Failed(status)) => self.fail(net, caller, &status),
@@ -356,7 +356,7 @@ impl Context {
     }
 
     /// An empty reservation of read memory.
-    pub(in crate::api) fn grant(&self) -> Grant {
+    pub(in crate::api) fn grant(&self) -> MemoryGrant {
         self.memory.grant()
     }
 
@@ -384,7 +384,7 @@ impl Context {
     }
 
     /// Reserves more read memory, waiting a bounded time for other reads to release it.
-    pub(in crate::api) async fn grow(&self, grant: &mut Grant, bytes: usize) -> Result<(), TaskExit> {
+    pub(in crate::api) async fn grow(&self, grant: &mut MemoryGrant, bytes: usize) -> Result<(), TaskExit> {
         let deadline = Instant::now() + API_MEMORY_WAIT;
         loop {
             match grant.grow(bytes) {
@@ -405,7 +405,7 @@ impl Context {
         view: &View,
         records: &mut Records<'_>,
         missing: Vec<Revision>,
-        grant: &mut Grant,
+        grant: &mut MemoryGrant,
     ) -> Result<(), TaskExit> {
         for revision in missing {
             let length = self.pages.record_length(view, revision, true).await?;

@@ -23,14 +23,14 @@ pub(super) struct Credentials {
 #[derive(Debug)]
 pub(super) struct PinnedUser {
     pub name: Box<str>,
-    /// The user's [`User::since`] at that time.
+    /// The user's [`User::since`] when the call began.
     pub since: u64,
 }
 
 /// The user that a token belongs to.
 #[derive(Debug)]
 pub(super) struct VerifiedUser {
-    /// The auth revision and the second in which this result is valid.
+    /// The auth revision and the second in which this token verification is valid.
     pub at: (u64, u64),
     pub name: Box<str>,
     pub user: Arc<User>,
@@ -38,7 +38,7 @@ pub(super) struct VerifiedUser {
 
 /// A direct-mapped cache of recent credentials, so that a token is verified once per second rather than once per call.
 pub(super) struct CredentialsCache {
-    /// Each entry with the second in which it was created.
+    /// The cached credentials, each with the second in which it was created.
     recent: Vec<(u64, Rc<Credentials>)>,
     /// Shared credentials for anonymous callers.
     anonymous: Rc<Credentials>,

@@ -33,7 +33,8 @@ pub enum Head {
 /// The fields of a [`CallState`] that come from the request headers.
 pub struct AdmittedHead {
     method: Method,
-    /// If false, a unary call is rejected when its message arrives.
+    /// Whether `client-api-version` is absent or valid UTF-8. If not, a unary call is rejected when its message
+    /// arrives.
     has_version: bool,
     wants_leader: bool,
     span_context: Option<Box<SpanContext>>,
@@ -46,7 +47,8 @@ struct CallMetadata<'a> {
     version: Option<&'a [u8]>,
     leader: Option<&'a [u8]>,
     token: Option<&'a [u8]>,
-    /// Set by a grpc-gateway, whose certificate is its own and not that of its clients.
+    /// The metadata value that marks a call from a grpc-gateway, whose certificate is its own and not that of its
+    /// clients.
     gateway: Option<&'a [u8]>,
 }
 

@@ -2,25 +2,26 @@
 
 use crate::limits::pages::EVICTION_OLD_READ_PERIODS;
 
-/// Trails the store's revision by one or two periods, because watches read the values that were just replaced. Trails
-/// further while clients read old revisions, as a paginated list does.
+/// The oldest revision that the page cache keeps. It trails the store's revision by one or two periods, because watches
+/// read the values that were just replaced, and further while clients read old revisions, as a paginated list does.
 #[derive(Default)]
-pub struct Horizon {
+pub struct CacheHorizon {
     /// The store's revision at the start of the previous and of the current period.
     revisions: [i64; 2],
-    /// The oldest revision read in the previous and in the current span of periods.
+    /// The oldest revision that clients read in the previous and in the current span (a fixed number of eviction
+    /// periods).
     old_reads: [Option<i64>; 2],
-    /// Periods elapsed in the current span.
+    /// Eviction periods elapsed in the current span of `old_reads`.
     periods: u32,
 }
 
-impl Horizon {
+impl CacheHorizon {
     /// The oldest revision to keep cached.
     pub fn revision(&self) -> i64 {
         self.old_reads.into_iter().flatten().fold(self.revisions[0], i64::min)
     }
 
-    /// Starts a period with the store at `revision`.
+    /// Starts a new eviction period with the store at `revision`.
     pub fn next_period(&mut self, revision: i64) {
         self.revisions = [self.revisions[1], revision];
         self.periods = (self.periods + 1) % EVICTION_OLD_READ_PERIODS;
@@ -42,7 +43,7 @@ mod tests {
 
     #[test]
     fn follows_the_store_and_waits_for_a_paginated_list() {
-        let mut horizon = Horizon::default();
+        let mut horizon = CacheHorizon::default();
         horizon.next_period(100);
         horizon.next_period(200);
         assert_eq!(horizon.revision(), 100);

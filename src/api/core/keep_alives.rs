@@ -15,31 +15,31 @@ pub(in crate::api) struct KeepAlives {
 }
 
 impl KeepAlives {
-    /// Adds a request for this lease and returns its sequence number.
+    /// Adds a keep-alive request for this lease and returns its sequence number.
     pub fn push(&mut self, id: i64) -> u64 {
         self.pending.push_back((id, None));
         self.responded + self.pending.len() as u64 - 1
     }
 
-    /// Number of pending requests.
+    /// The number of pending keep-alive requests.
     pub fn count(&self) -> usize {
         self.pending.len()
     }
 
-    /// The lease id of a pending request.
+    /// The lease id of a pending keep-alive request.
     pub fn lease(&self, number: u64) -> Option<i64> {
         let position = usize::try_from(number.checked_sub(self.responded)?).ok()?;
         self.pending.get(position).map(|(id, _)| *id)
     }
 
-    /// Sets the TTL of a pending request.
+    /// Sets the TTL for the response to a pending keep-alive request.
     pub fn resolve(&mut self, number: u64, ttl_s: i64) {
         if self.lease(number).is_some() {
             self.pending[(number - self.responded) as usize].1 = Some(ttl_s);
         }
     }
 
-    /// Removes the oldest request if its TTL is known. Returns the lease id and the TTL.
+    /// Removes the oldest keep-alive request if its TTL is known. Returns the lease id and the TTL.
     pub fn pop(&mut self) -> Option<(i64, i64)> {
         let (id, Some(ttl_s)) = *self.pending.front()? else {
             return None;

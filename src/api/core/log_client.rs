@@ -35,9 +35,9 @@ pub(in crate::api) struct Proposal<'a> {
     pub quota_bytes: usize,
 }
 
-/// A request that has no reply yet.
-struct InFlight {
-    /// Part of the token, so that a late reply does not match a later request with the same key.
+/// A request to the log core that has no reply yet.
+struct InFlightRequest {
+    /// Part of the reply token, so that a late reply does not match a later request with the same key.
     generation: u32,
     waiter: Waiter,
     since: Duration,
@@ -50,13 +50,13 @@ pub(in crate::api) struct LogClient {
     to_log_core: Sender<Request, 1>,
     /// Requests that did not fit into the mailbox. Bounded by `in_flight`, plus a few that have no reply.
     backlog: VecDeque<Request>,
-    in_flight: Slab<InFlight>,
+    in_flight: Slab<InFlightRequest>,
     generation: u32,
     timeout: Duration,
 
     writes: WriteBackpressure,
     queue: WriteQueue<Request>,
-    /// Whether a task polls `queue`.
+    /// Whether a task is polling the write queue for delayed writes.
     pub(super) is_polled: bool,
     pub(super) read_index: ReadIndexQueue,
 
@@ -68,7 +68,7 @@ pub(in crate::api) struct LogClient {
 }
 
 impl LogClient {
-    /// The client of serve core number `core`.
+    /// Creates the log core client of serve core number `core`.
     pub(super) fn new(to_log_core: Sender<Request, 1>, settings: &Settings, core: usize) -> LogClient {
         LogClient {
             to_log_core,
@@ -113,7 +113,7 @@ impl LogClient {
         Ok(entry.split().freeze())
     }
 
-    /// Decides about a new write from the connection in `slot`.
+    /// Decides whether to accept a new write from the connection in `slot`.
     pub(super) fn admit_write(&self, slot: usize) -> WriteAdmission {
         self.writes.admit(slot)
     }
@@ -140,7 +140,7 @@ impl LogClient {
         if let Waiter::Write { caller, .. } = &waiter {
             self.writes.add(caller.call.connection.slot(), bytes);
         }
-        let key = self.in_flight.insert(InFlight {
+        let key = self.in_flight.insert(InFlightRequest {
             generation: self.generation,
             waiter,
             since: now,
@@ -166,7 +166,7 @@ impl LogClient {
         }
     }
 
-    /// Sends the queued writes that may go. Returns whether the throttle still delays some.
+    /// Sends the queued writes that need not wait any longer. Returns whether the throttle still delays some.
     pub(super) fn release_writes(&mut self, now: Duration) -> bool {
         while let Some(request) = self.queue.pop(now) {
             self.post(request);
@@ -208,7 +208,7 @@ impl LogClient {
 
     /// Removes a request in flight and returns its waiter.
     pub(super) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
-        let InFlight {
+        let InFlightRequest {
             waiter, since, bytes, ..
         } = self.in_flight.remove(key);
         if let Waiter::Write { caller, .. } = &waiter {

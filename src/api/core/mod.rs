@@ -71,7 +71,7 @@ use crate::proto::etcdserverpb::ResponseHeader;
 use crate::reactor::activity::ThreadStats;
 use crate::reactor::mailbox::Sender;
 use crate::state::compaction_hash::CompactionHasher;
-use admission::Admission;
+use admission::CallAdmission;
 use authn::{Authenticator, CallAuth};
 use bytes::Bytes;
 use call_metrics::LocalMetrics;
@@ -80,7 +80,7 @@ use log_client::LogClient;
 use peer_link::PeerLink;
 use read_path::ReadPath;
 use read_pins::ReadPins;
-use renewers::Renewers;
+use renewers::LeaseRenewers;
 use spans::Tracer;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -114,7 +114,7 @@ pub struct Settings {
     pub progress_interval: Duration,
     /// Limits on one core's writes in flight.
     pub write_limits: WriteLimits,
-    /// Shared by all serve cores.
+    /// The signals that delay writes, shared by all serve cores.
     pub write_throttle: WriteThrottle,
     /// The memory budget of long reads, shared by all cores.
     pub read_memory: ReadMemory,
@@ -183,20 +183,20 @@ pub struct ApiCore {
     connections: Option<Connections<ApiCore>>,
     is_stopping: bool,
 
-    // Clients.
-    admission: Admission,
+    // Client calls and their authentication.
+    admission: CallAdmission,
     pub(super) calls: Calls,
     pub(super) authenticator: Authenticator,
     pub(super) watches: Watches,
-    pub(super) renewers: Renewers,
+    pub(super) renewers: LeaseRenewers,
 
-    // The store.
+    // Read access to the store.
     pub(super) reads: ReadPath,
     pub(super) pins: ReadPins,
-    /// `None` while a task uses it, and on cores that do not hash compactions.
+    /// The hasher of compactions; `None` while a task uses it, and on cores that do not hash compactions.
     pub(super) compaction_hasher: Option<CompactionHasher>,
 
-    // The log core and the other members.
+    // Links to the log core and to the other members.
     pub(super) log: LogClient,
     pub(super) peers: PeerLink,
 }
@@ -220,11 +220,11 @@ impl ApiCore {
             number,
             connections: None,
             is_stopping: false,
-            admission: Admission::new(settings.raft_status.clone(), settings.election_timeout),
+            admission: CallAdmission::new(settings.raft_status.clone(), settings.election_timeout),
             calls: Calls::new(settings.slow_request_threshold, metrics.clone()),
             authenticator: Authenticator::new(&settings),
             watches: Watches::new(&settings, number, revision),
-            renewers: Renewers::default(),
+            renewers: LeaseRenewers::default(),
             reads: ReadPath::new(store, pages),
             pins: ReadPins::new(readers, number, metrics.clone()),
             compaction_hasher: None,

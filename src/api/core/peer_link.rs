@@ -10,7 +10,7 @@ use crate::reactor::serve::Stream;
 /// The HTTP client for peers, the limits on peer requests in flight, and the raft transport.
 pub(in crate::api) struct PeerLink {
     pub client: PeerClient,
-    /// Set only on the core that serves peer connections.
+    /// The raft transport; set only on the core that serves peer connections.
     transport: Option<Transport>,
     /// Requests being forwarded to the leader.
     forwards: Slots,

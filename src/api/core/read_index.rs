@@ -7,7 +7,7 @@
 use super::waiter::PendingRead;
 use crate::limits::{API_WAITING, API_WAITING_BYTES};
 
-/// The reads that wait for the next round.
+/// The linearizable reads that wait for the next ReadIndex round.
 #[derive(Default)]
 pub(super) struct ReadIndexQueue {
     reads: Vec<PendingRead>,
@@ -26,7 +26,7 @@ impl ReadIndexQueue {
         self.reads.push(read);
     }
 
-    /// Takes the reads for a new round, unless one is in flight or none are queued.
+    /// Takes the reads for a new ReadIndex round, unless one is in flight or none are queued.
     pub fn start_round(&mut self) -> Option<Vec<PendingRead>> {
         if self.is_round_in_flight || self.reads.is_empty() {
             return None;

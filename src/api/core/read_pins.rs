@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 /// The pinned revisions of one serve core. The lowest is published to the log core.
 pub(in crate::api) struct ReadPins {
-    /// Shared with the log core and the other serve cores.
+    /// The lowest pinned revision of each serve core, shared with the log core and the other serve cores.
     pub readers: Readers,
     /// This core's slot in `readers`.
     core: usize,
@@ -48,7 +48,7 @@ impl ReadPins {
         self.publish();
     }
 
-    /// Undoes one `pin`.
+    /// Releases one pin on revision `at_main`.
     pub fn unpin(&mut self, at_main: i64) {
         if let Some(count) = self.counts.get_mut(&at_main) {
             *count -= 1;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 /// Renewal handles by lease id. A missing handle is obtained from the log core with the next renewal.
 #[derive(Default)]
-pub(in crate::api) struct Renewers(HashMap<i64, Renewer>);
+pub(in crate::api) struct LeaseRenewers(HashMap<i64, Renewer>);
 
-impl Renewers {
+impl LeaseRenewers {
     /// Renews a lease at `now` on the log core's clock and returns its TTL. `None` if the log core has to renew it.
     pub fn renew(&mut self, id: i64, now: Duration) -> Option<i64> {
         let ttl_s = self.0.get(&id)?.renew(now);
@@ -19,7 +19,7 @@ impl Renewers {
         ttl_s
     }
 
-    /// Stores a handle from the log core. When the map is full, every second entry is evicted.
+    /// Stores a lease's renewal handle from the log core. When the map is full, every second entry is evicted.
     pub fn insert(&mut self, id: i64, renewer: Option<Renewer>) {
         let Some(renewer) = renewer else { return };
         if self.0.len() >= API_RENEWERS {
@@ -44,7 +44,7 @@ mod tests {
         let mut lessor = Lessor::new(LessorConfig::default());
         lessor.promote(now, now);
         lessor.set_delegating(true);
-        let mut renewers = Renewers::default();
+        let mut renewers = LeaseRenewers::default();
         let leases = 2 * API_RENEWERS as i64;
         for id in 1..=leases {
             lessor.grant(id, 60, now).unwrap();

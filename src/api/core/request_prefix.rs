@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 /// The first bytes of an encoded request.
 #[derive(Clone, Copy)]
-struct Prefix {
+struct RequestPrefix {
     /// Length of the whole request.
     length: usize,
     bytes: [u8; API_REQUEST_PREFIX_BYTES],
@@ -18,14 +18,14 @@ struct Prefix {
 /// The request prefixes of all calls, indexed by call tag.
 #[derive(Default)]
 pub(super) struct RequestPrefixes {
-    prefixes: Vec<Prefix>,
+    prefixes: Vec<RequestPrefix>,
 }
 
 impl RequestPrefixes {
     /// Stores as much of a call's request as fits.
     pub fn record(&mut self, key: usize, request: &[u8]) {
         if key >= self.prefixes.len() {
-            let empty = Prefix {
+            let empty = RequestPrefix {
                 length: 0,
                 bytes: [0; API_REQUEST_PREFIX_BYTES],
             };
@@ -53,79 +53,79 @@ impl RequestPrefixes {
 }
 
 /// How a protobuf field is formatted, with its name.
-enum Field {
+enum FieldFormat {
     Number(&'static str),
-    /// In hexadecimal, as etcdctl does.
+    /// An id, printed in hexadecimal as etcdctl does.
     Id(&'static str),
     /// An enum, with the names of its variants.
     Enum(&'static str, &'static [&'static str]),
     Text(&'static str),
-    /// Only the length is printed.
+    /// A bytes field of which only the length is printed.
     Size(&'static str),
-    Message(&'static str, &'static [(u32, Field)]),
+    Message(&'static str, &'static [(u32, FieldFormat)]),
 }
 
-static RANGE: [(u32, Field); 13] = [
-    (1, Field::Text("key")),
-    (2, Field::Text("range_end")),
-    (3, Field::Number("limit")),
-    (4, Field::Number("revision")),
-    (5, Field::Enum("sort_order", &["NONE", "ASCEND", "DESCEND"])),
+static RANGE: [(u32, FieldFormat); 13] = [
+    (1, FieldFormat::Text("key")),
+    (2, FieldFormat::Text("range_end")),
+    (3, FieldFormat::Number("limit")),
+    (4, FieldFormat::Number("revision")),
+    (5, FieldFormat::Enum("sort_order", &["NONE", "ASCEND", "DESCEND"])),
     (
         6,
-        Field::Enum("sort_target", &["KEY", "VERSION", "CREATE", "MOD", "VALUE"]),
+        FieldFormat::Enum("sort_target", &["KEY", "VERSION", "CREATE", "MOD", "VALUE"]),
     ),
-    (7, Field::Number("serializable")),
-    (8, Field::Number("keys_only")),
-    (9, Field::Number("count_only")),
-    (10, Field::Number("min_mod_revision")),
-    (11, Field::Number("max_mod_revision")),
-    (12, Field::Number("min_create_revision")),
-    (13, Field::Number("max_create_revision")),
+    (7, FieldFormat::Number("serializable")),
+    (8, FieldFormat::Number("keys_only")),
+    (9, FieldFormat::Number("count_only")),
+    (10, FieldFormat::Number("min_mod_revision")),
+    (11, FieldFormat::Number("max_mod_revision")),
+    (12, FieldFormat::Number("min_create_revision")),
+    (13, FieldFormat::Number("max_create_revision")),
 ];
-static PUT: [(u32, Field); 6] = [
-    (1, Field::Text("key")),
-    (2, Field::Size("value_size")),
-    (3, Field::Number("lease")),
-    (4, Field::Number("prev_kv")),
-    (5, Field::Number("ignore_value")),
-    (6, Field::Number("ignore_lease")),
+static PUT: [(u32, FieldFormat); 6] = [
+    (1, FieldFormat::Text("key")),
+    (2, FieldFormat::Size("value_size")),
+    (3, FieldFormat::Number("lease")),
+    (4, FieldFormat::Number("prev_kv")),
+    (5, FieldFormat::Number("ignore_value")),
+    (6, FieldFormat::Number("ignore_lease")),
 ];
-static DELETE_RANGE: [(u32, Field); 3] = [
-    (1, Field::Text("key")),
-    (2, Field::Text("range_end")),
-    (3, Field::Number("prev_kv")),
+static DELETE_RANGE: [(u32, FieldFormat); 3] = [
+    (1, FieldFormat::Text("key")),
+    (2, FieldFormat::Text("range_end")),
+    (3, FieldFormat::Number("prev_kv")),
 ];
-static COMPARE: [(u32, Field); 9] = [
-    (1, Field::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])),
+static COMPARE: [(u32, FieldFormat); 9] = [
+    (1, FieldFormat::Enum("result", &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])),
     (
         2,
-        Field::Enum("target", &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]),
+        FieldFormat::Enum("target", &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]),
     ),
-    (3, Field::Text("key")),
-    (4, Field::Number("version")),
-    (5, Field::Number("create_revision")),
-    (6, Field::Number("mod_revision")),
-    (7, Field::Size("value_size")),
-    (8, Field::Number("lease")),
-    (64, Field::Text("range_end")),
+    (3, FieldFormat::Text("key")),
+    (4, FieldFormat::Number("version")),
+    (5, FieldFormat::Number("create_revision")),
+    (6, FieldFormat::Number("mod_revision")),
+    (7, FieldFormat::Size("value_size")),
+    (8, FieldFormat::Number("lease")),
+    (64, FieldFormat::Text("range_end")),
 ];
-static OPERATION: [(u32, Field); 4] = [
-    (1, Field::Message("request_range", &RANGE)),
-    (2, Field::Message("request_put", &PUT)),
-    (3, Field::Message("request_delete_range", &DELETE_RANGE)),
-    (4, Field::Message("request_txn", &TXN)),
+static OPERATION: [(u32, FieldFormat); 4] = [
+    (1, FieldFormat::Message("request_range", &RANGE)),
+    (2, FieldFormat::Message("request_put", &PUT)),
+    (3, FieldFormat::Message("request_delete_range", &DELETE_RANGE)),
+    (4, FieldFormat::Message("request_txn", &TXN)),
 ];
-static TXN: [(u32, Field); 3] = [
-    (1, Field::Message("compare", &COMPARE)),
-    (2, Field::Message("success", &OPERATION)),
-    (3, Field::Message("failure", &OPERATION)),
+static TXN: [(u32, FieldFormat); 3] = [
+    (1, FieldFormat::Message("compare", &COMPARE)),
+    (2, FieldFormat::Message("success", &OPERATION)),
+    (3, FieldFormat::Message("failure", &OPERATION)),
 ];
-static LEASE_GRANT: [(u32, Field); 2] = [(1, Field::Number("ttl")), (2, Field::Id("id"))];
-static LEASE_REVOKE: [(u32, Field); 1] = [(1, Field::Id("id"))];
+static LEASE_GRANT: [(u32, FieldFormat); 2] = [(1, FieldFormat::Number("ttl")), (2, FieldFormat::Id("id"))];
+static LEASE_REVOKE: [(u32, FieldFormat); 1] = [(1, FieldFormat::Id("id"))];
 
 /// The name and fields of a method's request. `None` for methods whose latency does not reflect the member's health.
-fn schema(method: Method) -> Option<(&'static str, &'static [(u32, Field)])> {
+fn schema(method: Method) -> Option<(&'static str, &'static [(u32, FieldFormat)])> {
     match method {
         Method::Range => Some(("", &RANGE)),
         Method::Put => Some(("put", &PUT)),
@@ -143,7 +143,7 @@ pub(super) fn is_slow_logged(method: Method) -> bool {
 }
 
 /// Formats a message of `length` bytes, of which `available` is a prefix.
-fn format_fields(text: &mut String, fields: &[(u32, Field)], available: &[u8], length: usize) {
+fn format_fields(text: &mut String, fields: &[(u32, FieldFormat)], available: &[u8], length: usize) {
     let (mut rest, mut missing) = (available, 0);
     while !rest.is_empty() {
         let Ok((number, wire_type)) = decode_key(&mut rest) else {
@@ -164,18 +164,18 @@ fn format_fields(text: &mut String, fields: &[(u32, Field)], available: &[u8], l
         }
         // Writing to a `String` cannot fail.
         let _ = match field {
-            Field::Number(name) => write!(text, "{name}:{}", value as i64),
-            Field::Id(name) => write!(text, "{name}:{value:x}"),
-            Field::Enum(name, names) => match names.get(value as usize) {
+            FieldFormat::Number(name) => write!(text, "{name}:{}", value as i64),
+            FieldFormat::Id(name) => write!(text, "{name}:{value:x}"),
+            FieldFormat::Enum(name, names) => match names.get(value as usize) {
                 Some(variant) => write!(text, "{name}:{variant}"),
                 None => write!(text, "{name}:{value}"),
             },
-            Field::Size(name) => write!(text, "{name}:{value}"),
-            Field::Text(name) => {
+            FieldFormat::Size(name) => write!(text, "{name}:{value}"),
+            FieldFormat::Text(name) => {
                 let more = if missing > 0 { "..." } else { "" };
                 write!(text, "{name}:\"{}\"{more}", part.escape_ascii())
             }
-            Field::Message(name, fields) => {
+            FieldFormat::Message(name, fields) => {
                 let _ = write!(text, "{name}:<");
                 format_fields(text, fields, part, part.len() + missing);
                 write!(text, ">")

@@ -10,7 +10,7 @@ pub struct Slots(Rc<()>);
 pub struct Slot(#[expect(dead_code, reason = "held only for its reference count")] Rc<()>);
 
 impl Slots {
-    /// A slot, if fewer than `max` are taken.
+    /// Acquires a permit, if fewer than `max` are in use.
     pub fn take(&self, max: usize) -> Option<Slot> {
         (Rc::strong_count(&self.0) <= max).then(|| Slot(self.0.clone()))
     }

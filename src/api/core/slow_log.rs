@@ -28,10 +28,10 @@ pub enum CallProgress {
     },
 }
 
-/// Limits the log lines per second.
+/// Rate-limits the lines of the slow request log per second.
 #[derive(Default)]
 struct SlowLogLimiter {
-    /// The start of the current one-second window.
+    /// The start of the current one-second rate limit window.
     since: Duration,
     logged: u32,
     /// Slow requests that were not logged since the last line.
@@ -55,49 +55,49 @@ impl SlowLogLimiter {
 
 /// A call's latency, split into phases.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Phases {
-    /// Waiting for ReadIndex.
+struct LatencyPhases {
+    /// Time spent waiting for ReadIndex.
     read_index: Option<Duration>,
-    /// Until the write was committed and durable in the local WAL.
+    /// Time until the write was committed and durable in the local WAL.
     commit: Option<Duration>,
-    /// Until it was applied, including any wait for a checkpoint.
+    /// Time until the write was applied, including any wait for a checkpoint.
     apply: Option<Duration>,
-    /// Until the response was encoded.
+    /// Time until the response was encoded.
     respond: Option<Duration>,
 }
 
-impl Phases {
-    fn of(is_read: bool, received: Duration, took: Duration, progress: CallProgress) -> Phases {
+impl LatencyPhases {
+    fn of(is_read: bool, received: Duration, took: Duration, progress: CallProgress) -> LatencyPhases {
         let respond = |at: Duration| Some((received + took).saturating_sub(at));
         match progress {
-            CallProgress::Readable(at) => Phases {
+            CallProgress::Readable(at) => LatencyPhases {
                 read_index: Some(at.saturating_sub(received)),
                 respond: respond(at),
-                ..Phases::default()
+                ..LatencyPhases::default()
             },
             CallProgress::Applied { at, apply_time } => {
                 let waited = at.saturating_sub(received);
                 let apply = apply_time.min(waited);
-                Phases {
+                LatencyPhases {
                     commit: Some(waited - apply),
                     apply: Some(apply),
                     respond: respond(at),
-                    ..Phases::default()
+                    ..LatencyPhases::default()
                 }
             }
-            CallProgress::Pending if is_read => Phases {
+            CallProgress::Pending if is_read => LatencyPhases {
                 respond: Some(took),
-                ..Phases::default()
+                ..LatencyPhases::default()
             },
-            CallProgress::Pending => Phases {
+            CallProgress::Pending => LatencyPhases {
                 commit: Some(took),
-                ..Phases::default()
+                ..LatencyPhases::default()
             },
         }
     }
 }
 
-/// A call that exceeded the threshold.
+/// A call that exceeded the slow request threshold.
 pub(super) struct SlowCall<'a> {
     pub tag: usize,
     pub method: Method,
@@ -154,7 +154,7 @@ impl SlowLog {
         };
         let is_read = method == Method::Range || matches!(progress, CallProgress::Readable(_));
         let took = times.took(now);
-        let phases = Phases::of(is_read, times.received, took, progress);
+        let phases = LatencyPhases::of(is_read, times.received, took, progress);
         tracing::warn!(
             took = ?took,
             "expected-duration" = ?self.threshold,
@@ -205,7 +205,7 @@ mod tests {
             (false, applied(9 * SECOND), [None, Some(0), Some(3), Some(2)]),
         ];
         for (is_read, progress, expected) in table {
-            let phases = Phases::of(is_read, SECOND, 5 * SECOND, progress);
+            let phases = LatencyPhases::of(is_read, SECOND, 5 * SECOND, progress);
             let found = [phases.read_index, phases.commit, phases.apply, phases.respond];
             assert_eq!(
                 found,

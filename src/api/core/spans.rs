@@ -38,9 +38,9 @@ pub struct Span {
     pub span_context: Box<SpanContext>,
     /// The gRPC method.
     pub method: Method,
-    /// Start time.
+    /// When the span started.
     pub began: SystemTime,
-    /// End time.
+    /// When the span ended.
     pub ended: SystemTime,
     /// The gRPC status code.
     pub code: Code,
@@ -56,7 +56,7 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Samples `sampling_rate` calls per million.
+    /// Creates a tracer that samples `sampling_rate` calls per million.
     pub fn new(spans: Sender<Span, 1>, sampling_rate: u32) -> Tracer {
         let threshold = (u128::from(sampling_rate) << 63) / 1_000_000;
         Tracer {
@@ -122,7 +122,7 @@ fn parse_traceparent(text: &[u8]) -> Option<SpanContext> {
     let [version] = parse_hex(parts.next()?)?;
     let (trace, parent) = (parse_hex(parts.next()?)?, parse_hex(parts.next()?)?);
     let [flags] = parse_hex(parts.next()?)?;
-    // Later versions may append fields.
+    // Later versions of `traceparent` may append fields.
     let is_known = match version {
         0 => parts.next().is_none() && flags <= KNOWN_FLAGS,
         version => version != u8::MAX,

@@ -90,7 +90,8 @@ impl ApiCore {
         Ok(())
     }
 
-    /// Sends the queued writes that may go, and ensures another loop iteration while the throttle delays some.
+    /// Sends the queued writes that need not wait any longer, and ensures another loop iteration while the throttle
+    /// delays some.
     pub(super) fn release_writes(&mut self, net: &Net) {
         if self.log.release_writes(net.now())
             && !self.log.is_polled

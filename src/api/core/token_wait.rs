@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A request message that waits for a login to be applied.
 pub(super) struct DelayedMessage {
-    /// The index in the call's token.
+    /// The raft log index in the call's token.
     index: u64,
     since: Duration,
     pub caller: Caller,
@@ -26,7 +26,7 @@ impl DelayedMessage {
     }
 }
 
-/// The delayed messages of one serve core.
+/// The request messages of one serve core that wait for a login to be applied.
 #[derive(Default)]
 pub(super) struct TokenWaits(Vec<DelayedMessage>);
 
@@ -52,7 +52,7 @@ impl TokenWaits {
         true
     }
 
-    /// Removes the messages that are ready, and those that arrived before `cutoff`.
+    /// Removes the messages whose login has been applied, and those that arrived before `cutoff`.
     pub fn take_due(&mut self, applied_index: u64, cutoff: Duration) -> Vec<DelayedMessage> {
         let is_due = |delayed: &mut DelayedMessage| delayed.is_ready(applied_index) || delayed.since < cutoff;
         self.0.extract_if(.., is_due).collect()

@@ -9,7 +9,7 @@ use prost::Message;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The recipient of a reply.
+/// The recipient of a reply from the log core.
 pub(in crate::api) enum Waiter {
     /// A put, deletion or transaction.
     Write { caller: Caller, payload: WriteRequest },
@@ -42,7 +42,7 @@ pub(in crate::api) enum PendingRead {
         caller: Caller,
         request: TxnRequest,
     },
-    /// A task that does its own reading afterwards.
+    /// A task that waits for ReadIndex and then reads by itself.
     Task {
         result: Rc<Oneshot<()>>,
     },

@@ -9,8 +9,8 @@ use crate::net::Net;
 use bytes::Bytes;
 use std::cell::RefCell;
 
-/// Sends the hub's messages on their calls.
-pub(super) struct Sink<'a> {
+/// Sends the watch hub's messages on their gRPC streams.
+pub(super) struct GrpcWatchSink<'a> {
     net: &'a mut Net,
     callers: &'a [Option<Caller>],
     /// Streams that had no send capacity.
@@ -18,10 +18,10 @@ pub(super) struct Sink<'a> {
     metrics: &'a CoreMetrics,
 }
 
-impl<'a> Sink<'a> {
-    /// `callers` is indexed by stream id.
-    pub fn new(net: &'a mut Net, callers: &'a [Option<Caller>], metrics: &'a CoreMetrics) -> Sink<'a> {
-        Sink {
+impl<'a> GrpcWatchSink<'a> {
+    /// Creates a sink for the streams in `callers`, which is indexed by stream id.
+    pub fn new(net: &'a mut Net, callers: &'a [Option<Caller>], metrics: &'a CoreMetrics) -> GrpcWatchSink<'a> {
+        GrpcWatchSink {
             net,
             callers,
             blocked: RefCell::default(),
@@ -46,7 +46,7 @@ impl<'a> Sink<'a> {
     }
 }
 
-impl WatchSink for Sink<'_> {
+impl WatchSink for GrpcWatchSink<'_> {
     fn can_send(&self, stream: StreamId) -> bool {
         let Some(caller) = self.caller(stream) else { return true };
         let has_capacity = !caller.is_open(self.net) || caller.has_capacity(self.net);
@@ -76,7 +76,7 @@ impl WatchSink for Sink<'_> {
     }
 
     fn can_send_progress(&self, stream: StreamId) -> bool {
-        // Bounded by the stream's own queue, so that long responses on its connection cannot starve it.
+        // The limit is the stream's own queue, so that long responses on its connection cannot starve the stream.
         let is_short = |caller: Caller| self.net.queued(caller.call) < API_DIRECT_BYTES;
         self.caller(stream).is_some_and(is_short) || self.can_send(stream)
     }

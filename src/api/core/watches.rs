@@ -3,7 +3,7 @@
 use super::Settings;
 use super::caller::Caller;
 use super::read_pins::ReadPins;
-use super::watch_sink::Sink;
+use super::watch_sink::GrpcWatchSink;
 use super::write_queue::WriteThrottle;
 use crate::api::read::records::PageReader;
 use crate::limits::GRPC_OVERHEAD_BYTES;
@@ -23,9 +23,9 @@ pub(in crate::api) struct Watches {
     /// The call of each stream, indexed by call tag.
     callers: Vec<Option<Caller>>,
     streams: usize,
-    /// Whether the hub must be advanced at the end of this loop iteration.
+    /// Whether the watch hub must be advanced at the end of this loop iteration.
     is_due: bool,
-    /// When the hub last stopped with work left.
+    /// When the watch hub last stopped with work left.
     paused: Option<Instant>,
     /// Pages that were found corrupt while loading, to be reported to the hub when it next advances.
     corrupt_pages: Vec<(PageAddress, Corrupt)>,
@@ -35,10 +35,10 @@ pub(in crate::api) struct Watches {
     permitted_at: Option<u64>,
     /// The main revision that the hub has pinned while it streams oversized revisions.
     reads_at: Option<i64>,
-    /// Because of that pin, compaction keeps everything that is visible from this main revision on.
+    /// Because of the pin in `reads_at`, compaction keeps all records that are visible from this main revision on.
     protected_from: i64,
     backpressure: WriteThrottle,
-    /// Whether this core counts in `backpressure`.
+    /// Whether this core has reported its watches as overloaded, which delays writes.
     is_overloaded: bool,
 }
 
@@ -52,7 +52,7 @@ pub enum Request<'a> {
     Progress,
 }
 
-/// The hub's access to the page cache and the index.
+/// The watch hub's access to the page cache and the index.
 struct HubHistory<'a> {
     cache: RefMut<'a, PageCache>,
     index: &'a Index<View>,
@@ -113,7 +113,7 @@ impl Watches {
         }
     }
 
-    /// Registers a new stream.
+    /// Registers a new watch stream.
     pub(super) fn open(&mut self, caller: Caller, now: Duration, metrics: &CoreMetrics) {
         let slot = caller.tag as usize;
         if slot >= self.callers.len() {
@@ -141,7 +141,7 @@ impl Watches {
         }
     }
 
-    /// A stream has send capacity again.
+    /// Records that a watch stream has send capacity again.
     pub fn writable(&mut self, caller: Caller) {
         self.hub.writable(caller.tag);
         self.is_due = true;
@@ -169,17 +169,17 @@ impl Watches {
         self.hub.record_other_work(calls, waited);
     }
 
-    /// A new view was published.
+    /// Notifies the watches that a new view was published.
     pub fn published(&mut self) {
         self.is_due |= self.streams > 0;
     }
 
-    /// When the hub's next timer is due.
+    /// When the watch hub's next timer is due.
     pub fn next_tick(&self) -> Option<Duration> {
         self.hub.next_tick()
     }
 
-    /// Schedules an advance if the timer has expired.
+    /// Schedules an advance of the watch hub if its timer has expired.
     pub fn tick(&mut self, now: Duration) {
         self.is_due |= self.hub.next_tick().is_some_and(|tick| tick <= now);
     }
@@ -191,11 +191,11 @@ impl Watches {
         self.is_due = true;
     }
 
-    /// Handles a client's request.
+    /// Handles a client's request on a watch stream.
     pub fn request(&mut self, net: &mut Net, caller: Caller, request: Request<'_>, view: &View, metrics: &CoreMetrics) {
         let now = net.now();
         let (started_at, before) = (Instant::now(), self.hub.counters());
-        let mut sink = Sink::new(net, &self.callers, metrics);
+        let mut sink = GrpcWatchSink::new(net, &self.callers, metrics);
         match request {
             Request::Create(create) => self.hub.create(caller.tag, create, view, now, &mut sink),
             Request::Cancel(id) => self.hub.cancel(caller.tag, id, view, &mut sink),
@@ -205,7 +205,7 @@ impl Watches {
         self.is_due = true;
     }
 
-    /// Whether the hub must be advanced. Called once per loop iteration.
+    /// Whether the watch hub must be advanced. Called once per loop iteration.
     pub fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.is_due) && self.streams > 0
     }
@@ -218,7 +218,7 @@ impl Watches {
         metrics: &CoreMetrics,
         reason: impl Fn(StreamId, &[u8], &[u8]) -> Option<String>,
     ) {
-        let mut sink = Sink::new(net, &self.callers, metrics);
+        let mut sink = GrpcWatchSink::new(net, &self.callers, metrics);
         self.hub.cancel_matching(reason, view, &mut sink);
     }
 
@@ -239,7 +239,7 @@ impl Watches {
             protected_from: self.protected_from,
         };
         let (started_at, before) = (Instant::now(), self.hub.counters());
-        let mut sink = Sink::new(net, &self.callers, metrics);
+        let mut sink = GrpcWatchSink::new(net, &self.callers, metrics);
         let advance = self.hub.advance(view, &mut reads, &mut sink, now);
         sink.request_writable();
         self.count_sends(metrics, before, started_at.elapsed());

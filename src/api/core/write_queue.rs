@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The reasons to delay writes. Clones share them.
+/// The signals that delay writes: overloaded watches and lagging checkpoints. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct WriteThrottle(Arc<Reasons>);
+pub struct WriteThrottle(Arc<ThrottleSignals>);
 
 #[derive(Debug, Default)]
-struct Reasons {
-    /// Serve cores whose watches are overloaded.
+struct ThrottleSignals {
+    /// The number of serve cores whose watches are overloaded.
     overloaded_hubs: AtomicUsize,
     is_checkpoint_lagging: AtomicBool,
 }
@@ -36,7 +36,7 @@ impl WriteThrottle {
         };
     }
 
-    /// Called by the log core's thread in every turn.
+    /// Records whether checkpoints lag. The log core's thread calls this in every loop iteration.
     pub fn set_checkpoint_lagging(&self, is_lagging: bool) {
         // Serve cores read this cache line for every write.
         if self.is_checkpoint_lagging() != is_lagging {
@@ -53,16 +53,16 @@ impl WriteThrottle {
     }
 }
 
-struct Queued<T> {
+struct QueuedWrite<T> {
     write: T,
     bytes: usize,
     since: Duration,
 }
 
-/// See the module's description.
+/// Writes that wait to be sent to the log core, with separate queues for small and large ones.
 pub(super) struct WriteQueue<T> {
-    small: VecDeque<Queued<T>>,
-    large: VecDeque<Queued<T>>,
+    small: VecDeque<QueuedWrite<T>>,
+    large: VecDeque<QueuedWrite<T>>,
     /// Bytes of large writes that have not completed, and of those that are still queued.
     large_bytes: usize,
     large_queued_bytes: usize,
@@ -93,7 +93,7 @@ impl<T> WriteQueue<T> {
             if is_free && self.small.is_empty() {
                 return Some(write);
             }
-            self.small.push_back(Queued { write, bytes, since });
+            self.small.push_back(QueuedWrite { write, bytes, since });
             return None;
         }
         let passes = is_free && !self.throttle.is_checkpoint_lagging() && self.large.is_empty() && self.has_capacity();
@@ -102,11 +102,11 @@ impl<T> WriteQueue<T> {
             return Some(write);
         }
         self.large_queued_bytes += bytes;
-        self.large.push_back(Queued { write, bytes, since });
+        self.large.push_back(QueuedWrite { write, bytes, since });
         None
     }
 
-    /// A write of `bytes` bytes completed or timed out.
+    /// Records that a write of `bytes` bytes completed or timed out.
     pub fn completed(&mut self, bytes: usize) {
         if bytes >= LARGE_WRITE_BYTES {
             self.large_bytes -= bytes;

@@ -4,7 +4,7 @@
 //! next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is no
 //! hash for a compaction that was in progress at startup or when a snapshot was installed.
 
-use super::{History, Values, report_corruption};
+use super::{History, ValueReadMode, report_corruption};
 use crate::api::core::store::Store;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The records that survive compactions, read through a serve core.
-struct Survivors<'a>(History<'a>);
+struct SurvivingRecords<'a>(History<'a>);
 
-impl HashSource for Survivors<'_> {
+impl HashSource for SurvivingRecords<'_> {
     type Error = TaskExit;
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Result<(), TaskExit> {
@@ -32,7 +32,7 @@ impl HashSource for Survivors<'_> {
             .records(
                 &view,
                 RecordId { main, sub },
-                Values::Checksummed,
+                ValueReadMode::Checksummed,
                 |revision, tombstone, key, stored| {
                     visit(&StoredRecord {
                         revision,
@@ -57,7 +57,7 @@ impl HashSource for Survivors<'_> {
 /// Hashes the compaction `next`. If earlier compactions were skipped, the hasher first catches up with them.
 async fn hash(
     mut hasher: CompactionHasher,
-    survivors: &Survivors<'_>,
+    survivors: &SurvivingRecords<'_>,
     next: Compaction,
 ) -> Result<(CompactionHasher, KvHash), TaskExit> {
     if hasher.through() < next.previous {
@@ -75,7 +75,8 @@ pub fn enable(core: &mut ApiCore) {
     core.compaction_hasher = core.pins.hashed_through().map(CompactionHasher::new);
 }
 
-/// Starts over after the store was replaced. A hash in progress on the old store stops by itself and restarts then.
+/// Restarts compaction hashing after the store was replaced. A hash in progress on the old store stops by itself and
+/// restarts then.
 pub(in crate::api) fn restart(core: &mut ApiCore) {
     if core.compaction_hasher.is_some() {
         enable(core);
@@ -105,7 +106,7 @@ pub(in crate::api) fn poll(core: &mut ApiCore) {
             }
             Ok(())
         };
-        let survivors = Survivors(History::new(&pages, store.index(), &check_open));
+        let survivors = SurvivingRecords(History::new(&pages, store.index(), &check_open));
         let hashed = hash(hasher, &survivors, next).await;
         report_corruption(&connections, &hashed);
         connections.with(|core, _| compaction_hashed(core, &store, next.revision, hashed));

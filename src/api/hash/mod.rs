@@ -55,7 +55,7 @@ pub(super) fn hash(core: &mut ApiCore, net: &mut Net, caller: Caller, message: B
 }
 
 /// The core's current store and page reader.
-pub(super) fn source(core: &ApiCore) -> Source {
+pub(super) fn source(core: &ApiCore) -> StoreReader {
     (core.reads.store.clone(), core.reads.pages.clone())
 }
 
@@ -89,7 +89,7 @@ fn hash_history(
 }
 
 /// A store and the reader of its page file.
-pub(super) type Source = (Arc<Store>, PageReader);
+pub(super) type StoreReader = (Arc<Store>, PageReader);
 
 /// Reports a corrupt page to the log core, which raises the CORRUPT alarm.
 pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Result<T, TaskExit>) {
@@ -101,8 +101,8 @@ pub(super) fn report_corruption<T>(connections: &Connections<ApiCore>, read: &Re
 
 /// How a pass over the history treats values in the page file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Values {
-    /// All are read and decoded, which also verifies them.
+pub(super) enum ValueReadMode {
+    /// All values are read and decoded, which also verifies them.
     Read,
     /// A stored checksum stands in for its value.
     Checksummed,
@@ -139,7 +139,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Feeds the history to `hasher`.
+    /// Feeds the key-value history to `hasher`.
     pub async fn hash_kv(&self, view: &View, mut hasher: KvHasher) -> Result<KvHash, TaskExit> {
         while !{
             let pinned = self.index.pin();
@@ -151,7 +151,7 @@ impl<'a> History<'a> {
         self.records(
             view,
             RecordId { main: 0, sub: 0 },
-            Values::Read,
+            ValueReadMode::Read,
             |revision, tombstone, key, stored| match stored {
                 StoredBytes::Bytes(stored) => hasher.feed(&index.pin(), revision, tombstone, key, stored),
                 StoredBytes::Checksum(_) => unreachable!("all values are read"),
@@ -166,13 +166,13 @@ impl<'a> History<'a> {
         &self,
         view: &View,
         from: RecordId,
-        values: Values,
+        values: ValueReadMode,
         mut visit: impl FnMut(Revision, bool, &[u8], StoredBytes<'_>) -> bool,
     ) -> Result<(), TaskExit> {
         let mut proceed = true;
         let mut scan = RecordScan::new(from);
         let mut buffer = Vec::new();
-        let needs_value = |head: &RecordHead<'_>| values == Values::Read || head.value_checksum.is_none();
+        let needs_value = |head: &RecordHead<'_>| values == ValueReadMode::Read || head.value_checksum.is_none();
         while proceed {
             let scanned = self
                 .pages

@@ -2,12 +2,12 @@
 
 use super::response::Response;
 use crate::log_core::mailbox::messages::Status;
-use crate::metrics::Process;
+use crate::metrics::ProcessStats;
 use serde_json::{Map, Value, json};
 
-/// The response. `raft.status` is null if the log core did not respond.
+/// Renders the `/debug/vars` response. `raft.status` is null if the log core did not respond.
 pub(super) fn render(status: Option<&Status>) -> Response {
-    let process = Process::read();
+    let process = ProcessStats::read();
     let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     // There is no Go runtime. The fields that mean "memory in use" have the resident size.
     let resident = process.resident_bytes;

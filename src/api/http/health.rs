@@ -7,43 +7,44 @@ use crate::proto::etcdserverpb::AlarmType;
 /// Why a check failed or could not run.
 pub(super) type Failure<'a> = &'a str;
 
-/// etcd does not serve clients until it has published its attributes; ringd does, and reports this.
+/// etcd does not serve clients until it has published its attributes; ringd does, and reports this health failure.
 const UNPUBLISHED: &str = "the member has not published its name and client URLs yet";
 
-/// The kind of probe.
+/// The kind of health probe: `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ProbeKind {
     /// Liveness: failure means that the process should be restarted.
     Live,
     /// Readiness: failure means that the member should get no requests.
     Ready,
 }
 
-/// One check.
+/// One health check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
-    /// ringd's own: listed only when it fails and not counted, so a healthy member's output stays etcd's.
+    /// A check that etcd lacks. It is listed only when it fails and is not counted, so a healthy member's output stays
+    /// etcd's.
     ApplyProgress,
 }
 
-impl Kind {
-    /// The name in paths and metrics.
+impl ProbeKind {
+    /// The probe's name in paths and metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Live => "livez",
-            Kind::Ready => "readyz",
+            ProbeKind::Live => "livez",
+            ProbeKind::Ready => "readyz",
         }
     }
 
-    /// etcd's checks of this kind.
+    /// The health checks that etcd runs for this probe.
     pub fn checks(self) -> &'static [Check] {
         match self {
-            Kind::Live => &[Check::SerializableRead],
-            Kind::Ready => &[
+            ProbeKind::Live => &[Check::SerializableRead],
+            ProbeKind::Ready => &[
                 Check::DataCorruption,
                 Check::SerializableRead,
                 Check::LinearizableRead,
@@ -52,15 +53,15 @@ impl Kind {
         }
     }
 
-    /// etcd's checks and ringd's own.
+    /// All health checks of this probe: etcd's and ringd's own.
     pub fn all_checks(self) -> impl Iterator<Item = Check> {
-        let own = (self == Kind::Ready).then_some(Check::ApplyProgress);
+        let own = (self == ProbeKind::Ready).then_some(Check::ApplyProgress);
         self.checks().iter().copied().chain(own)
     }
 
     /// Parses a probe's path into its kind and, if it names one, a single check.
-    pub fn of_path(path: &str) -> Option<(Kind, Option<Check>)> {
-        for kind in [Kind::Live, Kind::Ready] {
+    pub fn of_path(path: &str) -> Option<(ProbeKind, Option<Check>)> {
+        for kind in [ProbeKind::Live, ProbeKind::Ready] {
             let Some(rest) = path.strip_prefix('/').and_then(|path| path.strip_prefix(kind.name())) else {
                 continue;
             };
@@ -75,19 +76,19 @@ impl Kind {
     }
 }
 
-/// The index of a check in the metrics, below `CHECKS`.
-pub(super) fn check_number(kind: Kind, check: Check) -> usize {
+/// The index of a health check in the per-core metric arrays, which have `CHECKS` elements.
+pub(super) fn check_number(kind: ProbeKind, check: Check) -> usize {
     match kind {
-        Kind::Live => 0,
-        Kind::Ready => 1 + check as usize,
+        ProbeKind::Live => 0,
+        ProbeKind::Ready => 1 + check as usize,
     }
 }
 
-/// The number of checks that have metrics.
+/// The number of health checks that have metrics.
 pub(super) const CHECKS: usize = 5;
 
 impl Check {
-    /// The name in paths, responses and metrics.
+    /// The health check's name in paths, responses and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
@@ -173,7 +174,7 @@ pub(super) fn response(problem: Option<String>) -> Response {
 /// The response of `/livez`, `/readyz` and the paths below them. The checks are listed on failure or with `verbose`. A
 /// full disk (`shortage`) is no failure, because reads, deletions, compactions and leases still work.
 pub(super) fn checks_response(
-    kind: Kind,
+    kind: ProbeKind,
     results: &[(Check, Result<(), String>)],
     shortage: Option<&str>,
     verbose: bool,

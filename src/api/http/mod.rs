@@ -20,7 +20,7 @@ use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, Exchange, Net};
 use crate::reactor::serve;
 use crate::state::version::storage_version;
-use health::{Check, Failure, Kind};
+use health::{Check, Failure, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 
 /// An endpoint whose response depends on the member's status.
@@ -40,14 +40,14 @@ enum Endpoint {
     Health { excluded: Vec<String>, serializable: bool },
     /// `/livez`, `/readyz` and the paths of single checks.
     Checks {
-        kind: Kind,
+        kind: ProbeKind,
         checks: Vec<Check>,
         verbose: bool,
     },
 }
 
 impl Endpoint {
-    /// Whether the log core has to be queried.
+    /// Whether the endpoint needs the member's status from the log core.
     fn needs_status(&self) -> bool {
         match self {
             Endpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
@@ -150,7 +150,7 @@ fn misdirected(host: &[u8]) -> Response {
     Response::error(421, &text)
 }
 
-/// Queries the log core, then responds.
+/// Queries the log core for the member's status, then responds to the HTTP request.
 async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointRequest) {
     // Without a leader, /health reports that instead of attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
@@ -160,7 +160,7 @@ async fn query_and_respond(connections: Connections<ApiCore>, pending: EndpointR
         false => None,
     };
     let status = match &read_index_error {
-        // The other checks can still run.
+        // After a failed ReadIndex round, the other `/livez` and `/readyz` checks can still run.
         Some(failure) if !matches!(pending.endpoint, Endpoint::Checks { .. }) => Err(failure.clone()),
         _ => query(&connections, rpc::Status {}).await,
     };
@@ -214,7 +214,7 @@ impl EndpointRequest {
 
 fn check(
     core: &ApiCore,
-    kind: Kind,
+    kind: ProbeKind,
     checks: &[Check],
     verbose: bool,
     status: Result<&MemberStatus, Failure>,
@@ -276,7 +276,7 @@ fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Rou
             excluded: query.all("exclude"),
             serializable: query.first("serializable") == Some("true"),
         },
-        _ => match Kind::of_path(&path) {
+        _ => match ProbeKind::of_path(&path) {
             Some((kind, None)) => {
                 let excluded = query.all("exclude");
                 let checks = kind.all_checks();

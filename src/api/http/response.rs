@@ -67,7 +67,7 @@ pub(in crate::api) type AllowedOrigin = Option<Arc<str>>;
 
 /// Sends a complete response.
 pub(in crate::api) fn respond(net: &mut Net, exchange: Exchange, allowed_origin: &AllowedOrigin, response: &Response) {
-    // Fails only if the client has disconnected.
+    // Sending fails only if the client has disconnected.
     let _ = with_fields(allowed_origin, response, |fields| {
         net.respond(exchange, response.status, fields, response.body.as_bytes())
     });
@@ -107,6 +107,6 @@ pub(in crate::api) fn respond_protobuf(net: &mut Net, exchange: Exchange, body: 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let date = Civil::from_unix(now.as_secs()).to_string();
     let fields = [("Content-Type", "application/protobuf"), ("Date", &date)];
-    // Fails only if the peer has disconnected.
+    // Sending fails only if the peer has disconnected.
     let _ = net.respond(exchange, 200, &fields, body);
 }

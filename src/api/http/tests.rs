@@ -58,12 +58,12 @@ fn paths_are_routed_like_etcd() {
     };
     assert_eq!(
         endpoint("/livez"),
-        checks(Kind::Live, &[Check::SerializableRead], false)
+        checks(ProbeKind::Live, &[Check::SerializableRead], false)
     );
     assert_eq!(
         endpoint("/readyz?verbose&exclude=linearizable_read&exclude=x"),
         checks(
-            Kind::Ready,
+            ProbeKind::Ready,
             &[
                 Check::DataCorruption,
                 Check::SerializableRead,
@@ -75,7 +75,7 @@ fn paths_are_routed_like_etcd() {
     );
     assert_eq!(
         endpoint("/readyz/non_learner?exclude=non_learner"),
-        checks(Kind::Ready, &[Check::NonLearner], false)
+        checks(ProbeKind::Ready, &[Check::NonLearner], false)
     );
     for unknown in [
         "/",
@@ -201,10 +201,10 @@ fn unpublished_member_and_refused_write_fail_health_without_an_alarm() {
 }
 
 fn ready(status: Result<&MemberStatus, Failure>, verbose: bool) -> Response {
-    let checks = Kind::Ready.checks().iter();
+    let checks = ProbeKind::Ready.checks().iter();
     let results: Vec<_> = checks.map(|check| (*check, check.run(7, status))).collect();
     let shortage = status.ok().and_then(|status| status.shortage.as_deref());
-    health::checks_response(Kind::Ready, &results, shortage, verbose)
+    health::checks_response(ProbeKind::Ready, &results, shortage, verbose)
 }
 
 #[test]

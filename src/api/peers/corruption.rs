@@ -17,12 +17,12 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The intervals of the periodic checks; `None` disables one.
+/// The intervals of the periodic corruption checks; `None` disables one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CorruptionChecks {
-    /// The check of the whole history.
+    /// The interval of the check that hashes the whole history.
     pub periodic: Option<Duration>,
-    /// The check of compaction hashes.
+    /// The interval of the check that compares compaction hashes.
     pub compactions: Option<Duration>,
 }
 
@@ -107,7 +107,7 @@ pub async fn monitor(connections: Connections<ApiCore>, interval: Duration) {
     }
 }
 
-/// Sleeps for the interval. Returns false if the core is shutting down.
+/// Sleeps until the next corruption check is due. Returns false if the core is shutting down.
 async fn wait_interval(cx: &PeerTaskContext, interval: Duration) -> bool {
     serve::sleep(interval).await;
     !cx.is_stopping()
@@ -201,9 +201,9 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
             continue;
         }
         match compare_compaction_hashes(cx.member_id, &own, &results) {
-            Comparison::Skipped => continue,
-            Comparison::Equal => *checked = own.revision.max(*checked),
-            Comparison::Differs(members) => {
+            HashComparison::Skipped => continue,
+            HashComparison::Equal => *checked = own.revision.max(*checked),
+            HashComparison::Differs(members) => {
                 let (revision, hash) = (own.revision, own.hash);
                 let ids: Vec<String> = members.iter().map(|member| format!("{member:x}")).collect();
                 let ids = ids.join(" ");
@@ -220,8 +220,8 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
 
 /// The result of comparing the hashes of one compaction.
 #[derive(Debug, PartialEq, Eq)]
-enum Comparison {
-    /// All members agree.
+enum HashComparison {
+    /// All members have the same hash.
     Equal,
     /// The comparable hashes agree, but some members did not respond or hashed a different range.
     Skipped,
@@ -229,7 +229,7 @@ enum Comparison {
     Differs(Vec<u64>),
 }
 
-fn compare_compaction_hashes(own: u64, hash: &KvHash, results: &[PeerResult]) -> Comparison {
+fn compare_compaction_hashes(own: u64, hash: &KvHash, results: &[PeerResult]) -> HashComparison {
     let mut by_hash: BTreeMap<u32, Vec<u64>> = BTreeMap::from([(hash.hash, vec![own])]);
     let mut compared = 0;
     for (id, result) in results {
@@ -247,9 +247,9 @@ fn compare_compaction_hashes(own: u64, hash: &KvHash, results: &[PeerResult]) ->
     }
     if by_hash.len() == 1 {
         return if compared == results.len() {
-            Comparison::Equal
+            HashComparison::Equal
         } else {
-            Comparison::Skipped
+            HashComparison::Skipped
         };
     }
     let members = results.len() + 1;
@@ -259,10 +259,10 @@ fn compare_compaction_hashes(own: u64, hash: &KvHash, results: &[PeerResult]) ->
         .find(|(_, ids)| ids.len() >= quorum)
         .map(|(hash, _)| *hash)
     else {
-        return Comparison::Differs(vec![0]);
+        return HashComparison::Differs(vec![0]);
     };
     by_hash.remove(&majority);
-    Comparison::Differs(by_hash.into_values().flatten().collect())
+    HashComparison::Differs(by_hash.into_values().flatten().collect())
 }
 
 #[cfg(test)]
@@ -315,22 +315,22 @@ mod tests {
         let (same, other) = (Some(peer_hash(5, 2, 9)), Some(peer_hash(6, 2, 9)));
         assert_eq!(
             find_mismatch(&[(7, same.clone()), (8, same.clone())]),
-            Comparison::Equal
+            HashComparison::Equal
         );
-        assert_eq!(find_mismatch(&[(7, same.clone()), (8, None)]), Comparison::Skipped);
+        assert_eq!(find_mismatch(&[(7, same.clone()), (8, None)]), HashComparison::Skipped);
         assert_eq!(
             find_mismatch(&[(7, same.clone()), (8, Some(peer_hash(6, 1, 9)))]),
-            Comparison::Skipped
+            HashComparison::Skipped
         );
         assert_eq!(
             find_mismatch(&[(7, same.clone()), (8, other.clone())]),
-            Comparison::Differs(vec![8])
+            HashComparison::Differs(vec![8])
         );
         assert_eq!(
             find_mismatch(&[(7, other.clone()), (8, other.clone())]),
-            Comparison::Differs(vec![1])
+            HashComparison::Differs(vec![1])
         );
-        assert_eq!(find_mismatch(&[(7, other), (8, None)]), Comparison::Differs(vec![0]));
+        assert_eq!(find_mismatch(&[(7, other), (8, None)]), HashComparison::Differs(vec![0]));
     }
 
     #[test]

@@ -18,26 +18,26 @@ use prost::Message;
 use std::time::{Duration, Instant};
 
 /// The member list after a promotion, or the reason for its rejection.
-type Promoted = Result<Vec<Member>, MemberError>;
+type PromotionResult = Result<Vec<Member>, MemberError>;
 
 /// A request that is being forwarded to the leader.
-pub(in crate::api) struct Forward {
+pub(in crate::api) struct ForwardedRequest {
     connections: Connections<ApiCore>,
     client: PeerClient,
     deadline: Instant,
-    /// The client's token, where the leader checks it.
+    /// The client's auth token, for requests that the leader authorizes itself.
     token: Option<String>,
     _slot: Slot,
 }
 
-impl Forward {
-    /// Fails if the core is shutting down or has too many forwarded requests in flight.
-    pub fn of_core(core: &ApiCore, connections: &Connections<ApiCore>) -> Result<Forward, Status> {
+impl ForwardedRequest {
+    /// Starts forwarding a request. Fails if the core is shutting down or has too many forwarded requests in flight.
+    pub fn of_core(core: &ApiCore, connections: &Connections<ApiCore>) -> Result<ForwardedRequest, Status> {
         if core.is_stopping() {
             return Err(error::stopped());
         }
         let slot = core.peers.forward_slot();
-        Ok(Forward {
+        Ok(ForwardedRequest {
             connections: connections.clone(),
             client: core.peers.client.clone(),
             deadline: Instant::now() + core.settings.request_timeout,
@@ -46,9 +46,9 @@ impl Forward {
         })
     }
 
-    /// As `of_core`, for a task.
-    pub fn begin(connections: &Connections<ApiCore>) -> Result<Forward, Status> {
-        connections.with(|core, _| Forward::of_core(core, connections))
+    /// Starts forwarding a request from a task; see `of_core`.
+    pub fn begin(connections: &Connections<ApiCore>) -> Result<ForwardedRequest, Status> {
+        connections.with(|core, _| ForwardedRequest::of_core(core, connections))
     }
 
     fn remaining(&self) -> Duration {
@@ -167,7 +167,7 @@ impl Forward {
         change: &rpc::ChangeMembers,
         id: u64,
         token: Option<String>,
-    ) -> Result<Promoted, Status> {
+    ) -> Result<PromotionResult, Status> {
         self.token = token;
         let read = |response: PeerResponse| {
             let text = String::from_utf8_lossy(&response.body);

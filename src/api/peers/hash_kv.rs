@@ -2,7 +2,7 @@
 
 use crate::api::core::{ApiCore, TaskExit, all_readable};
 use crate::api::error;
-use crate::api::hash::{History, Source, report_corruption, source};
+use crate::api::hash::{History, StoreReader, report_corruption, source};
 use crate::api::http::response::{Response, respond};
 use crate::http::http1;
 use crate::limits::PIN_AGE_MAX;
@@ -16,7 +16,7 @@ use crate::state::hash::KvHasher;
 use serde_json::Value;
 use std::time::Instant;
 
-/// The endpoint's path.
+/// The path of the peer endpoint for hashes.
 pub(in crate::api) const PATH: &str = "/members/hashkv";
 /// etcd's errors for revisions that cannot be hashed. Peers match these texts.
 pub(in crate::api) const COMPACTED: &str = "mvcc: required revision has been compacted";
@@ -62,7 +62,7 @@ pub(in crate::api) async fn hash_at(
 /// Feeds the history to `hasher`. The compact revision must be pinned.
 async fn read(
     connections: &Connections<ApiCore>,
-    (store, pages): &Source,
+    (store, pages): &StoreReader,
     view: &View,
     hasher: KvHasher,
 ) -> Result<KvHash, TaskExit> {

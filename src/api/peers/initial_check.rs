@@ -16,9 +16,9 @@ use crate::reactor::serve;
 use crate::state::members::Member;
 use std::time::Instant;
 
-/// The result of the comparison with one peer.
+/// The result of comparing hashes with one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Outcome {
+enum PeerComparison {
     Equal,
     Different,
     /// The peer responded, but the two members have no range of revisions in common.
@@ -27,11 +27,11 @@ enum Outcome {
     Unreachable(String),
 }
 
-/// The outcomes for all peers.
-struct Tally<'a>(&'a [Outcome]);
+/// The results of the hash comparisons with all peers.
+struct PeerComparisons<'a>(&'a [PeerComparison]);
 
-impl Tally<'_> {
-    fn count(&self, outcome: &Outcome) -> usize {
+impl PeerComparisons<'_> {
+    fn count(&self, outcome: &PeerComparison) -> usize {
         self.0.iter().filter(|found| *found == outcome).count()
     }
 
@@ -40,19 +40,19 @@ impl Tally<'_> {
     }
 
     fn has_failed(&self) -> bool {
-        self.count(&Outcome::Different) > 0 && !self.is_quorum(self.count(&Outcome::Equal))
+        self.count(&PeerComparison::Different) > 0 && !self.is_quorum(self.count(&PeerComparison::Equal))
     }
 
     /// Whether to wait for unreachable peers: their hashes could still form a matching quorum after a mismatch, or too
     /// few peers have responded for a quorum.
     fn needs_more(&self) -> bool {
-        let reached = self.0.iter().filter(|found| !matches!(found, Outcome::Unreachable(_)));
+        let reached = self.0.iter().filter(|found| !matches!(found, PeerComparison::Unreachable(_)));
         let reached = reached.count();
         reached < self.0.len() && (self.has_failed() || !self.is_quorum(reached))
     }
 }
 
-/// Runs the check. The error is etcd's.
+/// Runs the initial corruption check. The error text is etcd's.
 pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Result<(), String> {
     let cx = PeerTaskContext::new(connections);
     let id = format!("{:x}", cx.member_id);
@@ -61,30 +61,30 @@ pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Resu
         return Err(format!("{id} failed to fetch hash"));
     };
     let peers: Vec<&Member> = members.iter().filter(|member| member.id != cx.member_id).collect();
-    let mut outcomes = vec![Outcome::Unreachable(String::new()); peers.len()];
+    let mut outcomes = vec![PeerComparison::Unreachable(String::new()); peers.len()];
     let deadline = Instant::now() + cx.timeout;
     loop {
         let round = peers.iter().zip(outcomes).map(async |(peer, before)| match before {
-            Outcome::Unreachable(_) => compare(&cx, &own, peer).await,
+            PeerComparison::Unreachable(_) => compare(&cx, &own, peer).await,
             known => known,
         });
         outcomes = serve::join(round).await;
-        if !Tally(&outcomes).needs_more() || Instant::now() >= deadline || cx.is_stopping() {
+        if !PeerComparisons(&outcomes).needs_more() || Instant::now() >= deadline || cx.is_stopping() {
             break;
         }
         serve::sleep(INITIAL_CHECK_PAUSE).await;
     }
     for (peer, outcome) in peers.iter().zip(&outcomes) {
-        if let Outcome::Unreachable(error) = outcome {
+        if let PeerComparison::Unreachable(error) = outcome {
             let peer = format!("{:x}", peer.id);
             tracing::warn!("remote-peer-id" = peer, error, "failed hash kv request");
         }
     }
-    conclude(&id, &Tally(&outcomes))
+    conclude(&id, &PeerComparisons(&outcomes))
 }
 
-fn conclude(id: &str, tally: &Tally<'_>) -> Result<(), String> {
-    let (equal, different) = (tally.count(&Outcome::Equal), tally.count(&Outcome::Different));
+fn conclude(id: &str, tally: &PeerComparisons<'_>) -> Result<(), String> {
+    let (equal, different) = (tally.count(&PeerComparison::Equal), tally.count(&PeerComparison::Different));
     if tally.has_failed() {
         return Err(format!("{id} found data inconsistency with peers"));
     } else if different > 0 {
@@ -100,11 +100,11 @@ fn conclude(id: &str, tally: &Tally<'_>) -> Result<(), String> {
     Ok(())
 }
 
-async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> Outcome {
+async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> PeerComparison {
     let mut own = *own;
     let mut theirs = request_hash(cx, peer, own.revision).await;
     if theirs.as_ref().is_err_and(|error| error == FUTURE) {
-        // The peer is behind: compare what it has.
+        // The peer is behind: compare hashes at its newest revision.
         theirs = request_hash(cx, peer, 0).await;
         if let Ok(peer_hash) = &theirs {
             match hash_at(&cx.connections, peer_hash.header.revision).await {
@@ -118,21 +118,21 @@ async fn compare(cx: &PeerTaskContext, own: &KvHash, peer: &Member) -> Outcome {
         Ok(peer_hash) => return compare_hashes(&own, &peer, &peer_hash),
         Err(error) if error == FUTURE => "cannot fetch hash from slow remote peer",
         Err(error) if error == COMPACTED => "cannot fetch hash from remote peer; local member is behind",
-        Err(error) => return Outcome::Unreachable(error),
+        Err(error) => return PeerComparison::Unreachable(error),
     };
     tracing::warn!("remote-peer-id" = peer, "{reason}");
-    Outcome::Incomparable
+    PeerComparison::Incomparable
 }
 
 /// Hashes up to the same revision can be compared if they begin at the same compaction.
-fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> Outcome {
+fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> PeerComparison {
     if peer_hash.hash == own.hash {
-        return Outcome::Equal;
+        return PeerComparison::Equal;
     }
     let (outcome, what) = match peer_hash.compact_revision == own.compact_revision {
-        true => (Outcome::Different, "found different hash values from remote peer"),
+        true => (PeerComparison::Different, "found different hash values from remote peer"),
         false => (
-            Outcome::Incomparable,
+            PeerComparison::Incomparable,
             "found different compact revision values from remote peer",
         ),
     };
@@ -151,7 +151,7 @@ fn compare_hashes(own: &KvHash, peer: &str, peer_hash: &PeerHash) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome::{Different, Equal, Incomparable};
+    use super::PeerComparison::{Different, Equal, Incomparable};
     use super::*;
 
     #[test]
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn mismatch_fails_the_check_unless_a_quorum_agrees() {
-        let down = || Outcome::Unreachable(String::new());
+        let down = || PeerComparison::Unreachable(String::new());
         for (outcomes, has_failed, needs_more) in [
             (vec![], false, false),
             (vec![Different], true, false),
@@ -184,7 +184,7 @@ mod tests {
             (vec![down(), down()], false, true),
             (vec![Equal, Different, Different, Different], true, false),
         ] {
-            let tally = Tally(&outcomes);
+            let tally = PeerComparisons(&outcomes);
             let found = (tally.has_failed(), tally.needs_more());
             assert_eq!(found, (has_failed, needs_more), "{outcomes:?}");
         }

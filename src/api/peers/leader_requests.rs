@@ -5,7 +5,7 @@ use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::api::http::response::{Response, respond, respond_protobuf};
 use crate::api::peers::endpoints;
-use crate::api::peers::forward::Forward;
+use crate::api::peers::forward::ForwardedRequest;
 use crate::api::peers::hash_kv;
 use crate::grpc::Status;
 use crate::http::http1;
@@ -23,7 +23,7 @@ use crate::state::lease::TimeToLive;
 use crate::state::members::Member;
 use prost::Message;
 
-/// A parsed request.
+/// A parsed request that a follower has forwarded to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaderRequest {
     /// `/leases`: renew this lease.
@@ -39,7 +39,7 @@ const PROMOTION: &str = "/members/promote/";
 /// etcd's error from a member that is not the leader, or cannot confirm that it is.
 const NOT_PRIMARY: &str = "not a primary lessor";
 
-/// A text or protobuf response.
+/// The leader's response to a forwarded request, as text or protobuf.
 enum LeaderResponse {
     Text(Response),
     Message(Vec<u8>),
@@ -82,7 +82,7 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
     Some(parsed.ok_or_else(|| Response::error(400, "error unmarshalling request")))
 }
 
-/// Handles the request if it is for one of these endpoints. Returns whether it was.
+/// Handles the request if it is for a lease, promotion or hash endpoint. Returns whether it was.
 pub(in crate::api) fn try_handle(
     core: &mut ApiCore,
     net: &mut Net,
@@ -97,7 +97,7 @@ pub(in crate::api) fn try_handle(
     let cluster_id = core.settings.identity.cluster_id;
     let respond_text = move |net: &mut Net, response| respond(net, exchange, &None, &response);
     if Transport::serves(request.path()) {
-        // Otherwise the transport would have taken the connection over.
+        // A raft request gets here only before the transport runs; afterwards the transport takes the connection over.
         respond_text(net, Response::error(503, "the initial corruption check is in progress"));
         return true;
     }
@@ -181,7 +181,7 @@ async fn promote(
     };
     let mut result = query(connections, change.clone()).await?;
     if result == Err(MemberError::NotLeader) {
-        result = Forward::begin(connections)?.promote(&change, member, token).await?;
+        result = ForwardedRequest::begin(connections)?.promote(&change, member, token).await?;
     }
     let response = promoted(cluster_id, result);
     if response.status == 200 {
@@ -202,7 +202,7 @@ fn failure_response(parsed: LeaderRequest, cluster_id: u64, status: &Status) -> 
     let text = "waiting for node to catch up its applied index has timed out";
     match parsed {
         LeaderRequest::Promotion(_) => with_cluster_id(internal_error(), cluster_id),
-        // etcd's handler reports any failure like this.
+        // etcd's lease handler reports every failure as 408.
         LeaderRequest::Renewal(_) | LeaderRequest::TimeToLive(..) => Response::error(408, text),
     }
 }

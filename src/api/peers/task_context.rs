@@ -22,7 +22,7 @@ pub(in crate::api) struct PeerTaskContext {
 }
 
 impl PeerTaskContext {
-    /// A context with the normal request timeout.
+    /// Creates a peer task context with the normal request timeout.
     pub fn new(connections: &Connections<ApiCore>) -> PeerTaskContext {
         connections.with(|core, _| PeerTaskContext {
             connections: connections.clone(),
@@ -33,7 +33,7 @@ impl PeerTaskContext {
         })
     }
 
-    /// A context with a custom timeout.
+    /// Creates a peer task context with a custom request timeout.
     pub fn with_timeout(connections: &Connections<ApiCore>, timeout: Duration) -> PeerTaskContext {
         PeerTaskContext {
             timeout,

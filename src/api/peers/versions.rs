@@ -14,13 +14,13 @@ use crate::state::version::{self, MinorVersion};
 use serde::Deserialize;
 use std::time::Instant;
 
-/// The field of `/version` that is used.
+/// A peer's `/version` response, reduced to the one field that is used.
 #[derive(Deserialize)]
 struct VersionResponse {
     etcdserver: String,
 }
 
-/// Runs until the core shuts down. Checks immediately when this member becomes the leader.
+/// Runs the cluster version monitor until the core shuts down. Checks immediately when this member becomes the leader.
 pub async fn monitor(connections: Connections<ApiCore>) {
     let cx = PeerTaskContext::new(&connections);
     let mut due = None;

@@ -8,7 +8,7 @@ use crate::api::core::{ApiCore, CallProgress, Caller, Context, Priority, ReadTar
 use crate::api::encode::{self, RangeResolver, encode};
 use crate::api::error;
 use crate::api::read::long_range;
-use crate::api::read::memory::Grant;
+use crate::api::read::memory::MemoryGrant;
 use crate::api::read::records::{CacheLookup, PageReader, Records};
 use crate::api::read::short_range::{finish_cached, is_small_page};
 use crate::api::read::write_response::{WriteResponse, failure_after_apply};
@@ -30,7 +30,7 @@ use bytes::Bytes;
 
 /// Why the response to a write cannot be encoded right away.
 pub(in crate::api) enum EncodeFailure {
-    /// Records that are not in memory.
+    /// The response needs these records, which are not in memory.
     MissingRecords(Vec<Revision>),
     /// The response is too large to be buffered.
     TooLarge,
@@ -43,7 +43,8 @@ pub(in crate::api) fn read_txn(
     request: TxnRequest,
 ) -> Result<(), Status> {
     core.calls.set_progress(caller, CallProgress::Readable(net.now()));
-    // An estimate: the branch taken and the number of compares evaluated are not known yet.
+    // The range count for the metrics is an estimate: the branch taken and the number of compares evaluated are not
+    // known yet.
     let ranges = (request.compare.len() + request.success.len().max(request.failure.len())) as u64;
     core.metrics.ranges.add(ranges);
     core.metrics.read_txns.add(u64::from(ranges > 1));
@@ -157,7 +158,7 @@ pub(in crate::api) fn respond_to_write(
     respond_to_write_within(core, net, caller, write, view, hold, API_SMALL_LOADS);
 }
 
-/// On a cache miss for a few records, loads the page and retries, up to `loads` times.
+/// Responds to a write. On a cache miss for a few records, loads the page and retries, up to `loads` times.
 fn respond_to_write_within(
     core: &mut ApiCore,
     net: &mut Net,
@@ -258,7 +259,7 @@ async fn encode_read_txn(
     readable: ReadableRevisions,
     request: &TxnRequest,
     identity: encode::Identity,
-    grant: &mut Grant,
+    grant: &mut MemoryGrant,
 ) -> Result<Bytes, TaskExit> {
     let mut records = Records::resident(&view);
     let missing = {

@@ -8,10 +8,10 @@ use crate::api::core::{ApiCore, Caller, Context, PendingRead, Priority, ReadTarg
 use crate::api::encode::{self, RangeResolver};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::read::memory::Grant;
-use crate::api::read::output::Output;
+use crate::api::read::memory::MemoryGrant;
+use crate::api::read::output::PartWriter;
 use crate::api::read::records::Records;
-use crate::api::read::walk::{Walk, WalkSize, measure, row_size};
+use crate::api::read::walk::{RowWalk, WalkSize, measure, row_size};
 use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
 use crate::mvcc::view::View;
@@ -86,13 +86,13 @@ pub(in crate::api) fn range_stream_now(
     Ok(())
 }
 
-async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<Walk, TaskExit> {
+async fn walk(cx: &Context, run: RangeRun, view: View) -> Result<RowWalk, TaskExit> {
     if run.is_in_key_order() {
-        return Ok(Walk::of_index(run));
+        return Ok(RowWalk::of_index(run));
     }
     let mut memory = cx.grant();
     let found = find(cx, &view, run, &mut Records::resident(&view), &mut memory).await?;
-    Ok(Walk::of_rows(found, Some(memory)))
+    Ok(RowWalk::of_rows(found, Some(memory)))
 }
 
 /// Finds all rows of a range, sorted and limited, and reserves their memory in `grant`.
@@ -101,7 +101,7 @@ pub(in crate::api) async fn find(
     view: &View,
     mut run: RangeRun,
     records: &mut Records<'_>,
-    grant: &mut Grant,
+    grant: &mut MemoryGrant,
 ) -> Result<RangeRows, TaskExit> {
     loop {
         let before = run.rows().len();
@@ -128,7 +128,7 @@ pub(in crate::api) async fn find(
 }
 
 /// Sends a `RangeResponse`.
-async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Result<(), TaskExit> {
+async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: RowWalk) -> Result<(), TaskExit> {
     let WalkSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
     let (mut head, mut tail) = (Vec::new(), Vec::new());
     head.extend_from_slice(&HeaderField::new(header));
@@ -136,7 +136,7 @@ async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Re
         encode::put_range_end(&mut tail, more, count);
     }
     let length = head.len() + length + tail.len();
-    let mut output = Output::begin(cx, length)?;
+    let mut output = PartWriter::begin(cx, length)?;
     cx.connections
         .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
     output.put(&head).await?;
@@ -150,7 +150,7 @@ async fn send_range(cx: &Context, header: &ResponseHeader, mut walk: Walk) -> Re
 async fn send_stream(
     cx: &Context,
     header: &ResponseHeader,
-    mut walk: Walk,
+    mut walk: RowWalk,
     at_main: i64,
     chunk_bytes: usize,
 ) -> Result<(), TaskExit> {
@@ -170,7 +170,7 @@ async fn send_stream(
         put_varint(&mut head, response as u64);
         head.extend_from_slice(&first);
         let length = 1 + varint_length(response as u64) + response;
-        let mut output = Output::begin(cx, length)?;
+        let mut output = PartWriter::begin(cx, length)?;
         cx.connections
             .with(|core, _| core.metrics.count_streamed(Method::RangeStream, length));
         output.put(&head).await?;

@@ -7,21 +7,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The budget. Clones share it.
+/// The memory budget of long reads. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ReadMemory {
-    shared: Arc<Shared>,
+    shared: Arc<BudgetState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct BudgetState {
     max: usize,
     used: AtomicUsize,
     /// Whether a read is currently overdrawing the budget.
     exceeded: AtomicBool,
 }
 
-/// The result of [`Grant::grow`].
+/// The result of [`MemoryGrant::grow`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrowResult {
     /// The bytes are reserved.
@@ -32,19 +32,19 @@ pub enum GrowResult {
     TooLarge,
 }
 
-/// One read's reservation, released on drop.
+/// One read's memory reservation, released on drop.
 #[derive(Debug)]
-pub struct Grant {
-    shared: Arc<Shared>,
+pub struct MemoryGrant {
+    shared: Arc<BudgetState>,
     bytes: usize,
     exceeds: bool,
 }
 
 impl ReadMemory {
-    /// A budget of `max` bytes.
+    /// Creates a read memory budget of `max` bytes.
     pub fn new(max: usize) -> ReadMemory {
         ReadMemory {
-            shared: Arc::new(Shared {
+            shared: Arc::new(BudgetState {
                 max,
                 used: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
@@ -52,9 +52,9 @@ impl ReadMemory {
         }
     }
 
-    /// An empty reservation.
-    pub fn grant(&self) -> Grant {
-        Grant {
+    /// Creates an empty memory reservation against this budget.
+    pub fn grant(&self) -> MemoryGrant {
+        MemoryGrant {
             shared: self.shared.clone(),
             bytes: 0,
             exceeds: false,
@@ -72,10 +72,10 @@ impl ReadMemory {
     }
 }
 
-impl Grant {
+impl MemoryGrant {
     /// Tries to reserve `bytes` more, without waiting.
     pub fn grow(&mut self, bytes: usize) -> GrowResult {
-        let Shared { max, used, exceeded } = &*self.shared;
+        let BudgetState { max, used, exceeded } = &*self.shared;
         if self.bytes.saturating_add(bytes) > *max {
             return GrowResult::TooLarge;
         }
@@ -91,7 +91,7 @@ impl Grant {
         GrowResult::Granted
     }
 
-    /// Releases all but `bytes`.
+    /// Releases all reserved memory but `bytes`.
     pub fn shrink(&mut self, bytes: usize) {
         let released = self.bytes.saturating_sub(bytes);
         self.bytes -= released;
@@ -103,7 +103,7 @@ impl Grant {
     }
 }
 
-impl Drop for Grant {
+impl Drop for MemoryGrant {
     fn drop(&mut self) {
         self.shared.used.fetch_sub(self.bytes, Ordering::Relaxed);
         if self.exceeds {

@@ -6,59 +6,59 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode;
 use crate::api::error;
-use crate::api::read::memory::{Grant, GrowResult};
-use crate::api::read::walk::{Walk, fill, row_length, with_row};
+use crate::api::read::memory::{MemoryGrant, GrowResult};
+use crate::api::read::walk::{RowWalk, fill, row_length, with_row};
 use crate::limits::API_PART_BYTES;
 use crate::net::Reservation;
 use crate::reactor::serve;
 use crate::state::StateError;
 
-/// A message in progress.
-pub(super) struct Output<'a> {
+/// A gRPC response message that is being sent in parts.
+pub(super) struct PartWriter<'a> {
     cx: &'a Context,
     part: Vec<u8>,
     /// Bytes of the message that have not been sent, `part` included.
     unsent: usize,
-    memory: Memory,
+    memory: PartReservation,
 }
 
-/// The reservation that covers `Output::part`.
-enum Memory {
+/// The memory reservation that covers `PartWriter::part`.
+enum PartReservation {
     None,
     Part(Reservation),
-    /// The whole rest of the message.
+    /// A reservation for the whole rest of the message.
     Rest {
-        _grant: Grant,
+        _grant: MemoryGrant,
     },
 }
 
-impl Output<'_> {
+impl PartWriter<'_> {
     /// Begins a message of `length` bytes.
-    pub fn begin(cx: &Context, length: usize) -> Result<Output<'_>, TaskExit> {
+    pub fn begin(cx: &Context, length: usize) -> Result<PartWriter<'_>, TaskExit> {
         cx.send(|net, caller| caller.begin_message(net, length))?;
-        Ok(Output {
+        Ok(PartWriter {
             cx,
             part: Vec::new(),
             unsent: length,
-            memory: Memory::None,
+            memory: PartReservation::None,
         })
     }
 
     /// Bytes that may be appended without waiting.
     fn available(&self) -> usize {
         match &self.memory {
-            Memory::None => 0,
-            Memory::Part(reserved) => reserved.bytes().saturating_sub(self.part.len()),
-            Memory::Rest { .. } => API_PART_BYTES,
+            PartReservation::None => 0,
+            PartReservation::Part(reserved) => reserved.bytes().saturating_sub(self.part.len()),
+            PartReservation::Rest { .. } => API_PART_BYTES,
         }
     }
 
     /// Sends the current part, and waits for capacity and memory for the next one, of at least `bytes`.
     async fn next_part(&mut self, bytes: usize) -> Result<(), TaskExit> {
-        if matches!(self.memory, Memory::Rest { .. }) {
+        if matches!(self.memory, PartReservation::Rest { .. }) {
             return Ok(());
         }
-        self.memory = Memory::None;
+        self.memory = PartReservation::None;
         if !self.part.is_empty() {
             let full = std::mem::take(&mut self.part);
             self.unsent -= full.len();
@@ -67,7 +67,7 @@ impl Output<'_> {
         }
         if let Some(reserved) = self.cx.reserve(bytes.max(API_PART_BYTES).min(self.unsent)).await? {
             self.part.reserve(reserved.bytes());
-            self.memory = Memory::Part(reserved);
+            self.memory = PartReservation::Part(reserved);
             return Ok(());
         }
         let mut grant = self.cx.grant();
@@ -75,11 +75,11 @@ impl Output<'_> {
             return Err(error::status(&StateError::Compacted).into());
         }
         self.part.reserve_exact(self.unsent);
-        self.memory = Memory::Rest { _grant: grant };
+        self.memory = PartReservation::Rest { _grant: grant };
         Ok(())
     }
 
-    /// Appends a few bytes.
+    /// Appends a few bytes to the response message.
     pub async fn put(&mut self, bytes: &[u8]) -> Result<(), TaskExit> {
         if bytes.len() > self.available() {
             self.next_part(bytes.len()).await?;
@@ -88,8 +88,8 @@ impl Output<'_> {
         Ok(())
     }
 
-    /// Appends the next `rows` rows of a walk.
-    pub async fn put_rows(&mut self, walk: &mut Walk, rows: usize) -> Result<(), TaskExit> {
+    /// Appends the next `rows` rows of `walk` to the response message.
+    pub async fn put_rows(&mut self, walk: &mut RowWalk, rows: usize) -> Result<(), TaskExit> {
         let (cx, mut left) = (self.cx, rows);
         let (mut buffer, mut view) = (Vec::new(), None);
         while left > 0 {
@@ -135,11 +135,11 @@ impl Output<'_> {
         Ok(())
     }
 
-    /// Appends the last few bytes and sends what is left.
+    /// Appends the last few bytes of the response message and sends its unsent rest.
     pub async fn end(mut self, tail: &[u8]) -> Result<(), TaskExit> {
         self.part.extend_from_slice(tail);
         match self.memory {
-            Memory::Rest { .. } => self.cx.send_parts(&self.part).await,
+            PartReservation::Rest { .. } => self.cx.send_parts(&self.part).await,
             _ => self.cx.send(|net, caller| caller.send_part(net, self.part.into())),
         }
     }

@@ -20,7 +20,7 @@ use crate::proto::wire::HeaderField;
 use crate::state::validate::has_revision_filter;
 
 /// The result of the batched lookup for one get.
-struct Prefetched<'a> {
+struct PrefetchedKey<'a> {
     /// The key's metadata at the view's revision.
     newest: Option<KeyMeta>,
     leaves: &'a LeafHints,
@@ -61,7 +61,7 @@ pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[
     for batch in ranges.chunks(PREFETCH_BATCH) {
         let (newest, leaves) = look_up(core, &pinned, batch);
         for ((caller, request), newest) in batch.iter().zip(newest) {
-            let found = Prefetched {
+            let found = PrefetchedKey {
                 newest,
                 leaves: &leaves,
             };
@@ -81,7 +81,7 @@ fn try_fast_get(
     caller: Caller,
     request: &RangeRequest,
     pinned: &Pinned<'_, View>,
-    Prefetched { newest, leaves }: Prefetched<'_>,
+    PrefetchedKey { newest, leaves }: PrefetchedKey<'_>,
     header: &[u8],
 ) -> bool {
     if !returns_whole_record(request) {

@@ -13,7 +13,8 @@ pub fn spawn(core: &ApiCore) {
     serve::spawn(run(core.reads.store.clone()));
 }
 
-/// Runs until the resident set is full or has the whole store. A read error ends it: requests report their own.
+/// Preloads pages until the resident set is full or has the whole store. A read error ends the preload: requests report
+/// their own.
 async fn run(store: Arc<Store>) {
     let (file, started_at) = (PageFileReader::new(store.file()), Instant::now());
     let (mut preload, mut bytes) = (Preload::default(), 0);

@@ -1,6 +1,6 @@
 //! Reads records by revision: from the event window if they are recent, otherwise from the page store.
 //!
-//! Records in the window are borrowed. The serve core reads the others asynchronously into its own page cache.
+//! Records in the event window are borrowed. The serve core reads the others asynchronously into its own page cache.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -54,7 +54,7 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    /// Reads through `file` with a cache of `cache_bytes`.
+    /// Creates a reader of `file` with a page cache of `cache_bytes`.
     pub fn new(file: PageFileReader, cache_bytes: usize) -> PageReader {
         PageReader {
             cache: Rc::new(RefCell::new(PageCache::new(cache_bytes))),
@@ -232,7 +232,7 @@ pub struct Records<'v> {
 }
 
 impl<'v> Records<'v> {
-    /// Starts with only the records in the view's event window.
+    /// Creates a record set that has only the records in the view's event window.
     pub fn resident(view: &'v View) -> Records<'v> {
         Records {
             view,
@@ -240,7 +240,7 @@ impl<'v> Records<'v> {
         }
     }
 
-    /// Those of `revisions` that still have to be fetched.
+    /// The revisions among `revisions` whose records still have to be fetched.
     pub fn missing(&self, revisions: impl IntoIterator<Item = Revision>) -> Vec<Revision> {
         revisions
             .into_iter()
@@ -248,7 +248,7 @@ impl<'v> Records<'v> {
             .collect()
     }
 
-    /// Total size of those of `revisions` that are available.
+    /// The total size of the available records among `revisions`.
     pub fn length(&self, revisions: impl IntoIterator<Item = Revision>) -> usize {
         let lengths = revisions
             .into_iter()
@@ -441,7 +441,7 @@ mod tests {
         let without = receiver.recv_timeout(BOUND).unwrap();
         assert!(core.join(BOUND));
         assert!(without > 1, "one leaf holds several records");
-        // The last leaf read may hold fewer.
+        // The last leaf read may hold fewer records.
         assert!(
             with_capacity > (API_READ_AHEAD_PAGES - 1) * without,
             "{with_capacity}, {without}"

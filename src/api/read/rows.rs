@@ -23,32 +23,32 @@ pub struct RowBatch {
 }
 
 /// A record in memory.
-enum Resident<'v> {
-    /// In the window, encoded.
+enum ResidentRecord<'v> {
+    /// An encoded record in the event window.
     Recent(&'v [u8]),
-    /// In cached pages.
+    /// A record in the page cache.
     Stored(Record),
 }
 
-impl Resident<'_> {
+impl ResidentRecord<'_> {
     fn length(&self) -> usize {
         match self {
-            Resident::Recent(bytes) => bytes.len(),
-            Resident::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
+            ResidentRecord::Recent(bytes) => bytes.len(),
+            ResidentRecord::Stored(record) => KeyValueView::of_stored(&record.view()).encoded_length(),
         }
     }
 
     fn prefetch(&self) {
         match self {
-            Resident::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
-            Resident::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
+            ResidentRecord::Recent(bytes) => prefetch_bytes(bytes, ROW_LINES),
+            ResidentRecord::Stored(record) => prefetch_bytes(record.view().value, ROW_LINES),
         }
     }
 
     fn put(&self, tag: u8, part: &mut Vec<u8>) {
         match self {
-            Resident::Recent(bytes) => encode::put_field(part, tag, bytes),
-            Resident::Stored(record) => {
+            ResidentRecord::Recent(bytes) => encode::put_field(part, tag, bytes),
+            ResidentRecord::Stored(record) => {
                 let fields = KeyValueView::of_stored(&record.view());
                 encode::put_field_head(part, tag, fields.encoded_length());
                 fields.encode(part);
@@ -67,7 +67,7 @@ impl RowBatch {
         }
     }
 
-    /// The tag of that field.
+    /// The tag of the response field that the rows are elements of.
     pub fn tag(&self) -> u8 {
         self.tag
     }
@@ -128,7 +128,7 @@ impl RowBatch {
         let put = if projection == Projection::Record {
             let found = rows.map_while(|row| find(view, cache, near, row).filter(|found| fits(found.length())));
             // Find all rows before copying the first, so that their prefetches overlap.
-            let found: Vec<Resident<'_>> = found.inspect(Resident::prefetch).collect();
+            let found: Vec<ResidentRecord<'_>> = found.inspect(ResidentRecord::prefetch).collect();
             found.iter().for_each(|found| found.put(tag, part));
             found.len()
         } else {
@@ -145,10 +145,10 @@ impl RowBatch {
     }
 }
 
-fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut LeafCursor, row: &Row) -> Option<Resident<'v>> {
+fn find<'v>(view: &'v View, cache: &mut PageCache, near: &mut LeafCursor, row: &Row) -> Option<ResidentRecord<'v>> {
     if let Some(event) = view.window.event(row.revision) {
-        return Some(Resident::Recent(event));
+        return Some(ResidentRecord::Recent(event));
     }
     let record = near.record(&view.pages, cache, record_id(row.revision)).ok()??;
-    Some(Resident::Stored(record))
+    Some(ResidentRecord::Stored(record))
 }

@@ -12,7 +12,7 @@ use crate::state::range::{Projection, Row};
 
 /// For each row, bytes that compare as its value does with the other rows' values.
 pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, TaskExit> {
-    let mut values = Values { cx, rows, reads: 0 };
+    let mut values = ValueReader { cx, rows, reads: 0 };
     let mut order: Vec<usize> = (0..rows.len()).collect();
     let mut width = 1;
     while width < order.len() {
@@ -32,13 +32,13 @@ pub(super) async fn ranks(cx: &Context, rows: &[Row]) -> Result<Vec<[u8; 8]>, Ta
     Ok(ranks)
 }
 
-struct Values<'a> {
+struct ValueReader<'a> {
     cx: &'a Context,
     rows: &'a [Row],
     reads: usize,
 }
 
-impl Values<'_> {
+impl ValueReader<'_> {
     async fn read(&mut self, at: usize) -> Result<Vec<u8>, TaskExit> {
         self.reads += 1;
         if self.reads.is_multiple_of(API_WALK_ROWS) {

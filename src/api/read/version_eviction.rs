@@ -12,7 +12,8 @@ use crate::reactor::{allocator, serve};
 use std::array;
 use std::time::Instant;
 
-/// Runs for the lifetime of the core. Steps follow quickly while they free memory, and back off exponentially if not.
+/// Evicts stale versions for the lifetime of the core. Steps follow quickly while they free memory, and back off
+/// exponentially if not.
 pub async fn run(connections: Connections<ApiCore>) {
     let (mut evictor, mut pause) = (VersionEvictor::default(), EVICTION_PAUSE_MAX);
     let (mut period_start, mut peak_bytes) = (Instant::now(), 0);
@@ -37,7 +38,7 @@ pub async fn run(connections: Connections<ApiCore>) {
     }
 }
 
-/// `peak_bytes` is the cache's largest size since memory was last returned to the OS.
+/// Returns memory to the OS if the page cache has shrunk. `peak_bytes` is the cache's largest size since the last time.
 fn release_memory_if_shrunk(bytes: usize, peak_bytes: &mut usize) {
     *peak_bytes = bytes.max(*peak_bytes);
     if *peak_bytes >= bytes + EVICTION_RELEASE_BYTES {

@@ -2,7 +2,7 @@
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode::{self, row_bytes};
-use crate::api::read::memory::Grant;
+use crate::api::read::memory::MemoryGrant;
 use crate::api::read::records::Records;
 use crate::api::read::rows::RowBatch;
 use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
@@ -15,14 +15,14 @@ use std::rc::Rc;
 
 /// An iterator over the rows of a range, in response order. A clone continues from the same position.
 #[derive(Clone)]
-pub(super) struct Walk {
-    source: Source,
+pub(super) struct RowWalk {
+    source: RowSource,
     pub projection: Projection,
     pub batch: RowBatch,
 }
 
 #[derive(Clone)]
-enum Source {
+enum RowSource {
     /// Rows are read from the index during each walk.
     Index { run: Box<RangeRun>, done: bool },
     /// All rows are in memory.
@@ -35,11 +35,11 @@ struct SortedRows {
     revisions: Vec<Revision>,
     more: bool,
     count: i64,
-    _memory: Option<Grant>,
+    _memory: Option<MemoryGrant>,
 }
 
 impl SortedRows {
-    fn new(found: RangeRows, mut memory: Option<Grant>) -> SortedRows {
+    fn new(found: RangeRows, mut memory: Option<MemoryGrant>) -> SortedRows {
         let RangeRows { rows, more, count, .. } = found;
         let by_record = found.projection != Projection::FromIndex;
         let (rows, revisions): (Vec<Row>, Vec<Revision>) = match by_record {
@@ -59,7 +59,7 @@ impl SortedRows {
         }
     }
 
-    /// The batch that starts at row `at`.
+    /// The batch of sorted rows that starts at row `at`.
     fn batch(&self, at: usize) -> VecDeque<Row> {
         let named = |revision: &Revision| Row {
             revision: *revision,
@@ -78,7 +78,7 @@ pub(super) fn row_size(row: &Row) -> usize {
     size_of::<Row>() + row.key.as_ref().map_or(0, |key| key.len())
 }
 
-/// The size of a walk, or of one chunk of it.
+/// The encoded size of a range's rows, or of one chunk of them.
 pub(super) struct WalkSize {
     pub rows: usize,
     /// Bytes of the rows in a `RangeResponse`.
@@ -87,12 +87,12 @@ pub(super) struct WalkSize {
     pub end: Option<(bool, i64)>,
 }
 
-impl Walk {
-    /// The rows of a run that is in key order.
-    pub fn of_index(run: RangeRun) -> Walk {
-        Walk {
+impl RowWalk {
+    /// Creates a walk over a range in key order, whose rows are read from the index.
+    pub fn of_index(run: RangeRun) -> RowWalk {
+        RowWalk {
             projection: run.projection(),
-            source: Source::Index {
+            source: RowSource::Index {
                 run: Box::new(run),
                 done: false,
             },
@@ -100,13 +100,13 @@ impl Walk {
         }
     }
 
-    /// Rows that are already sorted. `memory` shrinks to their remaining size.
-    pub fn of_rows(found: RangeRows, memory: Option<Grant>) -> Walk {
-        Walk::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
+    /// Creates a walk over rows that are already sorted. `memory` shrinks to their remaining size.
+    pub fn of_rows(found: RangeRows, memory: Option<MemoryGrant>) -> RowWalk {
+        RowWalk::of_held(found.projection, encode::KVS, SortedRows::new(found, memory))
     }
 
-    /// Whole records, as elements of the field with this tag.
-    pub fn of_records(revisions: Vec<Revision>, tag: u8) -> Walk {
+    /// Creates a walk over whole records, as elements of the response field with this tag.
+    pub fn of_records(revisions: Vec<Revision>, tag: u8) -> RowWalk {
         let held = SortedRows {
             rows: Vec::new(),
             revisions,
@@ -114,13 +114,13 @@ impl Walk {
             count: 0,
             _memory: None,
         };
-        Walk::of_held(Projection::Record, tag, held)
+        RowWalk::of_held(Projection::Record, tag, held)
     }
 
-    fn of_held(projection: Projection, tag: u8, held: SortedRows) -> Walk {
+    fn of_held(projection: Projection, tag: u8, held: SortedRows) -> RowWalk {
         let held = Rc::new(held);
-        Walk {
-            source: Source::SortedRows { held, next: 0 },
+        RowWalk {
+            source: RowSource::SortedRows { held, next: 0 },
             projection,
             batch: RowBatch::new(tag),
         }
@@ -129,25 +129,25 @@ impl Walk {
     /// The range's `more` and `count`, at the end of the walk.
     fn summary(self) -> (bool, i64) {
         match self.source {
-            Source::Index { run, .. } => {
+            RowSource::Index { run, .. } => {
                 let found = run.finish(|_| &[]);
                 (found.more, found.count)
             }
-            Source::SortedRows { held, .. } => (held.more, held.count),
+            RowSource::SortedRows { held, .. } => (held.more, held.count),
         }
     }
 }
 
-/// Refills an empty batch and yields. Returns false at the end of the walk.
-pub(super) async fn fill(cx: &Context, walk: &mut Walk) -> Result<bool, TaskExit> {
+/// Refills the walk's row batch if it is empty, and yields. Returns false at the end of the walk.
+pub(super) async fn fill(cx: &Context, walk: &mut RowWalk) -> Result<bool, TaskExit> {
     while walk.batch.is_empty() {
         match &mut walk.source {
-            Source::Index { done: true, .. } => return Ok(false),
-            Source::Index { run, done } => {
+            RowSource::Index { done: true, .. } => return Ok(false),
+            RowSource::Index { run, done } => {
                 *done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
                 walk.batch.refill(run.take_rows().into());
             }
-            Source::SortedRows { held, next } => {
+            RowSource::SortedRows { held, next } => {
                 walk.batch.refill(held.batch(*next));
                 if walk.batch.is_empty() {
                     return Ok(false);
@@ -195,8 +195,9 @@ pub(super) async fn row_length(
     }
 }
 
-/// Measures to the end of the walk, or until a chunk has `chunk_bytes` and the minimum of rows and more rows follow.
-pub(super) async fn measure(cx: &Context, mut walk: Walk, chunk_bytes: usize) -> Result<WalkSize, TaskExit> {
+/// Measures the encoded size of the rows to the end of the walk, or until a chunk has `chunk_bytes` and the minimum of
+/// rows and more rows follow.
+pub(super) async fn measure(cx: &Context, mut walk: RowWalk, chunk_bytes: usize) -> Result<WalkSize, TaskExit> {
     let (mut rows, mut length) = (0, 0);
     let (mut view, mut buffer) = (None, Vec::new());
     loop {

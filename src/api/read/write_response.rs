@@ -7,10 +7,10 @@
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
 use crate::api::error;
-use crate::api::read::memory::Grant;
-use crate::api::read::output::Output;
+use crate::api::read::memory::MemoryGrant;
+use crate::api::read::output::PartWriter;
 use crate::api::read::value_order;
-use crate::api::read::walk::{Walk, WalkSize, measure, row_size};
+use crate::api::read::walk::{RowWalk, WalkSize, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
 use crate::log_core::mailbox::messages::Request as LogRequest;
 use crate::mvcc::index::KeyReader;
@@ -31,12 +31,12 @@ const RESPONSE_RANGE: u8 = 0x0a;
 const RESPONSE_DELETE: u8 = 0x1a;
 const RESPONSE_TXN: u8 = 0x22;
 
-/// A response, flattened in the order of its encoding.
+/// The response to a write, flattened into pieces in the order of its encoding.
 pub(super) struct WriteResponse {
-    pieces: Vec<Piece>,
+    pieces: Vec<ResponsePiece>,
 }
 
-enum Piece {
+enum ResponsePiece {
     Bytes(Vec<u8>),
     /// A nested message begins, of `length` bytes once it is measured.
     Open {
@@ -51,9 +51,9 @@ enum Piece {
     },
     /// The rows, `more` and `count` of a `RangeResponse`.
     Range(Box<RangeRun>),
-    /// `Records` or `Range` after measuring.
+    /// A `Records` or `Range` piece after its encoded length has been measured.
     Rows {
-        walk: Box<Walk>,
+        walk: Box<RowWalk>,
         rows: usize,
         tail: Vec<u8>,
     },
@@ -79,12 +79,12 @@ impl WriteResponse {
             bytes.push(tag);
             put_varint(&mut bytes, number as u64);
         }
-        self.pieces.push(Piece::Bytes(bytes));
+        self.pieces.push(ResponsePiece::Bytes(bytes));
     }
 
     fn records(&mut self, tag: u8, revisions: Vec<Revision>) {
         if !revisions.is_empty() {
-            self.pieces.push(Piece::Records { tag, revisions });
+            self.pieces.push(ResponsePiece::Records { tag, revisions });
         }
     }
 
@@ -107,7 +107,7 @@ impl WriteResponse {
             RangeOutcome::Skipped => RangeRun::resolved(request, 0, 0).into(),
         };
         self.header(&inner_header(run.header_revision()), 0, 0);
-        self.pieces.push(Piece::Range(run));
+        self.pieces.push(ResponsePiece::Range(run));
     }
 
     fn txn(&mut self, header: &ResponseHeader, request: &TxnRequest, txn: TxnOutcome) {
@@ -139,31 +139,31 @@ impl WriteResponse {
     }
 
     fn nested(&mut self, tag: u8, content: impl FnOnce(&mut WriteResponse)) {
-        self.pieces.push(Piece::Open { tag, length: 0 });
+        self.pieces.push(ResponsePiece::Open { tag, length: 0 });
         content(self);
-        self.pieces.push(Piece::Close);
+        self.pieces.push(ResponsePiece::Close);
     }
 
     /// Sends the response and completes the call.
     pub async fn send(mut self, cx: &Context) -> Result<(), TaskExit> {
         let mut grant = cx.grant();
         let length = self.measure(cx, &mut grant).await?;
-        let mut output = Output::begin(cx, length)?;
+        let mut output = PartWriter::begin(cx, length)?;
         cx.connections
             .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
         for piece in self.pieces {
             match piece {
-                Piece::Bytes(bytes) => output.put(&bytes).await?,
-                Piece::Open { tag, length } => {
+                ResponsePiece::Bytes(bytes) => output.put(&bytes).await?,
+                ResponsePiece::Open { tag, length } => {
                     let mut head = Vec::new();
                     encode::put_field_head(&mut head, tag, length);
                     output.put(&head).await?;
                 }
-                Piece::Rows { mut walk, rows, tail } => {
+                ResponsePiece::Rows { mut walk, rows, tail } => {
                     output.put_rows(&mut walk, rows).await?;
                     output.put(&tail).await?;
                 }
-                Piece::Close | Piece::Records { .. } | Piece::Range(_) => {}
+                ResponsePiece::Close | ResponsePiece::Records { .. } | ResponsePiece::Range(_) => {}
             }
         }
         output.end(&[]).await?;
@@ -171,41 +171,42 @@ impl WriteResponse {
     }
 
     /// Finds the rows and the lengths of the nested messages. Returns the length of the whole.
-    async fn measure(&mut self, cx: &Context, grant: &mut Grant) -> Result<usize, TaskExit> {
-        // For each open message: its piece, and the length in front of its content.
+    async fn measure(&mut self, cx: &Context, grant: &mut MemoryGrant) -> Result<usize, TaskExit> {
+        // For each open nested message: the index of its piece, and the response length before its content.
         let (mut total, mut open) = (0, Vec::new());
         for at in 0..self.pieces.len() {
-            let walk = match std::mem::replace(&mut self.pieces[at], Piece::Close) {
-                Piece::Records { tag, revisions } => {
-                    // Apply has allocated them already, so this only makes other reads wait.
+            let walk = match std::mem::replace(&mut self.pieces[at], ResponsePiece::Close) {
+                ResponsePiece::Records { tag, revisions } => {
+                    // Apply has allocated these revisions already, so reserving their memory only makes other reads
+                    // wait.
                     grant.grow(size_of_val(&revisions[..]));
-                    Walk::of_records(revisions, tag)
+                    RowWalk::of_records(revisions, tag)
                 }
-                Piece::Range(run) => walk(cx, *run, grant).await?,
-                Piece::Open { tag, .. } => {
+                ResponsePiece::Range(run) => walk(cx, *run, grant).await?,
+                ResponsePiece::Open { tag, .. } => {
                     open.push((at, tag, total));
                     continue;
                 }
-                Piece::Close => {
+                ResponsePiece::Close => {
                     let (opened, tag, start) = open.pop().expect("pieces are nested");
                     let length = total - start;
-                    self.pieces[opened] = Piece::Open { tag, length };
+                    self.pieces[opened] = ResponsePiece::Open { tag, length };
                     total = start + encode::kv_length(length);
                     continue;
                 }
-                Piece::Bytes(bytes) => {
+                ResponsePiece::Bytes(bytes) => {
                     total += bytes.len();
-                    self.pieces[at] = Piece::Bytes(bytes);
+                    self.pieces[at] = ResponsePiece::Bytes(bytes);
                     continue;
                 }
-                Piece::Rows { .. } => unreachable!("a response is measured once"),
+                ResponsePiece::Rows { .. } => unreachable!("a response is measured once"),
             };
             let WalkSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
             let (mut tail, (more, count)) = (Vec::new(), end.unwrap_or_default());
             encode::put_range_end(&mut tail, more, count);
             total += length + tail.len();
             let walk = Box::new(walk);
-            self.pieces[at] = Piece::Rows { walk, rows, tail };
+            self.pieces[at] = ResponsePiece::Rows { walk, rows, tail };
         }
         Ok(total)
     }
@@ -219,9 +220,9 @@ fn inner_header(revision: i64) -> ResponseHeader {
 }
 
 /// The rows of a range, which apply may have found already.
-async fn walk(cx: &Context, mut run: RangeRun, grant: &mut Grant) -> Result<Walk, TaskExit> {
+async fn walk(cx: &Context, mut run: RangeRun, grant: &mut MemoryGrant) -> Result<RowWalk, TaskExit> {
     if run.is_in_key_order() && run.rows().is_empty() {
-        return Ok(Walk::of_index(run));
+        return Ok(RowWalk::of_index(run));
     }
     grant.grow(run.rows().iter().map(row_size).sum());
     loop {
@@ -241,7 +242,7 @@ async fn walk(cx: &Context, mut run: RangeRun, grant: &mut Grant) -> Result<Walk
         true => value_order::ranks(cx, run.rows()).await?,
         false => Vec::new(),
     };
-    Ok(Walk::of_rows(run.finish(|at| &ranks[at][..]), None))
+    Ok(RowWalk::of_rows(run.finish(|at| &ranks[at][..]), None))
 }
 
 /// The failure to report for a write that has taken effect. Any other status could be mistaken for a rejection; after a
@@ -267,7 +268,7 @@ pub(super) fn failure_after_apply(cx: &Context, ended: TaskExit) -> TaskExit {
 /// Estimates the memory for the rows that a transaction's response has to hold, were it applied at `revision`. Both
 /// branches count, as if one followed the other. Counting may stop above `limit`.
 pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, revision: i64, limit: usize) -> usize {
-    let mut ranges = Ranges::default();
+    let mut ranges = HeldRanges::default();
     ranges.visit(request);
     let mut bytes = 0usize;
     for range in ranges.held {
@@ -282,7 +283,7 @@ pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, re
             bytes = bytes.saturating_add(rows.saturating_mul(size_of::<Row>()));
             continue;
         }
-        // These rows hold their keys.
+        // These rows hold their keys in memory, so the key lengths count too.
         let mut done = false;
         while !done && bytes <= limit {
             let before = run.rows().len();
@@ -293,16 +294,16 @@ pub(in crate::api) fn held_bytes(request: &TxnRequest, keys: &impl KeyReader, re
     bytes
 }
 
-/// Finds the ranges of a transaction whose rows are held.
+/// Finds the ranges of a transaction whose rows have to be held in memory.
 #[derive(Default)]
-struct Ranges<'a> {
+struct HeldRanges<'a> {
     held: Vec<&'a RangeRequest>,
     has_written: bool,
     /// Ranges since the last write, which are held if another write follows.
     after_write: Vec<&'a RangeRequest>,
 }
 
-impl<'a> Ranges<'a> {
+impl<'a> HeldRanges<'a> {
     /// Recursion is as deep as the request, which decoding has bounded.
     fn visit(&mut self, request: &'a TxnRequest) {
         for operation in request.success.iter().chain(&request.failure) {

@@ -1,7 +1,7 @@
 //! The Cluster service and `Maintenance.MoveLeader`: membership changes and leadership transfer.
 
 use crate::api::core::Context;
-use crate::api::peers::forward::Forward;
+use crate::api::peers::forward::ForwardedRequest;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::config::urls::strict_url;
 use crate::grpc::{Code, Status};
@@ -91,7 +91,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     let mut result = cx.query(request.clone()).await?;
     if let (Err(MemberError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
-        result = Forward::begin(&cx.connections)?.promote(&request, id, token).await?;
+        result = ForwardedRequest::begin(&cx.connections)?.promote(&request, id, token).await?;
     }
     result.map(|members| messages_of(&members)).map_err(member_error_status)
 }
@@ -153,7 +153,7 @@ pub(super) async fn list(cx: &Context, request: MemberListRequest) -> Result<Mem
 pub(super) async fn move_leader(cx: &Context, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
     let to = request.target_id;
     match cx.query(rpc::MoveLeader { to }).await? {
-        // etcd sends no header either.
+        // etcd's `MoveLeaderResponse` has no header either.
         Ok(()) => Ok(MoveLeaderResponse::default()),
         Err(MoveError::NotLeader) => Err(member_error_status(MemberError::NotLeader)),
         Err(MoveError::BadTransferee) => Err(Status::new(

@@ -60,7 +60,7 @@ impl DowngradeCommand {
     }
 }
 
-/// The response carries the cluster version from before the request.
+/// Handles `Maintenance.Downgrade`. The response carries the cluster version from before the request.
 pub(super) async fn downgrade(cx: &Context, request: DowngradeRequest) -> Result<DowngradeResponse, Status> {
     let command = DowngradeCommand::parse(&request)?;
     cx.read_index().await?;

@@ -4,7 +4,7 @@ use crate::api::core::{ApiCore, Caller, Context, Priority, RequestState, TaskExi
 use crate::api::encode::encode;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::peers::forward::Forward;
+use crate::api::peers::forward::ForwardedRequest;
 use crate::grpc::Status;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
 use crate::log_core::mailbox::messages::Request;
@@ -64,7 +64,7 @@ pub(super) async fn time_to_live(
     let lease = match cx.query(rpc::TimeToLive { id, keys }).await? {
         Ok(lease) => lease,
         // This member is not the leader.
-        Err(_) => Forward::begin(&cx.connections)?.time_to_live(id, keys).await?,
+        Err(_) => ForwardedRequest::begin(&cx.connections)?.time_to_live(id, keys).await?,
     };
     Ok(time_to_live_response(cx.header(), id, lease))
 }
@@ -97,7 +97,7 @@ fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLi
     }
 }
 
-/// Callers share the list of ids. A long list is encoded only once its stream has send capacity.
+/// Handles `LeaseLeases`. Callers share the list of ids. A long list is encoded only once its stream has send capacity.
 pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error))?;
     core.spawn_task(caller, Priority::Foreground, None, |cx| async move {
@@ -257,7 +257,7 @@ fn forward_renewal(core: &mut ApiCore, net: &mut Net, caller: Caller, id: i64, n
     let Some(connections) = core.connections() else {
         return core.fail(net, caller, &error::stopped());
     };
-    let forward = match Forward::of_core(core, &connections) {
+    let forward = match ForwardedRequest::of_core(core, &connections) {
         Ok(forward) => forward,
         Err(status) => return core.fail(net, caller, &status),
     };

@@ -24,7 +24,7 @@ use crate::log_core::mailbox::rpc::{self, Applied, Propose, ReadIndex, Renew};
 use crate::net::{Exchange, Net};
 use bytes::Bytes;
 
-/// All services.
+/// The implementation of [`Services`] that routes to all gRPC services and HTTP endpoints.
 pub struct Api;
 
 macro_rules! invoke {

@@ -28,7 +28,7 @@ use prost::Message;
 /// TTL of the lease that is granted for a caller without one. It is never renewed.
 const LEASE_TTL_S: i64 = 60;
 
-/// One caller's access to a named queue.
+/// One caller's access to the wait queue of a named lock or election.
 pub struct WaitQueue<'a> {
     cx: &'a Context,
     client: LocalClient<ApiCore>,
@@ -37,7 +37,7 @@ pub struct WaitQueue<'a> {
     name: Bytes,
 }
 
-/// A waiter's key in a queue.
+/// A waiter's key in the queue of a lock or election.
 #[derive(Clone, Debug)]
 pub struct QueueEntry {
     pub key: Bytes,
@@ -212,8 +212,8 @@ impl<'a> WaitQueue<'a> {
         (with(b'/'), with(b'/' + 1))
     }
 
-    /// Watches keys.
-    pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Result<Events, Status> {
+    /// Starts a nested watch on a key range, with the caller's identity.
+    pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Result<WatchEventStream, Status> {
         let mut stream = self.client.stream(Method::Watch.path()).map_err(as_client_error)?;
         let create = WatchCreateRequest {
             key,
@@ -223,7 +223,7 @@ impl<'a> WaitQueue<'a> {
         };
         let request_union = Some(RequestUnion::CreateRequest(create));
         stream.send(&WatchRequest { request_union }).await;
-        Ok(Events(stream))
+        Ok(WatchEventStream(stream))
     }
 }
 
@@ -239,7 +239,7 @@ impl QueueEntry {
         self.if_still_owned(Request::RequestPut(put))
     }
 
-    /// A transaction that deletes the key under the same condition.
+    /// A transaction that deletes the key if it still exists with its create revision.
     pub fn end(&self) -> TxnRequest {
         let delete = DeleteRangeRequest {
             key: self.key.clone(),
@@ -268,9 +268,9 @@ impl QueueEntry {
 }
 
 /// The events of a nested watch.
-pub struct Events(LocalStream<ApiCore, WatchResponse>);
+pub struct WatchEventStream(LocalStream<ApiCore, WatchResponse>);
 
-impl Events {
+impl WatchEventStream {
     /// Waits for the next response that has events.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {

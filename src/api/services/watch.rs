@@ -46,13 +46,13 @@ pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message
     Ok(())
 }
 
-/// A stream has send capacity again.
+/// Resumes a watch stream that has send capacity again.
 pub(super) fn writable(core: &mut ApiCore, net: &mut Net, caller: Caller) {
     caller.set_paused(net, core.watches.is_busy(caller));
     core.watches.writable(caller);
 }
 
-/// Advances the hub if it has work.
+/// Advances the watch hub if it has work.
 pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
     if core.watches.take_due() {
         advance_hub(core, net);
@@ -90,7 +90,7 @@ fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     }
 }
 
-/// Loads the missing pages in a task, then schedules another advance.
+/// Loads the missing pages in a task, then schedules another advance of the watch hub.
 fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
     if std::mem::replace(&mut core.watches.has_task, true) {
         return;

@@ -17,7 +17,7 @@ pub(super) struct Caller {
     decoder: Decoder,
 }
 
-/// A header block of literals.
+/// An HPACK header block of literal fields.
 pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut out = Vec::new();
     let fields = fields.iter().map(|(name, value)| Field::new(name, value.as_bytes()));
@@ -114,7 +114,7 @@ impl Caller {
         response
     }
 
-    /// The fields of a block, `:status` first.
+    /// The fields of an HPACK header block, `:status` first.
     fn fields(&mut self, block: &[u8]) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let status = match block {

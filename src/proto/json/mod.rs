@@ -21,7 +21,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 #[error("{0}")]
 pub struct ParseError(String);
 
-/// The encoding for output: standard alphabet, with padding.
+/// The base64 encoding for output: standard alphabet, with padding.
 static BASE64: GeneralPurpose = base64(&STANDARD, DecodePaddingMode::RequireCanonical);
 static UNPADDED: GeneralPurpose = base64(&STANDARD, DecodePaddingMode::RequireNone);
 static URL: GeneralPurpose = base64(&URL_SAFE, DecodePaddingMode::RequireCanonical);

@@ -56,7 +56,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Inserts the length prefixes.
+    /// Inserts the length prefixes of nested messages and returns the encoded message.
     fn finish(self) -> Vec<u8> {
         if self.lengths.is_empty() {
             return self.out;
@@ -155,26 +155,26 @@ impl<'a> Reader<'a> {
                 }
             }
             kind => match self.number(kind, at, raw)? {
-                Number::Is(number) if keeps_zero || number != 0 => {
+                ParsedNumber::Is(number) if keeps_zero || number != 0 => {
                     encode_key(field.number(), WireType::Varint, &mut self.out);
                     encode_varint(number, &mut self.out);
                 }
-                Number::Is(_) | Number::Unknown => {}
-                Number::Invalid => return Err(self.invalid(at, info, raw)),
+                ParsedNumber::Is(_) | ParsedNumber::Unknown => {}
+                ParsedNumber::Invalid => return Err(self.invalid(at, info, raw)),
             },
         }
         Ok(())
     }
 
     /// Parses a scalar that is encoded as a varint.
-    fn number(&self, kind: Kind, at: usize, raw: &[u8]) -> Result<Number, ParseError> {
+    fn number(&self, kind: Kind, at: usize, raw: &[u8]) -> Result<ParsedNumber, ParseError> {
         let name = match raw {
             b"true" | b"false" => {
                 let is_true = raw == b"true";
                 return Ok(if kind == Kind::Bool {
-                    Number::Is(is_true.into())
+                    ParsedNumber::Is(is_true.into())
                 } else {
-                    Number::Invalid
+                    ParsedNumber::Invalid
                 });
             }
             [b'"', ..] => Some(self.string(at, raw)?),
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
         };
         if let (Kind::Enum(names), Some(name)) = (kind, &name) {
             let found = names.iter().find(|(_, known)| known == name);
-            return Ok(found.map_or(Number::Unknown, |(number, _)| Number::Is(*number as u64)));
+            return Ok(found.map_or(ParsedNumber::Unknown, |(number, _)| ParsedNumber::Is(*number as u64)));
         }
         let text = name.unwrap_or_else(|| String::from_utf8_lossy(raw));
         let number = is_number(&text).then(|| number::integer(&text)).flatten();
@@ -193,7 +193,7 @@ impl<'a> Reader<'a> {
             Kind::Uint64 => u64::try_from(number).ok(),
             Kind::Bool | Kind::String | Kind::Bytes | Kind::Message => None,
         });
-        Ok(number.map_or(Number::Invalid, Number::Is))
+        Ok(number.map_or(ParsedNumber::Invalid, ParsedNumber::Is))
     }
 
     /// The next significant byte. Skips commas and colons too, since the syntax has been checked.
@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
         self.text[self.at]
     }
 
-    /// A string with its quotes, a number, a literal, or one bracket.
+    /// Consumes the next JSON token: a string with its quotes, a number, a literal, or one bracket.
     fn token(&mut self) -> &'a [u8] {
         let start = self.at;
         match self.text[start] {
@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         &self.text[start..self.at]
     }
 
-    /// Skips a whole value.
+    /// Skips a whole JSON value.
     fn skip(&mut self) {
         let mut levels = 0;
         loop {
@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
 }
 
 /// The result of parsing a varint field.
-enum Number {
+enum ParsedNumber {
     Is(u64),
     /// An unknown enum name, which is ignored.
     Unknown,

@@ -4,11 +4,11 @@ use super::ParseError;
 use crate::limits::JSON_LEVELS;
 use std::borrow::Cow;
 
-/// A value, and what follows it.
-type Split<'t> = (&'t [u8], &'t [u8]);
+/// A JSON value, and the input that follows it.
+type ValueAndRest<'t> = (&'t [u8], &'t [u8]);
 
 /// Splits off the first JSON value. `None` if the input is only whitespace.
-pub(super) fn split_value(text: &[u8]) -> Result<Option<Split<'_>>, ParseError> {
+pub(super) fn split_value(text: &[u8]) -> Result<Option<ValueAndRest<'_>>, ParseError> {
     let mut scanner = Scanner { text, at: 0 };
     scanner.skip_blanks();
     let start = scanner.at;
@@ -19,7 +19,7 @@ pub(super) fn split_value(text: &[u8]) -> Result<Option<Split<'_>>, ParseError> 
     Ok(Some((&text[start..scanner.at], &text[scanner.at..])))
 }
 
-/// Whether a text is a number and nothing else.
+/// Whether `text` is a JSON number and nothing else.
 pub(super) fn is_number(text: &str) -> bool {
     let mut scanner = Scanner {
         text: text.as_bytes(),
@@ -33,28 +33,28 @@ struct Scanner<'a> {
     at: usize,
 }
 
-/// An enclosing container.
+/// The kind of an enclosing JSON container: object or array.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum ContainerKind {
     Object,
     Array,
 }
 
 impl Scanner<'_> {
     fn value(&mut self) -> Result<(), ParseError> {
-        let mut levels: Vec<Level> = Vec::new();
+        let mut levels: Vec<ContainerKind> = Vec::new();
         loop {
             self.skip_blanks();
             match self.peek()? {
                 b'{' => {
-                    self.enter(&mut levels, Level::Object)?;
+                    self.enter(&mut levels, ContainerKind::Object)?;
                     if self.peek()? != b'}' {
                         self.name()?;
                         continue;
                     }
                 }
                 b'[' => {
-                    self.enter(&mut levels, Level::Array)?;
+                    self.enter(&mut levels, ContainerKind::Array)?;
                     if self.peek()? != b']' {
                         continue;
                     }
@@ -72,7 +72,7 @@ impl Scanner<'_> {
         }
     }
 
-    fn enter(&mut self, levels: &mut Vec<Level>, level: Level) -> Result<(), ParseError> {
+    fn enter(&mut self, levels: &mut Vec<ContainerKind>, level: ContainerKind) -> Result<(), ParseError> {
         if levels.len() == JSON_LEVELS {
             return Err(ParseError("exceeded max depth".to_string()));
         }
@@ -83,26 +83,26 @@ impl Scanner<'_> {
     }
 
     /// After a value, closes finished containers and advances to the next value. Returns whether there is one.
-    fn leave(&mut self, levels: &mut Vec<Level>) -> Result<bool, ParseError> {
+    fn leave(&mut self, levels: &mut Vec<ContainerKind>) -> Result<bool, ParseError> {
         while let Some(level) = levels.last() {
             self.skip_blanks();
             match (level, self.peek()?) {
-                (Level::Object, b',') => {
+                (ContainerKind::Object, b',') => {
                     self.at += 1;
                     self.skip_blanks();
                     self.name()?;
                     return Ok(true);
                 }
-                (Level::Array, b',') => {
+                (ContainerKind::Array, b',') => {
                     self.at += 1;
                     return Ok(true);
                 }
-                (Level::Object, b'}') | (Level::Array, b']') => {
+                (ContainerKind::Object, b'}') | (ContainerKind::Array, b']') => {
                     self.at += 1;
                     levels.pop();
                 }
-                (Level::Object, _) => return Err(self.invalid_character("after object key:value pair")),
-                (Level::Array, _) => return Err(self.invalid_character("after array element")),
+                (ContainerKind::Object, _) => return Err(self.invalid_character("after object key:value pair")),
+                (ContainerKind::Array, _) => return Err(self.invalid_character("after array element")),
             }
         }
         Ok(false)
@@ -171,7 +171,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// One digit or more.
+    /// Consumes one or more digits.
     fn digits(&mut self, context: &str) -> Result<(), ParseError> {
         self.take(|byte| byte.is_ascii_digit(), context)?;
         let rest = self.text[self.at..].iter();
@@ -219,7 +219,7 @@ pub(super) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
-/// Quotes a byte like Go.
+/// Quotes a byte for an error message, as Go does.
 fn quoted(byte: u8) -> Cow<'static, str> {
     let escaped = match byte {
         b'\'' => r"'\''",

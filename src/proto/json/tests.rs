@@ -227,7 +227,7 @@ fn corrupt_input_is_rejected_or_round_trips() {
     assert!(read > 1000, "{read}");
 }
 
-/// A message with some of its fields, at random.
+/// A protobuf message with a random subset of its fields set.
 fn random_message(random: &mut StdRng, descriptor: &MessageDescriptor, levels: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields().filter(|field| !field.is_map()) {

@@ -8,20 +8,20 @@ use std::fmt::Write;
 /// A streaming transcoder for messages that the server itself encoded: fields in order, repeated values adjacent and no
 /// default values. It never buffers a whole message or bytes field, so a message may have any size.
 pub struct Writer {
-    root: Fields,
+    root: ObjectWriter,
     /// Nested messages that are not complete, outermost first, with the bytes that are left of each.
-    nested: Vec<(Fields, usize)>,
+    nested: Vec<(ObjectWriter, usize)>,
     /// The remaining length of an incomplete bytes field.
     bytes_left: usize,
-    /// Input that could not be written yet.
+    /// Protobuf input that could not be converted to JSON yet.
     rest: Vec<u8>,
 }
 
 impl Writer {
-    /// Begins a message.
+    /// Begins the JSON object for a message of this schema.
     pub fn new(schema: &'static Schema, out: &mut String) -> Writer {
         Writer {
-            root: Fields::begin(schema, out),
+            root: ObjectWriter::begin(schema, out),
             nested: Vec::new(),
             bytes_left: 0,
             rest: Vec::new(),
@@ -39,7 +39,7 @@ impl Writer {
         self.rest = self.write(&wire, out).to_vec();
     }
 
-    /// Returns what cannot be written yet.
+    /// Converts as much of `wire` to JSON as possible, and returns the unconverted rest.
     fn write<'w>(&mut self, mut wire: &'w [u8], out: &mut String) -> &'w [u8] {
         loop {
             if self.bytes_left > wire.len() {
@@ -80,7 +80,7 @@ impl Writer {
             fields.begin_value(number, info, out);
             (wire, *left) = (content, *left - size);
             match field.child() {
-                Some(child) => self.nested.push((Fields::begin(child, out), length)),
+                Some(child) => self.nested.push((ObjectWriter::begin(child, out), length)),
                 None => {
                     out.push('"');
                     self.bytes_left = length;
@@ -97,25 +97,25 @@ impl Writer {
     }
 }
 
-/// The output state of one message.
-struct Fields {
+/// The state of the JSON object that is being written for one message.
+struct ObjectWriter {
     schema: &'static Schema,
     /// The number of the last field written.
     last: Option<u32>,
     is_in_list: bool,
 }
 
-impl Fields {
-    fn begin(schema: &'static Schema, out: &mut String) -> Fields {
+impl ObjectWriter {
+    fn begin(schema: &'static Schema, out: &mut String) -> ObjectWriter {
         out.push('{');
-        Fields {
+        ObjectWriter {
             schema,
             last: None,
             is_in_list: false,
         }
     }
 
-    /// Writes whole fields and returns what is left.
+    /// Writes the complete fields in `wire` as JSON, and returns the remaining input.
     fn write<'w>(&mut self, mut wire: &'w [u8], out: &mut String) -> &'w [u8] {
         while let Some((number, value, rest)) = split_field(wire) {
             wire = rest;
@@ -137,7 +137,7 @@ impl Fields {
         self.schema.fields().find(|(field, _)| field.number() == number)
     }
 
-    /// Writes what precedes a value of this field.
+    /// Writes the JSON punctuation and key that precede a value of this field.
     fn begin_value(&mut self, number: u32, info: &FieldInfo, out: &mut String) {
         if self.last != Some(number) {
             self.end_list(out);
@@ -166,7 +166,7 @@ impl Fields {
     }
 }
 
-/// A wire value.
+/// A protobuf field value in wire format.
 enum Value<'w> {
     Number(u64),
     Bytes(&'w [u8]),
@@ -187,7 +187,7 @@ fn split_field(wire: &[u8]) -> Option<(u32, Value<'_>, &[u8])> {
     }
 }
 
-/// Number and length of a length-delimited field, and what there is of its content.
+/// The number and length of a length-delimited field, and the available part of its content.
 fn split_head(wire: &[u8]) -> Option<(u32, usize, &[u8])> {
     let (key, rest) = split_varint(wire).filter(|(key, _)| key & 7 == 2)?;
     let (length, content) = split_varint(rest)?;
@@ -225,14 +225,14 @@ fn write_value(field: &Field, info: &FieldInfo, value: &Value<'_>, out: &mut Str
             let Some(child) = field.child() else {
                 return out.push_str("{}");
             };
-            let mut fields = Fields::begin(child, out);
+            let mut fields = ObjectWriter::begin(child, out);
             fields.write(message, out);
             fields.end(out);
         }
     }
 }
 
-/// Writing to a `String` cannot fail, so the result is ignored.
+/// Writes a varint field's value as JSON. Writing to a `String` cannot fail, so the result is ignored.
 fn write_number(info: &FieldInfo, number: u64, out: &mut String) {
     let _ = match info.kind {
         Kind::Bool => write!(out, "{}", number != 0),
@@ -253,7 +253,7 @@ fn write_base64(bytes: &[u8], out: &mut String) {
     out.push('"');
 }
 
-/// Writes a string with its quotes.
+/// Writes a JSON string with its quotes.
 pub fn write_string(text: &str, out: &mut String) {
     out.push('"');
     for char in text.chars() {

@@ -8,7 +8,7 @@
 use super::{JSON, error_response, http_status, ok_response, status_json};
 use crate::api::core::ApiCore;
 use crate::api::http::response::{AllowedOrigin, Response, respond, start};
-use crate::api::read::memory::{Grant, GrowResult};
+use crate::api::read::memory::{MemoryGrant, GrowResult};
 use crate::grpc::{Code, Status};
 use crate::http::http1::ResponseError;
 use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
@@ -45,7 +45,7 @@ impl From<ResponseError> for StreamError {
 
 /// A destination for messages converted to JSON.
 pub(super) trait JsonSink {
-    /// The output buffer.
+    /// The buffer of JSON text that has not been sent yet.
     fn out(&mut self) -> &mut String;
 
     fn connections(&self) -> &Connections<ApiCore>;
@@ -98,7 +98,7 @@ pub(super) struct Responder {
     exchange: Exchange,
     allowed_origin: AllowedOrigin,
     is_stream: bool,
-    /// The output buffer.
+    /// JSON text that has not been sent yet.
     out: String,
     has_started: bool,
 }
@@ -220,7 +220,7 @@ impl Responder {
         self.connections.with(|_, net| match self.has_started {
             false => respond(net, exchange, &self.allowed_origin, &last),
             true if is_whole => {
-                // These fail only if the client has disconnected.
+                // Sending fails only if the client has disconnected.
                 let _ = net.send_response_part(exchange, last.body.as_bytes());
                 let _ = net.finish_response(exchange);
             }
@@ -267,7 +267,7 @@ async fn write_line(
 }
 
 /// Waits a bounded time for memory to buffer a message. Returns whether it was reserved.
-async fn reserve(grant: &mut Grant, bytes: usize) -> bool {
+async fn reserve(grant: &mut MemoryGrant, bytes: usize) -> bool {
     let deadline = Instant::now() + JSON_BUFFER_WAIT;
     loop {
         match grant.grow(bytes) {

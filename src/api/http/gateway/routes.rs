@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn every_etcd_method_has_a_route() {
         for method in Method::ALL {
-            // As in etcd.
+            // As in etcd, the `grpc.*` services and `RangeStream` have no gateway route.
             let has_none = method.path().0.starts_with("grpc.") || *method == Method::RangeStream;
             let has_path = ROUTES.iter().any(|(_, known)| known == method);
             assert_eq!(has_path, !has_none, "{method:?}");

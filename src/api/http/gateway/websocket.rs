@@ -77,7 +77,7 @@ pub(super) fn handle(
     if listed(request, "sec-websocket-protocol").next() == Some(b"Bearer") {
         fields.push(("Sec-WebSocket-Protocol", "Bearer"));
     }
-    // Fails only if the client has disconnected.
+    // The upgrade fails only if the client has disconnected.
     let Ok(readable) = net.switch_protocols(exchange, &fields) else {
         return;
     };
@@ -90,7 +90,7 @@ pub(super) fn handle(
     let message_max = 2 * core.settings.max_request_bytes;
     let is_stream = begun.as_ref().is_ok_and(|(method, _)| method.streams_responses());
     serve::spawn(async move {
-        let mut socket = Socket::new(connections.clone(), exchange, readable, message_max);
+        let mut socket = UpgradedConnection::new(connections.clone(), exchange, readable, message_max);
         socket.is_stream = is_stream;
         let client = LocalClient::new(connections, ParentRequest::Exchange(exchange), metadata);
         let begun = begun.and_then(|(method, schemas)| Ok((client.begin(method.path(), None)?, method, schemas)));
@@ -115,14 +115,14 @@ fn listed<'r>(request: &'r Request, name: &str) -> impl Iterator<Item = &'r [u8]
     list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
-/// An upgraded connection.
-struct Socket {
+/// An HTTP connection that was upgraded to WebSocket.
+struct UpgradedConnection {
     connections: Connections<ApiCore>,
     exchange: Exchange,
     /// Notified when bytes arrive or the client disconnects.
     readable: Rc<Notify>,
     context: WebSocketContext,
-    wire: Wire,
+    wire: SocketBuffers,
     /// Bytes received of an incomplete message.
     unfinished: usize,
     /// Whether responses are a stream, each wrapped as a result or an error.
@@ -134,12 +134,12 @@ struct Socket {
 
 /// The input and output buffers that tungstenite reads and writes.
 #[derive(Default)]
-struct Wire {
+struct SocketBuffers {
     input: Bytes,
     output: Vec<u8>,
 }
 
-impl Read for Wire {
+impl Read for SocketBuffers {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.input.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -150,7 +150,7 @@ impl Read for Wire {
     }
 }
 
-impl Write for Wire {
+impl Write for SocketBuffers {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.output.write(bytes)
     }
@@ -160,19 +160,19 @@ impl Write for Wire {
     }
 }
 
-impl Socket {
-    fn new(connections: Connections<ApiCore>, exchange: Exchange, readable: Rc<Notify>, message_max: usize) -> Socket {
+impl UpgradedConnection {
+    fn new(connections: Connections<ApiCore>, exchange: Exchange, readable: Rc<Notify>, message_max: usize) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(0)
             .max_message_size(Some(message_max))
             .max_frame_size(Some(message_max));
-        Socket {
+        UpgradedConnection {
             connections,
             exchange,
             readable,
             context: WebSocketContext::new(Role::Server, Some(config)),
-            wire: Wire::default(),
+            wire: SocketBuffers::default(),
             unfinished: 0,
             is_stream: false,
             out: String::new(),
@@ -315,7 +315,7 @@ impl Socket {
                 true => format!("{{\"error\":{}}}", status_json(status)),
                 false => status_json(status),
             };
-            // Fails only if the client has disconnected.
+            // Sending fails only if the client has disconnected.
             let _ = self.send_text(true).await;
         }
         let frame = CloseFrame {
@@ -328,7 +328,7 @@ impl Socket {
     }
 }
 
-impl JsonSink for Socket {
+impl JsonSink for UpgradedConnection {
     fn out(&mut self) -> &mut String {
         &mut self.out
     }

@@ -11,13 +11,13 @@ mod requests;
 mod ringd;
 mod watches;
 
-use super::health::{self, Kind as Checks};
+use super::health::{self, ProbeKind};
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
 use crate::config::feature_gates::FeatureGates;
 use crate::log_core::mailbox::messages::Status;
 use crate::metrics::Kind::{Counter, Gauge, Histogram};
-use crate::metrics::{self, CoreMetrics, Registry, SharedHistogram, Text};
+use crate::metrics::{self, CoreMetrics, Registry, SharedHistogram, MetricsText};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
@@ -34,7 +34,7 @@ fn flag(value: bool) -> f64 {
 
 /// Renders all metrics. If the log core did not reply, those that need its `status` are omitted.
 pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
-    let mut text = Text::default();
+    let mut text = MetricsText::default();
     let registry = &*core.settings.metrics;
     if let Some(status) = status {
         put_members(core, &mut text, status);
@@ -63,7 +63,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>) -> String {
     text.finish()
 }
 
-fn put_versions(core: &ApiCore, text: &mut Text) {
+fn put_versions(core: &ApiCore, text: &mut MetricsText) {
     text.family(
         "etcd_server_version",
         Gauge,
@@ -86,7 +86,7 @@ fn put_versions(core: &ApiCore, text: &mut Text) {
     );
 }
 
-fn put_members(core: &ApiCore, text: &mut Text, status: &Status) {
+fn put_members(core: &ApiCore, text: &mut MetricsText, status: &Status) {
     let own = core.settings.identity.member_id;
     if let Some(version) = &status.cluster_version {
         let minor = version.rsplit_once('.').map_or(version.as_str(), |(minor, _)| minor);
@@ -110,7 +110,7 @@ fn put_members(core: &ApiCore, text: &mut Text, status: &Status) {
     text.single("etcd_server_is_learner", Gauge, help, flag(learner));
 }
 
-fn put_gates(text: &mut Text, gates: &FeatureGates) {
+fn put_gates(text: &mut MetricsText, gates: &FeatureGates) {
     text.family(
         "etcd_server_feature_enabled",
         Gauge,
@@ -121,7 +121,7 @@ fn put_gates(text: &mut Text, gates: &FeatureGates) {
     }
 }
 
-fn put_raft(text: &mut Text, status: &Status) {
+fn put_raft(text: &mut MetricsText, status: &Status) {
     let counters = &status.counters;
     let numbers = [
         (
@@ -164,7 +164,7 @@ fn put_raft(text: &mut Text, status: &Status) {
     put_numbers(text, &numbers);
 }
 
-fn put_cluster(text: &mut Text, status: &Status) {
+fn put_cluster(text: &mut MetricsText, status: &Status) {
     let counters = &status.counters;
     let numbers = [
         (
@@ -203,7 +203,7 @@ fn put_cluster(text: &mut Text, status: &Status) {
     }
 }
 
-fn put_store(core: &ApiCore, text: &mut Text, status: &Status) {
+fn put_store(core: &ApiCore, text: &mut MetricsText, status: &Status) {
     let counters = &status.counters;
     let (revision, compact_revision) = {
         let pinned = core.reads.index.pin();
@@ -220,7 +220,7 @@ fn put_store(core: &ApiCore, text: &mut Text, status: &Status) {
             status.size as f64,
         ),
         (
-            // The same without free pages.
+            // The database size without free pages.
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             Gauge,
             "Total size of the underlying database logically in use in bytes.",
@@ -286,7 +286,7 @@ fn live_keys(core: &ApiCore) -> u64 {
 }
 
 /// Counters of key-value operations.
-fn put_operations(text: &mut Text, status: &Status, registry: &Registry) {
+fn put_operations(text: &mut MetricsText, status: &Status, registry: &Registry) {
     let counters = &status.counters;
     let ranges = registry.sum(|core| &core.ranges) + counters.ranges;
     let txns = registry.sum(|core| &core.read_txns) + counters.txns;
@@ -313,20 +313,20 @@ fn put_operations(text: &mut Text, status: &Status, registry: &Registry) {
     }
 }
 
-fn put_numbers(text: &mut Text, numbers: &[(&'static str, metrics::Kind, &str, f64)]) {
+fn put_numbers(text: &mut MetricsText, numbers: &[(&'static str, metrics::Kind, &str, f64)]) {
     for (name, kind, help, value) in numbers {
         text.single(name, *kind, help, *value);
     }
 }
 
-fn put_compactions(text: &mut Text, status: &Status) {
+fn put_compactions(text: &mut MetricsText, status: &Status) {
     let help = "Bucketed histogram of db compaction total duration.";
     let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
     text.family(name, Histogram, help);
     text.histogram(&[], &status.counters.compactions_ms.buckets());
 }
 
-fn put_disk(text: &mut Text, status: &Status) {
+fn put_disk(text: &mut MetricsText, status: &Status) {
     let counters = &status.counters;
     let written = counters.log_bytes as f64;
     text.single(
@@ -336,7 +336,7 @@ fn put_disk(text: &mut Text, status: &Status) {
         written,
     );
     let help = "The latency distributions of fsync called by WAL.";
-    // Write and sync are one operation here, so this covers both.
+    // A WAL write and its sync are one operation here, so this histogram covers both.
     text.family("etcd_disk_wal_fsync_duration_seconds", Histogram, help);
     text.histogram(&[], &counters.group_commits.syncs.buckets());
     let help = "The latency distributions of commit called by backend.";
@@ -351,8 +351,9 @@ fn put_disk(text: &mut Text, status: &Status) {
     );
 }
 
-/// As in etcd, the family is absent before the first alarm. etcd's value is the number of activations since startup.
-fn put_alarms(text: &mut Text, status: &Status) {
+/// Writes the alarm metrics. As in etcd, the family is absent before the first alarm. etcd's value is the number of
+/// activations since startup.
+fn put_alarms(text: &mut MetricsText, status: &Status) {
     if status.alarms.is_empty() {
         return;
     }
@@ -369,7 +370,7 @@ fn put_alarms(text: &mut Text, status: &Status) {
     }
 }
 
-fn put_leases(text: &mut Text, status: &Status, registry: &Registry) {
+fn put_leases(text: &mut MetricsText, status: &Status, registry: &Registry) {
     let counters = &status.counters;
     let numbers = [
         (
@@ -404,7 +405,7 @@ fn put_leases(text: &mut Text, status: &Status, registry: &Registry) {
     text.histogram(&[], &counters.lease_ttls.buckets());
 }
 
-fn put_health(text: &mut Text, registry: &Registry) {
+fn put_health(text: &mut MetricsText, registry: &Registry) {
     let (healthy, unhealthy) = (registry.sum(|core| &core.healthy), registry.sum(|core| &core.unhealthy));
     text.single(
         "etcd_server_health_success",
@@ -419,8 +420,8 @@ fn put_health(text: &mut Text, registry: &Registry) {
         unhealthy as f64,
     );
     let checks = || {
-        let of_kind = |kind: Checks| kind.checks().iter().map(move |check| (kind, *check));
-        [Checks::Live, Checks::Ready].into_iter().flat_map(of_kind)
+        let of_kind = |kind: ProbeKind| kind.checks().iter().map(move |check| (kind, *check));
+        [ProbeKind::Live, ProbeKind::Ready].into_iter().flat_map(of_kind)
     };
     text.family(
         "etcd_server_healthcheck",
@@ -452,7 +453,7 @@ fn put_health(text: &mut Text, registry: &Registry) {
 }
 
 /// Read latencies, and the number of long reads in flight.
-fn put_reads(text: &mut Text, registry: &Registry) {
+fn put_reads(text: &mut MetricsText, registry: &Registry) {
     let help = "The latency distributions of txn.Range";
     text.family("etcd_server_range_duration_seconds", Histogram, help);
     for (number, success) in [(0, "false"), (1, "true")] {
@@ -461,7 +462,7 @@ fn put_reads(text: &mut Text, registry: &Registry) {
             text.histogram(&[("success", success)], &times);
         }
     }
-    let hashes: [(&str, &str, HistogramOf); 2] = [
+    let hashes: [(&str, &str, HistogramSelector); 2] = [
         (
             "etcd_mvcc_hash_duration_seconds",
             "The latency distribution of storage hash operation.",
@@ -486,10 +487,10 @@ fn put_reads(text: &mut Text, registry: &Registry) {
 }
 
 /// Selects one of a core's histograms.
-type HistogramOf = fn(&CoreMetrics) -> &SharedHistogram;
+type HistogramSelector = fn(&CoreMetrics) -> &SharedHistogram;
 
 /// Writes a histogram summed over all cores.
-fn put_times(text: &mut Text, registry: &Registry, name: &'static str, help: &str, of: HistogramOf) {
+fn put_times(text: &mut MetricsText, registry: &Registry, name: &'static str, help: &str, of: HistogramSelector) {
     text.family(name, Histogram, help);
     if let Some(times) = SharedHistogram::sum(registry.cores().map(of)) {
         text.histogram(&[], &times);

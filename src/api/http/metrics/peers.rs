@@ -1,20 +1,20 @@
 //! Per-peer network metrics. A single-node cluster has none.
 
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
-use crate::metrics::{Cell, SharedHistogram, Text};
+use crate::metrics::{Cell, SharedHistogram, MetricsText};
 use crate::peers::transport::counters::{Counters, PeerCounters, SnapshotCounters};
 
 /// Selects one counter of a peer.
-type Number = fn(&PeerCounters) -> &Cell;
+type CounterSelector = fn(&PeerCounters) -> &Cell;
 
 /// A snapshot metric: name and help text, kind, and selector.
-type SnapshotNumber = (Described, Kind, fn(&SnapshotCounters) -> &Cell);
+type SnapshotMetric = (NameAndHelp, Kind, fn(&SnapshotCounters) -> &Cell);
 
 /// The labels that hold the peer's id.
 const TO: &str = "To";
 const FROM: &str = "From";
 
-const COUNTERS: [(&str, &str, Number, &str); 4] = [
+const COUNTERS: [(&str, &str, CounterSelector, &str); 4] = [
     (
         "etcd_network_peer_sent_bytes_total",
         TO,
@@ -42,20 +42,20 @@ const COUNTERS: [(&str, &str, Number, &str); 4] = [
 ];
 
 /// A metric's name and help text.
-type Described = (&'static str, &'static str);
+type NameAndHelp = (&'static str, &'static str);
 
-/// Names, help and counters of snapshots in one direction.
-struct Direction {
+/// The metric names, help texts and counters of snapshot transfers in one direction (sent or received).
+struct SnapshotMetrics {
     label: &'static str,
     of: fn(&PeerCounters) -> &SnapshotCounters,
-    succeeded: Described,
-    failed: Described,
-    in_flight: Described,
-    times: Described,
+    succeeded: NameAndHelp,
+    failed: NameAndHelp,
+    in_flight: NameAndHelp,
+    times: NameAndHelp,
 }
 
-const DIRECTIONS: [Direction; 2] = [
-    Direction {
+const DIRECTIONS: [SnapshotMetrics; 2] = [
+    SnapshotMetrics {
         label: TO,
         of: |peer| &peer.snapshots_sent,
         succeeded: (
@@ -75,7 +75,7 @@ const DIRECTIONS: [Direction; 2] = [
             "Total latency distributions of v3 snapshot sends",
         ),
     },
-    Direction {
+    SnapshotMetrics {
         label: FROM,
         of: |peer| &peer.snapshots_received,
         succeeded: (
@@ -98,7 +98,7 @@ const DIRECTIONS: [Direction; 2] = [
 ];
 
 /// Writes all peer metrics. `local` is this member's id.
-pub(super) fn put(text: &mut Text, local: u64, counters: &Counters) {
+pub(super) fn put(text: &mut MetricsText, local: u64, counters: &Counters) {
     let local = format!("{local:x}");
     let peers: Vec<_> = counters.iter().map(|(id, peer)| (format!("{id:x}"), peer)).collect();
     text.family(
@@ -130,9 +130,9 @@ pub(super) fn put(text: &mut Text, local: u64, counters: &Counters) {
     }
 }
 
-/// As in etcd, peers without any snapshot transfer are omitted.
-fn put_snapshots(text: &mut Text, direction: &Direction, peers: &[(String, &PeerCounters)]) {
-    let Direction { label, of, .. } = direction;
+/// Writes the snapshot transfer metrics. As in etcd, peers without any transfer are omitted.
+fn put_snapshots(text: &mut MetricsText, direction: &SnapshotMetrics, peers: &[(String, &PeerCounters)]) {
+    let SnapshotMetrics { label, of, .. } = direction;
     let had_any = |counters: &SnapshotCounters| {
         [&counters.succeeded, &counters.failed, &counters.in_flight]
             .iter()
@@ -142,7 +142,7 @@ fn put_snapshots(text: &mut Text, direction: &Direction, peers: &[(String, &Peer
         let all = peers.iter().map(|(id, peer)| (id, of(peer)));
         all.filter(|(_, counters)| had_any(counters))
     };
-    let numbers: [SnapshotNumber; 3] = [
+    let numbers: [SnapshotMetric; 3] = [
         (direction.succeeded, Counter, |counters| &counters.succeeded),
         (direction.failed, Counter, |counters| &counters.failed),
         (direction.in_flight, Gauge, |counters| &counters.in_flight),
@@ -160,7 +160,7 @@ fn put_snapshots(text: &mut Text, direction: &Direction, peers: &[(String, &Peer
     }
 }
 
-fn put_times(text: &mut Text, labels: &[(&str, &str)], times: &SharedHistogram) {
+fn put_times(text: &mut MetricsText, labels: &[(&str, &str)], times: &SharedHistogram) {
     if let Some(buckets) = SharedHistogram::sum(std::iter::once(times)) {
         text.histogram(labels, &buckets);
     }
@@ -172,7 +172,7 @@ mod tests {
     use std::time::Duration;
 
     fn page(counters: &Counters) -> String {
-        let mut text = Text::default();
+        let mut text = MetricsText::default();
         put(&mut text, 0xa, counters);
         text.finish()
     }

@@ -1,7 +1,7 @@
 //! etcd metrics that ringd does not measure. They are exported as 0, so that existing dashboards and alerts find them.
 
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
-use crate::metrics::{Buckets, Text, exponential};
+use crate::metrics::{Buckets, MetricsText, exponential};
 
 const NUMBERS: &[(&str, Kind, &str, f64)] = &[
     (
@@ -73,7 +73,7 @@ static RECEIVED: [f64; 10] = exponential(0.1, 2.0);
 static PAUSE_MS: [f64; 13] = exponential(1.0, 2.0);
 static INDEX_MS: [f64; 14] = exponential(0.5, 2.0);
 
-/// Histograms, with etcd's buckets.
+/// The placeholder histograms, with etcd's buckets.
 const HISTOGRAMS: &[(&str, &[f64], &str)] = &[
     (
         "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
@@ -142,8 +142,8 @@ const HISTOGRAMS: &[(&str, &[f64], &str)] = &[
     ),
 ];
 
-/// Writes all placeholders.
-pub(super) fn put(text: &mut Text) {
+/// Writes all placeholder metrics, with the value 0.
+pub(super) fn put(text: &mut MetricsText) {
     for (name, kind, help, value) in NUMBERS {
         text.single(name, *kind, help, *value);
     }

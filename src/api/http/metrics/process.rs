@@ -2,11 +2,11 @@
 
 use super::put_numbers;
 use crate::metrics::Kind::{Counter, Gauge};
-use crate::metrics::{Process, Registry, Text};
+use crate::metrics::{ProcessStats, Registry, MetricsText};
 
 /// All series about the process and about scrapes.
-pub(super) fn put(text: &mut Text, registry: &Registry) {
-    let process = Process::read();
+pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
+    let process = ProcessStats::read();
     let (descriptors, limit) = (process.descriptors as f64, process.descriptors_max);
     let (resident, address_space) = (process.resident_bytes as f64, process.virtual_bytes as f64);
     let (received, sent) = (process.network_received_bytes, process.network_sent_bytes);
@@ -75,7 +75,7 @@ pub(super) fn put(text: &mut Text, registry: &Registry) {
     put_scrapes(text, registry);
 }
 
-fn put_scrapes(text: &mut Text, registry: &Registry) {
+fn put_scrapes(text: &mut MetricsText, registry: &Registry) {
     let name = "promhttp_metric_handler_requests_in_flight";
     put_numbers(text, &[(name, Gauge, "Current number of scrapes being served.", 1.0)]);
     let help = "Total number of scrapes by HTTP status code.";

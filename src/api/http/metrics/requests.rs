@@ -2,7 +2,7 @@
 
 use crate::api::method::Method;
 use crate::metrics::Kind::{Counter, Histogram};
-use crate::metrics::{self, CODES, LatencySum, MethodMetrics, Registry, SharedHistogram, Text};
+use crate::metrics::{self, CODES, LatencySum, MethodMetrics, Registry, SharedHistogram, MetricsText};
 use std::collections::BTreeMap;
 
 /// The type of a method as `grpc_prometheus` names it.
@@ -23,8 +23,8 @@ pub(super) fn request_type(method: Method) -> &'static str {
 }
 
 /// Latencies of the unary methods that have been called: with etcd's buckets, then with finer ones.
-pub(super) fn put_requests(text: &mut Text, registry: &Registry) {
-    let summed = |method: Method, of: fn(&MethodMetrics) -> &metrics::Latency| {
+pub(super) fn put_requests(text: &mut MetricsText, registry: &Registry) {
+    let summed = |method: Method, of: fn(&MethodMetrics) -> &metrics::LatencyHistogram| {
         let mut sum = LatencySum::default();
         let cores = registry.cores();
         cores.for_each(|core| sum.add(of(&core.methods[method as usize])));
@@ -55,7 +55,7 @@ pub(super) fn put_requests(text: &mut Text, registry: &Registry) {
     }
 }
 
-pub(super) fn put_clients(text: &mut Text, registry: &Registry) {
+pub(super) fn put_clients(text: &mut MetricsText, registry: &Registry) {
     let mut sums: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
     for (version, requests) in registry.cores().flat_map(|core| core.clients.iter()) {
         let sum = sums.entry(version).or_default();
@@ -93,7 +93,7 @@ fn exported_methods(registry: &Registry) -> impl Iterator<Item = Method> {
 }
 
 /// Handling times of all methods, exported only with `--metrics=extensive`.
-pub(super) fn put_handling(text: &mut Text, registry: &Registry) {
+pub(super) fn put_handling(text: &mut MetricsText, registry: &Registry) {
     let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by the \
              server.";
     text.family("grpc_server_handling_seconds", Histogram, help);
@@ -106,7 +106,7 @@ pub(super) fn put_handling(text: &mut Text, registry: &Registry) {
     }
 }
 
-pub(super) fn put_grpc(text: &mut Text, registry: &Registry) {
+pub(super) fn put_grpc(text: &mut MetricsText, registry: &Registry) {
     let sum = |method: Method, cell: &dyn Fn(&MethodMetrics) -> u64| {
         registry
             .cores()

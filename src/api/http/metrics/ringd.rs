@@ -4,22 +4,22 @@ use crate::api::core::ApiCore;
 use crate::log_core::mailbox::messages::Status;
 use crate::log_core::memory::MemoryUse;
 use crate::metrics::Kind::{self, Counter, Gauge, Histogram};
-use crate::metrics::{CoreMetrics, Text};
+use crate::metrics::{CoreMetrics, MetricsText};
 use crate::pages::CacheUsage;
 use crate::reactor::activity::{MailboxGauge, ThreadStats};
 
 /// The `core` label of the log core.
 const LOG: &str = "log";
-/// The `core` label for what all serve cores share.
+/// The `core` label for resources that all serve cores share.
 const ALL_SERVE: &str = "serve";
 
 /// A share of the memory budget: core, name, bytes used, and limit.
-type Share<'a> = (&'a str, &'static str, u64, u64);
+type MemoryShareRow<'a> = (&'a str, &'static str, u64, u64);
 
-/// Writes all of these metrics; those of the log core only if there is a `status`.
-pub(super) fn put(text: &mut Text, core: &ApiCore, status: Option<&Status>) {
+/// Writes all ringd-specific metrics; those of the log core only if there is a `status`.
+pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status>) {
     let settings = &core.settings;
-    // Set before the first client is served.
+    // The thread statistics are set before the first client is served.
     let Some(activities) = settings.activities.get() else {
         return;
     };
@@ -39,11 +39,11 @@ pub(super) fn put(text: &mut Text, core: &ApiCore, status: Option<&Status>) {
     let reads = (ALL_SERVE, "reads", reads.used() as u64, 2 * reads.max() as u64);
     let of_cores = cores.iter().flat_map(|(name, core)| of_serve_core(name, core));
     let of_log = memory.into_iter().flat_map(|memory| of_log_core(LOG, memory));
-    let shares: Vec<Share> = of_cores.chain([reads]).chain(of_log).collect();
+    let shares: Vec<MemoryShareRow> = of_cores.chain([reads]).chain(of_log).collect();
     put_memory(text, &shares);
 }
 
-fn put_cores(text: &mut Text, activities: &ThreadStats) {
+fn put_cores(text: &mut MetricsText, activities: &ThreadStats) {
     let serve = activities
         .serve
         .iter()
@@ -63,11 +63,11 @@ fn put_cores(text: &mut Text, activities: &ThreadStats) {
     }
 }
 
-/// Selects one value of a mailbox.
-type OfMailbox = fn(&MailboxGauge) -> u64;
+/// Selects one gauge value of a mailbox.
+type MailboxSelector = fn(&MailboxGauge) -> u64;
 
-fn put_mailboxes(text: &mut Text, mailboxes: &[MailboxGauge]) {
-    let families: [(&str, Kind, &str, OfMailbox); 2] = [
+fn put_mailboxes(text: &mut MetricsText, mailboxes: &[MailboxGauge]) {
+    let families: [(&str, Kind, &str, MailboxSelector); 2] = [
         (
             "ringd_mailbox_messages",
             Gauge,
@@ -90,7 +90,7 @@ fn put_mailboxes(text: &mut Text, mailboxes: &[MailboxGauge]) {
     }
 }
 
-fn put_group_commits(text: &mut Text, status: &Status) {
+fn put_group_commits(text: &mut MetricsText, status: &Status) {
     let commits = &status.counters.group_commits;
     let families = [
         (
@@ -111,7 +111,7 @@ fn put_group_commits(text: &mut Text, status: &Status) {
     }
 }
 
-fn put_page_caches(text: &mut Text, cores: &[(&str, &CoreMetrics)], memory: Option<&MemoryUse>) {
+fn put_page_caches(text: &mut MetricsText, cores: &[(&str, &CoreMetrics)], memory: Option<&MemoryUse>) {
     let of_cores = cores.iter();
     let of_cores = of_cores.map(|(name, core)| (*name, core.page_hits.get(), core.page_misses.get()));
     let of_log = memory.map(|memory| (LOG, memory.cache.hits, memory.cache.misses));
@@ -128,8 +128,8 @@ fn put_page_caches(text: &mut Text, cores: &[(&str, &CoreMetrics)], memory: Opti
     }
 }
 
-/// The shares of a serve core.
-fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
+/// A serve core's shares of the memory budget.
+fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 3] {
     let shares = [
         ("answers", &core.answers),
         ("requests", &core.requests),
@@ -138,8 +138,9 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [Share<'a>; 3] {
     shares.map(|(share, bytes)| (name, share, bytes.used.get(), bytes.limit.get()))
 }
 
-/// The shares of the log core. The window's limit includes the records that are not checkpointed yet.
-fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 7] {
+/// The log core's shares of the memory budget. The event window's limit includes the records that are not checkpointed
+/// yet.
+fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [MemoryShareRow<'a>; 7] {
     let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;
     [
@@ -163,7 +164,7 @@ fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [Share<'a>; 7] {
     ]
 }
 
-fn put_memory(text: &mut Text, shares: &[Share]) {
+fn put_memory(text: &mut MetricsText, shares: &[MemoryShareRow]) {
     let help = "Bytes in use of a share of --memory-budget.";
     text.family("ringd_memory_used_bytes", Gauge, help);
     for (core, share, used, _) in shares {

@@ -15,7 +15,7 @@ fn method_labels_match_etcd() {
     for (number, method) in Method::ALL.iter().enumerate() {
         assert_eq!(*method as usize, number);
     }
-    for kind in [Checks::Live, Checks::Ready] {
+    for kind in [ProbeKind::Live, ProbeKind::Ready] {
         assert!(
             kind.checks()
                 .iter()
@@ -38,7 +38,7 @@ fn series_are_summed_over_cores() {
     }
     registry.core(0).count_check(1, true);
     registry.core(1).count_check(1, false);
-    let mut text = Text::default();
+    let mut text = MetricsText::default();
     put_grpc(&mut text, &registry);
     put_handling(&mut text, &registry);
     put_requests(&mut text, &registry);

@@ -1,11 +1,11 @@
 //! Watch metrics, and the bytes of all gRPC messages.
 
-use super::{HistogramOf, put_times};
+use super::{HistogramSelector, put_times};
 use crate::metrics::Kind::{Counter, Gauge};
-use crate::metrics::{Registry, Text};
+use crate::metrics::{Registry, MetricsText};
 
 /// All series about watches.
-pub(super) fn put(text: &mut Text, registry: &Registry) {
+pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
     let numbers = [
         (
             "etcd_debugging_mvcc_watch_stream_total",
@@ -32,7 +32,7 @@ pub(super) fn put(text: &mut Text, registry: &Registry) {
             registry.sum(|core| &core.events),
         ),
         (
-            // Excludes events that unsynced watches have not reached yet.
+            // This metric excludes events that unsynced watches have not reached yet.
             "etcd_debugging_mvcc_pending_events_total",
             Gauge,
             "Total number of pending events to be sent.",
@@ -57,8 +57,8 @@ pub(super) fn put(text: &mut Text, registry: &Registry) {
     put_sends(text, registry);
 }
 
-fn put_sends(text: &mut Text, registry: &Registry) {
-    let families: [(&str, &str, HistogramOf); 4] = [
+fn put_sends(text: &mut MetricsText, registry: &Registry) {
+    let families: [(&str, &str, HistogramSelector); 4] = [
         (
             "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
             "The total duration in seconds of running through the send loop control stream response.",
